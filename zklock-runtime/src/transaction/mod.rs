@@ -1,28 +1,14 @@
 //! Runs a call's body in a database transaction that commits only while the lock is held.
 //!
-//! A call passes through these modules:
+//! A [`Tx`] is such a transaction. Its parts are, from the top down:
 //!
-//! 1. `begin` takes a connection (`pool`), runs BEGIN and sets the *guard savepoint*, which exists
-//!    only as long as that transaction does. `begin` then advances the path's row in the `fence`
-//!    table to the holder's token, and claims the idempotency key (`once`). If the locks are stored
-//!    in the same database, `own_lock` may already have done all that while acquiring the lock. A
-//!    call that is given an open transaction uses a savepoint instead (`join`). On PostgreSQL, one
-//!    database `function` does these steps if it is available. `row_wait` limits the wait for a fence
-//!    row that an earlier transaction still has locked.
-//! 2. `param` lends the connection to the body.
-//! 3. `commit` checks that the guard savepoint still exists and that the lock is still held, and
-//!    sends COMMIT. If the reply is lost, `lost_commit` looks up the outcome.
-//! 4. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the
-//!    transaction from a second connection. The reaper does the same when a body overruns its
-//!    `timeout`. If the connection has failed, `broken` finds out whether an operator broke the lock.
-//!    `conflict` recognizes a transaction that the database has already rolled back.
-//!
-//! BEGIN, COMMIT and ROLLBACK run to completion even if the caller is dropped. `dialect` has the
-//! SQL and error codes of each database, behind the traits that make up [`Database`]. `pool_state` keeps
-//! what a `Locks` has learned about each pool.
-//!
-//! The outermost transaction is not a `sqlx::Transaction`, which returns its connection to the pool
-//! in any state. An `OwnTransaction` closes the connection whenever its state is uncertain.
+//! - `dialect` has the SQL and the error codes of each database.
+//! - `body` lends the connection to the body.
+//! - `joined` runs a call in a savepoint of a transaction that its caller has begun.
+//! - `own` takes a call's own transaction from BEGIN to its outcome.
+//! - `once` claims idempotency keys, and `fence` writes the holder's token to the path's row.
+//! - `pool` supplies connections, and keeps what is known about their database.
+//! - `driver` declares what each dialect provides, and `limits` bounds the waits for the server.
 //!
 //! This module keeps G2 (no stale commit), G12 (honest outcome) and G14 (once), and the
 //! transaction's part of G5 (release), G6 (overrun) and G7 (loss).
@@ -31,82 +17,67 @@ use std::{borrow::Cow, pin::Pin, sync::Arc};
 
 use sqlx::Transaction;
 
-use crate::{error::Error, hold::Hold};
+use self::{
+    joined::{Joined, conflict, stale_read},
+    own::{commit, rollback, transaction::OwnTransaction},
+};
+use crate::{
+    error::{Cause, Error},
+    hold::Hold,
+};
 
-mod abort;
-mod begin;
-mod broken;
-pub(crate) mod caveats;
-pub(crate) mod commit;
-pub(crate) mod conflict;
-mod create_table;
-mod database;
-mod databases;
+mod body;
 mod dialect;
-mod fence;
-mod function;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) mod idle_limit;
-mod join;
-mod lost_commit;
-mod maintenance;
+mod driver;
+pub(crate) mod fence;
+pub(crate) mod joined;
+mod limits;
 mod once;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-mod own_lock;
-mod param;
+pub(crate) mod own;
 pub(crate) mod pool;
-mod pool_state;
-mod rollback;
-pub(crate) mod row_check;
-mod row_wait;
-mod run_to_completion;
-pub(crate) mod savepoint;
-mod second_connection;
-mod session;
-mod source;
-mod sql_transaction;
-mod stale_read;
-mod tables;
-mod test_transaction;
 #[cfg(test)]
 mod tests;
-mod writer_queue;
 
 #[cfg(feature = "mysql")]
 pub(crate) use self::dialect::mysql::release_and_store;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) use self::own_lock::Wanted;
+pub(crate) use self::own::own_lock::Wanted;
 pub(crate) use self::{
-    abort::Running,
-    begin::{Begin, Connected, KEY_HOLDER, failed},
-    broken::break_error,
-    commit::{after_rollback, not_stored, reconnected},
-    database::Conflict,
-    databases::Databases,
-    fence::{adopt, clean_up},
-    join::{JoinStart, OuterOwner, snapshot},
+    body::source::Origin,
+    driver::Conflict,
+    fence::{adopt, clean_up, row_wait::RowWait},
+    joined::{
+        JoinStart, OuterOwner, snapshot,
+        sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
+    },
     once::{
         Claim, NOTHING, NotStorable, Record, State, UNFINISHED, digest, digest_of_option, error_text,
         finished_record, finished_record_beside, json_if_equal, keep, replay, serialize, stored_error,
     },
-    pool_state::{PoolStates, pool_id},
-    row_wait::RowWait,
-    source::Origin,
-    sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
-    test_transaction::{OuterConnection, WeakTestTransaction},
+    own::{
+        abort::Running,
+        begin::{Begin, Connected, KEY_HOLDER},
+        broken::break_error,
+        commit::{after_rollback, not_stored, reconnected},
+    },
+    pool::{
+        databases::Databases,
+        state::{PoolStates, pool_id},
+        test_transaction::{OuterConnection, WeakTestTransaction},
+    },
 };
 pub use self::{
-    database::Database,
+    body::{
+        param::TxParam,
+        source::{Installed, Source},
+    },
+    driver::Database,
+    joined::sql_transaction::{SqlError, SqlTransaction},
     once::{Once, OnceSpec, Replay},
-    param::TxParam,
-    source::{Installed, Source},
-    sql_transaction::{SqlError, SqlTransaction},
-    test_transaction::TestTransaction,
+    pool::test_transaction::TestTransaction,
 };
 #[cfg(feature = "postgres")]
-pub(crate) use self::{dialect::postgres::until_commit, once::not_written, row_wait::TimeLeft};
-
-use self::{join::Joined, session::OwnTransaction};
+pub(crate) use self::{dialect::postgres::until_commit, fence::row_wait::TimeLeft, once::not_written};
 
 /// Returns the SQL that creates the fence table, `zklock_fence`. Use it in your own migrations if
 /// you have turned off automatic table creation. `DB` is `sqlx::Postgres`, `sqlx::MySql` or
@@ -246,7 +217,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         tokio::select! {
             biased;
             () = conflict::roll_back_or_replace::<DB>(self.connection().ok()?, &savepoint) => {}
-            reason = session::over(&hold) => return Some(hold.error(reason)),
+            reason = limits::over(&hold) => return Some(hold.error(reason)),
         }
         self.stale_read_error().await
     }
@@ -329,7 +300,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Returns the name of the savepoint that was set before the body started.
     fn savepoint(&self) -> Cow<'static, str> {
         match &self.0 {
-            Inner::Own(_) => Cow::Borrowed(database::GUARD),
+            Inner::Own(_) => Cow::Borrowed(driver::GUARD),
             Inner::Joined(joined) => Cow::Owned(joined.savepoint()),
         }
     }
@@ -340,6 +311,11 @@ impl<'a, DB: Database> Tx<'a, DB> {
             Inner::Joined(joined) => Some(joined.hold()),
         }
     }
+}
+
+/// Returns the error for a statement that has failed before the body of the call under `hold`.
+pub(crate) fn failed(hold: &Hold, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::Database { path: hold.path().clone(), source: Cause::new(error) }
 }
 
 /// Identifies a connection by its address, which is unique while the connection is in use.

@@ -144,7 +144,7 @@ impl LocksBuilder {
     pub fn default_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.defaults.timeout = timeout.into();
         #[cfg(feature = "sqlx")]
-        self.databases.caveats().settle(crate::transaction::caveats::Caveat::DefaultTimeout);
+        self.databases.caveats().settle(crate::transaction::pool::caveats::Caveat::DefaultTimeout);
         self
     }
 

@@ -25,9 +25,8 @@ use crate::{
     error::Error,
     hold::{Certainty, Hold},
     transaction::{
-        BoxFuture, Tx, TxParam,
-        commit::{ended, not_committed},
-        connection_id,
+        BoxFuture, Tx, TxParam, connection_id,
+        own::commit::{ended, not_committed},
     },
 };
 

@@ -11,7 +11,7 @@ use sea_orm::DbErr;
 use tokio::sync::oneshot;
 
 use super::{SeaOrmDatabase, exec_error, refusal};
-use crate::transaction::savepoint::{SavepointState, probe_savepoint_with_retries};
+use crate::transaction::own::savepoint::{SavepointState, probe_savepoint_with_retries};
 
 /// The part of a `SeaOrmTx` that moves to its parent when it is dropped.
 pub(super) struct State<'t, DB: SeaOrmDatabase> {

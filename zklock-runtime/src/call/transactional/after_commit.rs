@@ -23,7 +23,8 @@ use crate::{
     observe::log,
     sync::Mutex,
     transaction::{
-        BoxFuture, Database, Once, Origin, Tx, TxSpec, after_rollback, commit::not_committed, connection_id,
+        BoxFuture, Database, Once, Origin, Tx, TxSpec, after_rollback, connection_id,
+        own::commit::not_committed,
     },
 };
 

@@ -20,7 +20,7 @@ use crate::{
     error::Error,
     handle::waiting_room::Caller,
     hold::Hold,
-    transaction::{self, Begin, BoxFuture, Connected, Database, Once, RowWait, Tx, TxSpec, row_check},
+    transaction::{self, Begin, BoxFuture, Connected, Database, Once, RowWait, Tx, TxSpec, fence::row_check},
 };
 
 /// How often a holder that waits for a connection checks whether the waiters for its lock occupy the pool.

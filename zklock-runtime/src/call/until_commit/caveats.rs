@@ -3,7 +3,7 @@
 use crate::{
     call::granted::Call,
     kind::Kind,
-    transaction::{Backend, DynTransaction, caveats::Caveat, connection_id},
+    transaction::{Backend, DynTransaction, connection_id, pool::caveats::Caveat},
 };
 
 /// Logs the warnings for a `call` that has given its locks to `tx`. `has_timeout` says that the user has
@@ -30,7 +30,7 @@ pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: 
     }
     #[cfg(feature = "mysql")]
     if let Backend::MySql(connection) = tx.connection() {
-        use crate::transaction::idle_limit::{IdleLimit as _, UNLIMITED};
+        use crate::transaction::pool::idle_limit::{IdleLimit as _, UNLIMITED};
         let limit = call.guard.remaining().unwrap_or_default();
         // If the connection has failed, the caller's next statement reports that.
         match tokio::time::timeout(limit, sqlx::MySql::idle_limit(connection)).await {

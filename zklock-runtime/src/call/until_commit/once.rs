@@ -157,7 +157,7 @@ pub(crate) async fn finish<R>(
         Ok(value) if !commits(&value) => {
             #[cfg(feature = "mysql")]
             if let Backend::MySql(connection) = tx.connection()
-                && crate::transaction::conflict::roll_back_and_detect(
+                && crate::transaction::joined::conflict::roll_back_and_detect(
                     connection,
                     &key.savepoint.0,
                     call.guard.hold(),

@@ -6,7 +6,10 @@ use sqlx::Pool;
 use super::CLOSED;
 use crate::{
     token::Ensemble,
-    transaction::{database::Database, maintenance::Borrowed, tables::TABLE},
+    transaction::{
+        driver::Database,
+        pool::{maintenance::Borrowed, tables::TABLE},
+    },
 };
 
 /// Assigns fence rows that were written under other lock stores to the store `ensemble`. With a

@@ -4,7 +4,10 @@
 //! or rejects our token, the caller handles that row in the same way as the row of a single path.
 
 use super::{CreateIn, Row, create};
-use crate::transaction::{create_table::NotReady, database::Database, pool_state::PoolState};
+use crate::transaction::{
+    driver::Database,
+    pool::{create_table::NotReady, state::PoolState},
+};
 
 /// The number of rows per message. It keeps a message under one megabyte, even with long paths.
 pub(crate) const ROWS_PER_MESSAGE: usize = 250;
@@ -23,7 +26,9 @@ impl PoolState {
     ) -> Result<(), NotReady> {
         if let Some(first) = rows.first().filter(|_| DB::ADVANCE_CREATES_ROW) {
             // Creating the path's own row here would wait for an open transaction, without the limit of BEGIN.
-            return self.prepare_row::<DB>(connection, &Row { key: first.floor.clone(), ..(*first).clone() }).await;
+            return self
+                .prepare_row::<DB>(connection, &Row { key: first.floor.clone(), ..(*first).clone() })
+                .await;
         }
         rows.retain(|row| !self.knows_row(row));
         let new: Vec<_> = rows.iter().map(|&row| self.with_server_table(row)).collect();

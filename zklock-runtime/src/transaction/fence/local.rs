@@ -9,7 +9,7 @@ use std::{any::TypeId, sync::Arc};
 
 use crate::{
     sync::Mutex,
-    transaction::{database::Database, pool_state::PoolState},
+    transaction::{driver::Database, pool::state::PoolState},
 };
 
 /// The number of lock store ids (ensembles) that are remembered for each pool. The latest id is not

@@ -17,11 +17,15 @@
 //! `sweep` deletes old rows and raises the floor to their tokens. `adopt` moves rows to another
 //! ensemble, `list` handles many rows at once, `local` knows which pools reach the lock tables,
 //! `unused` removes the rows that another ensemble has created but never written, and `table`
-//! declares the statements that each dialect provides.
+//! declares the statements that each dialect provides. `row_wait` and `row_check` wait for a row that an earlier
+//! transaction still has locked, and `function` decides whether a PostgreSQL function advances the row.
 
 mod adopt;
+pub(super) mod function;
 pub(super) mod list;
 mod local;
+pub(crate) mod row_check;
+pub(super) mod row_wait;
 mod sweep;
 mod table;
 pub(super) mod unused;
@@ -40,10 +44,12 @@ pub(crate) use self::{
     table::{FenceTable, Old},
 };
 use super::{
-    create_table::{Created, NotReady, Table, create_table},
-    database::Database,
-    pool_state::PoolState,
-    tables::{Found, TABLE},
+    driver::Database,
+    pool::{
+        create_table::{Created, NotReady, Table, create_table},
+        state::PoolState,
+        tables::{Found, TABLE},
+    },
 };
 use crate::{
     background::clock::Tick,

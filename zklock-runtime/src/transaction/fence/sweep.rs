@@ -17,10 +17,12 @@ use crate::{
     store::{InUse, Store},
     token::Ensemble,
     transaction::{
-        database::Database,
-        maintenance::{Borrowed, within_time_limit},
-        pool_state::PoolState,
-        tables::TABLE,
+        driver::Database,
+        pool::{
+            maintenance::{Borrowed, within_time_limit},
+            state::PoolState,
+            tables::TABLE,
+        },
     },
 };
 

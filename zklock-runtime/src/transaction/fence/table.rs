@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Row, Stored};
-use crate::transaction::database::{Driver, SqlFuture};
+use crate::transaction::driver::{Driver, SqlFuture};
 
 /// The database-specific statements that create, read and delete fence rows. Advancing a row is
 /// part of a transaction, so it is in [`Driver`].

@@ -5,7 +5,7 @@
 //! Such a row has only the token of its floor row, so deleting it admits no stale holder.
 
 use super::{Row, Stored};
-use crate::transaction::database::Database;
+use crate::transaction::driver::Database;
 
 /// The `writer` of such a row. An empty `attempt` would not identify the row, because an adopted row has
 /// one too, and must keep rejecting its previous store.

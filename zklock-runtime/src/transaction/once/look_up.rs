@@ -13,9 +13,11 @@ use tokio::{runtime::Handle, time::timeout};
 use super::{Once, Record, UNFINISHED, in_flight::InFlight};
 use crate::transaction::{
     OuterOwner, PoolStates, connection_id,
-    database::Database,
-    second_connection::{self, IfPoolIsFull},
-    tables::{Needs, ONCE_TABLE},
+    driver::Database,
+    pool::{
+        second_connection::{self, IfPoolIsFull},
+        tables::{Needs, ONCE_TABLE},
+    },
 };
 
 /// The time limit for getting a connection, and again for the query.

@@ -7,7 +7,7 @@ use sqlx::{ColumnIndex, Decode, Type};
 use super::{CLAIM_TRIES, Once, in_flight::InFlight};
 use crate::transaction::{
     connection_id,
-    database::{Database, Driver, SqlFuture},
+    driver::{Database, Driver, SqlFuture},
     fence::Row,
 };
 

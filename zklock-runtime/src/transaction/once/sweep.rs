@@ -10,9 +10,11 @@ use sqlx::Pool;
 use crate::{
     background::clock::Tick,
     transaction::{
-        database::Database,
-        maintenance::{Borrowed, within_time_limit},
-        pool_state::PoolState,
+        driver::Database,
+        pool::{
+            maintenance::{Borrowed, within_time_limit},
+            state::PoolState,
+        },
     },
 };
 

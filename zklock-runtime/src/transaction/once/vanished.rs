@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::{observe::log, transaction::pool_state::PoolState};
+use crate::{observe::log, transaction::pool::state::PoolState};
 
 impl PoolState {
     /// Returns whether a call on this pool has claimed a key since the table was last reported missing.

@@ -17,7 +17,7 @@ use crate::{
     error::{Error, LostReason},
     transaction::{
         Origin, Tx,
-        rollback::{TIMEOUT, TIMEOUT_AFTER_CANCEL},
+        own::rollback::{TIMEOUT, TIMEOUT_AFTER_CANCEL},
     },
 };
 

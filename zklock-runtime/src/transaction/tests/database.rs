@@ -8,7 +8,7 @@ use sqlx::{AssertSqlSafe, query, query_scalar, raw_sql};
 #[cfg(feature = "sqlite")]
 use zklock_testkit::Folder;
 
-use crate::transaction::database::{Database, Options};
+use crate::transaction::driver::{Database, Options};
 
 /// The id of the row that the test table `t (id, v)` starts with, and that tests contend for.
 pub(super) const SHARED: i64 = 0;

@@ -25,7 +25,7 @@ use crate::{
     path::LockPath,
     token::{Ensemble, FencingToken},
     transaction::{
-        Begin, Connected, Origin, OuterConnection, OuterOwner, PoolStates, Tx, TxSpec, database::Options,
+        Begin, Connected, Origin, OuterConnection, OuterOwner, PoolStates, Tx, TxSpec, driver::Options,
     },
 };
 

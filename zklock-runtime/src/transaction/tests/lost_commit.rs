@@ -15,8 +15,7 @@ use crate::{
     hold::Hold,
     transaction::{
         Inner, Origin, Tx, TxParam,
-        database::Abort,
-        database::{Driver, Options},
+        driver::{Abort, Driver, Options},
     },
 };
 
@@ -549,7 +548,7 @@ async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
 async fn g12_sqlite_distinguishes_a_rollback_from_a_swept_commit() {
     use crate::{
         token::Ensemble,
-        transaction::{clean_up, database::CommitOutcome},
+        transaction::{clean_up, driver::CommitOutcome},
     };
 
     let lab = Lab::<sqlx::Sqlite>::new().await;

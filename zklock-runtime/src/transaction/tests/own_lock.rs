@@ -18,7 +18,7 @@ use crate::{
     call::transactional,
     path::LockPath,
     private::{self, Call, Kind, Limit, Spec, Via},
-    transaction::{BoxFuture, Once, Origin, State, Tx, tables::TABLE},
+    transaction::{BoxFuture, Once, Origin, State, Tx, pool::tables::TABLE},
 };
 
 on_each_server!(

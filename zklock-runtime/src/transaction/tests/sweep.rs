@@ -22,7 +22,7 @@ use crate::{
     kind::Kind,
     options::LockOptions,
     path::LockPath,
-    transaction::{Origin, fence::BATCH, tables::TABLE},
+    transaction::{Origin, fence::BATCH, pool::tables::TABLE},
 };
 
 on_each_database!(

@@ -13,7 +13,7 @@ use crate::{
     error::code::my,
     store::mysql::SETTINGS,
     transaction::{
-        database::{Abort, CommitOutcome, Options},
+        driver::{Abort, CommitOutcome, Options},
         fence::{Row, Stored},
     },
 };
@@ -215,7 +215,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::transaction::database::Driver;
+    use crate::transaction::driver::Driver;
 
     /// Starts a proxy that forwards all traffic but reports its own connection ids, as `ProxySQL`
     /// does. Returns its port, and a flag that is set if a `KILL` passes through.

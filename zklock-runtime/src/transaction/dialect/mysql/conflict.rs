@@ -3,7 +3,7 @@
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
-use crate::{error::code::my, transaction::database::Conflict};
+use crate::{error::code::my, transaction::driver::Conflict};
 
 /// Saves the connection's last error for [`last`]. These statements precede a rollback to a savepoint, whose
 /// own error replaces the last one if the savepoint is gone.

@@ -13,10 +13,12 @@ use super::{
     snapshot::{self, MARKER, read_twice},
     update,
 };
-use crate::store::mysql::{SETTING_NAMES, SETTINGS};
-use crate::transaction::{
-    database::Driver,
-    fence::{FLOOR, FenceTable, Old, Row, Stored, next_page, unused},
+use crate::{
+    store::mysql::{SETTING_NAMES, SETTINGS},
+    transaction::{
+        driver::Driver,
+        fence::{FLOOR, FenceTable, Old, Row, Stored, next_page, unused},
+    },
 };
 
 impl FenceTable for MySql {

@@ -21,12 +21,17 @@ use self::{
     message::NO_SNAPSHOT_CHECK,
     settings::{RESTORE, set_limits},
 };
-use crate::transaction::{
-    database::{Conflict, Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named},
-    fence::Row,
-    pool_state::PoolState,
+use crate::{
+    background::clock::Tick,
+    error::code::my,
+    store::mysql::Hex,
+    sync::Mutex,
+    transaction::{
+        driver::{Conflict, Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named},
+        fence::Row,
+        pool::state::PoolState,
+    },
 };
-use crate::{background::clock::Tick, error::code::my, store::mysql::Hex, sync::Mutex};
 
 mod abort;
 mod conflict;

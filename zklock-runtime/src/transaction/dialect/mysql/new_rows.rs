@@ -20,11 +20,12 @@ use super::{
     settings::locks_gaps,
     snapshot::MARKER,
 };
-use crate::error::code::my;
-use crate::transaction::{
-    fence::{CLOSED, FenceTable, Row, list::ROWS_PER_MESSAGE, unused},
-    row_wait::Creation,
-    second_connection::{self, IfPoolIsFull},
+use crate::{
+    error::code::my,
+    transaction::{
+        fence::{CLOSED, FenceTable, Row, list::ROWS_PER_MESSAGE, row_wait::Creation, unused},
+        pool::second_connection::{self, IfPoolIsFull},
+    },
 };
 
 /// Commits the missing `rows` on a second connection from `pool`, if that pool leads to the database of

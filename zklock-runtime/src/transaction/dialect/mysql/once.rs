@@ -10,12 +10,15 @@ use super::{
     message::{NO_SNAPSHOT_CHECK, reply},
     snapshot::MARKER,
 };
-use crate::transaction::{
-    database::Driver,
-    fence::Row,
-    once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
+use crate::{
+    error::code::my,
+    store::mysql::SETTINGS,
+    transaction::{
+        driver::Driver,
+        fence::Row,
+        once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
+    },
 };
-use crate::{error::code::my, store::mysql::SETTINGS};
 
 impl Records for MySql {
     // The keys are binary, because every collation treats some distinct strings as equal. Times are

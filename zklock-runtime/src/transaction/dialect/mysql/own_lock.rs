@@ -34,9 +34,9 @@ use crate::{
         sql::numbers,
     },
     transaction::{
-        database::{Driver, GUARD},
+        driver::{Driver, GUARD},
         fence::{Row, Stored},
-        own_lock::{Attempt, OwnLock, TakeOutcome, Target},
+        own::own_lock::{Attempt, OwnLock, TakeOutcome, Target},
     },
 };
 

@@ -15,8 +15,9 @@ use super::{
 };
 use crate::{
     error::code::my,
-    transaction::{
-        fence::{Row, list::ROWS_PER_MESSAGE},
+    transaction::fence::{
+        Row,
+        list::ROWS_PER_MESSAGE,
         row_wait::{Creation, RowLocks},
     },
 };

@@ -9,7 +9,7 @@
 
 use std::fmt::Write;
 
-use crate::transaction::database::Limits;
+use crate::transaction::driver::Limits;
 
 /// Restores the session variables that [`set_limits`] changed.
 pub(super) const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock_lock_wait, \

@@ -20,7 +20,7 @@ use super::{
     message::{NO_SNAPSHOT_CHECK, Reply, replies},
 };
 use crate::transaction::{
-    database::{ReadCounters, Visibility},
+    driver::{ReadCounters, Visibility},
     fence::{Row, list::ROWS_PER_MESSAGE},
 };
 

@@ -12,7 +12,7 @@ use crate::{
     error::code::pg,
     store::postgres::signal::{Delivery, Signal},
     transaction::{
-        database::{Abort, CommitOutcome, Options},
+        driver::{Abort, CommitOutcome, Options},
         fence::{FenceTable, Row, Stored},
     },
 };
@@ -210,7 +210,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::transaction::database::Driver;
+    use crate::transaction::driver::Driver;
 
     /// A pooler gives the backend to another client when the transaction ends, so no setting may
     /// outlive the transaction.

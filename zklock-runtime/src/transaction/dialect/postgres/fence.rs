@@ -18,7 +18,7 @@ use crate::{
     store::postgres::statements::check_none_left,
     transaction::{
         fence::{CLOSED, FLOOR, FenceTable, Old, Row, Stored, next_page},
-        tables::TABLE,
+        pool::tables::TABLE,
     },
 };
 

@@ -33,11 +33,11 @@ use crate::{
     },
     token::FencingToken,
     transaction::{
-        database::GUARD,
-        function::{Arguments, Called, Version},
+        driver::GUARD,
+        fence::function::{Arguments, Called, Version},
         once::{Claimed, Records},
-        own_lock::{Attempt, TakeOutcome, Target},
-        tables::TABLE,
+        own::own_lock::{Attempt, TakeOutcome, Target},
+        pool::tables::TABLE,
     },
 };
 

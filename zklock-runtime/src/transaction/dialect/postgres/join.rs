@@ -19,7 +19,7 @@ use super::{
 };
 use crate::transaction::{
     fence::{FenceTable, Row},
-    second_connection,
+    pool::second_connection,
 };
 
 /// Writes the holder's token to its fence row. Returns `false` if the row is missing or rejects the

@@ -9,7 +9,7 @@ use std::{fmt::Write, time::Duration};
 
 use sqlx::PgConnection;
 
-use crate::transaction::database::Limits;
+use crate::transaction::driver::Limits;
 
 /// The timeout settings, each with the index of its value in `PendingLimits::values`.
 /// `transaction_timeout` exists from PostgreSQL 17.
@@ -88,10 +88,12 @@ mod tests {
     use crate::{
         token::Ensemble,
         transaction::{
-            database::Driver,
-            fence::Row,
-            function::{Arguments, Version},
-            tables::TABLE,
+            driver::Driver,
+            fence::{
+                Row,
+                function::{Arguments, Version},
+            },
+            pool::tables::TABLE,
         },
     };
 

@@ -56,13 +56,12 @@ use crate::{
     sync::Mutex,
     transaction::{
         Isolation,
-        database::{
-            Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named, roll_back_all, unwind,
+        driver::{Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named, roll_back_all, unwind},
+        fence::{
+            Row,
+            function::{Arguments, Called, Version},
         },
-        fence::Row,
-        function::{Arguments, Called, Version},
-        pool_state::PoolState,
-        tables::Found,
+        pool::{state::PoolState, tables::Found},
     },
 };
 

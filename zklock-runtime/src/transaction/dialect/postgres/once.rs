@@ -15,7 +15,7 @@ use crate::{
     error::code::pg,
     transaction::{
         DynTransaction, SqlError, UNFINISHED,
-        database::{Driver, GUARD},
+        driver::{Driver, GUARD},
         fence::Row,
         once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
     },

@@ -7,9 +7,9 @@ use super::function::{self, Reply};
 use crate::{
     error::code::{code, pg},
     transaction::{
-        database::{Driver, Limits},
-        function::{Arguments, Called},
-        own_lock::{Attempt, OwnLock, TakeOutcome},
+        driver::{Driver, Limits},
+        fence::function::{Arguments, Called},
+        own::own_lock::{Attempt, OwnLock, TakeOutcome},
     },
 };
 

@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, raw
 use super::{fence::Text, join};
 use crate::{
     error::code::pg,
-    transaction::{fence::Row, row_wait::RowLocks},
+    transaction::fence::{Row, row_wait::RowLocks},
 };
 
 impl RowLocks for Postgres {

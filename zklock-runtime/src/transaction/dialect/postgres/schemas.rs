@@ -17,7 +17,7 @@ use super::{
 };
 use crate::transaction::{
     fence::Row,
-    tables::{Found, ONCE_TABLE, TABLE},
+    pool::tables::{Found, ONCE_TABLE, TABLE},
 };
 
 /// An SQL condition that is true if several schemas have lock tables or a fence table.

@@ -10,7 +10,7 @@ use sqlx::{PgConnection, Row as _, raw_sql};
 
 use super::row_wait::{self, RowState};
 use crate::transaction::{
-    database::{ReadCounters, Visibility},
+    driver::{ReadCounters, Visibility},
     fence::Row,
 };
 

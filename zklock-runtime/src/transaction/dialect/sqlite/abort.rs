@@ -6,7 +6,7 @@ use sqlx::{ConnectOptions, Connection, Sqlite, raw_sql};
 
 use super::Identity;
 use crate::transaction::{
-    database::{Abort, CommitOutcome, Driver, Options},
+    driver::{Abort, CommitOutcome, Driver, Options},
     fence::{FenceTable, Row},
 };
 

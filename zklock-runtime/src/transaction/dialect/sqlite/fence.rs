@@ -4,7 +4,7 @@ use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query, query_as, raw_sql};
 
 use super::Identity;
 use crate::transaction::{
-    database::Driver,
+    driver::Driver,
     fence::{FLOOR, FenceTable, Old, Row, Stored, next_page},
 };
 

@@ -46,9 +46,9 @@ use crate::{
     error::code::{code, sqlite},
     sync::Mutex,
     transaction::{
-        database::{Driver, GUARD, Limits, MayRun, Options, is_named},
+        driver::{Driver, GUARD, Limits, MayRun, Options, is_named},
         fence::Row,
-        pool_state::PoolState,
+        pool::state::PoolState,
     },
 };
 
@@ -295,9 +295,11 @@ mod tests {
 
     use super::*;
     use crate::transaction::{
-        create_table::{Table, create_table},
         fence::FenceTable,
-        tables::TABLE,
+        pool::{
+            create_table::{Table, create_table},
+            tables::TABLE,
+        },
     };
 
     /// Polls `future` once so that it sends its command, and drops it without waiting for the

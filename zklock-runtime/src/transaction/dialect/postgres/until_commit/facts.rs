@@ -2,7 +2,7 @@
 //! without a further round trip.
 
 use super::{Context, function::Arguments};
-use crate::{kind::Kind, transaction::caveats::Caveat};
+use crate::{kind::Kind, transaction::pool::caveats::Caveat};
 
 /// What the transaction was like before the call. All fields are false if the call did not query
 /// them, because they could not lead to a warning.

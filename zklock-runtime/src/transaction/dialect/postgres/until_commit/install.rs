@@ -13,7 +13,7 @@ use crate::{
     transaction::{
         Databases, DynTransaction, SqlError,
         dialect::postgres::schemas::find_tables_sql,
-        tables::{ONCE_TABLE, TABLE},
+        pool::tables::{ONCE_TABLE, TABLE},
     },
 };
 

@@ -29,7 +29,7 @@ use crate::{
     store::sql::tls::lacks_tls,
     transaction::{
         DynTransaction, SqlError,
-        caveats::{Caveat, Caveats},
+        pool::caveats::{Caveat, Caveats},
     },
 };
 

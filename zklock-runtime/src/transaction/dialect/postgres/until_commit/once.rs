@@ -12,7 +12,8 @@ use super::{super::plans::FRESH_PLAN, from_json, outside, unexpected_reply};
 use crate::{
     error::code::pg,
     transaction::{
-        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, once::CLAIM_TRIES, tables::ONCE_TABLE,
+        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, once::CLAIM_TRIES,
+        pool::tables::ONCE_TABLE,
     },
 };
 

@@ -1,0 +1,514 @@
+//! The `Driver` trait that each dialect implements, and helpers for sqlx's nested transactions.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use sqlx::{Connection, Transaction};
+use sqlx_core::transaction::TransactionManager;
+use uuid::Uuid;
+
+use super::{
+    Isolation,
+    fence::{
+        FenceTable, Row,
+        function::{Arguments, Called, Version},
+        row_wait::RowLocks,
+    },
+    once::Records,
+    pool::{state::PoolState, tables::Found},
+};
+
+/// The connect options of a `DB` pool.
+pub(crate) type Options<DB> = <<DB as sqlx::Database>::Connection as Connection>::Options;
+
+/// A callback that returns whether a statement may keep running. SQLite calls it from its worker
+/// thread.
+pub(crate) type MayRun = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// The name of the guard savepoint, which is set after BEGIN and released just before COMMIT. A
+/// successful release proves that neither the body nor the server ended the transaction in between.
+pub(crate) const GUARD: &str = "zklock_guard";
+
+/// The reason why the database has rolled back a whole transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only InnoDB does so"))]
+pub enum Conflict {
+    Deadlock,
+    /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
+    RowChanged,
+    /// The last statement was a failed rollback to a savepoint, whose error has overwritten the cause.
+    /// The body may have written before that statement, so the outcome is unknown.
+    Unconfirmed,
+}
+
+impl Conflict {
+    pub(crate) fn is_confirmed(self) -> bool {
+        self != Self::Unconfirmed
+    }
+}
+
+/// The future of a database operation, which may move between threads.
+pub trait SqlFuture<T>: Future<Output = sqlx::Result<T>> + Send {}
+
+impl<T, F: Future<Output = sqlx::Result<T>> + Send> SqlFuture<T> for F {}
+
+/// A database on which zklock can run a transaction: `sqlx::Postgres`, `sqlx::MySql` or
+/// `sqlx::Sqlite`, with the feature `postgres`, `mysql` or `sqlite`. This trait is sealed.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not known to be a database that zklock supports",
+    note = "name `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, and turn on zklock's feature of that name",
+    note = "in a generic function, add the bound `{Self}: zklock::Database`"
+)]
+pub trait Database: Driver + Abort + FenceTable + Records + RowLocks {}
+
+#[diagnostic::do_not_recommend]
+impl<DB: Driver + Abort + FenceTable + Records + RowLocks> Database for DB {}
+
+/// The transaction operations that differ between databases. Methods return plain sqlx errors,
+/// which the shared code classifies with the `is_*` methods.
+pub trait Driver: sqlx::Database {
+    /// The data needed to find a transaction from another connection, in order to abort it or look
+    /// up its outcome.
+    type Identity: fmt::Debug + Send + Sync + 'static;
+
+    /// The SQL that creates the fence table.
+    const FENCE_TABLE: &'static str;
+
+    /// Whether sqlx's count of nested transactions is always up to date. If this is `false`, call
+    /// [`settle`](Self::settle) before reading the count.
+    const DEPTH_IS_CURRENT: bool = true;
+
+    /// Whether the database runs in this process, as SQLite does. Such a database differs in three
+    /// ways:
+    ///
+    /// - sqlx itself rolls back a cancelled BEGIN.
+    /// - Another connection cannot abort a transaction. zklock can only interrupt the running
+    ///   statement, and wait for the call to roll back.
+    /// - Closing the last connection can destroy an in-memory database.
+    const IN_PROCESS: bool = false;
+
+    /// Whether a failed statement or DDL can end the transaction, so that later statements are
+    /// autocommitted.
+    const ENDS_SILENTLY: bool = true;
+
+    /// Whether a conflict with another transaction rolls back the whole transaction, with its savepoints.
+    const ENDS_ON_CONFLICT: bool = false;
+
+    /// Whether a transaction can overwrite a row that has changed since its snapshot.
+    const OVERWRITES_NEWER_ROWS: bool = false;
+
+    /// Whether the server's time limits can cover a whole transaction, and not only each statement and pause.
+    const LIMITS_TOTAL_TIME: bool = false;
+
+    /// Whether `CREATE TABLE` can run inside a transaction without committing it, and is rolled
+    /// back with it.
+    const TRANSACTIONAL_DDL: bool = false;
+
+    /// Whether the database allows only one write transaction at a time. A nested second
+    /// transaction would then deadlock with the outer one.
+    const ONE_WRITER: bool = false;
+
+    /// Whether a rollback always undoes every write. If not, call
+    /// [`has_undone_all`](Self::has_undone_all) after the rollback.
+    const UNDOES_ALL: bool = true;
+
+    /// Whether zklock has a database function that does the work between BEGIN and the body.
+    const HAS_FUNCTION: bool = false;
+
+    /// Runs the statements in `text`, which create a table and its indexes.
+    fn execute_ddl(connection: &mut Self::Connection, text: String) -> impl SqlFuture<()>;
+
+    /// Returns the version of zklock's function that this connection can call in the schema of
+    /// `fence_table`, if any. With `migrate`, a missing function is created if possible.
+    fn find_function(
+        _connection: &mut Self::Connection,
+        _fence_table: &str,
+        _migrate: bool,
+    ) -> impl SqlFuture<Option<Version>> {
+        async { Ok(None) }
+    }
+
+    /// Calls zklock's function, as the first statement after a BEGIN with `calls_function`.
+    fn call_function(
+        _connection: &mut Self::Connection,
+        _identity: &Self::Identity,
+        _arguments: Arguments<'_>,
+    ) -> impl SqlFuture<Called> {
+        async { Ok(Called::Missing) }
+    }
+
+    /// Finds the schemas of zklock's tables along `search_path`, or along the connection's own
+    /// search path if that is `None`. Returns `None` on databases that have no search path.
+    fn find_tables(
+        _connection: &mut Self::Connection,
+        _search_path: Option<&str>,
+    ) -> impl SqlFuture<Option<Found>> {
+        async { Ok(None) }
+    }
+
+    /// Returns whether the transaction must begin again, because its snapshot is older than a database
+    /// lock that it has taken for `rows`. If so, the next `begin` takes those locks first.
+    fn must_lock_first<'r>(_identity: &Self::Identity, _rows: impl Iterator<Item = &'r Row>) -> bool {
+        false
+    }
+
+    /// Returns whether the connection's search path has been changed since login.
+    fn has_custom_search_path(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
+    /// Creates the identity of a transaction that is about to begin on the pool of `state`.
+    fn identity(writer: Uuid, may_run: MayRun, state: &Arc<PoolState>) -> Self::Identity;
+
+    /// Runs BEGIN, and applies the time limits and isolation level. It also sets the `GUARD`
+    /// savepoint, which later shows whether the transaction is still open. If this fails or is
+    /// cancelled, the connection must be closed.
+    fn begin(
+        connection: &mut Self::Connection,
+        identity: &Self::Identity,
+        limits: Limits,
+    ) -> impl SqlFuture<()>;
+
+    /// Writes the holder's fencing token to the path's fence row, as the transaction's first
+    /// statement. Returns `false` if the row is missing or rejects the token.
+    ///
+    /// `identity` is `None` if the call has joined its caller's transaction, because zklock never
+    /// aborts such a transaction from another connection.
+    fn advance(
+        connection: &mut Self::Connection,
+        identity: Option<&Self::Identity>,
+        row: &Row,
+    ) -> impl SqlFuture<bool>;
+
+    /// Advances an additional fence row, for a call that locks several paths. Returns `false` if
+    /// the row is missing or rejects our token.
+    fn advance_another(
+        connection: &mut Self::Connection,
+        identity: &Self::Identity,
+        row: &Row,
+    ) -> impl SqlFuture<bool> {
+        Self::advance(connection, Some(identity), row)
+    }
+
+    /// Writes the holder's fencing token to the fence row, for a call that has joined its caller's
+    /// transaction. Returns `None` if the row is missing or rejects the token. Otherwise returns
+    /// whether the transaction's snapshot includes what the previous holder committed.
+    ///
+    /// The lock times out after `remaining`, and `pool` probably leads to the same database.
+    fn advance_joined(
+        connection: &mut Self::Connection,
+        row: &Row,
+        _remaining: Option<Duration>,
+        _pool: Option<&sqlx::Pool<Self>>,
+        _state: &PoolState,
+    ) -> impl SqlFuture<Option<Visibility>> {
+        async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
+    }
+
+    /// Returns whether the transaction may read from an old snapshot, and commit a result that no serial order
+    /// of the transactions could give.
+    fn may_read_stale_data(_identity: &Self::Identity) -> bool {
+        false
+    }
+
+    /// Waits for the transactions that have written `rows`, and returns whether the snapshot includes their
+    /// commits. This writes nothing.
+    fn compare_snapshot(_connection: &mut Self::Connection, _rows: &[&Row]) -> impl SqlFuture<Visibility> {
+        async { Ok(Visibility::Current) }
+    }
+
+    /// Returns whether the transaction may have read from its snapshot since the read counters in
+    /// `since` were recorded. This is called when the snapshot is known to be older than a lock.
+    fn has_read(_connection: &mut Self::Connection, _since: ReadCounters) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
+    /// Looks up the data that another connection needs in order to abort this transaction, and
+    /// stores it in `identity`. This is the first statement of a transaction that has no fence row
+    /// to advance.
+    fn identify(connection: &mut Self::Connection, identity: &Self::Identity) -> impl SqlFuture<()>;
+
+    /// Releases the savepoint that was set right after BEGIN, as the last step before COMMIT. This
+    /// fails if the user's function has ended the transaction, because the savepoint is then gone.
+    ///
+    /// COMMIT must be sent only after the reply to this check has arrived. Otherwise, if the
+    /// connection broke, zklock could not tell whether it had committed the transaction itself or
+    /// the user's function had committed it earlier.
+    fn release_guard(
+        connection: &mut Self::Connection,
+        identity: &Self::Identity,
+        remaining: Option<Duration>,
+    ) -> impl SqlFuture<()>;
+
+    /// Runs `ROLLBACK TO SAVEPOINT`, which also recovers a transaction that failed after the
+    /// savepoint was set.
+    fn return_to(connection: &mut Self::Connection, savepoint: &str) -> impl SqlFuture<()>;
+
+    /// Returns whether `error` says that `savepoint` does not exist, or that no transaction is
+    /// open. An empty name matches any savepoint.
+    fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool;
+
+    /// Interrupts the running statement of an in-process database. Does nothing on other databases.
+    fn interrupt(_identity: &Self::Identity) {}
+
+    /// Removes the connection's interrupt handler, so that later statements such as ROLLBACK run to
+    /// completion.
+    fn clear_interrupt(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
+    /// Waits until the connection has processed all queued commands.
+    fn settle(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
+    /// Returns whether the rollback that just ran undid every write. Writes to non-transactional
+    /// tables cannot be undone.
+    fn has_undone_all(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
+        async { Ok(true) }
+    }
+
+    /// Returns the conflict that has ended the transaction, if the connection's last error shows one.
+    /// Call this only after `return_to` has found a savepoint gone.
+    fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Conflict>> {
+        async { Ok(None) }
+    }
+
+    /// Begins a read-only transaction with the given savepoint, in place of one that has ended. While that
+    /// transaction is open, [`last_conflict`](Self::last_conflict) returns the given conflict.
+    fn replace_transaction(
+        _connection: &mut Self::Connection,
+        _conflict: Conflict,
+        _savepoint: Option<&str>,
+    ) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
+    /// Sends a bare ROLLBACK, regardless of sqlx's transaction depth.
+    fn plain_rollback(connection: &mut Self::Connection) -> impl SqlFuture<()>;
+
+    /// Rolls back the transaction and all nested ones, in any state of the connection. `Ok`
+    /// means that no transaction is open and no unread reply is left for the connection's next
+    /// user.
+    fn roll_back(connection: &mut Self::Connection) -> impl SqlFuture<()> {
+        roll_back_all::<Self>(connection)
+    }
+
+    /// Restores the session settings that `begin` changed. Call this after the transaction has
+    /// ended.
+    fn restore(_connection: &mut Self::Connection, _identity: &Self::Identity) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
+    /// Sets a savepoint in the caller's transaction. Cancelling this future does not affect that
+    /// transaction.
+    fn savepoint(connection: &mut Self::Connection) -> impl SqlFuture<()> {
+        Self::TransactionManager::begin(connection, None)
+    }
+
+    /// Releases sqlx's innermost savepoint, named `savepoint`. Its work becomes part of the
+    /// enclosing transaction.
+    ///
+    /// If the caller is dropped during the release, sqlx still rolls back to that name. The
+    /// rollback would fail the next statement, or hit an older savepoint of the same name. This
+    /// method therefore sets a new, empty savepoint with that name, which
+    /// [`pop_savepoint`](Self::pop_savepoint) removes later. SQLite needs no new savepoint, because
+    /// sqlx handles the case there.
+    fn release(connection: &mut Self::Connection, savepoint: &str) -> impl SqlFuture<()>;
+
+    /// Discards the innermost savepoint, and lowers sqlx's transaction depth by one. Call this only
+    /// if nothing has been written since that savepoint was set or rolled back to.
+    fn pop_savepoint(connection: &mut Self::Connection, savepoint: &str) -> impl SqlFuture<()>;
+
+    /// Begins a `sqlx::Transaction` nested in the open transaction. As far as sqlx allows,
+    /// cancelling this future does not affect the enclosing transactions.
+    fn nested(connection: &mut Self::Connection) -> impl SqlFuture<Transaction<'_, Self>> {
+        Transaction::begin(connection, None)
+    }
+
+    /// Returns whether an abort by [`Abort::stop`] found zklock's transaction still open and
+    /// rolled it back. If so, none of the transaction's writes were committed, even if its own
+    /// connection could not confirm the rollback.
+    fn is_undone(_identity: &Self::Identity) -> bool {
+        false
+    }
+
+    /// Returns whether [`identify`](Self::identify) found that the connection accepts no writes.
+    fn is_read_only(_identity: &Self::Identity) -> bool {
+        false
+    }
+
+    /// Returns whether two sets of connect options name the same database, judging by the options
+    /// alone. Returns `false` if in doubt.
+    fn is_same_address(one: &Options<Self>, other: &Options<Self>) -> bool;
+
+    /// Returns whether two transactions run in the same database, according to what their servers
+    /// reported. Returns `false` if one of the servers has not reported that yet.
+    fn is_same_database(_one: &Self::Identity, _other: &Self::Identity) -> bool {
+        false
+    }
+
+    /// Returns whether this error from COMMIT proves that nothing was committed. List only errors
+    /// that the server cannot raise after the commit. After any other, zklock looks the outcome up.
+    fn is_refusal(error: &sqlx::Error) -> bool;
+
+    /// Returns whether the error is a deadlock or serialization failure, after which the
+    /// transaction may be retried.
+    fn is_conflict(error: &sqlx::Error) -> bool;
+
+    /// Returns whether the error says that the fence table does not exist.
+    fn is_missing_table(error: &sqlx::Error) -> bool;
+
+    /// Returns whether the error says that this user may not create tables, so that retrying is
+    /// pointless. A temporarily read-only server does not count, because a failover may replace it.
+    fn is_forbidden(error: &sqlx::Error) -> bool;
+}
+
+/// The operations on a transaction that run on a separate connection.
+pub trait Abort: Driver {
+    /// Cancels the transaction's running statement from a separate connection, and leaves the
+    /// transaction open. The cancellation may arrive late and hit another statement, so the
+    /// transaction's connection must not return to the pool afterwards.
+    fn cancel(_options: &Options<Self>, _identity: &Self::Identity) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
+    /// Aborts the transaction from a separate connection. Returns `true` if it is confirmed to have
+    /// ended, or can no longer have any effect. Failing to find the transaction is not a
+    /// confirmation.
+    fn stop(options: &Options<Self>, identity: &Self::Identity, row: Option<&Row>) -> impl SqlFuture<bool>;
+
+    /// Waits for the transaction to end, and looks up from a separate connection whether it
+    /// committed. Returns `None` if it is not even certain that the transaction has ended.
+    fn resolve(
+        options: &Options<Self>,
+        identity: &Self::Identity,
+        row: &Row,
+    ) -> impl SqlFuture<Option<CommitOutcome>>;
+}
+
+/// The settings that BEGIN applies to a transaction.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL needs all fields"))]
+pub struct Limits {
+    /// The time until the lock times out, or `None` if it has no timeout.
+    pub(crate) remaining: Option<Duration>,
+    /// The extra time after the lock's timeout in which zklock rolls the transaction back.
+    pub(crate) grace: Duration,
+    pub(crate) isolation: Option<Isolation>,
+    /// Whether the next statement advances a fence row.
+    pub(crate) fenced: bool,
+    /// Whether the next statement calls zklock's database function, and then sets the savepoint.
+    pub(crate) calls_function: bool,
+    /// How long to wait for the transaction that has locked the fence row, if less than `remaining`.
+    pub(crate) row_wait: Option<Duration>,
+}
+
+impl Limits {
+    /// Returns the time until the lock times out, in milliseconds, for use as a timeout in the
+    /// database. The value is rounded up so that zklock's own timeout, which gives a clearer error,
+    /// fires first.
+    pub(crate) fn millis(&self) -> Option<u64> {
+        self.remaining.map(rounded_up)
+    }
+
+    /// Returns the time until the lock times out plus the grace period, in milliseconds. This is
+    /// the value for database timeouts that close the connection. They must fire after zklock's own
+    /// rollback, because a rollback cannot be confirmed on a closed connection.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn last_millis(&self) -> Option<u64> {
+        self.remaining.map(|remaining| rounded_up(remaining.saturating_add(self.grace)))
+    }
+}
+
+fn rounded_up(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
+}
+
+/// Whether a transaction's snapshot includes what the previous holder of a lock committed. This
+/// matters when a nested call acquires the lock after the transaction has begun.
+#[derive(Clone, Copy, Debug)]
+pub enum Visibility {
+    /// The snapshot includes everything committed under the lock, or the database itself rejects
+    /// writes based on older data.
+    Current,
+    /// The snapshot was taken before the previous holder committed.
+    Stale(ReadCounters),
+}
+
+/// A connection's read counters at one moment, used to detect later reads from a stale snapshot.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL needs all fields"))]
+pub struct ReadCounters {
+    pub(crate) selects: u64,
+    /// The id of the most recent statement in `SHOW PROFILES`.
+    pub(crate) last: u32,
+}
+
+/// The outcome of a transaction whose COMMIT got no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommitOutcome {
+    /// The transaction was committed.
+    Committed,
+    /// The transaction was not committed, and can no longer be.
+    NotCommitted,
+    /// The transaction has ended and shows no commit, but the server has non-transactional tables.
+    /// Any writes to them have survived.
+    MaybePartial,
+    /// The transaction has ended, but nothing shows whether it committed.
+    Unknown,
+}
+
+impl Isolation {
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn sql(self) -> &'static str {
+        match self {
+            Self::ReadUncommitted => "READ UNCOMMITTED",
+            Self::ReadCommitted => "READ COMMITTED",
+            Self::RepeatableRead => "REPEATABLE READ",
+            Self::Serializable => "SERIALIZABLE",
+        }
+    }
+}
+
+/// Rolls back one nesting level at a time until no transaction is open.
+pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
+    let depth = DB::TransactionManager::get_transaction_depth(connection);
+    // A cancelled statement may still have an error pending, which arrives in place of the
+    // rollback's reply. Allow extra attempts for that.
+    let mut tries = depth + 2;
+    loop {
+        // If sqlx believes that no transaction is open, its `rollback` sends nothing. Its count can
+        // be wrong, so send a plain ROLLBACK in that case.
+        let rolled_back = match DB::TransactionManager::get_transaction_depth(connection) {
+            0 => DB::plain_rollback(connection).await,
+            _ => DB::TransactionManager::rollback(connection).await,
+        };
+        match rolled_back {
+            Ok(()) if DB::TransactionManager::get_transaction_depth(connection) == 0 => return Ok(()),
+            Err(error @ sqlx::Error::Database(_)) if tries == 0 => return Err(error),
+            Ok(()) | Err(sqlx::Error::Database(_)) => tries = tries.saturating_sub(1),
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Queues a rollback of every nested transaction deeper than `depth`. The user's function may have
+/// leaked or cancelled such transactions.
+///
+/// Returns whether sqlx's transaction depth is now at most `depth`. If it is not, the caller must
+/// not roll back to an outer savepoint, because sqlx would keep counting the nested transactions.
+pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize) -> bool {
+    if DB::DEPTH_IS_CURRENT {
+        for _ in depth..DB::TransactionManager::get_transaction_depth(connection) {
+            DB::TransactionManager::start_rollback(connection);
+        }
+    }
+    DB::TransactionManager::get_transaction_depth(connection) <= depth
+}
+
+/// Returns whether the server's `message` names `savepoint`, and not a longer name:
+/// `_sqlx_savepoint_1` must not match `_sqlx_savepoint_10`.
+pub(crate) fn is_named(message: &str, savepoint: &str) -> bool {
+    let goes_on = |rest: &str| rest.starts_with(|next: char| next.is_ascii_digit());
+    message.match_indices(savepoint).any(|(at, name)| !goes_on(&message[at + name.len()..]))
+}

@@ -1,0 +1,120 @@
+//! Decides whether a fenced transaction starts with zklock's database function.
+//!
+//! On PostgreSQL, one function does the work between BEGIN and the body. The function is optional:
+//! without it, calls get their locks from the queue, and plain statements advance the fence row. Both
+//! ways write the same rows, so the function may appear or vanish at any time.
+
+use std::time::Duration;
+
+use super::Row;
+use crate::{
+    background::clock::Tick,
+    transaction::{
+        Isolation,
+        driver::Database,
+        once::{Claimed, Once},
+        pool::{create_table::NotReady, state::PoolState, tables::Function},
+    },
+};
+
+/// How long a pool does without the function before zklock looks for it again.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// The definition of the function that a database has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
+    /// The function of release 0.1.2, in a database that may not be migrated. It locks only one path
+    /// and cannot wait.
+    First,
+    /// The function of release 0.1.3. It does not report a transaction whose `now()` is earlier than
+    /// that of the previous holder.
+    Second,
+    Current,
+}
+
+/// The fence row that the function writes, and the `once` record that is inserted after it.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has the function"))]
+pub struct Arguments<'a> {
+    pub(crate) version: Version,
+    pub(crate) row: &'a Row,
+    /// The name of the `zklock_once` table and the key to claim, if the call has `once`.
+    pub(crate) once: Option<(&'a str, &'a Once)>,
+}
+
+/// The outcome of calling the function. Unless the function ran, the transaction must be rolled back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Called {
+    /// The function ran. For a call without `once`, `First` means that the fence row was advanced.
+    Ran(Claimed),
+    /// The fence row was not advanced. It may be missing, because the function cannot create it at
+    /// REPEATABLE READ or SERIALIZABLE.
+    HasSnapshot,
+    /// The function no longer exists, or this role may not call it.
+    Missing,
+    /// The connection's search path has changed, so the function would not find the pool's tables.
+    Elsewhere,
+}
+
+impl PoolState {
+    /// Returns the version of the function that transactions on the pool can call, if any. If that is
+    /// not known, this looks for the function and creates it if necessary. No transaction may be open
+    /// on `connection`.
+    pub(crate) async fn function<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        row: &Row,
+    ) -> Result<Option<Version>, NotReady> {
+        if !DB::HAS_FUNCTION || self.lacks_function() {
+            return Ok(None);
+        }
+        if let Function::Present { version, .. } = self.tables.function() {
+            return Ok(Some(version));
+        }
+        // The function needs the fence table and its floor row, whose token new rows start with. Do
+        // not create the path's own row. The caller may not have the lock yet, and would wait for a
+        // holder that has inserted that row.
+        self.forget_row(row);
+        self.prepare_row::<DB>(connection, &Row { key: row.floor.clone(), ..row.clone() }).await?;
+        let version = match DB::find_function(connection, &row.table, self.common.migrates).await {
+            Ok(version) => version,
+            Err(sqlx::Error::Database(_)) => None,
+            Err(error) => return Err(NotReady::Failed(error)),
+        };
+        let present = |version| Function::Present { version, has_snapshot: false };
+        self.tables.set_function(version.map_or_else(absent, present));
+        Ok(version)
+    }
+
+    /// Returns whether the function was recently found to be unusable on the pool.
+    pub(crate) fn lacks_function(&self) -> bool {
+        matches!(self.tables.function(), Function::AbsentUntil(retry) if Tick::now() < retry)
+    }
+
+    /// Returns whether a transaction on the pool at the level `isolation` is known to use one snapshot
+    /// for all its statements. The function cannot create a fence row in such a transaction.
+    pub(crate) fn has_snapshot(&self, isolation: Option<Isolation>) -> bool {
+        match isolation {
+            Some(level) => matches!(level, Isolation::RepeatableRead | Isolation::Serializable),
+            None => matches!(self.tables.function(), Function::Present { has_snapshot: true, .. }),
+        }
+    }
+
+    /// Records what a call of the function has revealed about the pool.
+    pub(crate) fn record_call(&self, called: Called) {
+        match called {
+            Called::Ran(_) => {}
+            Called::HasSnapshot => {
+                if let Function::Present { version, .. } = self.tables.function() {
+                    self.tables.set_function(Function::Present { version, has_snapshot: true });
+                }
+            }
+            Called::Missing => self.tables.set_function(Function::Unknown),
+            Called::Elsewhere => self.tables.set_function(absent()),
+        }
+    }
+}
+
+fn absent() -> Function {
+    Function::AbsentUntil(Tick::now() + RETRY_AFTER)
+}

@@ -1,0 +1,140 @@
+//! Lets a waiting call check its fence rows on a pooled connection, before the call has begun its own
+//! transaction.
+
+use std::{sync::Arc, time::Duration};
+
+use sqlx::Pool;
+use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
+use uuid::Uuid;
+
+use super::Row;
+use crate::{
+    hold::Hold,
+    transaction::{
+        BoxFuture, Database, PoolStates,
+        pool::{
+            self,
+            run_to_completion::RunToCompletion,
+            second_connection::{self, IfPoolIsFull},
+            state::PoolState,
+        },
+    },
+};
+
+/// How long a check waits for a connection. The call has a grant or a deadline, and can check again later.
+const CONNECTION_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// How long a check waits for the server.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many rows of a list [`last_writer`] reads. Each row takes a round trip.
+const MOST_WRITERS: usize = 8;
+
+/// Returns `false` if another transaction still has a fence row of `hold` after `limit`, and `None` if the check
+/// has failed. The call need not hold its lock.
+pub(crate) async fn are_free<DB: Database>(
+    pool: &Pool<DB>,
+    states: &PoolStates,
+    hold: &Arc<Hold>,
+    limit: Duration,
+) -> Option<bool> {
+    let (rows, is_shared) = (rows(hold, &states.of(pool)), hold.kind().is_shared());
+    on_connection(pool, move |connection| {
+        Box::pin(async move { check::<DB>(connection, &rows, is_shared, limit).await })
+    })
+    .await
+}
+
+/// Returns the fence rows for which a call under `hold` waits. A reader inside a writer does not wait, because
+/// that writer's own transaction may have locked the row.
+pub(crate) fn rows(hold: &Arc<Hold>, state: &PoolState) -> Vec<Row> {
+    let table = state.tables.names().fence;
+    let parts =
+        hold.parts().iter().filter(|part| !part.kind().is_shared() || part.granted_kind().is_shared());
+    parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect()
+}
+
+/// Does the work of [`are_free`] on a connection that has no open transaction.
+pub(crate) async fn check<DB: Database>(
+    connection: &mut DB::Connection,
+    rows: &[Row],
+    is_shared: bool,
+    limit: Duration,
+) -> sqlx::Result<bool> {
+    let rows = Vec::from_iter(rows);
+    let checked = if is_shared {
+        DB::await_writers(connection, &rows, limit).await
+    } else {
+        DB::are_free(connection, &rows, limit).await
+    };
+    let are_free = match checked {
+        // The next attempt of a fenced call creates a missing table, or reports the error.
+        Err(error @ sqlx::Error::Database(_)) if !is_shared || DB::is_forbidden(&error) => true,
+        are_free => are_free?,
+    };
+    end_implicit_transaction::<DB>(connection).await.map(|()| are_free)
+}
+
+/// Runs [`last_writer`] on a connection of `pool`. `may_connect` allows a connection outside a full pool.
+pub(crate) async fn last_writer_beside<DB: Database>(
+    pool: &Pool<DB>,
+    rows: Vec<Row>,
+    may_connect: bool,
+) -> Option<Vec<u8>> {
+    let (rows, if_full) =
+        (Arc::new(rows), if may_connect { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp });
+    let read = second_connection::run(pool, if_full, Some(REPLY_TIMEOUT), move |connection| {
+        let rows = rows.clone();
+        Box::pin(async move {
+            let writer = match last_writer::<DB>(connection, &rows).await {
+                Err(sqlx::Error::Database(_)) => None,
+                writer => Some(writer?),
+            };
+            end_implicit_transaction::<DB>(connection).await.map(|()| writer)
+        })
+    });
+    read.await?
+}
+
+/// Returns a value that changes when a transaction commits one of `rows`.
+pub(crate) async fn last_writer<DB: Database>(
+    connection: &mut DB::Connection,
+    rows: &[Row],
+) -> sqlx::Result<Vec<u8>> {
+    let mut writers = Vec::new();
+    for row in &rows[..rows.len().min(MOST_WRITERS)] {
+        if let Some(stored) = DB::read_row(connection, &row.table, &row.key).await? {
+            writers.extend(stored.writer);
+        }
+    }
+    Ok(writers)
+}
+
+/// With `autocommit = 0`, every read begins a transaction on MySQL.
+async fn end_implicit_transaction<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<()> {
+    if DB::CHECK_KEEPS_LOCKS { DB::plain_rollback(connection).await } else { Ok(()) }
+}
+
+/// Returns the limit of the pool's connections on each wait at a row, if it can be read in time.
+pub(crate) async fn lock_timeout<DB: Database>(pool: &Pool<DB>) -> Option<Duration> {
+    if DB::ONE_WRITER {
+        return Some(Duration::MAX);
+    }
+    on_connection(pool, |connection| Box::pin(DB::lock_timeout(connection))).await
+}
+
+/// Runs `check` to its end even if the caller is dropped, and closes the connection if the check fails.
+async fn on_connection<DB: Database, T: Send + 'static>(
+    pool: &Pool<DB>,
+    check: impl FnOnce(&mut DB::Connection) -> BoxFuture<'_, sqlx::Result<T>> + Send + 'static,
+) -> Option<T> {
+    let runtime = Handle::try_current().ok()?;
+    let mut connection = timeout(CONNECTION_TIMEOUT, pool::acquire(pool)).await.ok()?.ok()?;
+    let run = |reply: Sender<T>| async move {
+        match timeout(REPLY_TIMEOUT, check(&mut connection)).await {
+            Ok(Ok(result)) => drop(reply.send(result)),
+            Ok(Err(_)) | Err(_) => connection.close_on_drop(),
+        }
+    };
+    RunToCompletion::new(runtime, run).await
+}

@@ -1,0 +1,157 @@
+//! Limits the wait for fence rows that an earlier holder's transaction still has locked.
+//!
+//! A transaction can outlast its lock: the application may have begun it, or its process may be
+//! paused. The next holder then finds the fence row locked. That holder waits there only briefly, so
+//! that it can give up its grant and ask again.
+
+use std::{sync::Arc, time::Duration};
+
+use sqlx::Pool;
+
+use super::Row;
+use crate::{
+    background::clock::Tick,
+    error::Error,
+    hold::Hold,
+    transaction::{
+        driver::{Driver, SqlFuture},
+        pool::NEGLIGIBLE_WAIT,
+    },
+};
+
+/// How one attempt to begin a transaction waits for its fence rows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RowWait {
+    pub(crate) limit: Duration,
+    /// Whether a row was found locked before, so that the call should check the rows before BEGIN.
+    pub(crate) was_locked: bool,
+}
+
+impl RowWait {
+    /// The wait of a call that has already found a row locked.
+    pub(crate) const AGAIN: Self = Self { limit: Duration::from_millis(5), was_locked: true };
+}
+
+/// The time that a lock had left before its call began to wait for fence rows or for a `once` key.
+pub(crate) struct TimeLeft {
+    remaining: Option<Duration>,
+    since: Tick,
+}
+
+impl TimeLeft {
+    pub(crate) fn now(hold: &Hold) -> Self {
+        Self { remaining: hold.remaining(), since: Tick::now() }
+    }
+
+    /// Notes the time left. Without `wait`, the `timeout` is what limits the wait, and keeps running.
+    pub(crate) fn of(hold: &Hold, wait: Option<RowWait>) -> Self {
+        Self { remaining: wait.and_then(|_| hold.remaining()), since: Tick::now() }
+    }
+
+    /// Checks that the lock is still held, and postpones its deadline by the time spent waiting.
+    pub(crate) fn restore(&self, hold: &Arc<Hold>) -> Result<(), Error> {
+        hold.check().map_err(|reason| hold.error(reason))?;
+        if self.remaining.is_some() && self.since.elapsed() >= NEGLIGIBLE_WAIT {
+            hold.restart(self.remaining).map_err(|reason| hold.error(reason))?;
+        }
+        Ok(())
+    }
+}
+
+/// The result of [`RowLocks::create_ahead`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "the other databases lock no gaps"))]
+pub enum Creation {
+    /// All rows exist.
+    Done,
+    /// The pool leads to another database.
+    Impossible,
+    /// Some rows may still be missing, and a later call should try again.
+    Failed,
+}
+
+/// The statements that find out whether another transaction has locked a fence row.
+pub trait RowLocks: Driver {
+    /// Whether [`are_free`](Self::are_free) keeps the rows, or the gaps of missing rows, locked until
+    /// the open transaction ends.
+    const CHECK_KEEPS_LOCKS: bool;
+
+    /// Whether a search for a missing row can lock the gap around that row, and so block other paths.
+    const LOCKS_GAPS: bool = false;
+
+    /// How long the database waits for a locked row by default. A call without a `timeout` waits for at
+    /// least this long.
+    const USUAL_WAIT: Option<Duration>;
+
+    /// Waits for up to `limit` for each transaction that has written or inserted one of `rows`.
+    /// Returns `false` if such a transaction is still open. This changes no data and no setting, and
+    /// works inside and outside a transaction.
+    fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
+
+    /// Does the same as [`are_free`](Self::are_free) for a shared lock, whose holders must not block each other.
+    /// If the fence table is missing or inaccessible, the rows count as free.
+    fn await_writers(
+        connection: &mut Self::Connection,
+        rows: &[&Row],
+        limit: Duration,
+    ) -> impl SqlFuture<bool> {
+        Self::are_free(connection, rows, limit)
+    }
+
+    /// Removes those of `rows` that are missing, if a search for them on `connection` would lock a gap. The other
+    /// arguments are those of [`create_ahead`](Self::create_ahead).
+    fn without_gaps(
+        _connection: &mut Self::Connection,
+        _pool: &Pool<Self>,
+        rows: Vec<Row>,
+        _remaining: Option<Duration>,
+    ) -> impl SqlFuture<Vec<Row>> {
+        async { Ok(rows) }
+    }
+
+    /// Returns `false` if no other transaction can be waiting for the one on `connection`. The caller must have
+    /// written nothing since `savepoint`.
+    fn may_deadlock(_connection: &mut Self::Connection, _savepoint: &str) -> impl SqlFuture<bool> {
+        async { Ok(true) }
+    }
+
+    /// Creates the missing `rows` of a joined call outside the transaction on `connection`. The call's
+    /// lock times out after `remaining`, and `pool` probably leads to the same database. `has_floor` says
+    /// that no second connection is needed for the floor row.
+    fn create_ahead(
+        _connection: &mut Self::Connection,
+        _pool: &Pool<Self>,
+        _rows: Vec<Row>,
+        _has_floor: bool,
+        _remaining: Option<Duration>,
+    ) -> impl SqlFuture<Creation> {
+        async { Ok(Creation::Impossible) }
+    }
+
+    /// Does the same as [`are_free`](Self::are_free) in a joined transaction, but may insert missing rows
+    /// to avoid locking their gaps. The caller must hold the lock.
+    fn lock_or_create(
+        connection: &mut Self::Connection,
+        rows: &[&Row],
+        limit: Option<Duration>,
+    ) -> impl SqlFuture<bool> {
+        async move {
+            let Some(limit) = limit else { return Ok(true) };
+            Self::are_free(connection, rows, limit).await
+        }
+    }
+
+    /// Advances `row` in a joined transaction if that needs no wait, which saves the call of `are_free`.
+    /// Returns `false` if the row was not advanced, for any reason.
+    fn advance_if_free(_connection: &mut Self::Connection, _row: &Row) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
+    /// Returns the limit that an operator has set for each wait at a row, or `Duration::MAX` if there is none.
+    fn lock_timeout(_connection: &mut Self::Connection) -> impl SqlFuture<Duration> {
+        async { Ok(Duration::MAX) }
+    }
+
+    /// Returns whether `error` reports the end of a wait that `Limits::row_wait` has limited.
+    fn is_wait_over(error: &sqlx::Error) -> bool;
+}

@@ -1,0 +1,451 @@
+//! Runs a call in a savepoint of the caller's transaction.
+//!
+//! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
+//! `unfenced` only reads them. `snapshot` detects outdated reads by calls that use the outer connection without a savepoint.
+//! `conflict` recognizes a transaction that the database has already rolled back, and `sql_transaction` adapts the
+//! transactions of other libraries for `until_commit`.
+
+pub(crate) mod conflict;
+pub(crate) mod snapshot;
+pub(super) mod sql_transaction;
+pub(super) mod stale_read;
+mod start;
+mod unfenced;
+
+use std::{sync::Arc, time::Duration};
+
+use sqlx::{Pool, Transaction};
+use sqlx_core::transaction::TransactionManager;
+use uuid::Uuid;
+
+pub(crate) use self::start::JoinStart;
+use self::{conflict, stale_read::stale_read_error};
+use super::{
+    TxSpec,
+    driver::{Conflict, Database, ReadCounters, Visibility, unwind},
+    failed,
+    fence::{self, CreateIn, Row},
+    limits,
+    once::{self, Claim, Once},
+    own::{
+        begin::{not_ready, refused},
+        commit::{IgnoredFailure, ended, interrupted, undone},
+        savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
+    },
+    pool::{
+        create_table::{Created, NotReady, Table, create_table},
+        state::{PoolState, PoolStates},
+        test_transaction::OuterConnection,
+    },
+};
+use crate::{
+    error::{Cause, Error},
+    hold::Hold,
+    observe::log,
+};
+
+/// A savepoint in the caller's transaction. The caller controls that transaction's time limits,
+/// isolation level and commit.
+///
+/// The fence row stays locked until the outer transaction ends. If the lock is released or lost
+/// before then, the row lock makes the next holder's transaction wait.
+pub(crate) struct Joined<'a, DB: Database> {
+    connection: OuterConnection<'a, DB>,
+    hold: Arc<Hold>,
+    /// sqlx's transaction depth before this savepoint was set.
+    outer_depth: usize,
+    /// `true` while this savepoint is included in sqlx's transaction depth. `Drop` rolls the
+    /// savepoint back only in that case.
+    open: bool,
+    /// Set if the outer transaction took its snapshot before the previous holder of this lock
+    /// committed. A read from that snapshot could return outdated data. The value is the
+    /// connection's read counters, which are compared later to detect such a read.
+    pub(super) stale_since: Option<ReadCounters>,
+    /// The claim on the `once` key, if the call has one. Its record commits with the outer
+    /// transaction.
+    pub(crate) claim: Option<Claim>,
+    /// The name of the fence table, once a fenced call is ready to run its body.
+    fence_table: Option<Arc<str>>,
+    /// How long the rollback waits for the connection to respond.
+    time_limit: Duration,
+    /// The value of [`Row::server_table`] for the fence rows that this call creates.
+    server_table: Option<Arc<str>>,
+    /// The pool that probably leads to the database of the outer transaction.
+    pool: Option<Pool<DB>>,
+    /// The state of `pool`.
+    state: Arc<PoolState>,
+}
+
+/// Says who began the outer transaction in which a call runs. This decides how zklock finds the
+/// schema of its tables.
+pub(crate) enum OuterOwner<DB: Database> {
+    /// An outer `#[zk_lock]` call began the transaction, on a connection from this pool.
+    Ours(Pool<DB>),
+    /// The transaction is a `TestTransaction`. The table names are used without a schema.
+    Test,
+    /// The application began the transaction itself, outside zklock. The field is the default pool
+    /// that was passed to the `Locks` builder, if there is one.
+    Manual(Option<Pool<DB>>),
+}
+
+impl<'a, DB: Database> Joined<'a, DB> {
+    /// Joins without a limit on the wait for the fence rows, other than the lock's `timeout`.
+    pub(crate) async fn begin(
+        connection: OuterConnection<'a, DB>,
+        hold: &Arc<Hold>,
+        spec: TxSpec,
+        states: &PoolStates,
+        outer_owner: OuterOwner<DB>,
+        once: Option<Arc<Once>>,
+    ) -> Result<Self, Error> {
+        JoinStart::new(connection, hold, spec, states, outer_owner, once).await?.finish().await
+    }
+
+    /// Returns the nesting depth of the transaction to join, and fails if there is none.
+    async fn outer_depth(connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<usize, Error> {
+        if !DB::DEPTH_IS_CURRENT {
+            // On SQLite, sqlx rolls back a dropped nested transaction asynchronously, and its
+            // transaction depth is too high until then. Wait for that before reading the depth.
+            DB::settle(connection).await.map_err(|error| failed(hold, error))?;
+        }
+        let outer_depth = DB::TransactionManager::get_transaction_depth(connection);
+        if outer_depth == 0 {
+            return Err(failed(
+                hold,
+                sqlx::Error::InvalidArgument(
+                    "the connection to join is in no transaction; begin a transaction on the connection \
+                     first, or pass a pool instead"
+                        .to_owned(),
+                ),
+            ));
+        }
+        Ok(outer_depth)
+    }
+
+    /// Claims the idempotency key by inserting its record.
+    ///
+    /// If the `zklock_once` table is missing, this rolls back to the savepoint, tries to create the
+    /// table, and returns `false`. The caller must then update the fence rows and claim the key
+    /// again.
+    async fn claim(
+        &mut self,
+        once: &Arc<Once>,
+        records: &Arc<str>,
+        may_create: bool,
+        fence_table: Option<&str>,
+    ) -> Result<bool, Error> {
+        match once::claim::<DB>(&mut self.connection, None, None, records, once).await {
+            Ok(claim) => {
+                self.claim = claim;
+                Ok(true)
+            }
+            Err(error) if DB::is_missing_once_table(&error) => {
+                if !may_create {
+                    return Err(not_ready::<DB>(&self.hold, NotReady::NoTable(Table::Once, None)));
+                }
+                self.return_to_savepoint().await?;
+                // If this call had just created the fence table, the rollback above removed it.
+                // Create it again before creating `zklock_once`. A missing fence table would cause
+                // another rollback, which would remove `zklock_once` too.
+                if let Some(table) = fence_table
+                    && self.create_table(Table::Fence, table).await.is_err()
+                {
+                    // The fence table may exist although this role may not create it.
+                    self.return_to_savepoint().await?;
+                }
+                // This transaction may be on any database, so zklock cannot know whether the table is new.
+                if self.create_table(Table::Once, records).await? && !self.is_test_transaction() {
+                    log!(warn: path = %self.hold.path(), table = &**records, "the table `zklock_once` was \
+                        missing, so this call has created it in its caller's transaction. If the table \
+                        existed before, repeats of earlier requests will run again; restore its rows from \
+                        a backup");
+                }
+                Ok(false)
+            }
+            Err(error) => Err(self.to_error(error)),
+        }
+    }
+
+    /// Rolls back to this call's savepoint, which recovers the transaction after a failed
+    /// statement.
+    async fn return_to_savepoint(&mut self) -> Result<(), Error> {
+        let savepoint = self.savepoint();
+        DB::return_to(&mut self.connection, &savepoint).await.map_err(|error| self.to_error(error))
+    }
+
+    /// Advances the fence row of every path that the call has locked.
+    async fn advance(&mut self, table: Arc<str>) -> Result<(), Error> {
+        let hold = self.hold.clone();
+        let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
+        // Handle the first path on its own. That also creates the fence table and its floor row
+        // (the initial token of new rows) if they are missing, which the bulk statements do not do.
+        let mut stale_since = self.advance_one(first, table.clone()).await?.then_some(first);
+        let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
+        let rows: Vec<_> = rows.iter().collect();
+        let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;
+        for index in remaining.map_err(|error| self.to_error(error))? {
+            let part = &others[index];
+            if self.advance_one(part, table.clone()).await? {
+                stale_since = Some(part);
+            }
+        }
+        if let Some(part) = stale_since.filter(|_| hold.parts().len() > 1) {
+            // The transaction's snapshot is outdated for this path. To detect reads from it, zklock
+            // compares the connection's read counters before and after the user's function. Call
+            // `advance_one` again to record the counters now. This leaves out zklock's own reads
+            // for the other paths.
+            self.advance_one(part, table).await?;
+        }
+        Ok(())
+    }
+
+    /// Advances the fence row of one path. Returns whether the transaction's snapshot is older than
+    /// the commit of that path's previous holder.
+    async fn advance_one(&mut self, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
+        let mut row =
+            Row { server_table: self.server_table.clone(), ..Row::new(hold, Uuid::new_v4(), table) };
+        // Update the fence row before running any SELECT. A SELECT could make the transaction take
+        // its snapshot now. The user's function would then not see what the previous holder commits
+        // while this update waits for the row lock.
+        for tries in 0.. {
+            let pool = self.pool.as_ref();
+            match DB::advance_joined(&mut self.connection, &row, hold.remaining(), pool, &self.state).await {
+                Ok(Some(Visibility::Current)) => return Ok(false),
+                Ok(Some(Visibility::Stale(reads))) => {
+                    self.stale_since = Some(reads);
+                    return Ok(true);
+                }
+                Ok(None) => {}
+                Err(error)
+                    if DB::TRANSACTIONAL_DDL
+                        && self.state.common.migrates
+                        && tries < 3
+                        && DB::is_missing_table(&error) =>
+                {
+                    // The error about the missing table may have aborted the transaction.
+                    self.return_to_savepoint().await?;
+                    self.create_table(Table::Fence, &row.table).await?;
+                    continue;
+                }
+                Err(error) => return Err(self.to_error(error)),
+            }
+            let stored = fence::unused::read_or_delete::<DB>(&mut self.connection, &row).await;
+            let stored = stored.map_err(|error| self.to_error(error))?;
+            refused(hold, &row, stored.as_ref(), tries > 2)?;
+            if let Some(stored) = &stored {
+                row.use_id_of(stored);
+            } else {
+                // Create the missing row inside the outer transaction, because no other connection
+                // is available.
+                let ready = fence::create::<DB>(&mut self.connection, &row, CreateIn::Outer).await;
+                ready.map_err(|error| match error {
+                    NotReady::Failed(error) => self.to_error(error),
+                    error @ NotReady::NoTable(..) => not_ready::<DB>(hold, error),
+                })?;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Creates a table inside the outer transaction, because no other connection is available. Other
+    /// transactions that need the table wait until the outer one ends. Returns `false` if only the caller's
+    /// next statement can show whether the table exists.
+    async fn create_table(&mut self, table: Table, name: &str) -> Result<bool, Error> {
+        match create_table::<DB>(&mut self.connection, table, name).await {
+            Ok(Created::Yes) => Ok(true),
+            Ok(Created::Unknown(_)) => self.return_to_savepoint().await.map(|()| false),
+            Err(error) => Err(not_ready::<DB>(&self.hold, error)),
+        }
+    }
+
+    fn to_error(&self, error: sqlx::Error) -> Error {
+        if DB::ENDS_SILENTLY && DB::is_conflict(&error) {
+            // After a deadlock or a similar conflict, MySQL rolls back the whole outer transaction.
+            // The body has not run, so that transaction can be retried.
+            return Error::TransactionEnded {
+                path: self.hold.path().clone(),
+                source: Cause::conflict(error),
+            };
+        }
+        let error = if DB::is_missing_table(&error) {
+            NotReady::NoTable(Table::Fence, None)
+        } else {
+            NotReady::Failed(error)
+        };
+        not_ready::<DB>(&self.hold, error)
+    }
+
+    pub(crate) fn connection(&mut self) -> &mut DB::Connection {
+        &mut self.connection
+    }
+
+    /// Begins a `sqlx::Transaction` nested in this savepoint.
+    pub(crate) async fn nested(&mut self) -> sqlx::Result<Transaction<'_, DB>> {
+        if !DB::IN_PROCESS {
+            return DB::nested(&mut self.connection).await;
+        }
+        // If the nested BEGIN fails or is cancelled, sqlx's SQLite driver also rolls back the
+        // enclosing level, which is this call's savepoint. Clear the `open` flag until BEGIN has
+        // succeeded. Otherwise `Drop` would roll back again, and undo the outer transaction.
+        self.open = false;
+        let nested = DB::nested(&mut self.connection).await?;
+        self.open = true;
+        Ok(nested)
+    }
+
+    /// Returns the name that sqlx gave to this savepoint.
+    pub(crate) fn savepoint(&self) -> String {
+        format!("_sqlx_savepoint_{}", self.outer_depth)
+    }
+
+    pub(crate) fn is_test_transaction(&self) -> bool {
+        matches!(self.connection, OuterConnection::Test { .. })
+    }
+
+    pub(crate) fn hold(&self) -> &Arc<Hold> {
+        &self.hold
+    }
+
+    /// Releases the savepoint. The work takes effect only if the outer transaction commits.
+    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
+        let hold = self.hold.clone();
+        // Check that the lock is held, but do not mark it as committing. Releasing a savepoint
+        // commits nothing, so the lock must still be able to time out or be lost until the outer
+        // transaction commits.
+        if let Err(reason) = hold.check() {
+            return Err(hold.error(reason).with_rolled_back(self.undo().await));
+        }
+        if let Some(error) = self.stale_read_error().await {
+            let is_undone = self.undo().await;
+            return Err(if is_undone { error } else { error.with_possible_commits() });
+        }
+        let released = tokio::select! {
+            biased;
+            released = self.release() => released,
+            // The lock was lost or timed out. No rollback is needed here, because dropping `self`
+            // queues one.
+            reason = limits::over(&hold) => return Err(hold.error(reason)),
+        };
+        let error = match released {
+            Ok(tidied) => return tidied.map_err(|error| interrupted(&hold, error)),
+            Err(error) => error,
+        };
+        let failed = match &error {
+            IgnoredFailure::Error(error) => Some(error),
+            IgnoredFailure::Depth => None,
+        };
+        let savepoint = self.savepoint();
+        let state = tokio::select! {
+            biased;
+            state = probe_savepoint::<DB>(&mut self.connection, &savepoint, failed) => state,
+            _ = limits::over(&hold) => SavepointState::Unknown,
+        };
+        Err(match (state, error) {
+            (SavepointState::Intact, error) => undone::<DB>(&mut self.connection, &hold, error).await,
+            (SavepointState::Unknown, IgnoredFailure::Error(error)) => interrupted(&hold, error),
+            (SavepointState::Gone, IgnoredFailure::Error(error)) => ended(&hold, error),
+            (_, error @ IgnoredFailure::Depth) => ended(&hold, error),
+        })
+    }
+
+    /// Returns an error if the body read from a snapshot that is older than its lock.
+    pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
+        let since = self.stale_since.take()?;
+        let error = stale_read_error::<DB>(&mut self.connection, &self.hold, since).await;
+        if matches!(error, None | Some(Error::NotCommitted { .. })) {
+            // The check for stale reads has just received a reply, so no statement of the user's
+            // function is blocking the connection. A slow rollback can then only mean a busy
+            // server, so allow it more time.
+            self.time_limit = limits::RESTORE_TIMEOUT;
+        }
+        error
+    }
+
+    /// Rolls back to the savepoint, and returns whether all work since then is known to be undone.
+    /// A statement that is still running is not cancelled, because the connection belongs to the
+    /// caller.
+    pub(crate) async fn undo(&mut self) -> bool {
+        self.undo_within(self.time_limit).await.0
+    }
+
+    /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also returns the conflict
+    /// that has rolled back the outer transaction, if there was one.
+    pub(super) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
+        let (is_undone, state) =
+            self.undo_within(self.time_limit.max(conflict::time_limit::<DB>(&self.hold))).await;
+        if !DB::ENDS_ON_CONFLICT || state != SavepointState::Gone {
+            return (is_undone, None);
+        }
+        let (savepoint, table) = (self.savepoint(), self.fence_table.clone());
+        let replace =
+            Box::pin(conflict::allow_rollback::<DB>(&mut self.connection, &savepoint, &self.hold, table));
+        (false, tokio::time::timeout(limits::RESTORE_TIMEOUT, replace).await.unwrap_or(None))
+    }
+
+    async fn undo_within(&mut self, time_limit: Duration) -> (bool, SavepointState) {
+        let savepoint = self.savepoint();
+        let (mut state, mut is_undone) = (SavepointState::Unknown, false);
+        let undo = async {
+            let levels = self.levels().await?.min(1);
+            // `unwind` rolls back nested transactions that the user's function left open. If it
+            // cannot, the result is `false`, and `Drop` rolls them back later.
+            if unwind::<DB>(&mut self.connection, self.outer_depth + 1) {
+                state = probe_savepoint_with_retries::<DB>(&mut self.connection, &savepoint).await;
+            }
+            is_undone = state == SavepointState::Intact && DB::has_undone_all(&mut self.connection).await?;
+            if is_undone && levels == 1 {
+                DB::pop_savepoint(&mut self.connection, &savepoint).await?;
+            }
+            Ok::<_, sqlx::Error>(())
+        };
+        // Once `is_undone` is set, a later error or timeout does not change the result.
+        let _ = tokio::time::timeout(time_limit, undo).await;
+        (is_undone, state)
+    }
+
+    /// Releases the savepoint, which makes this call's writes part of the outer transaction.
+    /// Returns `Err` if the release failed. Otherwise returns `Ok` with the result of the cleanup
+    /// that follows the release.
+    async fn release(&mut self) -> Result<sqlx::Result<()>, IgnoredFailure> {
+        if self.levels().await.map_err(IgnoredFailure::Error)? != 1 {
+            return Err(IgnoredFailure::Depth);
+        }
+        let savepoint = self.savepoint();
+        DB::release(&mut self.connection, &savepoint).await.map_err(IgnoredFailure::Error)?;
+        // On SQLite, the release has already lowered sqlx's transaction depth, so `Drop` has
+        // nothing to roll back. On other databases, `DB::release` has set an empty savepoint of the
+        // same name, which stays open until `pop_savepoint` removes it.
+        self.open = DB::DEPTH_IS_CURRENT;
+        Ok(DB::pop_savepoint(&mut self.connection, &savepoint).await)
+    }
+
+    /// Returns the number of open savepoints, counting this call's savepoint and all that are
+    /// nested inside it.
+    async fn levels(&mut self) -> sqlx::Result<usize> {
+        DB::settle(&mut self.connection).await?;
+        let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
+        let levels = depth.saturating_sub(self.outer_depth);
+        // If `levels` is zero, sqlx has already rolled back this call's savepoint, because a nested
+        // BEGIN was cancelled. `Drop` must not roll back again.
+        self.open &= levels > 0;
+        Ok(levels)
+    }
+}
+
+/// Queues the rollback to the savepoint, so that it runs before the outer transaction's next
+/// statement.
+impl<DB: Database> Drop for Joined<'_, DB> {
+    fn drop(&mut self) {
+        if !self.open {
+            return;
+        }
+        // Roll back this call's savepoint, and any nested transactions that the user's function
+        // left open. On SQLite, sqlx's transaction depth may be out of date, so roll back exactly
+        // one level there.
+        let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
+        let levels = if DB::DEPTH_IS_CURRENT { depth.saturating_sub(self.outer_depth) } else { 1 };
+        for _ in 0..levels {
+            DB::TransactionManager::start_rollback(&mut self.connection);
+        }
+    }
+}

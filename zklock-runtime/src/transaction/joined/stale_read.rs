@@ -1,0 +1,40 @@
+//! Reports a body that read from a snapshot older than its lock.
+
+use std::sync::Arc;
+
+use crate::{
+    error::Error,
+    hold::Hold,
+    transaction::{
+        driver::{Database, ReadCounters},
+        limits,
+        own::commit::not_committed,
+    },
+};
+
+/// Returns an error if the transaction has read from a snapshot that is older than the lock `hold`.
+/// `since` has the connection's read counters from the moment when the snapshot was found to be
+/// outdated.
+pub(crate) async fn stale_read_error<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Arc<Hold>,
+    since: ReadCounters,
+) -> Option<Error> {
+    let has_read = tokio::select! {
+        biased;
+        has_read = DB::has_read(connection, since) => has_read,
+        reason = limits::over(hold) => return Some(hold.error(reason)),
+    };
+    match has_read {
+        Ok(false) => None,
+        Ok(true) => Some(not_committed(hold, STALE_READ)),
+        Err(error) => Some(not_committed(hold, error)),
+    }
+}
+
+const STALE_READ: &str = "the body read from a snapshot that is older than its lock, so the data may be \
+    stale. The outer transaction took the snapshot with an earlier read, which can be zklock's own check in \
+    an earlier nested call, and another holder of the lock has committed since. Run the outer transaction \
+    again. To avoid this, lock all paths in one list, \
+    or run the outer transaction at READ COMMITTED (`transactional(isolation = \"read committed\")`, or \
+    `SET TRANSACTION ISOLATION LEVEL READ COMMITTED` before your own BEGIN)";

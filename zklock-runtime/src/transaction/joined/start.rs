@@ -1,0 +1,356 @@
+//! The steps of a joined call before its body: the savepoint, the fence rows and the `once` key.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use uuid::Uuid;
+
+use super::{Joined, OuterOwner, unfenced::UnfencedRows};
+use crate::{
+    error::Error,
+    hold::Hold,
+    transaction::{
+        Database, Once, OuterConnection, PoolStates, Running, TxSpec, failed,
+        fence::{
+            Row,
+            list::SHORT_LIST,
+            row_check,
+            row_wait::{Creation, RowWait, TimeLeft},
+        },
+        limits,
+        own::rollback,
+        pool::tables::{Names, Needs},
+    },
+};
+
+/// A savepoint in the caller's transaction, for a call that may still release its lock and ask again,
+/// because its fence rows are locked.
+pub(crate) struct JoinStart<'a, DB: Database> {
+    joined: Joined<'a, DB>,
+    spec: TxSpec,
+    once: Option<Arc<Once>>,
+    names: Names,
+    /// Whether `are_rows_free` has already advanced the call's only fence row.
+    is_advanced: bool,
+    /// How many of the call's fence rows `are_rows_free` has found free under the current grant.
+    checked: usize,
+    /// Whether all fence rows are expected to exist. This is set only on MySQL and MariaDB, where the
+    /// search for a missing row locks a gap.
+    has_rows: bool,
+    unfenced_rows: UnfencedRows,
+}
+
+impl<'a, DB: Database> JoinStart<'a, DB> {
+    /// Sets the savepoint, finds zklock's tables, and prepares the fence rows of new paths.
+    pub(crate) async fn new(
+        mut connection: OuterConnection<'a, DB>,
+        hold: &Arc<Hold>,
+        spec: TxSpec,
+        states: &PoolStates,
+        outer_owner: OuterOwner<DB>,
+        once: Option<Arc<Once>>,
+    ) -> Result<Self, Error> {
+        let outer_depth = Joined::<DB>::outer_depth(&mut connection, hold).await?;
+        hold.check().map_err(|reason| hold.error(reason))?;
+        tokio::select! {
+            biased;
+            set = DB::savepoint(&mut connection) => set.map_err(|error| failed(hold, error))?,
+            reason = limits::over(hold) => return Err(hold.error(reason)),
+        }
+        let time_limit = rollback::TIMEOUT;
+        let pool = match &outer_owner {
+            OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
+            OuterOwner::Test | OuterOwner::Manual(None) => None,
+        };
+        let mut joined = Joined {
+            connection,
+            hold: hold.clone(),
+            outer_depth,
+            open: true,
+            stale_since: None,
+            claim: None,
+            fence_table: None,
+            time_limit,
+            server_table: None,
+            state: states.of_joined(pool.as_ref()),
+            pool,
+        };
+        let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
+        let names = async {
+            match &outer_owner {
+                OuterOwner::Ours(_) => joined.state.tables.locate::<DB>(&mut *joined.connection, needs).await,
+                OuterOwner::Test => Ok(Names::default()),
+                OuterOwner::Manual(pool) => {
+                    joined.state.tables.locate_manual(&mut *joined.connection, pool.as_ref(), needs).await
+                }
+            }
+        };
+        let names = tokio::select! {
+            biased;
+            names = names => names.map_err(|error| failed(hold, error))?,
+            reason = limits::over(hold) => return Err(hold.error(reason)),
+        };
+        // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
+        // transaction that the application began may be on a different database.
+        if let OuterOwner::Ours(_) = &outer_owner {
+            joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
+        }
+        let mut start = Self {
+            joined,
+            spec,
+            once,
+            names,
+            is_advanced: false,
+            checked: 0,
+            has_rows: false,
+            unfenced_rows: UnfencedRows::default(),
+        };
+        if DB::LOCKS_GAPS && !spec.unfenced {
+            start.has_rows = tokio::select! {
+                biased;
+                has_rows = start.create_rows() => has_rows?,
+                reason = limits::over(hold) => return Err(hold.error(reason)),
+            };
+        }
+        Ok(start)
+    }
+
+    /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
+    pub(crate) fn read_rows(&mut self, outer: &Running<DB>) {
+        self.unfenced_rows = UnfencedRows::new(&self.joined.hold, outer, &self.names.fence);
+    }
+
+    /// Creates the fence rows that this process has not seen yet, outside the caller's transaction.
+    /// Returns whether all rows are expected to exist now.
+    async fn create_rows(&mut self) -> Result<bool, Error> {
+        let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
+        let mut rows = self.all_rows();
+        rows.retain(|row| !self.joined.state.knows_row(row));
+        if rows.is_empty() {
+            return Ok(true);
+        }
+        let (has_floor, remaining) = (self.joined.state.knows_floor(&rows[0]), self.joined.hold.remaining());
+        let creation =
+            DB::create_ahead(&mut self.joined.connection, &pool, rows.clone(), has_floor, remaining).await;
+        let creation = creation.map_err(|error| self.joined.to_error(error))?;
+        // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
+        if creation != Creation::Failed {
+            self.joined.state.remember_floor(&rows[0]);
+            for row in &rows {
+                self.joined.state.remember_row(row);
+            }
+        }
+        Ok(creation == Creation::Done)
+    }
+
+    /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
+    pub(crate) async fn are_rows_free(&mut self, wait: RowWait) -> Result<bool, Error> {
+        let (hold, rows) = (self.joined.hold.clone(), self.rows());
+        let time_left = TimeLeft::now(&hold);
+        let check = async {
+            if self.spec.unfenced {
+                return self.check(&rows, wait.limit).await;
+            }
+            if let [row] = &rows[..]
+                && self.names.may_insert
+            {
+                match DB::advance_if_free(&mut self.joined.connection, row).await {
+                    Ok(is_advanced) => self.is_advanced = is_advanced,
+                    Err(error) => return self.recover(error).await.map(|()| true),
+                }
+            }
+            Ok(self.is_advanced || self.lock_rows(&rows, wait.limit).await?)
+        };
+        let are_free = tokio::select! {
+            biased;
+            are_free = check => are_free?,
+            reason = limits::over(&hold) => return Err(hold.error(reason)),
+        };
+        if are_free {
+            time_left.restore(&hold)?;
+        }
+        Ok(are_free)
+    }
+
+    /// Waits for up to `limit` for the fence rows, after the call has given up its grant. Returns whether
+    /// they are free.
+    pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<bool, Error> {
+        let (hold, rows) = (self.joined.hold.clone(), self.rows());
+        in_time(&hold, limit, self.check(&rows, limit)).await
+    }
+
+    /// Returns `false` if no other transaction can be waiting for the joined one.
+    pub(crate) async fn may_deadlock(&mut self) -> Result<bool, Error> {
+        let (hold, savepoint) = (self.joined.hold.clone(), self.joined.savepoint());
+        let check = async {
+            match DB::may_deadlock(&mut self.joined.connection, &savepoint).await {
+                Ok(may_deadlock) => Ok(may_deadlock),
+                Err(error) => self.recover(error).await.map(|()| true),
+            }
+        };
+        in_time(&hold, Duration::ZERO, check).await
+    }
+
+    /// Does the same as [`row_check::last_writer_beside`], but on the call's own connection if possible.
+    pub(crate) async fn last_writer(&mut self, may_connect: bool) -> Result<Option<Vec<u8>>, Error> {
+        let (hold, rows) = (self.joined.hold.clone(), self.all_rows());
+        // On InnoDB, a read in the transaction would take its snapshot too early.
+        if DB::CHECK_KEEPS_LOCKS {
+            let Some(pool) = &self.joined.pool else { return Ok(None) };
+            return Ok(row_check::last_writer_beside(pool, rows, may_connect).await);
+        }
+        let read = async {
+            match row_check::last_writer::<DB>(&mut self.joined.connection, &rows).await {
+                Ok(writer) => Ok(Some(writer)),
+                Err(error) => self.recover(error).await.map(|()| None),
+            }
+        };
+        in_time(&hold, Duration::ZERO, read).await
+    }
+
+    /// Returns the fence rows to check. On MySQL, that is only the first row of a long list whose rows may
+    /// be missing, because the locks on the gaps of many rows would cause deadlocks.
+    fn rows(&self) -> Vec<Row> {
+        let mut rows = self.all_rows();
+        if DB::CHECK_KEEPS_LOCKS && !self.has_rows && rows.len() > 1 + SHORT_LIST {
+            rows.truncate(1);
+        }
+        rows
+    }
+
+    fn all_rows(&self) -> Vec<Row> {
+        let row = |part: &Arc<Hold>| Row {
+            server_table: self.joined.server_table.clone(),
+            ..Row::new(part, Uuid::new_v4(), self.names.fence.clone())
+        };
+        self.joined.hold.parts().iter().map(row).collect()
+    }
+
+    /// Waits for `rows` under the call's grant, which allows it to create them.
+    async fn lock_rows(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
+        match DB::lock_or_create(&mut self.joined.connection, &Vec::from_iter(rows), Some(limit)).await {
+            Ok(are_free) => {
+                self.checked = if are_free { rows.len() } else { 0 };
+                Ok(are_free)
+            }
+            Err(error) => self.recover(error).await.map(|()| true),
+        }
+    }
+
+    async fn check(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
+        let checked = if self.spec.unfenced {
+            self.unfenced_rows.await_writers(&mut self.joined, limit).await
+        } else {
+            DB::are_free(&mut self.joined.connection, &Vec::from_iter(rows), limit).await
+        };
+        match checked {
+            Ok(are_free) => Ok(are_free),
+            // No later statement of an unfenced call would wait for the rows, or report the error.
+            Err(error) if self.spec.unfenced && !DB::is_forbidden(&error) => Err(self.joined.to_error(error)),
+            Err(error) => self.recover(error).await.map(|()| true),
+        }
+    }
+
+    /// Undoes a failed check, so that `finish` can create a missing table or report the error.
+    async fn recover(&mut self, error: sqlx::Error) -> Result<(), Error> {
+        if DB::is_conflict(&error) || error.as_database_error().is_none() {
+            return Err(self.joined.to_error(error));
+        }
+        self.checked = 0;
+        self.joined.return_to_savepoint().await
+    }
+
+    /// Returns the connection's limit on each wait at a row, if the server replies in time.
+    pub(crate) async fn lock_timeout(&mut self) -> Option<Duration> {
+        let read = DB::lock_timeout(&mut self.joined.connection);
+        tokio::time::timeout(limits::RESTORE_TIMEOUT, read).await.ok()?.ok()
+    }
+
+    /// Continues under a new grant of the same paths.
+    pub(crate) fn continue_with(&mut self, hold: &Arc<Hold>) {
+        debug_assert!(!self.is_advanced);
+        self.joined.hold = hold.clone();
+        self.checked = 0;
+    }
+
+    /// Returns the caller's connection and the call's `once` key, if the call has one.
+    pub(crate) fn key(&mut self) -> Option<(&mut DB::Connection, Arc<Once>)> {
+        Some((self.joined.connection(), self.once.clone()?))
+    }
+
+    /// Cleans up after `error`. Dropping `self` would only queue a rollback to the
+    /// savepoint, which fails if the transaction has ended. On PostgreSQL, the savepoints of many calls that
+    /// got `Busy` would pile up.
+    pub(crate) async fn give_up(mut self, error: &Error) {
+        match error {
+            Error::Busy { .. } => _ = self.joined.undo().await,
+            Error::TransactionEnded { .. } => {
+                // The server has just replied, so no statement is blocking the connection.
+                self.joined.time_limit = limits::RESTORE_TIMEOUT;
+                self.joined.undo_after_error().await;
+            }
+            _ => {}
+        }
+    }
+
+    /// Advances the fence rows, and claims the `once` key.
+    pub(crate) async fn finish(mut self) -> Result<Joined<'a, DB>, Error> {
+        let Err(error) = self.advance_and_claim().await else {
+            self.joined.fence_table = (!self.spec.unfenced).then_some(self.names.fence);
+            return Ok(self.joined);
+        };
+        self.give_up(&error).await;
+        Err(error)
+    }
+
+    async fn advance_and_claim(&mut self) -> Result<(), Error> {
+        let hold = &self.joined.hold.clone();
+        if DB::LOCKS_GAPS && !self.spec.unfenced && self.checked < hold.parts().len() {
+            // Create the missing rows first, because the search for a missing row would lock a gap
+            // and block other paths.
+            let rows = self.all_rows();
+            let unchecked = Vec::from_iter(&rows[self.checked..]);
+            let locked = tokio::select! {
+                locked = DB::lock_or_create(&mut self.joined.connection, &unchecked, None) => locked,
+                reason = limits::over(hold) => return Err(hold.error(reason)),
+            };
+            locked.map_err(|error| self.joined.to_error(error))?;
+        }
+        tokio::select! {
+            biased;
+            compared = self.unfenced_rows.compare_snapshot(&mut self.joined) => compared?,
+            reason = limits::over(hold) => return Err(hold.error(reason)),
+        }
+        let Self { joined, spec, once, names, is_advanced, .. } = self;
+        let Names { fence: table, once: records, .. } = names;
+        let mut may_create = DB::TRANSACTIONAL_DDL && joined.state.common.migrates;
+        loop {
+            // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
+            if !spec.unfenced && !mem::take(is_advanced) {
+                tokio::select! {
+                    advanced = joined.advance(table.clone()) => advanced?,
+                    reason = limits::over(hold) => return Err(hold.error(reason)),
+                }
+            }
+            let Some(once) = &once else { return Ok(()) };
+            let time_left = TimeLeft::now(hold);
+            let is_claimed = tokio::select! {
+                claimed = joined.claim(once, records, may_create, (!spec.unfenced).then_some(&**table)) => claimed?,
+                reason = limits::over(hold) => return Err(hold.error(reason)),
+            };
+            if is_claimed {
+                return time_left.restore(hold);
+            }
+            may_create = false;
+        }
+    }
+}
+
+/// Awaits `statements`, which may wait for `limit` in the server. The call need not hold its lock.
+async fn in_time<T>(
+    hold: &Hold,
+    limit: Duration,
+    statements: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let silent = |_| failed(hold, "the database did not respond while the call waited for its fence row");
+    tokio::time::timeout(limit.saturating_add(limits::RESTORE_TIMEOUT), statements).await.map_err(silent)?
+}

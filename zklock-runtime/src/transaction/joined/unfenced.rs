@@ -1,0 +1,76 @@
+//! Reads the fence rows of a joined call that does not write them, such as a reader.
+//!
+//! The rows still show whether an earlier holder's transaction is open, and whether that holder has committed
+//! since the snapshot of the joined transaction (G2, G4).
+
+use std::{sync::Arc, time::Duration};
+
+use uuid::Uuid;
+
+use super::Joined;
+use crate::{
+    error::Error,
+    hold::Hold,
+    transaction::{
+        Running,
+        driver::{Database, Visibility},
+        fence::Row,
+    },
+};
+
+/// The fence rows that an unfenced call reads.
+#[derive(Default)]
+pub(super) struct UnfencedRows {
+    rows: Vec<Row>,
+    /// The rows that may exist, once the call has looked for them under its current grant.
+    existing: Option<Vec<Row>>,
+    has_snapshot: bool,
+}
+
+impl UnfencedRows {
+    /// Selects the rows of the paths that were locked after the transaction `outer` began.
+    pub(super) fn new<DB: Database>(hold: &Arc<Hold>, outer: &Running<DB>, table: &Arc<str>) -> Self {
+        let parts = hold.parts().iter().filter(|part| !outer.began_under(part));
+        let rows = parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
+        Self { rows, existing: None, has_snapshot: outer.may_read_stale_data() }
+    }
+
+    /// Returns `false` if a transaction that has written one of the rows is still open after `limit`.
+    pub(super) async fn await_writers<DB: Database>(
+        &mut self,
+        joined: &mut Joined<'_, DB>,
+        limit: Duration,
+    ) -> sqlx::Result<bool> {
+        let rows = self.existing.insert(self.find(joined).await?);
+        DB::await_writers(&mut joined.connection, &Vec::from_iter(&*rows), limit).await
+    }
+
+    /// Records in `joined` whether its snapshot lacks the latest commit to one of the rows.
+    pub(super) async fn compare_snapshot<DB: Database>(
+        &mut self,
+        joined: &mut Joined<'_, DB>,
+    ) -> Result<(), Error> {
+        if !self.has_snapshot {
+            return Ok(());
+        }
+        let rows = match self.existing.take() {
+            Some(rows) => rows,
+            None => self.find(joined).await.map_err(|error| joined.to_error(error))?,
+        };
+        match DB::compare_snapshot(&mut joined.connection, &Vec::from_iter(&rows)).await {
+            Ok(Visibility::Current) => {}
+            Ok(Visibility::Stale(reads)) => joined.stale_since = Some(reads),
+            Err(error) if DB::is_forbidden(&error) => joined.return_to_savepoint().await?,
+            Err(error) => return Err(joined.to_error(error)),
+        }
+        Ok(())
+    }
+
+    async fn find<DB: Database>(&self, joined: &mut Joined<'_, DB>) -> sqlx::Result<Vec<Row>> {
+        let rows = self.rows.clone();
+        match joined.pool.as_ref().filter(|_| !rows.iter().all(|row| joined.state.knows_row(row))) {
+            Some(pool) => DB::without_gaps(&mut joined.connection, pool, rows, joined.hold.remaining()).await,
+            None => Ok(rows),
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Aborts a transaction from a second connection when the call that began the transaction cannot end it.
+
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use sqlx::Pool;
+use tokio::sync::Notify;
+use uuid::Uuid;
+
+use crate::{
+    background::thread::Background,
+    error::{Cause, Error, code::is_outage},
+    hold::{Hold, Stop},
+    path::LockPath,
+    sync::{Mutex, wait_until},
+    transaction::{
+        driver::{Conflict, Database, Options, ReadCounters},
+        fence::Row,
+        pool::state::PoolState,
+    },
+};
+
+/// The time limit for one attempt to abort a transaction from another connection.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit for cancelling a statement from another connection.
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The part of a transaction's state that can be used without its connection. Nested calls read it,
+/// and the background thread uses it to abort the transaction when the lock is lost or times out.
+pub(crate) struct Running<DB: Database> {
+    path: LockPath,
+    background: Arc<Background>,
+    pool: Pool<DB>,
+    pub(crate) identity: DB::Identity,
+    /// The fence row of the call's first path, or `None` if the transaction is unfenced.
+    pub(crate) row: Option<Row>,
+    /// The fence rows of the remaining paths, if the call locks several.
+    others: Vec<Row>,
+    /// Replaces all of [`Self::rows`] if a stored row has the lock store's second id (`Row::alias`).
+    /// This field is set before the body runs.
+    pub(crate) rows_with_stored_ids: OnceLock<Vec<Row>>,
+    /// Set when a nested call acquires a lock and finds this transaction's snapshot outdated. The
+    /// value is the connection's read counters at that moment. If they grow before the transaction
+    /// ends, a query may have read outdated data.
+    pub(crate) stale_since: OnceLock<ReadCounters>,
+    /// The [`Hold::root_id`] of each lock that the call chain already held at BEGIN.
+    earlier_locks: Mutex<Vec<u64>>,
+    /// Whether the transaction has acquired its lock itself, as a transaction lock.
+    holds_own_lock: bool,
+    end: Mutex<End>,
+    ended: Notify,
+}
+
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields record independent facts")]
+struct End {
+    /// The transaction has certainly ended.
+    reached: bool,
+    /// The connection must not return to the pool. Either its server accepts no writes, or an abort or
+    /// cancellation has started, which can hit the connection even after the transaction has ended.
+    forced: bool,
+    /// A failed abort has been logged. Aborts are retried, and only the first failure is logged.
+    is_reported: bool,
+    /// The connection failed, and the server has since confirmed that the transaction is over.
+    /// zklock has not committed the transaction.
+    is_severed: bool,
+    /// zklock has seen a sign that the body committed writes, which an idempotency key may not cover.
+    may_be_partial: bool,
+    /// Set if the transaction had already been rolled back when the body ended.
+    conflict: Option<Conflict>,
+    /// An abort has found that the server was replaced or does not respond.
+    is_server_gone: bool,
+}
+
+impl<DB: Database> Running<DB> {
+    /// Creates the shared state. `fence` is the name of the fence table, or `None` for an unfenced
+    /// transaction. If the transaction has already begun, pass its id and its `DB::Identity` as
+    /// `identified`. Otherwise new ones are created.
+    pub(crate) fn new(
+        pool: &Pool<DB>,
+        state: &Arc<PoolState>,
+        hold: &Arc<Hold>,
+        background: &Arc<Background>,
+        fence: Option<Arc<str>>,
+        identified: Option<(Uuid, DB::Identity)>,
+    ) -> Arc<Self> {
+        let holds_own_lock = identified.is_some();
+        let (writer, identity) = identified.unwrap_or_else(|| {
+            let (writer, hold) = (Uuid::new_v4(), hold.clone());
+            (writer, DB::identity(writer, Arc::new(move || hold.loss().is_none()), state))
+        });
+        let mut rows = fence
+            .into_iter()
+            .flat_map(|table| hold.parts().iter().map(move |part| Row::new(part, writer, table.clone())));
+        Arc::new(Self {
+            path: hold.path().clone(),
+            background: background.clone(),
+            pool: pool.clone(),
+            identity,
+            row: rows.next(),
+            others: rows.collect(),
+            rows_with_stored_ids: OnceLock::new(),
+            stale_since: OnceLock::new(),
+            earlier_locks: Mutex::default(),
+            holds_own_lock,
+            end: Mutex::default(),
+            ended: Notify::new(),
+        })
+    }
+
+    /// Returns the fence rows of all locked paths, in the same order as `Hold::parts`.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = &Row> {
+        match self.rows_with_stored_ids.get() {
+            Some(rows) => None.into_iter().chain(rows),
+            None => self.row.as_ref().into_iter().chain(&self.others),
+        }
+    }
+
+    pub(crate) fn may_read_stale_data(&self) -> bool {
+        DB::may_read_stale_data(&self.identity)
+    }
+
+    pub(crate) fn note_earlier_lock(&self, part: &Hold) {
+        self.earlier_locks.lock().push(part.root_id());
+    }
+
+    /// Returns whether `part` re-enters a lock that was already held at BEGIN. The snapshot is then newer than
+    /// that lock, and the transaction of an enclosing call may have locked its fence row.
+    pub(crate) fn began_under(&self, part: &Hold) -> bool {
+        self.earlier_locks.lock().contains(&part.root_id())
+    }
+
+    pub(crate) fn pool(&self) -> &Pool<DB> {
+        &self.pool
+    }
+
+    /// Returns the options for opening a connection outside the pool. The pool itself cannot be
+    /// used for an abort, because stuck transactions may occupy all of its connections. The options
+    /// are read each time, because the password may have changed since BEGIN.
+    pub(crate) fn options(&self) -> Arc<Options<DB>> {
+        self.pool.connect_options()
+    }
+
+    pub(crate) fn background(&self) -> &Arc<Background> {
+        &self.background
+    }
+
+    /// Records that the transaction has certainly ended. Returns whether its connection may be
+    /// reused.
+    pub(crate) fn end(&self) -> bool {
+        let forced = {
+            let mut end = self.end.lock();
+            end.reached = true;
+            end.forced
+        };
+        self.ended.notify_waiters();
+        !forced || DB::IN_PROCESS
+    }
+
+    /// Records that the transaction ended together with its connection, and that zklock has not
+    /// committed it.
+    pub(crate) fn mark_severed(&self) {
+        self.end.lock().is_severed = true;
+    }
+
+    /// Records a sign that the body has committed writes, so that even a call with an idempotency
+    /// key must not be repeated.
+    pub(crate) fn mark_partial(&self) {
+        self.end.lock().may_be_partial = true;
+    }
+
+    pub(crate) fn set_conflict(&self, conflict: Option<Conflict>) {
+        self.end.lock().conflict = conflict;
+    }
+
+    /// Returns the conflict for which the database has rolled this transaction back. That does not
+    /// prove that nothing was committed, because the body may have ignored an earlier one.
+    pub(crate) fn conflict(&self) -> Option<Conflict> {
+        self.end.lock().conflict
+    }
+
+    /// Returns whether a call with an idempotency key may be repeated after it has failed with `error`.
+    /// An overrun would happen again, unless the call was waiting for a server that is gone.
+    pub(crate) fn may_repeat(&self, error: &Error) -> bool {
+        let end = self.end.lock();
+        !end.may_be_partial && (end.is_server_gone || !matches!(error, Error::Overrun { .. }))
+    }
+
+    /// Keeps the connection from returning to the pool.
+    pub(crate) fn discard_connection(&self) {
+        self.end.lock().forced = true;
+    }
+
+    /// Returns whether an operator may have broken the lock, which closes the connection of a
+    /// transaction that has acquired its lock itself.
+    pub(crate) fn may_have_been_broken(&self) -> bool {
+        self.holds_own_lock && self.end.lock().is_severed
+    }
+
+    async fn ended(&self) {
+        wait_until(&self.ended, || self.end.lock().reached).await;
+    }
+
+    /// Cancels the transaction's running statement, from zklock's background thread. The connection
+    /// is not reused afterwards.
+    pub(crate) async fn cancel(self: &Arc<Self>) {
+        {
+            let mut end = self.end.lock();
+            if end.reached {
+                return;
+            }
+            end.forced = true;
+        }
+        let running = self.clone();
+        let task = self.background.handle().spawn(async move {
+            let options = running.options();
+            let cancel = DB::cancel(&options, &running.identity);
+            // Ignore the result. The caller sees on the transaction's own connection whether the
+            // statement has stopped.
+            drop(tokio::time::timeout(CANCEL_TIMEOUT, cancel).await);
+        });
+        let _ = task.await;
+    }
+
+    /// Returns whether `options` connect to the database in which this transaction runs.
+    pub(crate) fn has_address(&self, options: &Options<DB>) -> bool {
+        let own = self.options();
+        std::ptr::eq(&raw const *own, options) || DB::is_same_address(&own, options)
+    }
+
+    /// Aborts the transaction from another connection. The abort starts immediately on zklock's
+    /// background thread, and the returned future only waits for its result.
+    pub(crate) fn stop(self: &Arc<Self>) -> impl Future<Output = Result<(), Error>> + Send + use<DB> {
+        let task = {
+            let mut end = self.end.lock();
+            end.forced = !end.reached;
+            end.forced.then(|| {
+                DB::interrupt(&self.identity);
+                let running = self.clone();
+                self.background.handle().spawn(async move {
+                    let options = running.options();
+                    let stop = DB::stop(&options, &running.identity, running.row.as_ref());
+                    let stopped = tokio::time::timeout(STOP_TIMEOUT, stop).await;
+                    let is_gone = match &stopped {
+                        Ok(Ok(is_found)) => !is_found,
+                        Ok(Err(error @ sqlx::Error::Database(_))) => is_outage(error),
+                        Ok(Err(_)) | Err(_) => true,
+                    };
+                    running.end.lock().is_server_gone |= is_gone && !DB::IN_PROCESS;
+                    match stopped {
+                        Ok(Ok(true)) => Ok(()),
+                        Ok(Ok(false)) => Err(Cause::new(
+                            "the transaction was not found; the server has probably restarted or been replaced",
+                        )),
+                        Ok(Err(error)) => Err(Cause::new(error)),
+                        Err(_) => Err(Cause::new("timed out while aborting the transaction")),
+                    }
+                })
+            })
+        };
+        let running = self.clone();
+        async move {
+            let Some(task) = task else { return Ok(()) };
+            let outcome = tokio::select! {
+                outcome = task => outcome.unwrap_or_else(|error| Err(Cause::new(error))),
+                // The call ended its transaction before the abort finished.
+                () = running.ended() => Ok(()),
+            };
+            outcome.map_err(|source| {
+                if !std::mem::replace(&mut running.end.lock().is_reported, true) {
+                    tracing::warn!(
+                        target: "zklock", path = %running.path, %source,
+                        "a transaction could not be ended from outside (zklock tried to abort it over a \
+                         separate connection). The transaction may keep its row locks until the database \
+                         times it out; check that zklock can connect to the database"
+                    );
+                }
+                Error::Database { path: running.path.clone(), source }
+            })
+        }
+    }
+}
+
+/// Lets zklock abort a transaction when its lock is lost or times out, without knowing the type of
+/// the database.
+pub(crate) struct Stopper<DB: Database>(pub(crate) Arc<Running<DB>>);
+
+impl<DB: Database> Stop for Stopper<DB> {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+        Box::pin(self.0.stop())
+    }
+}

@@ -1,0 +1,49 @@
+//! Supplies the connection on which a call's own transaction runs.
+
+use std::sync::Arc;
+
+use sqlx::{Pool, pool::PoolConnection};
+use tokio::runtime::Handle;
+use uuid::Uuid;
+
+use crate::{
+    error::Error,
+    hold::Hold,
+    transaction::{
+        driver::{Database, Driver},
+        failed,
+        pool::state::PoolState,
+    },
+};
+
+/// The connection for a call's own transaction. Pass it to `Begin::on` before any other await.
+pub(crate) enum Connected<DB: Database> {
+    /// The call has a transaction lock, so its transaction is already open.
+    Begun(Box<Begun<DB>>),
+    Idle(PoolConnection<DB>),
+}
+
+impl<DB: Database> Connected<DB> {
+    /// Returns the connection that has taken the lock `hold`, or else waits for one from `pool`.
+    pub(crate) async fn to(pool: &Pool<DB>, hold: &Arc<Hold>, state: &PoolState) -> Result<Self, Error> {
+        if Handle::try_current().is_err() {
+            let advice = "a transaction needs a Tokio runtime; call this function from within one";
+            return Err(failed(hold, sqlx::Error::InvalidArgument(advice.to_owned())));
+        }
+        match hold.take_transaction() {
+            Some(begun) => Ok(Self::Begun(Box::new(begun))),
+            None => Box::pin(state.shortage.connection(pool, hold)).await.map(Self::Idle),
+        }
+    }
+}
+
+/// An open transaction in which the call has already acquired its lock and written its fencing
+/// token. The lock is released when the transaction ends.
+#[derive(Debug)]
+pub(crate) struct Begun<DB: Driver> {
+    pub(in crate::transaction) connection: PoolConnection<DB>,
+    pub(in crate::transaction) writer: Uuid,
+    pub(in crate::transaction) identity: DB::Identity,
+    /// Whether the transaction has also inserted the `once` record.
+    pub(in crate::transaction) is_claimed: bool,
+}

@@ -1,0 +1,64 @@
+//! Builds the errors of a transaction, or of a joined call, whose body could not start.
+
+use crate::{
+    error::Error,
+    hold::Hold,
+    transaction::{
+        driver::Database,
+        failed,
+        fence::{CLOSED, Row, Stored},
+        pool::create_table::{NotReady, Table},
+    },
+};
+
+/// Decides what to do about a fence row that was not advanced, given its `stored` contents. Returns
+/// `Ok` if the caller should retry, and otherwise the error to report.
+pub(crate) fn refused(
+    hold: &Hold,
+    row: &Row,
+    stored: Option<&Stored>,
+    is_last_try: bool,
+) -> Result<(), Error> {
+    let path = hold.path().clone();
+    match stored {
+        None if is_last_try => Err(failed(
+            hold,
+            "the lock's row was deleted repeatedly while the transaction was beginning; check what else \
+             deletes from `zklock_fence`",
+        )),
+        None => Ok(()),
+        Some(stored) if stored.ensemble != row.ensemble && !row.has_alias_of(stored) => {
+            Err(Error::ForeignFence {
+                path,
+                theirs: stored.ensemble_name(),
+                ours: hold.token().ensemble().to_string(),
+            })
+        }
+        Some(stored) if stored.token == CLOSED => Err(Error::ForeignFence {
+            path,
+            theirs: "(the ensemble that adopted all fence rows)".to_owned(),
+            ours: hold.token().ensemble().to_string(),
+        }),
+        Some(stored) if row.may_follow(stored) && !is_last_try => Ok(()),
+        Some(_) => Err(Error::Fenced { path }),
+    }
+}
+
+pub(crate) fn not_ready<DB: Database>(hold: &Hold, error: NotReady) -> Error {
+    match error {
+        // A missing table is a configuration error, because retrying the call would not help.
+        NotReady::NoTable(table, why) => {
+            let why = why.map(|error| format!(" and may not be created ({error})")).unwrap_or_default();
+            let (name, call, definition) = match table {
+                Table::Fence => ("zklock_fence", "transaction", DB::FENCE_TABLE),
+                Table::Once => ("zklock_once", "`once` call", DB::ONCE_TABLE),
+            };
+            Error::config(format!(
+                "the table `{name}` is missing{why}, so the {call} under lock \"{}\" did not start; create \
+                 it once with: {definition}",
+                hold.path()
+            ))
+        }
+        NotReady::Failed(error) => failed(hold, error),
+    }
+}

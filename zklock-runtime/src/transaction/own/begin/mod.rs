@@ -1,0 +1,208 @@
+//! Begins a call's own transaction: takes a connection, runs BEGIN, advances the fence rows and
+//! claims the `once` key.
+//!
+//! `connection` supplies the connection. This file runs the remaining work to completion, even if the
+//! caller is dropped, and hands the transaction to the caller. `retry` repeats BEGIN and the first
+//! `statements` until they succeed, and `errors` builds the errors of a transaction that did not start.
+//! `unfenced` and `key_wait` handle the waits of calls that the fence row does not keep apart.
+
+mod connection;
+mod errors;
+mod key_wait;
+mod retry;
+mod statements;
+mod unfenced;
+
+use std::{sync::Arc, time::Duration};
+
+use sqlx::{Pool, pool::PoolConnection};
+use tokio::{runtime::Handle, sync::oneshot::Sender};
+use uuid::Uuid;
+
+pub(crate) use self::{
+    connection::{Begun, Connected},
+    errors::{not_ready, refused},
+    key_wait::KEY_HOLDER,
+};
+use super::{
+    abort::Running,
+    rollback,
+    transaction::{OwnTransaction, Phase},
+};
+use crate::{
+    background::thread::Background,
+    error::{Error, code::is_outage},
+    hold::Hold,
+    transaction::{
+        Tx, TxSpec,
+        driver::Database,
+        failed,
+        fence::row_wait::RowWait,
+        limits,
+        once::{self, Claim, Once},
+        pool::{
+            run_to_completion::RunToCompletion,
+            state::PoolState,
+            tables::{Names, Needs},
+        },
+    },
+};
+
+/// The work between taking a connection and running the body.
+pub(crate) struct Begin<DB: Database> {
+    pub(crate) pool: Pool<DB>,
+    pub(crate) hold: Arc<Hold>,
+    pub(crate) spec: TxSpec,
+    pub(crate) background: Arc<Background>,
+    pub(crate) state: Arc<PoolState>,
+    /// How long zklock still waits for the reply to COMMIT after the lock has timed out.
+    pub(crate) grace: Duration,
+    /// The idempotency key to claim, if the call has `once`.
+    pub(crate) once: Option<Arc<Once>>,
+    /// If this is set, a fence row that stays locked fails the attempt with `Error::Busy`.
+    pub(crate) row_wait: Option<RowWait>,
+}
+
+/// The channel that carries the new transaction to the caller. If the caller is gone, the `Tx` is
+/// dropped in the channel and rolls back.
+type Reply<DB> = Sender<Result<Tx<'static, DB>, Error>>;
+
+impl<DB: Database> Begin<DB> {
+    /// Begins the transaction, advances the fence rows and claims the `once` key.
+    ///
+    /// The work continues if the caller is dropped, and the lock is then held until the transaction has
+    /// been rolled back. If BEGIN were cancelled halfway, the connection could return to the pool with
+    /// an open transaction that nothing would end.
+    pub(crate) async fn on<'a>(self, connected: Connected<DB>) -> Result<Tx<'a, DB>, Error> {
+        let hold = self.hold.clone();
+        let begun = RunToCompletion::new(Handle::current(), |reply| self.run(connected, reply)).await;
+        begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
+    }
+
+    async fn run(self, connected: Connected<DB>, reply: Reply<DB>) {
+        let mut connection = match connected {
+            Connected::Idle(connection) => connection,
+            Connected::Begun(begun) => {
+                debug_assert!(!self.spec.unfenced);
+                let Begun { connection, writer, identity, is_claimed } = *begun;
+                // The attempt that acquired the lock has already looked up the names of zklock's tables.
+                let names = self.state.tables.names();
+                let session = self.session(connection, &names, Some((writer, identity)));
+                return self.start_and_reply(session, &names, Some(is_claimed), reply).await;
+            }
+        };
+        let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
+        let names = tokio::select! {
+            biased;
+            names = self.state.tables.locate::<DB>(&mut *connection, needs) => names.map_err(|error| self.to_error(error)),
+            reason = limits::over(&self.hold) => Err(self.hold.error(reason)),
+        };
+        match names {
+            Ok(names) => {
+                self.start_and_reply(self.session(connection, &names, None), &names, None, reply).await;
+            }
+            Err(error) => {
+                connection.close_on_drop();
+                let _ = reply.send(Err(error));
+            }
+        }
+    }
+
+    fn session(
+        &self,
+        connection: PoolConnection<DB>,
+        names: &Names,
+        identified: Option<(Uuid, DB::Identity)>,
+    ) -> Box<OwnTransaction<DB>> {
+        let table = (!self.spec.unfenced).then(|| names.fence.clone());
+        let running = Running::new(&self.pool, &self.state, &self.hold, &self.background, table, identified);
+        Box::new(OwnTransaction::new(connection, running, &self.hold, self.grace))
+    }
+
+    /// Sets up the transaction, and sends it or the error to the caller. `is_claimed` is `Some` if
+    /// the lock was acquired inside this transaction.
+    async fn start_and_reply(
+        &self,
+        mut session: Box<OwnTransaction<DB>>,
+        names: &Names,
+        is_claimed: Option<bool>,
+        reply: Reply<DB>,
+    ) {
+        let start = async {
+            match is_claimed {
+                Some(is_claimed) => self.continue_begun(&mut session, &names.once, is_claimed).await,
+                None => self.start(&mut session, &names.once).await,
+            }
+        };
+        let begun = tokio::select! {
+            biased;
+            begun = start => begun,
+            reason = limits::over(&self.hold) => {
+                // The lock was lost or timed out. Send the error first, so that the caller does not
+                // have to wait for the rollback. The lock is not released until the rollback has
+                // finished.
+                let _ = reply.send(Err(self.hold.error(reason)));
+                return rollback::clean_up(session).await;
+            }
+        };
+        match begun {
+            Ok(()) => {
+                debug_assert!(session.phase == Phase::Open && session.claim.is_some() == self.once.is_some());
+                if session.claim.is_some() {
+                    self.state.record_claim();
+                }
+                if let Some(claim) = session.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
+                    self.state.sweep_once_records(&self.pool, &claim.table);
+                }
+                let _ = reply.send(Ok(Tx::own(session)));
+            }
+            Err(error) => {
+                // After a failover, this connection may stay on a standby while new ones reach the primary.
+                if let Error::Database { source, .. } = &error
+                    && source.inner().downcast_ref().is_some_and(is_outage)
+                {
+                    session.running().discard_connection();
+                }
+                rollback::clean_up(session).await;
+                let _ = reply.send(Err(error));
+            }
+        }
+    }
+
+    /// Finishes setting up a transaction in which the lock was acquired. Unlike `start`, this never
+    /// rolls back to retry, because ending the transaction would release the lock.
+    async fn continue_begun(
+        &self,
+        session: &mut OwnTransaction<DB>,
+        records: &Arc<str>,
+        is_claimed: bool,
+    ) -> Result<(), Error> {
+        session.enter(Phase::Open);
+        self.hold.check().map_err(|reason| self.hold.error(reason))?;
+        let Some(once) = &self.once else { return Ok(()) };
+        let connection = session.connection()?;
+        let claim = if is_claimed {
+            Claim::first::<DB>(connection, records, once)
+        } else {
+            let claim = once::claim::<DB>(connection, None, None, records, once).await;
+            claim
+                .and_then(|claim| claim.ok_or(sqlx::Error::RowNotFound))
+                .map_err(|error| self.to_error(error))?
+        };
+        session.claim = Some(claim);
+        Ok(())
+    }
+
+    fn busy(&self) -> Error {
+        Error::Busy { path: self.hold.path().clone(), waited: Duration::ZERO, holder: None }
+    }
+
+    /// Converts a failed statement's error. If the lock has timed out or was lost, that is the
+    /// likely cause, so it is reported instead.
+    fn to_error(&self, error: sqlx::Error) -> Error {
+        match self.hold.check() {
+            Ok(()) => failed(&self.hold, error),
+            Err(reason) => self.hold.error(reason),
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Repeats BEGIN and a transaction's first statements until they succeed. Between two attempts, this
+//! module rolls back and creates any missing table or fence row. The body has not run yet, so a retry is safe.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    Begin,
+    errors::{not_ready, refused},
+    statements::Started,
+};
+use crate::{
+    background::clock::Tick,
+    backoff::{Backoff, jitter},
+    error::Error,
+    hold::Hold,
+    transaction::{
+        driver::{Database, Limits},
+        failed,
+        fence::{
+            Row,
+            function::Called,
+            row_wait::{RowWait, TimeLeft},
+            unused,
+        },
+        once::Claim,
+        own::transaction::{OwnTransaction, Phase},
+        pool::create_table::{NotReady, Table, create_table},
+    },
+};
+
+/// How far the lock's deadline may be postponed after BEGIN, to make up for the wait at the fence
+/// rows. PostgreSQL's `transaction_timeout` is already running then, and is 500 ms later than the end
+/// of the grace period.
+const SERVER_MARGIN: Duration = Duration::from_millis(400);
+/// How many times BEGIN is retried after a serialization failure or deadlock. The pauses add up to
+/// a few seconds.
+const MAX_CONFLICTS: u32 = 12;
+/// Half of each pause between those retries. The other half is random, so that two conflicting
+/// transactions do not retry at the same moment.
+const CONFLICT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(320));
+
+impl<DB: Database> Begin<DB> {
+    /// Runs BEGIN and the first statements, and retries after a conflict or a missing table or row.
+    pub(super) async fn start(
+        &self,
+        session: &mut OwnTransaction<DB>,
+        records: &Arc<str>,
+    ) -> Result<(), Error> {
+        let mut backoff = CONFLICT_BACKOFF;
+        let running = session.running().clone();
+        let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
+        if DB::ONE_WRITER {
+            self.take_writers_turn(session).await?;
+        }
+        let mut changed = 0;
+        let mut conflicts = 0;
+        let mut may_call = true;
+        let mut slow_claims = 0;
+        // Read this flag before claiming the `once` key, because a concurrent call may be creating
+        // the table for the first time.
+        let had_once_table = self.once.is_some() && self.state.had_once_table();
+        loop {
+            // The lock may have been lost while this call waited for a connection.
+            self.hold.check().map_err(|reason| self.hold.error(reason))?;
+            session.enter(Phase::Busy);
+            let function = self.prepare(session, &running, may_call, &mut row_wait).await?;
+            time_left.restore(&self.hold)?;
+            let limits_set = Tick::now();
+            let limits = self.limits(function.is_some(), row_wait);
+            let began = DB::begin(session.connection()?, &running.identity, limits).await;
+            if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(DB::is_wait_over) {
+                return Err(self.busy());
+            }
+            began.map_err(|error| self.to_error(error))?;
+            session.enter(Phase::Open);
+            match self
+                .allow_for_key(Box::pin(self.first_statements(session, &running, records, function)))
+                .await
+            {
+                Ok(Started::Ready) if DB::must_lock_first(&running.identity, running.rows()) => {
+                    self.undo(session).await?;
+                }
+                Ok(Started::Ready) if DB::IN_PROCESS || limits_set.elapsed() < SERVER_MARGIN => {
+                    return time_left.restore(&self.hold);
+                }
+                // The call has probably waited for its key, and needs a transaction with fresh time limits.
+                Ok(Started::Ready)
+                    if DB::LIMITS_TOTAL_TIME
+                        && session.claim.as_ref().is_some_and(Claim::is_first)
+                        && slow_claims < 3 =>
+                {
+                    slow_claims += 1;
+                    self.undo(session).await?;
+                }
+                Ok(Started::Ready) if self.once.is_some() => return time_left.restore(&self.hold),
+                Ok(Started::Ready) => return Ok(()),
+                Err(sqlx::Error::Database(_))
+                    if self.once.is_some()
+                        && limits.remaining.is_some_and(|limit| limits_set.elapsed() >= limit)
+                        && self.hold.check().is_ok() =>
+                {
+                    return Err(self.key_is_busy());
+                }
+                // `row_wait` has run out, but the wait may have been for another database lock, such
+                // as that of a cleanup of old fence rows or of a tenant with the same path. The next
+                // iteration checks the rows, and has no limit if they are free.
+                Err(error) if !DB::ONE_WRITER && row_wait.is_some() && DB::is_wait_over(&error) => {
+                    self.undo(session).await?;
+                    row_wait = Some(RowWait::AGAIN);
+                }
+                Ok(Started::NoFunction(called)) => {
+                    may_call = false;
+                    self.state.record_call(called);
+                    self.undo(session).await?;
+                }
+                Ok(Started::Refused(hold, row)) => {
+                    changed += 1;
+                    self.undo(session).await?;
+                    self.on_refusal(session, hold, row, changed > 3).await?;
+                }
+                Err(error) if DB::is_missing_once_table(&error) && changed < 3 => {
+                    changed += 1;
+                    self.undo(session).await?;
+                    if had_once_table {
+                        self.state.report_vanished(records);
+                    }
+                    self.create_once_table(session, records).await?;
+                }
+                // The fence table was dropped after `prepare` saw it. Forget its rows, so that the
+                // next iteration creates them again.
+                Err(error) if DB::is_missing_table(&error) && running.row.is_some() && changed < 3 => {
+                    changed += 1;
+                    self.undo(session).await?;
+                    running.rows().for_each(|row| self.state.forget_row(row));
+                    self.state.record_call(Called::Missing);
+                }
+                // At REPEATABLE READ and SERIALIZABLE, the database fails one of two transactions
+                // that write the same row. The body has not run yet, so it is safe to retry.
+                Err(error) if DB::is_conflict(&error) && conflicts < MAX_CONFLICTS => {
+                    self.undo(session).await?;
+                    conflicts += 1;
+                    let half = backoff.next_pause();
+                    let pause = half + jitter(half);
+                    tracing::warn!(
+                        target: "zklock", path = %self.hold.path(), %error, conflicts, ?pause,
+                        "another transaction conflicted with this one on `zklock_fence` or on the `once` \
+                         record; zklock is retrying BEGIN, and no action is needed"
+                    );
+                    tokio::time::sleep(pause).await;
+                }
+                Err(error) => return Err(self.to_error(error)),
+            }
+        }
+    }
+
+    /// Reads a fence row whose update had no effect, to learn why. Returns `Ok` if the transaction
+    /// should begin again, because the row was missing or would now accept the token of `hold`.
+    async fn on_refusal(
+        &self,
+        session: &mut OwnTransaction<DB>,
+        hold: &Hold,
+        row: &Row,
+        is_last_try: bool,
+    ) -> Result<(), Error> {
+        let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
+        let stored = stored.map_err(|error| failed(&self.hold, error))?;
+        if !is_last_try && stored.as_ref().is_some_and(|stored| unused::is_foreign(row, stored)) {
+            // Check all paths at once, because the number of retries is limited.
+            for row in session.running().clone().rows() {
+                let checked = unused::read_or_delete::<DB>(session.connection()?, row).await;
+                checked.map_err(|error| failed(&self.hold, error))?;
+                self.state.forget_row(row);
+            }
+            return Ok(());
+        }
+        if is_last_try && stored.as_ref().is_none_or(|stored| row.may_follow(stored)) {
+            let checked = DB::check_row_security(session.connection()?, &row.table).await;
+            checked.map_err(|error| failed(&self.hold, error))?;
+        }
+        refused(hold, row, stored.as_ref(), is_last_try)?;
+        if stored.as_ref().is_some_and(|stored| row.has_alias_of(stored)) {
+            // The row has the lock store's second id (`Row::alias`). Read the ids of all paths at
+            // once, because the number of retries is limited.
+            let mut rows: Vec<_> = session.running().rows().cloned().collect();
+            for row in &mut rows {
+                let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
+                if let Some(stored) = stored.map_err(|error| failed(&self.hold, error))? {
+                    row.use_id_of(&stored);
+                }
+            }
+            // If an id changes a second time, the retries run out and the call fails.
+            let _ = session.running().rows_with_stored_ids.set(rows);
+        }
+        if stored.is_none() {
+            // Either the database function could not create the fence row, or the periodic cleanup
+            // has deleted it. The rows of this call's other paths may be gone too, so remove all of
+            // them from the cache of existing rows. Then create this row.
+            session.running().rows().for_each(|row| self.state.forget_row(row));
+            let ready = self.state.prepare_row::<DB>(session.connection()?, row).await;
+            ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
+        }
+        Ok(())
+    }
+
+    /// Creates the `zklock_once` table. No transaction may be open on the session.
+    async fn create_once_table(&self, session: &mut OwnTransaction<DB>, table: &str) -> Result<(), Error> {
+        let created = if self.state.common.migrates {
+            create_table::<DB>(session.connection()?, Table::Once, table).await
+        } else {
+            Err(NotReady::NoTable(Table::Once, None))
+        };
+        created.map(drop).map_err(|error| not_ready::<DB>(&self.hold, error))
+    }
+
+    /// Rolls back, and keeps the connection for the next attempt.
+    async fn undo(&self, session: &mut OwnTransaction<DB>) -> Result<(), Error> {
+        // Drop the claim on the idempotency key, because the rollback removes the key's record.
+        // Otherwise the key would stay marked as in use, and the retry could be mistaken for a
+        // nested call with the same key.
+        session.claim = None;
+        let running = session.running().clone();
+        let connection = session.connection()?;
+        let undone = async {
+            DB::clear_interrupt(connection).await?;
+            DB::roll_back(connection).await
+        };
+        undone.await.map_err(|error| failed(&self.hold, error))?;
+        let restored = DB::restore(session.connection()?, &running.identity).await;
+        restored.map_err(|error| failed(&self.hold, error))
+    }
+
+    fn limits(&self, calls_function: bool, row_wait: Option<RowWait>) -> Limits {
+        Limits {
+            remaining: self.hold.remaining(),
+            grace: self.grace,
+            isolation: self.spec.isolation,
+            fenced: !self.spec.unfenced,
+            calls_function,
+            row_wait: row_wait.map(|wait| wait.limit),
+        }
+    }
+}

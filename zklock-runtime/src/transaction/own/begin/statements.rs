@@ -1,0 +1,137 @@
+//! The statements of one attempt to begin a transaction: those that prepare the fence rows before
+//! BEGIN, and those that advance the rows and claim the `once` key after it.
+
+use std::sync::Arc;
+
+use super::{Begin, errors::not_ready};
+use crate::{
+    error::Error,
+    hold::Hold,
+    transaction::{
+        driver::Database,
+        fence::{
+            self, Row,
+            function::{Arguments, Called, Version},
+            row_wait::RowWait,
+        },
+        once::{self, Claimed},
+        own::{
+            abort::Running,
+            transaction::{OwnTransaction, Phase},
+        },
+    },
+};
+
+/// The outcome of a transaction's first statements.
+pub(super) enum Started<'a> {
+    Ready,
+    /// The fence row of this lock is missing or rejects its token.
+    Refused(&'a Arc<Hold>, &'a Row),
+    /// zklock's PostgreSQL function did not run, so the transaction must begin again without it.
+    NoFunction(Called),
+}
+
+impl<DB: Database> Begin<DB> {
+    /// Does the work that must precede BEGIN, which is to create the fence rows that the transaction
+    /// cannot create itself. Returns the version of the database function to call, if any.
+    /// If this method has found the rows free, it clears `row_wait`.
+    pub(super) async fn prepare(
+        &self,
+        session: &mut OwnTransaction<DB>,
+        running: &Running<DB>,
+        may_call: bool,
+        row_wait: &mut Option<RowWait>,
+    ) -> Result<Option<Version>, Error> {
+        let Some(row) = &running.row else {
+            return self.prepare_unfenced(session, running, row_wait).await.map(|()| None);
+        };
+        let connection = session.connection()?;
+        let searched = self.state.search_for_lock_tables::<DB>(connection, row.ensemble).await;
+        searched.map_err(|error| self.to_error(error))?;
+        let not_ready = |error| not_ready::<DB>(&self.hold, error);
+        let function = if may_call {
+            self.state.function::<DB>(connection, row).await.map_err(not_ready)?
+        } else {
+            None
+        };
+        // The function creates the row of the first path, unless the isolation level forbids that.
+        let creates_row = function.is_some() && !self.state.has_snapshot(self.spec.isolation);
+        // `Limits::row_wait` limits the wait without a round trip, but only for the current version
+        // of the function or for the UPDATE of one row. Other cases need the separate check below. On
+        // SQLite, the limit covers BEGIN, which locks all rows.
+        let is_covered = self.hold.parts().len() == 1
+            && function == DB::HAS_FUNCTION.then_some(Version::Current)
+            && (creates_row || self.state.knows_row(row));
+        if let Some(wait) = row_wait.take_if(|wait| !DB::ONE_WRITER && (wait.was_locked || !is_covered)) {
+            match DB::are_free(connection, &running.rows().collect::<Vec<_>>(), wait.limit).await {
+                // The later statements deal with a missing table, or report the error.
+                Ok(true) | Err(sqlx::Error::Database(_)) => {}
+                Ok(false) => {
+                    // With `autocommit = 0`, the check has begun a transaction on MySQL.
+                    if !DB::CHECK_KEEPS_LOCKS || DB::plain_rollback(connection).await.is_ok() {
+                        session.enter(Phase::Idle);
+                    }
+                    return Err(self.busy());
+                }
+                Err(error) => return Err(self.to_error(error)),
+            }
+        }
+        let rows = running.rows().skip(usize::from(creates_row)).collect();
+        self.state.prepare_rows::<DB>(connection, rows).await.map_err(not_ready)?;
+        Ok(function)
+    }
+
+    /// Advances the fence rows, if the transaction is fenced, and claims the idempotency key, if
+    /// there is one.
+    pub(super) async fn first_statements<'r>(
+        &'r self,
+        session: &mut OwnTransaction<DB>,
+        running: &'r Running<DB>,
+        records: &Arc<str>,
+        function: Option<Version>,
+    ) -> sqlx::Result<Started<'r>> {
+        let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
+        let identity = &running.identity;
+        let mut rows = self.hold.parts().iter().zip(running.rows());
+        let first = rows.next();
+        let row = first.map(|(_, row)| row);
+        let is_advanced = if let Some((row, version)) = row.zip(function) {
+            let row = &self.state.with_server_table(row);
+            let once = self.once.as_deref().map(|once| (&**records, once));
+            let called =
+                match DB::call_function(connection, identity, Arguments { version, row, once }).await? {
+                    // The row was prepared before BEGIN, so it has rejected the token or was deleted since.
+                    Called::HasSnapshot if self.state.has_snapshot(self.spec.isolation) => {
+                        Called::Ran(Claimed::Refused)
+                    }
+                    called => called,
+                };
+            match (called, &self.once) {
+                (Called::Ran(claimed), None) => claimed != Claimed::Refused,
+                (Called::Ran(claimed), Some(once)) => {
+                    session.claim = once::finish_claim::<DB>(connection, claimed, records, once).await?;
+                    session.claim.is_some()
+                }
+                (called, _) => return Ok(Started::NoFunction(called)),
+            }
+        } else if let Some(once) = &self.once {
+            let claim = once::claim::<DB>(connection, Some(identity), row, records, once).await?;
+            let is_claimed = claim.is_some();
+            session.claim = claim;
+            is_claimed
+        } else if let Some(row) = row {
+            DB::advance(connection, Some(identity), row).await?
+        } else {
+            DB::identify(connection, identity).await?;
+            true
+        };
+        if !is_advanced {
+            // Only a fence row can reject the transaction, so `first` is always `Some` here.
+            return first.map(|(hold, row)| Started::Refused(hold, row)).ok_or(sqlx::Error::RowNotFound);
+        }
+        let (holds, rows): (Vec<_>, Vec<_>) = rows.unzip();
+        let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
+        let refused = fence::advance_all::<DB>(connection, identity, &rows).await?;
+        Ok(refused.map_or(Started::Ready, |index| Started::Refused(holds[index], rows[index])))
+    }
+}

@@ -1,0 +1,70 @@
+//! The steps before the BEGIN of a transaction that writes no fence row.
+
+use std::sync::atomic::Ordering;
+
+use super::Begin;
+use crate::{
+    error::Error,
+    transaction::{
+        driver::Database,
+        fence::{row_check, row_wait::RowWait},
+        own::{
+            abort::Running,
+            transaction::{OwnTransaction, Phase},
+        },
+        pool::{
+            create_table::{NotReady, Table, create_table},
+            tables::TABLE,
+        },
+    },
+};
+
+impl<DB: Database> Begin<DB> {
+    /// Makes a reader or a permit holder wait for the open transaction of an earlier writer (G4). On SQLite,
+    /// BEGIN does that, and so this method leaves `row_wait` in place.
+    pub(super) async fn prepare_unfenced(
+        &self,
+        session: &mut OwnTransaction<DB>,
+        running: &Running<DB>,
+        row_wait: &mut Option<RowWait>,
+    ) -> Result<(), Error> {
+        let connection = session.connection()?;
+        self.create_fence_table(connection, running).await.map_err(|error| self.to_error(error))?;
+        if let Some(wait) = row_wait.take_if(|_| !DB::ONE_WRITER)
+            && self.hold.kind().is_shared()
+        {
+            let rows = row_check::rows(&self.hold, &self.state);
+            let are_free = row_check::check::<DB>(connection, &rows, true, wait.limit).await;
+            if !are_free.map_err(|error| self.to_error(error))? {
+                session.enter(Phase::Idle);
+                return Err(self.busy());
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries once per pool to create the fence table on MySQL, where inner locks need it to detect stale reads. A
+    /// transaction can neither create a table there, nor read one that is newer than its snapshot.
+    async fn create_fence_table(
+        &self,
+        connection: &mut DB::Connection,
+        running: &Running<DB>,
+    ) -> sqlx::Result<()> {
+        let has_tried = &self.state.has_tried_fence_table;
+        if DB::TRANSACTIONAL_DDL || !self.state.common.migrates || has_tried.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if DB::read_row(connection, TABLE, "").await.is_err_and(|error| DB::is_missing_table(&error)) {
+            // A privileged account could even write to a replica.
+            DB::identify(connection, &running.identity).await?;
+            if !DB::is_read_only(&running.identity)
+                && let Err(NotReady::Failed(error)) =
+                    create_table::<DB>(connection, Table::Fence, TABLE).await
+            {
+                return Err(error);
+            }
+        }
+        has_tried.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}

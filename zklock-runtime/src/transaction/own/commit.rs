@@ -1,0 +1,434 @@
+//! Checks that a transaction may commit, sends COMMIT, and reports the outcome.
+//!
+//! Every result needs a proof, and without one the outcome is reported as unknown (G12). The *check* is the
+//! release of the guard savepoint, which zklock set right after BEGIN. The release proves that the
+//! transaction which zklock began is still open and has not failed, so the body has committed nothing.
+//!
+//! | result | proof |
+//! |---|---|
+//! | `Ok` | The check succeeded. COMMIT then got a reply without an error, or `lost_commit` found the commit. |
+//! | not committed, after COMMIT | The check succeeded. COMMIT then got an error that `Driver::is_refusal` lists, or `lost_commit` found the rollback. |
+//! | not committed, before COMMIT | zklock never sent COMMIT. `rolled_back` also needs a proof from `rollback`, or the one in `unchecked`. |
+
+use std::{fmt, future::Future, pin::pin, sync::Arc, time::Duration};
+
+use sqlx::Connection;
+use sqlx_core::transaction::TransactionManager;
+use tokio::sync::oneshot;
+
+use super::{
+    lost_commit, rollback,
+    savepoint::{SavepointState, is_stale_reply, probe_savepoint},
+    transaction::{OwnTransaction, Phase},
+};
+use crate::{
+    background::{clock::Tick, thread::Background},
+    error::{
+        Cause, Error, LostReason,
+        code::{is_read_only_transaction, pg},
+    },
+    hold::Hold,
+    transaction::{
+        Inner, Tx,
+        driver::{CommitOutcome, Database, GUARD},
+        once::{Claim, PendingResult},
+        pool::run_to_completion::RunToCompletion,
+    },
+};
+
+/// Waits until the lock store is reachable again for every lock that the COMMIT depends on. COMMIT
+/// must not be sent before that.
+///
+/// The wait fails if one of the locks is lost or times out first. It is cancel safe.
+pub(crate) async fn reconnected(hold: &Arc<Hold>, background: &Background) -> Result<(), Error> {
+    let needed = hold.under_commit();
+    if let Some(error) = loss(&needed) {
+        return Err(error);
+    }
+    tracing::warn!(
+        target: "zklock", path = %hold.path(),
+        "disconnected from the lock store; COMMIT waits until the connection is back or the lock is lost"
+    );
+    while needed.iter().any(|hold| hold.is_disconnected()) {
+        // Wake up no later than the earliest timeout of these locks. The database ends the
+        // transaction by itself soon after that time.
+        let limit = earliest(&needed);
+        background.sleep_until(limit.min(background.clock().now() + RECONNECT_POLL_INTERVAL)).await;
+        let loss = needed.iter().find_map(|hold| Some((hold, hold.loss()?)));
+        if let Some((hold, reason)) = loss {
+            // The user's function finished in time. If the lock timed out during this wait, the
+            // outage is the cause, so report `Disconnected` instead of `Overrun`.
+            let is_overrun = reason == LostReason::Overrun;
+            return Err(hold.error(if is_overrun { LostReason::Disconnected } else { reason }));
+        }
+    }
+    Ok(())
+}
+
+/// How often `reconnected` checks whether the store's connection is back.
+const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Commits the transaction. The work continues if the caller is dropped, because once COMMIT has
+/// been sent, only the database decides the outcome.
+pub(crate) async fn commit<DB: Database>(session: Box<OwnTransaction<DB>>) -> Result<(), Error> {
+    let hold = session.hold().clone();
+    if let Err(reason) = hold.start_commit() {
+        let undone = rollback::roll_back(session).await;
+        return Err(hold.error(reason).with_rolled_back(undone));
+    }
+    let runtime = session.handle().clone();
+    let response = RunToCompletion::new(runtime, |reply| run(session, reply)).await;
+    response.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
+}
+
+impl<DB: Database> Tx<'_, DB> {
+    /// Commits the call's own transaction, and spawns `work` if the commit is known to have succeeded.
+    /// Dropping the future cancels neither, except in a `TestTransaction`, where the release of a savepoint
+    /// stands in for the commit.
+    pub(crate) async fn commit_and_spawn(
+        mut self,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), Error> {
+        let Inner::Own(session) = &mut self.0 else {
+            self.commit().await?;
+            tokio::spawn(work);
+            return Ok(());
+        };
+        let session = session.take().ok_or(Error::Closed)?;
+        let (hold, runtime) = (session.hold().clone(), session.handle().clone());
+        let response = RunToCompletion::new(runtime, |reply| async move {
+            let committed = commit(session).await;
+            if committed.is_ok() {
+                tokio::spawn(work);
+            }
+            let _ = reply.send(committed);
+        });
+        response.await.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
+    }
+}
+
+async fn run<DB: Database>(mut session: Box<OwnTransaction<DB>>, reply: oneshot::Sender<Result<(), Error>>) {
+    let hold = session.hold().clone();
+    let needed = hold.under_commit();
+    // This future completes when one of the locks is lost or times out. It limits both the check
+    // before COMMIT and the COMMIT itself.
+    let mut lapse = pin!(lapse(&needed));
+    let error = match check(&mut session, &needed, lapse.as_mut()).await {
+        Ok(()) => match send_commit(&mut session, lapse).await {
+            Ok(()) => {
+                let reusable = session.conclude();
+                let _ = reply.send(Ok(()));
+                if reusable {
+                    session.give_back().await;
+                }
+                return;
+            }
+            Err(Failed::Known(error)) => error,
+            Err(Failed::Cut(source)) => {
+                let _ = reply.send(unanswered(session, source).await);
+                return;
+            }
+        },
+        Err(Failed::Known(error)) => error,
+        Err(Failed::Cut(source)) => {
+            let _ = reply.send(Err(unchecked(session, source).await));
+            return;
+        }
+    };
+    let is_undone = rollback::roll_back(session).await;
+    let _ = reply.send(Err(after_rollback(&hold, error, is_undone)));
+}
+
+/// Sends COMMIT, and waits for the reply until the grace period after `lapse` has passed.
+async fn send_commit<DB: Database>(
+    session: &mut OwnTransaction<DB>,
+    lapse: impl Future<Output = ()>,
+) -> Result<(), Failed> {
+    let (hold, grace) = (session.hold().clone(), session.grace());
+    let connection = session.connection().map_err(Failed::Known)?;
+    tokio::select! {
+        biased;
+        response = DB::TransactionManager::commit(connection) => match response {
+            Ok(()) => Ok(()),
+            Err(error) if DB::is_refusal(&error) => Err(Failed::Known(not_committed(&hold, error))),
+            Err(error) => Err(Failed::Cut(error.into())),
+        },
+        () = async { lapse.await; tokio::time::sleep(grace).await } => Err(Failed::Cut(TOO_LATE.into())),
+    }
+}
+
+const TOO_LATE: &str = "the database did not answer in time";
+
+/// Returns the result of a COMMIT that got no conclusive reply.
+async fn unanswered<DB: Database>(session: Box<OwnTransaction<DB>>, source: Source) -> Result<(), Error> {
+    let (hold, running) = (session.hold().clone(), session.running().clone());
+    match close_and_look_up(session).await {
+        Some(CommitOutcome::Committed) => Ok(()),
+        Some(CommitOutcome::NotCommitted) => {
+            running.mark_severed();
+            Err(not_committed(&hold, source))
+        }
+        Some(CommitOutcome::MaybePartial | CommitOutcome::Unknown) | None => Err(unknown(&hold, source)),
+    }
+}
+
+/// Returns the error for a transaction whose check got no conclusive reply. zklock has not sent
+/// COMMIT, so the only question is whether the body has committed something.
+async fn unchecked<DB: Database>(session: Box<OwnTransaction<DB>>, source: Source) -> Error {
+    let (hold, running) = (session.hold().clone(), session.running().clone());
+    let (is_counted, has_key) = (session.is_counted(), session.claim.is_some());
+    let outcome = close_and_look_up(session).await;
+    if outcome.is_some_and(|outcome| outcome != CommitOutcome::Committed) {
+        running.mark_severed();
+    }
+    match outcome {
+        // Only the body can have committed the transaction, or made sqlx roll it back.
+        _ if outcome == Some(CommitOutcome::Committed) || !is_counted => ended(&hold, source),
+        // The transaction was rolled back, and this database never continues outside a transaction
+        // by itself. A ROLLBACK from the body would go unnoticed, as `Error::NotCommitted` documents.
+        Some(CommitOutcome::NotCommitted) if !DB::ENDS_SILENTLY => not_committed(&hold, source),
+        // The rollback is not proven. A call with a key can still be repeated, because a commit by
+        // the body would have included the key's record.
+        Some(CommitOutcome::NotCommitted | CommitOutcome::Unknown) | None if has_key => {
+            not_committed(&hold, source).with_possible_commits()
+        }
+        _ => interrupted(&hold, source),
+    }
+}
+
+/// Closes the connection, so that the outcome depends only on what the server has already received,
+/// and then looks the outcome up.
+///
+/// This consumes the session. While the session exists, the lock's timeout is suspended for the
+/// commit, so the caller must not resume before the session is dropped.
+async fn close_and_look_up<DB: Database>(mut session: Box<OwnTransaction<DB>>) -> Option<CommitOutcome> {
+    session.cut();
+    let outcome = lost_commit::resolve(session.running()).await;
+    if outcome.is_some() {
+        session.conclude();
+    }
+    outcome
+}
+
+type Source = Box<dyn std::error::Error + Send + Sync>;
+
+/// The reason why the check or the COMMIT did not succeed.
+enum Failed {
+    /// zklock has not committed, and can roll back on the same connection.
+    Known(Error),
+    /// The reply is missing or proves nothing, so the state of the transaction is unknown.
+    Cut(Source),
+}
+
+/// Checks that COMMIT may be sent: the open transaction is still the one that zklock began, and
+/// every lock in `needs` is still held.
+async fn check<DB: Database>(
+    session: &mut OwnTransaction<DB>,
+    needs: &[Arc<Hold>],
+    lapse: impl Future<Output = ()>,
+) -> Result<(), Failed> {
+    let (hold, running) = (session.hold().clone(), session.running().clone());
+    let pending_result = session.claim.as_mut().and_then(Claim::pending_result);
+    let connection = session.connection().map_err(Failed::Known)?;
+    let released =
+        release::<DB>(connection, &running.identity, &hold, remaining(needs), pending_result.as_ref());
+    let checked = tokio::select! {
+        biased;
+        checked = released => checked,
+        () = lapse => Err(Failed::Cut(TOO_LATE.into())),
+    };
+    match checked {
+        Ok(_) => session.enter(Phase::Certain),
+        // The transaction ended early, so some writes may have been committed. Return this error
+        // before checking the locks, because an error about a lost lock would hide it.
+        Err(Failed::Known(error @ Error::TransactionEnded { .. })) => return Err(Failed::Known(error)),
+        Err(_) => {}
+    }
+    // As the last step before COMMIT, check against the clock that all locks are still valid. The
+    // process may have been paused for any length of time, and must not commit with an expired
+    // lock.
+    if let Some(error) = loss(needs) {
+        return Err(Failed::Known(error));
+    }
+    checked?.map_err(Failed::Known)
+}
+
+/// Converts the error from storing a `once` result. A dialect reports a result that exceeds the
+/// server's limit as a configuration error, because a retry would fail in the same way.
+pub(crate) fn not_stored(hold: &Hold, error: sqlx::Error) -> Error {
+    match error {
+        sqlx::Error::Configuration(reason) => Error::Config {
+            reason: format!("the `once` call under lock \"{}\" was not committed: {reason}", hold.path()),
+        },
+        error => not_committed(hold, error),
+    }
+}
+
+/// Releases the savepoint that was set after BEGIN, which proves that zklock's transaction is still
+/// open. If the call has an idempotency key, this also stores the function's return value,
+/// `pending_result`.
+///
+/// The outer `Result` is `Ok` if the savepoint still existed. The inner one says whether the
+/// transaction may commit.
+async fn release<DB: Database>(
+    connection: &mut DB::Connection,
+    identity: &DB::Identity,
+    hold: &Hold,
+    remaining: Option<Duration>,
+    pending_result: Option<&PendingResult>,
+) -> Result<Result<(), Error>, Failed> {
+    if !DB::UNDOES_ALL && DB::TransactionManager::get_transaction_depth(connection) > 1 {
+        // A broken connection also leaves the nested transaction of a `Transaction` parameter open.
+        connection.ping().await.map_err(|error| Failed::Cut(error.into()))?;
+        // The user's function left a nested transaction open, so the call must fail. Keep the
+        // savepoint that was set after BEGIN. Rolling back to it later reveals whether the function
+        // wrote to non-transactional tables.
+        return Err(Failed::Known(not_committed(hold, IgnoredFailure::Depth)));
+    }
+    let stored = loop {
+        let released = match pending_result {
+            Some(pending_result) => {
+                DB::release_guard_and_store(connection, identity, remaining, pending_result).await
+            }
+            None => DB::release_guard(connection, identity, remaining).await.map(Ok),
+        };
+        let error = match released {
+            Ok(stored) => break stored,
+            Err(error) if is_stale_reply::<DB>(&error, GUARD) => continue,
+            Err(error) => error,
+        };
+        // A cancellation can arrive just after the server has released the savepoint. A missing
+        // savepoint therefore counts against the body only if the release cannot have run. SQLite
+        // reports no error after a release.
+        let has_not_run = DB::is_no_savepoint(&error, GUARD) || is_after_failure(&error) || DB::IN_PROCESS;
+        return match probe_savepoint::<DB>(connection, GUARD, Some(&error)).await {
+            SavepointState::Intact if is_after_failure(&error) => {
+                Ok(Err(undone::<DB>(connection, hold, IgnoredFailure::Error(error)).await))
+            }
+            // zklock's own statement has failed, so its error decides whether a retry can help.
+            SavepointState::Intact => Ok(Err(undone::<DB>(connection, hold, error).await)),
+            // `conflict` has replaced the transaction with a read-only one.
+            SavepointState::Gone if DB::ENDS_ON_CONFLICT && is_read_only_transaction(&error) => {
+                Err(Failed::Known(ended(hold, "the database rolled it back during a nested call")))
+            }
+            SavepointState::Gone if has_not_run => Err(Failed::Known(ended(hold, error))),
+            SavepointState::Gone | SavepointState::Unknown => Err(Failed::Cut(error.into())),
+        };
+    };
+    // sqlx has now run all queued rollbacks, so its count of nested transactions is accurate.
+    // Exactly one transaction must be open. With more, sqlx's `commit` would only release a
+    // savepoint, and with none it would do nothing. Both cases would look like success.
+    Ok(match DB::TransactionManager::get_transaction_depth(connection) {
+        1 => stored.map_err(|error| not_stored(hold, error)),
+        _ => Err(not_committed(hold, IgnoredFailure::Depth)),
+    })
+}
+
+/// Returns whether PostgreSQL rejected a statement because an earlier one had failed.
+fn is_after_failure(error: &sqlx::Error) -> bool {
+    pg::is(error, &[pg::IN_FAILED_TRANSACTION])
+}
+
+/// Returns the time until the earliest deadline of `holds`, or `None` if none has a deadline.
+fn remaining(holds: &[Arc<Hold>]) -> Option<Duration> {
+    holds.iter().filter_map(|hold| hold.remaining()).min()
+}
+
+fn earliest(holds: &[Arc<Hold>]) -> Tick {
+    holds.iter().map(|hold| hold.deadline()).min().unwrap_or(Tick::NEVER)
+}
+
+/// Returns the error for the first of `holds` that has been lost or has passed its deadline.
+fn loss(holds: &[Arc<Hold>]) -> Option<Error> {
+    holds.iter().find_map(|hold| hold.loss().map(|reason| hold.error(reason)))
+}
+
+/// Completes when one of the locks in `holds` is lost or times out. This function has to poll,
+/// because a lock sends no such notification while its transaction is committing.
+async fn lapse(holds: &[Arc<Hold>]) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(500);
+    while loss(holds).is_none() {
+        let deadline = remaining(holds).unwrap_or(POLL_INTERVAL);
+        tokio::time::sleep(deadline.clamp(Duration::from_millis(1), POLL_INTERVAL)).await;
+    }
+}
+
+/// Builds the error for a transaction that zklock has not committed. Unless the rollback is already
+/// proven, the error must pass through [`after_rollback`].
+pub(crate) fn not_committed(hold: &Hold, source: impl Into<Source>) -> Error {
+    Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::new(source) }
+}
+
+/// Makes `error` claim a rollback only if `is_undone` says that all writes are known to be undone.
+pub(crate) fn after_rollback(hold: &Hold, error: Error, is_undone: bool) -> Error {
+    match error {
+        error if is_undone => error.with_rolled_back(true),
+        // A `once` result could not be stored. `Config` would promise that nothing was committed.
+        error @ Error::Config { .. } => not_committed(hold, error).with_possible_commits(),
+        error => error.with_possible_commits(),
+    }
+}
+
+/// Builds the [`not_committed`] error after the writes of the user's function have been rolled back
+/// to a savepoint. The error has `rolled_back: false` unless the server confirms that all writes
+/// were undone. Call this directly after the rollback.
+pub(crate) async fn undone<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Hold,
+    source: impl Into<Source>,
+) -> Error {
+    let error = not_committed(hold, source);
+    match DB::has_undone_all(connection).await {
+        Ok(true) => error,
+        Ok(false) | Err(_) => error.with_possible_commits(),
+    }
+}
+
+/// Builds the error for a transaction that is known to have ended before zklock could commit it.
+pub(crate) fn ended(hold: &Hold, source: impl Into<Source>) -> Error {
+    Error::TransactionEnded { path: hold.path().clone(), source: Cause::new(source) }
+}
+
+/// Builds the error for a transaction that may have ended early, because `source` kept zklock from
+/// checking.
+pub(crate) fn interrupted(hold: &Hold, source: impl Into<Source>) -> Error {
+    Error::TransactionEnded { path: hold.path().clone(), source: Cause::hiding_state(source) }
+}
+
+fn unknown(hold: &Hold, source: impl Into<Source>) -> Error {
+    Error::CommitUnknown { path: hold.path().clone(), source: Cause::new(source) }
+}
+
+/// The reason why a transaction cannot commit although its body returned success.
+#[derive(Debug)]
+pub(crate) enum IgnoredFailure {
+    Error(sqlx::Error),
+    Depth,
+}
+
+impl fmt::Display for IgnoredFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Error(error) if is_after_failure(error) => write!(
+                f,
+                "a statement failed and the body ignored its error. The database rejects the rest of the \
+                 transaction; return such errors from the body ({error})"
+            ),
+            // zklock's own statement has failed, for example because an operator cancelled it.
+            Self::Error(error) => error.fmt(f),
+            Self::Depth => f.write_str(
+                "the body began a nested transaction that was neither committed nor \
+                 dropped",
+            ),
+        }
+    }
+}
+
+impl std::error::Error for IgnoredFailure {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Error(error) => Some(error),
+            Self::Depth => None,
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! A transaction that zklock begins and ends itself (G5, G6, G7, G12).
+//!
+//! 1. `begin` runs BEGIN and sets the *guard savepoint*, which exists only as long as that transaction does. It then
+//!    advances the fence rows, and claims the idempotency key. If the locks are stored in the same database,
+//!    `own_lock` may already have done all that while acquiring the lock.
+//! 2. `commit` checks that the guard `savepoint` still exists and that the lock is still held, and sends COMMIT. If
+//!    the reply is lost, `lost_commit` looks up the outcome.
+//! 3. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the transaction from a second
+//!    connection. The reaper does the same when a body overruns its `timeout`. If the connection has failed, `broken`
+//!    finds out whether an operator broke the lock.
+//!
+//! BEGIN, COMMIT and ROLLBACK run to completion even if the caller is dropped. The `transaction` is not a
+//! `sqlx::Transaction`, which returns its connection to the pool in any state. An `OwnTransaction` closes the
+//! connection whenever its state is uncertain.
+
+pub(super) mod abort;
+pub(super) mod begin;
+pub(super) mod broken;
+pub(crate) mod commit;
+pub(super) mod lost_commit;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(super) mod own_lock;
+pub(super) mod rollback;
+pub(crate) mod savepoint;
+pub(super) mod transaction;

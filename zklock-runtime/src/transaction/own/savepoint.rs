@@ -1,0 +1,62 @@
+//! Uses a savepoint to check whether the open transaction is still the one that zklock began.
+
+use crate::transaction::driver::Database;
+
+/// Returns whether `error` reports a missing savepoint other than `savepoint`. If so, the caller
+/// should send its statement again.
+///
+/// Such an error comes from an earlier rollback, which sqlx queued for a dropped nested
+/// transaction. The caller's statement has not been sent.
+pub(crate) fn is_stale_reply<DB: Database>(error: &sqlx::Error, savepoint: &str) -> bool {
+    DB::is_no_savepoint(error, "") && !DB::is_no_savepoint(error, savepoint)
+}
+
+/// The result of trying to roll back to a savepoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SavepointState {
+    /// The savepoint's transaction is still open, and the work after the savepoint has been undone.
+    Intact,
+    /// The savepoint's transaction has ended.
+    Gone,
+    Unknown,
+}
+
+/// Rolls back to `savepoint` to learn whether its transaction is still open, unless the preceding
+/// `error` already answers that.
+///
+/// This works in a failed transaction, which rejects other statements. If the body ended the
+/// transaction and began another, the savepoint does not exist there.
+pub(crate) async fn probe_savepoint<DB: Database>(
+    connection: &mut DB::Connection,
+    savepoint: &str,
+    error: Option<&sqlx::Error>,
+) -> SavepointState {
+    match error {
+        Some(error) if DB::is_no_savepoint(error, savepoint) => return SavepointState::Gone,
+        None | Some(sqlx::Error::Database(_)) => {}
+        Some(_) => return SavepointState::Unknown,
+    }
+    loop {
+        return match DB::return_to(connection, savepoint).await {
+            Ok(()) => SavepointState::Intact,
+            Err(error) if is_stale_reply::<DB>(&error, savepoint) => continue,
+            Err(error) if DB::is_no_savepoint(&error, savepoint) => SavepointState::Gone,
+            Err(_) => SavepointState::Unknown,
+        };
+    }
+}
+
+/// Calls [`probe_savepoint`] up to three times. A cancelled statement may still have an error
+/// pending, which arrives in place of the probe's reply.
+pub(crate) async fn probe_savepoint_with_retries<DB: Database>(
+    connection: &mut DB::Connection,
+    savepoint: &str,
+) -> SavepointState {
+    for _ in 0..2 {
+        let state = probe_savepoint::<DB>(connection, savepoint, None).await;
+        if state != SavepointState::Unknown {
+            return state;
+        }
+    }
+    probe_savepoint::<DB>(connection, savepoint, None).await
+}

@@ -1,0 +1,162 @@
+//! The pools and test transactions that are installed in a `Locks`.
+
+use std::{
+    any::{Any, TypeId},
+    collections::HashMap,
+    sync::Arc,
+};
+
+use sqlx::Pool;
+use tokio::sync::Semaphore;
+
+use super::caveats::Caveats;
+use crate::{
+    observe::log,
+    store::Store,
+    transaction::{Database, PoolStates, WeakTestTransaction, pool_id},
+};
+
+/// The database state of a `Locks`: the installed pools, which `transactional` uses by default, any
+/// test transactions, and what it has learned about all pools.
+#[derive(Clone)]
+pub(crate) struct Databases {
+    /// At most one `Pool<DB>` for each database type.
+    pools: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
+    /// For each pool, one permit per connection that may wait for a lock inside the database.
+    waiters: HashMap<TypeId, Arc<Semaphore>>,
+    /// The builder's `wait_in_database` option.
+    waits_in_database: bool,
+    /// The builder's `transaction_locks` option.
+    allows_transaction_locks: bool,
+    /// The registered test transactions. Each is a [`WeakTestTransaction`].
+    test_transaction: Vec<Arc<dyn Any + Send + Sync>>,
+    pool_states: Arc<PoolStates>,
+    /// Each transaction whose `after_commit` work is unfinished has a clone of this `Arc`.
+    commit_work: Arc<()>,
+    caveats: Arc<Caveats>,
+    #[cfg(feature = "postgres")]
+    until_commit: Arc<crate::transaction::until_commit::Context>,
+}
+
+impl Default for Databases {
+    fn default() -> Self {
+        Self {
+            pools: HashMap::new(),
+            waiters: HashMap::new(),
+            waits_in_database: true,
+            allows_transaction_locks: true,
+            test_transaction: Vec::new(),
+            pool_states: Arc::new(PoolStates::new(true)),
+            commit_work: Arc::default(),
+            caveats: Arc::default(),
+            #[cfg(feature = "postgres")]
+            until_commit: Arc::default(),
+        }
+    }
+}
+
+impl Databases {
+    /// Installs `pool`, replacing any earlier pool of the same database type.
+    pub(crate) fn add<DB: Database>(&mut self, pool: Pool<DB>) {
+        let half = (pool.options().get_max_connections() / 2) as usize;
+        self.waiters.insert(TypeId::of::<DB>(), Arc::new(Semaphore::new(half.min(Semaphore::MAX_PERMITS))));
+        self.pools.insert(TypeId::of::<DB>(), Arc::new(pool));
+    }
+
+    pub(crate) fn add_test_transaction<DB: Database>(&mut self, test_transaction: WeakTestTransaction<DB>) {
+        self.add(test_transaction.pool.clone());
+        self.test_transaction.push(Arc::new(test_transaction));
+    }
+
+    pub(crate) fn has_test_transaction(&self) -> bool {
+        !self.test_transaction.is_empty()
+    }
+
+    /// Returns the test transaction that calls should use instead of `pool`, if there is one.
+    pub(crate) fn test_transaction<DB: Database>(
+        &self,
+        pool: &Pool<DB>,
+    ) -> Option<Arc<WeakTestTransaction<DB>>> {
+        let mut all = self.test_transaction.iter().filter_map(|test_transaction| {
+            test_transaction.clone().downcast::<WeakTestTransaction<DB>>().ok()
+        });
+        all.rfind(|test_transaction| test_transaction.replaces(pool))
+    }
+
+    /// Sets whether missing tables are created automatically. The default is `true`.
+    pub(crate) fn migrate(&mut self, migrate: bool) {
+        self.pool_states = Arc::new(PoolStates::new(migrate));
+    }
+
+    pub(crate) fn wait_in_database(&mut self, waits: bool) {
+        self.waits_in_database = waits;
+    }
+
+    pub(crate) fn transaction_locks(&mut self, are_allowed: bool) {
+        self.allows_transaction_locks = are_allowed;
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(crate) fn allows_transaction_locks(&self) -> bool {
+        self.allows_transaction_locks
+    }
+
+    /// Returns whether transactions on `pool` may take the locks of `store` themselves. Only the
+    /// installed pool and its clones qualify, because another pool with the same URL may select a
+    /// different schema or role.
+    pub(crate) fn offers_transaction_locks<DB: Database>(&self, store: &dyn Store, pool: &Pool<DB>) -> bool {
+        self.allows_transaction_locks && store.takes() == Some(TypeId::of::<DB>()) && self.is_installed(pool)
+    }
+
+    pub(crate) fn is_installed<DB: Database>(&self, pool: &Pool<DB>) -> bool {
+        self.pool::<DB>().is_some_and(|installed| pool_id(&installed) == pool_id(pool))
+    }
+
+    /// Returns the semaphore that limits how many calls may occupy a connection while they wait for a
+    /// lock, or `None` if `wait_in_database` is off.
+    pub(crate) fn waiters<DB: Database>(&self) -> Option<Arc<Semaphore>> {
+        self.waiters.get(&TypeId::of::<DB>()).filter(|_| self.waits_in_database).cloned()
+    }
+
+    pub(crate) fn pool<DB: Database>(&self) -> Option<Pool<DB>> {
+        self.pools.get(&TypeId::of::<DB>())?.downcast_ref::<Pool<DB>>().cloned()
+    }
+
+    /// Records the identity of this process and the URL of its lock store, for `until_commit`.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn set_process(&mut self, identity: &str, url: &str) {
+        self.until_commit = Arc::new(crate::transaction::until_commit::Context::new(
+            identity,
+            url,
+            self.pool().as_ref(),
+            self.caveats.clone(),
+        ));
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(crate) fn until_commit(&self) -> &crate::transaction::until_commit::Context {
+        &self.until_commit
+    }
+
+    pub(crate) fn caveats(&self) -> &Caveats {
+        &self.caveats
+    }
+
+    /// Counts the `after_commit` work of one transaction as unfinished, until the result is dropped.
+    pub(crate) fn track_commit_work(&self) -> Arc<()> {
+        self.commit_work.clone()
+    }
+
+    /// Logs a warning if the process would lose `after_commit` work by exiting now.
+    pub(crate) fn warn_of_unfinished_work(&self) {
+        let transactions = Arc::strong_count(&self.commit_work) - 1;
+        if transactions > 0 {
+            log!(warn: transactions, "the `Locks` was closed before all `after_commit` work had finished, and \
+                that work is lost if the process exits now; call `shutdown` with enough time to wait for it");
+        }
+    }
+
+    pub(crate) fn pool_states(&self) -> &PoolStates {
+        &self.pool_states
+    }
+}

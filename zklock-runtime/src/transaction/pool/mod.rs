@@ -1,0 +1,21 @@
+//! Connections, and what is known about their database.
+//!
+//! `databases` has the pools and the `test_transaction`s that are installed in a `Locks`, and `state` has what the
+//! `Locks` has learned about each pool, such as where its `tables` are. `acquire` takes the connection for a call's own
+//! transaction. `second_connection` and `maintenance` borrow connections for zklock's other statements.
+
+mod acquire;
+pub(crate) mod caveats;
+pub(super) mod create_table;
+pub(super) mod databases;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(crate) mod idle_limit;
+pub(super) mod maintenance;
+pub(super) mod run_to_completion;
+pub(super) mod second_connection;
+pub(super) mod state;
+pub(super) mod tables;
+pub(super) mod test_transaction;
+pub(super) mod writer_queue;
+
+pub(crate) use self::acquire::{NEGLIGIBLE_WAIT, Shortage, acquire, has_room};

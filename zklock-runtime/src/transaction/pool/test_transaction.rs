@@ -1,0 +1,142 @@
+//! A transaction that a test shares with the functions it calls, so that their writes can be rolled
+//! back.
+
+use std::{
+    ops::{Deref, DerefMut},
+    sync::{Arc, Weak},
+};
+
+use sqlx::{Pool, Transaction};
+use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
+
+use super::{
+    create_table::{Created, NotReady, Table, create_table},
+    tables::ONCE_TABLE,
+};
+use crate::{
+    error::{Error, LostReason},
+    hold::{Attached, Hold, Stop, Unstoppable},
+    transaction::{driver::Database, failed, limits},
+};
+
+/// A transaction that a test shares with the transactional functions it calls. Dropping it rolls
+/// back everything they wrote.
+///
+/// Pass it to [`LocksBuilder::test_transaction`](crate::LocksBuilder::test_transaction). Each call
+/// on that database then runs in a savepoint of this transaction, one call at a time.
+/// `docs/guides/testing.md` in the repository lists the differences from production.
+///
+/// ```no_run
+/// # use zklock_runtime as zklock;
+/// # async fn pay(_: i64) -> Result<(), zklock::Error> { Ok(()) }
+/// # async fn test<DB: zklock::Database>(pool: sqlx::Pool<DB>) -> Result<(), Box<dyn std::error::Error>> {
+/// use zklock::{Locks, TestTransaction};
+///
+/// let test = TestTransaction::begin(&pool).await?;
+/// let locks = Locks::builder("memory:").test_transaction(&test).await?;
+/// locks.scope(pay(42)).await?;
+/// # Ok(()) }
+/// ```
+pub struct TestTransaction<DB: Database> {
+    pool: Pool<DB>,
+    transaction: Arc<Mutex<Transaction<'static, DB>>>,
+}
+
+impl<DB: Database> TestTransaction<DB> {
+    /// Begins a transaction on a connection from `pool`, and keeps the connection until this value
+    /// is dropped. This method is as cancel-safe as `pool.begin()`.
+    ///
+    /// On MariaDB and MySQL it first creates the `zklock_once` table if that is missing and the
+    /// user may create it, because DDL inside the transaction would commit it.
+    pub async fn begin(pool: &Pool<DB>) -> sqlx::Result<Self> {
+        if !DB::TRANSACTIONAL_DDL
+            && let Ok(Created::Unknown(error)) | Err(NotReady::Failed(error)) =
+                create_table::<DB>(&mut *pool.acquire().await?, Table::Once, ONCE_TABLE).await
+        {
+            return Err(error);
+        }
+        Ok(Self { pool: pool.clone(), transaction: Arc::new(Mutex::new(pool.begin().await?)) })
+    }
+
+    /// Returns the connection for the test's own queries. This waits while a call is using the
+    /// connection, and calls wait until the returned guard is dropped. This method is cancel-safe.
+    pub async fn connection(&self) -> impl DerefMut<Target = DB::Connection> {
+        MutexGuard::map(self.transaction.lock().await, |transaction| &mut **transaction)
+    }
+
+    pub(crate) fn lend(&self) -> WeakTestTransaction<DB> {
+        WeakTestTransaction { pool: self.pool.clone(), transaction: Arc::downgrade(&self.transaction) }
+    }
+}
+
+impl_debug!([DB: Database] TestTransaction<DB>);
+
+/// The weak reference that a `Locks` keeps to a [`TestTransaction`]. It does not keep the
+/// transaction open.
+pub(crate) struct WeakTestTransaction<DB: Database> {
+    pub(crate) pool: Pool<DB>,
+    transaction: Weak<Mutex<Transaction<'static, DB>>>,
+}
+
+impl<DB: Database> WeakTestTransaction<DB> {
+    /// Returns whether `pool` connects to the same database as the test transaction.
+    pub(crate) fn replaces(&self, pool: &Pool<DB>) -> bool {
+        let (own, other) = (self.pool.connect_options(), pool.connect_options());
+        Arc::ptr_eq(&own, &other) || DB::is_same_address(&own, &other)
+    }
+
+    /// Waits for exclusive use of the test's connection. Fails if the lock `hold` is lost or times
+    /// out first.
+    pub(crate) async fn borrow<'a>(&self, hold: &Arc<Hold>) -> Result<OuterConnection<'a, DB>, Error> {
+        let transaction = self.transaction.upgrade().ok_or_else(|| {
+            Error::config("the `TestTransaction` of this `Locks` was dropped; keep it until the test ends")
+        })?;
+        tokio::select! {
+            biased;
+            transaction = transaction.lock_owned() => {
+                let attached = hold.attach(&(Arc::new(Unstoppable) as Arc<dyn Stop>));
+                Ok(OuterConnection::Test { transaction, _attached: attached })
+            }
+            reason = limits::over(hold) => Err(match reason {
+                LostReason::Overrun => failed(hold, IN_USE),
+                reason => hold.error(reason),
+            }),
+        }
+    }
+}
+
+const IN_USE: &str = "the `TestTransaction` was in use for the whole `timeout`; drop the guard that its \
+                      `connection()` returned before making the call";
+
+/// The connection of the transaction that a call joins.
+pub(crate) enum OuterConnection<'a, DB: Database> {
+    /// A connection that the caller passed as an argument.
+    Given(&'a mut DB::Connection),
+    /// The connection of a `TestTransaction`, used instead of beginning a new transaction.
+    Test {
+        transaction: OwnedMutexGuard<Transaction<'static, DB>>,
+        /// Marks the call's lock as having an open transaction. The locks of nested calls that join
+        /// this call then stay held until it ends, as they would in production.
+        _attached: Attached,
+    },
+}
+
+impl<DB: Database> Deref for OuterConnection<'_, DB> {
+    type Target = DB::Connection;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Self::Given(connection) => connection,
+            Self::Test { transaction, .. } => transaction,
+        }
+    }
+}
+
+impl<DB: Database> DerefMut for OuterConnection<'_, DB> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        match self {
+            Self::Given(connection) => connection,
+            Self::Test { transaction, .. } => transaction,
+        }
+    }
+}
