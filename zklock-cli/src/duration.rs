@@ -1,4 +1,5 @@
-//! Parses durations in the notation of the `zk_lock` attribute.
+//! Parses durations in the notation of the `zk_lock` attribute. Unlike the attribute, the command
+//! also accepts `0` without a unit.
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
             "m" => count * 60.0,
             "h" => count * 3600.0,
             "d" => count * 86_400.0,
-            "" => return Err(format!("{number} has no unit; use ms, s, m, h or d")),
-            _ => return Err(format!("{unit} is not a unit of time; use ms, s, m, h or d")),
+            "" => return Err(format!("{number:.40} has no unit; use ms, s, m, h or d")),
+            _ => return Err(format!("{unit:.40} is not a unit of time; use ms, s, m, h or d")),
         };
         total = total.saturating_add(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
         if total > LONGEST {

@@ -21,21 +21,21 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     }
     while !rest.is_empty() {
         let (number, after) = split(rest, |c| c.is_ascii_digit() || c == '.');
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-        if whole.is_empty() || fraction.is_empty() || fraction.contains('.') {
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
             return Err(format!(
                 "`{text}` is not a valid duration; write one such as `5s`, `250ms`, `0.5s` or \
                  `1m 30s`"
             ));
         }
-        let (unit, after) = split(after, char::is_alphabetic);
+        let (unit, after) = split(after.trim_start(), char::is_alphabetic);
         let Some((_, one)) = UNITS.iter().find(|(name, _)| *name == unit) else {
             return Err(match unit {
                 "" => missing_unit(number, after),
-                other => unknown_unit(other),
+                other => format!("unknown time unit `{other}`; use {NAMES}"),
             });
         };
-        total = whole
+        total = format!("0{whole}")
             .parse()
             .ok()
             .and_then(|count| one.checked_mul(count))
@@ -46,25 +46,16 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     Ok(total)
 }
 
-/// Explains why `number` is not directly followed by a unit. `after` is the text that follows it.
+/// Explains why `number` is not followed by a unit. `after` is the text that follows it.
 fn missing_unit(number: &str, after: &str) -> String {
-    let (word, _) = split(after.trim_start(), char::is_alphabetic);
     match after.chars().next() {
         Some(',') => {
             format!("`{number}` is followed by a comma; write a fraction with a point, as in `1.5s`")
         }
         Some('_') => format!("`{number}` is followed by an underscore; write the digits without separators"),
         Some(':') => format!("`{number}` is followed by a colon; give each part a unit, as in `1m 30s`"),
-        _ if word.is_empty() => format!("`{number}` has no unit; use {NAMES}"),
-        _ if UNITS.iter().any(|(name, _)| *name == word) => {
-            format!("there is a space between `{number}` and its unit; write `{number}{word}`")
-        }
-        _ => unknown_unit(word),
+        _ => format!("`{number}` has no unit; use {NAMES}"),
     }
-}
-
-fn unknown_unit(unit: &str) -> String {
-    format!("unknown time unit `{unit}`; use {NAMES}")
 }
 
 /// Multiplies `one` by the decimal fraction `0.<digits>`, using integer arithmetic. Digits that are
@@ -105,9 +96,15 @@ mod tests {
     }
 
     #[test]
+    fn the_spellings_of_the_command_are_accepted() {
+        for text in ["1 s", ".5s 500 ms", "1.s"] {
+            assert_eq!(parse(text), Ok(Duration::from_secs(1)), "{text}");
+        }
+    }
+
+    #[test]
     fn the_rest_is_refused() {
-        for text in
-            ["", "5", "s", "5 s", "5sec", "-5s", ".5s", "1.s", "1.5", "1.2.3s", "99999999999999999d", "5s x"]
+        for text in ["", "5", "s", "5 5s", "5sec", "-5s", ".s", "1.5", "1.2.3s", "99999999999999999d", "5s x"]
         {
             assert!(parse(text).is_err(), "{text}");
         }
@@ -136,7 +133,6 @@ mod tests {
         fn a_typing_mistake_is_named(count in 0..10_000_u32, unit in 0..UNITS.len(), blank in "[ \t\u{a0}]{1,2}") {
             let unit = UNITS[unit].0;
             for (text, cause) in [
-                (format!("{count}{blank}{unit}"), format!("write `{count}{unit}`")),
                 (format!("{count}{blank}seconds"), "unknown time unit `seconds`".to_owned()),
                 (format!("{count}{}", unit.to_uppercase()), "unknown time unit".to_owned()),
                 (format!("{count},5{unit}"), "comma".to_owned()),
