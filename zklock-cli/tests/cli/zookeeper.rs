@@ -81,6 +81,19 @@ async fn doctor_fails_if_no_acl_permits_a_lock() {
     assert!(report.contains("no lock can be taken") && report.contains("CREATE"), "{report}");
 }
 
+#[tokio::test]
+async fn doctor_accepts_a_chroot_that_it_may_not_list() {
+    let (server, mut site) = (ZooKeeper::shared().await.unwrap(), Site::new(Store::Sqlite).await);
+    let chroot = server.chroot("unlisted").await.unwrap();
+    site.url = chroot.url();
+    finish(site.run("", "true")).await.expect_code(0);
+    server.create_node(&format!("{}/orders", chroot.path()), b"").await.unwrap();
+    server.set_permissions(chroot.path(), "a").await.unwrap();
+    finish(site.zklock("run /orders/1 -- true")).await.expect_code(0);
+    let report = finish(site.zklock("doctor")).await.expect_code(0).stdout;
+    assert!(report.contains("a trial lock failed"), "{report}");
+}
+
 #[zk_lock(path = "/orders/1", locks = locks, transactional)]
 async fn pay(locks: &Locks, #[tx] _tx: &mut SqliteConnection) -> Result<(), zklock::Error> {
     Ok(())

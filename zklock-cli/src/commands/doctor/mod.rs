@@ -60,7 +60,14 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
         Err(error) if !is_reachable => report.unreachable(error),
         Err(_) if has_reported("tables") || has_reported("connection") => {}
         Err(error) => {
-            report.add(Level::Warning, "list", format_args!("the locks cannot be listed: {error}"), "");
+            // If the ACLs permit locks only further down, a service needs no right to read the chroot.
+            let is_restricted = matches!(error, zklock::Error::Refused { .. })
+                && report
+                    .findings
+                    .iter()
+                    .any(|finding| finding.check == "lock" && finding.level == Level::Note);
+            let level = if is_restricted { Level::Note } else { Level::Warning };
+            report.add(level, "list", format_args!("the locks cannot be listed: {error}"), "");
         }
     }
     report.findings.sort_by_key(|finding| finding.level);

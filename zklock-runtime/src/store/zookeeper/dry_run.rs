@@ -32,12 +32,14 @@ pub(super) async fn lock(root: &zk::Client, config: &Config) -> Result<Option<Er
 }
 
 /// Searches the nodes below the chroot for one whose ACL permits locks, because ZooKeeper's nodes do
-/// not inherit their ACLs. A tree that is too large to search counts as permitting them.
+/// not inherit their ACLs. A tree that is too large to search, or that has a node whose children may
+/// not be listed, counts as permitting them.
 async fn may_work_further_down(root: &zk::Client, config: &Config) -> Result<bool, Error> {
     let (mut parents, mut tried) = (VecDeque::from([config.address.chroot().to_owned()]), 0);
     while let Some(parent) = parents.pop_front() {
         let children = match root.list_children(if parent.is_empty() { "/" } else { &parent }).await {
-            Err(zk::Error::NoAuth | zk::Error::NoNode) => continue,
+            Err(zk::Error::NoAuth) => return Ok(true),
+            Err(zk::Error::NoNode) => continue,
             children => children.map_err(|error| config.unavailable(Some(error)))?,
         };
         // No lock can have one of these names.
