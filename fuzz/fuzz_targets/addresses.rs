@@ -6,6 +6,8 @@
 mod address;
 #[path = "../../zklock-runtime/src/store/redis/address/mod.rs"]
 mod redis_address;
+#[path = "../../zklock-runtime/src/typed/mod.rs"]
+pub mod typed;
 #[path = "../../zklock-runtime/src/store/zookeeper/address/mod.rs"]
 mod zookeeper_address;
 
@@ -24,11 +26,11 @@ libfuzzer_sys::fuzz_target!(|text: &str| {
     if redis_address::is_address(&normalized) {
         let _ = redis_address::parse(&normalized);
     }
-    let _ = (address::without_secrets(text), address::advice(text), address::misplaced_password(text));
+    let _ = (typed::without_secrets(text), address::advice(text), address::misplaced_password(text));
 
     // Whatever follows the first character of a password, that character must not be shown.
     if !text.contains('\u{2603}') {
         let url = format!("postgres://user:\u{2603}{text}@host/database");
-        assert!(!address::without_secrets(&url).contains('\u{2603}'), "the password of {url:?} is shown");
+        assert!(!typed::without_secrets(&url).contains('\u{2603}'), "the password of {url:?} is shown");
     }
 });

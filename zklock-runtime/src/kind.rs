@@ -3,7 +3,7 @@
 use std::{fmt, ops::RangeInclusive, time::Duration};
 
 use crate::{
-    error::{Error, message::PERMITS_ADVICE},
+    error::{Error, message::permits_advice},
     path::LockPath,
 };
 
@@ -148,7 +148,7 @@ impl Kind {
 /// Builds the error for a semaphore caller that declares a different number of permits than the
 /// callers already in the queue. `theirs` is the number that those callers declared.
 pub(crate) fn other_permits(path: &LockPath, theirs: u32) -> Error {
-    let found = format!("other callers declare `permits = {theirs}`; {PERMITS_ADVICE}");
+    let found = format!("other callers declare `permits = {theirs}`; {}", permits_advice());
     Error::WrongKind { path: path.clone(), found }
 }
 

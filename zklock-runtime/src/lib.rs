@@ -16,7 +16,7 @@
 //! | `store` | The lock stores (memory, PostgreSQL, MySQL, SQLite, Redis and ZooKeeper) behind one private trait. |
 //! | `hold` | The state of one granted lock, its lease, and the reaper that enforces its deadline. |
 //! | `background` | The background thread, its timers and the clock. |
-//! | `backoff`, `debug`, `error`, `kind`, `observe`, `options`, `sync`, `token`, `path` | The basic types that all layers share. |
+//! | `backoff`, `debug`, `error`, `kind`, `observe`, `options`, `sync`, `token`, `path`, `typed` | The basic types that all layers share. |
 //!
 //! The one exception is `observe`, which reads holds and the clock in order to describe them.
 //!
@@ -28,6 +28,8 @@ mod debug;
 
 #[doc(hidden)]
 pub mod private;
+#[doc(hidden)]
+pub mod typed;
 
 mod api;
 mod background;

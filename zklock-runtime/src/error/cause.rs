@@ -3,6 +3,7 @@
 use std::{error::Error as StdError, fmt, sync::Arc};
 
 use super::Error;
+use crate::typed::bounded;
 
 #[cfg(feature = "sqlx")]
 use super::code::{my, pg, sqlite};
@@ -60,9 +61,9 @@ impl Cause {
     }
 
     /// Returns the message of `error`, without any part of a private key.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    #[cfg(feature = "sqlx")]
     pub(crate) fn message_of(error: &sqlx::Error) -> String {
-        without_pem(error).as_ref().unwrap_or(error).to_string()
+        describe(without_pem(error).as_ref().unwrap_or(error))
     }
 
     /// Returns the wrapped error, which can be downcast to its concrete type.
@@ -276,6 +277,22 @@ impl fmt::Debug for Cause {
 
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.error, f)
+        f.write_str(&describe(&*self.error))
     }
+}
+
+/// Returns the message of `error` with a bounded length. sqlx appends a line number of PostgreSQL's own
+/// source code, which is left out because readers would look for that line in their SQL.
+fn describe(error: &(dyn StdError + 'static)) -> String {
+    let message = error.to_string();
+    #[cfg(feature = "postgres")]
+    if !error.is::<Error>()
+        && let Some(sqlx::Error::Database(reply)) =
+            error.downcast_ref().or_else(|| error.source()?.downcast_ref())
+        && let Some(line) = reply.try_downcast_ref().and_then(sqlx::postgres::PgDatabaseError::line)
+        && let Some((before, after)) = message.rsplit_once(&format!(" at line {line}"))
+    {
+        return bounded(&format!("{before}{after}"));
+    }
+    bounded(&message)
 }

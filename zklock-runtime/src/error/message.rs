@@ -5,12 +5,19 @@
 use std::{fmt, time::Duration};
 
 use super::{Cause, Error, LostReason, cause::Reply, marks::Mark};
-use crate::path::LockPath;
+use crate::{
+    path::LockPath,
+    typed::{bounded, excerpt, library_or_command, shown},
+};
 
-/// The advice for a caller that declares a different number of permits than the other users of the
+/// Returns the advice for a caller that declares a different number of permits than the other users of the
 /// semaphore.
-pub(crate) const PERMITS_ADVICE: &str =
-    "declare the same number everywhere, or change it for all processes with `Locks::set_permits`";
+pub(crate) fn permits_advice() -> &'static str {
+    library_or_command(
+        "declare the same number everywhere, or change it for all processes with `Locks::set_permits`",
+        "pass that number to --permits",
+    )
+}
 
 /// The advice for a reader that requests an exclusive lock on its own path.
 pub(crate) const UPGRADE_ADVICE: &str = "a read lock cannot be upgraded, because two readers would wait for \
@@ -86,16 +93,18 @@ impl Error {
             ),
             Self::TransactionEnded { path, source } => ended(f, path, source, self.advice()),
             Self::InvalidPath { path, argument: Some(argument), reason } => {
+                let path = shown(path);
                 write!(f, "the value {path:?} of `{argument}` cannot be used in a lock path: {reason}")
             }
             Self::InvalidPath { path, argument: None, reason } => {
-                write!(f, "{path:?} is not a valid lock path: {reason}")
+                write!(f, "{:?} is not a valid lock path: {reason}", shown(path))
             }
             Self::InvalidKey { key, argument, reason } => invalid_key(f, key, argument.as_deref(), reason),
             Self::KeyReused { path, key, reason } => write!(
                 f,
-                "the idempotency key {key:?} of the call under lock \"{path}\" was already used for a different \
-                 request: {reason}; use a new key for each new request"
+                "the idempotency key {:?} of the call under lock \"{path}\" was already used for a different \
+                 request: {reason}; use a new key for each new request",
+                excerpt(key)
             ),
             Self::WrongKind { path, found } => wrong_kind(f, path, found),
             Self::Deadlock { path, cycle } => deadlock(f, path, cycle),
@@ -107,16 +116,18 @@ impl Error {
             ),
             Self::NotInstalled { what } => f.write_str(what),
             Self::Unavailable { servers, waited, source } => {
-                unavailable(f, servers, *waited, source.as_ref())
+                unavailable(f, &excerpt(servers), *waited, source.as_ref())
             }
             Self::Refused { path: Some(path), reason } => {
-                write!(f, "the lock store refused access to lock \"{path}\": {reason}")
+                write!(f, "the lock store refused access to lock \"{path}\": {}", bounded(reason))
             }
-            Self::Refused { path: None, reason } => write!(f, "the lock store refused access: {reason}"),
+            Self::Refused { path: None, reason } => {
+                write!(f, "the lock store refused access: {}", bounded(reason))
+            }
             Self::Closed => f.write_str(
                 "this `Locks` has been closed or is shutting down; connect a new one to acquire more locks",
             ),
-            Self::Config { reason } => f.write_str(reason),
+            Self::Config { reason } => f.write_str(&bounded(reason)),
             Self::Backend { path: Some(path), source } => {
                 write!(f, "the lock store returned an error for lock \"{path}\": {source}")
             }
@@ -160,9 +171,10 @@ fn busy(f: &mut fmt::Formatter<'_>, path: &LockPath, waited: Duration, holder: O
         write!(f, "lock \"{path}\" was not granted within {waited:.1?}")?;
     }
     if let Some(holder) = holder {
-        write!(f, " (held by {holder})")?;
+        write!(f, " (held by {})", excerpt(holder))?;
     }
-    f.write_str("; try again later, or allow the call to wait longer")
+    let advice = library_or_command("allow the call to wait longer", "wait longer with --wait");
+    write!(f, "; try again later, or {advice}")
 }
 
 /// Returns `true` if an attempt failed without any real wait, so its duration is not worth showing.
@@ -246,7 +258,7 @@ fn ended(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause, advice: &s
 }
 
 fn invalid_key(f: &mut fmt::Formatter<'_>, key: &str, argument: Option<&str>, reason: &str) -> fmt::Result {
-    write!(f, "the value {key:?}")?;
+    write!(f, "the value {:?}", excerpt(key))?;
     if let Some(argument) = argument {
         write!(f, " of `{argument}`")?;
     }
@@ -258,12 +270,14 @@ fn invalid_key(f: &mut fmt::Formatter<'_>, key: &str, argument: Option<&str>, re
 /// function appends the advice for that case.
 fn wrong_kind(f: &mut fmt::Formatter<'_>, path: &LockPath, found: &str) -> fmt::Result {
     write!(f, "lock \"{path}\" conflicts with an existing lock: {found}")?;
-    if [PERMITS_ADVICE, UPGRADE_ADVICE, REENTRY_ADVICE].iter().any(|advice| found.ends_with(advice)) {
+    if [permits_advice(), UPGRADE_ADVICE, REENTRY_ADVICE].iter().any(|advice| found.ends_with(advice)) {
         return Ok(());
     }
-    f.write_str(
+    f.write_str(library_or_command(
         "; use the same `fair` setting for a path everywhere, and do not lock paths below a lock with `fair = false`",
-    )
+        "; `zklock run` takes fair locks, so use a path that no service locks unfairly, and that is not below \
+         such a path",
+    ))
 }
 
 fn deadlock(f: &mut fmt::Formatter<'_>, path: &LockPath, cycle: &[LockPath]) -> fmt::Result {
@@ -323,6 +337,23 @@ impl fmt::Display for LostReason {
 mod tests {
     use super::*;
     use crate::kind::{Kind, other_permits};
+
+    #[test]
+    fn no_message_repeats_oversized_input() {
+        let (long, path) = ("ü ".repeat(50_000), LockPath::new("/a").unwrap());
+        for error in [
+            LockPath::new(&long).unwrap_err(),
+            LockPath::new(&format!("/a-lock-{long}")).unwrap_err(),
+            LockPath::from_segments([" ".repeat(50_000)]).unwrap_err(),
+            Error::InvalidKey { key: long.clone(), argument: None, reason: String::new() },
+            Error::KeyReused { path: path.clone(), key: long.clone(), reason: String::new() },
+            Error::Busy { path, waited: Duration::ZERO, holder: Some(long.clone()) },
+            Error::unavailable(long.clone(), Duration::ZERO, Cause::new(long.clone())),
+            Error::config(long),
+        ] {
+            assert!(error.to_string().len() < 1200, "{}", error.kind());
+        }
+    }
 
     #[test]
     fn a_conflict_gives_only_the_advice_for_its_cause() {

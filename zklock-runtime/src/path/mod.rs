@@ -20,7 +20,10 @@ use std::{
 };
 
 use self::{encoding::Encoder, text::Text};
-use crate::error::Error;
+use crate::{
+    error::Error,
+    typed::{library_or_command, shown},
+};
 
 pub use self::encoding::Part;
 pub(crate) use self::encoding::fill;
@@ -282,15 +285,16 @@ fn find_violation(path: &str) -> Option<String> {
     let is_plain = path.bytes().all(|byte| matches!(byte, b' '..=b'z' | b'|' | b'~'));
     if !is_plain && let Some(c) = path.chars().find(|&c| is_brace(c) || is_refused(c)) {
         if is_brace(c) {
-            return Some(format!(
-                "it contains `{c}`, but placeholders are filled in only by `#[zk_lock]`; build the path with `format!`, or \
-                 with `LockPath::from_segments`, which also escapes the values"
-            ));
+            let advice = library_or_command(
+                "but placeholders are filled in only by `#[zk_lock]`; build the path with `format!`, or with \
+                 `LockPath::from_segments`, which also escapes the values",
+                "as in a variable that was not expanded; write the value itself",
+            );
+            return Some(format!("it contains `{c}`, {advice}"));
         }
-        return Some(format!(
-            "the character {c:?} is not allowed; use `LockPath::from_segments`, which escapes such \
-             characters"
-        ));
+        let advice =
+            library_or_command("use `LockPath::from_segments`, which escapes such characters", "remove it");
+        return Some(format!("the character {c:?} is not allowed; {advice}"));
     }
     // Splitting on an array of characters is faster here than splitting on `'/'`, whose searcher
     // takes longer to set up than a short segment takes to scan.
@@ -306,9 +310,13 @@ fn find_violation(path: &str) -> Option<String> {
             return Some(if reserved == RESERVED {
                 "`/zookeeper` is reserved for ZooKeeper servers; choose another first segment".to_owned()
             } else {
+                let segment = shown(segment);
+                let advice = library_or_command(
+                    "use `LockPath::from_segments`, which escapes reserved text",
+                    "choose another name",
+                );
                 format!(
-                    "`{reserved}` in `{segment}` is reserved for the queue entries of contenders; use \
-                     `LockPath::from_segments`, which escapes reserved text"
+                    "`{reserved}` in `{segment}` is reserved for the queue entries of contenders; {advice}"
                 )
             });
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{LocksBuilder, address};
+use super::LocksBuilder;
 #[cfg(feature = "redis")]
 use crate::store::redis;
 #[cfg(feature = "sqlx")]
@@ -28,7 +28,7 @@ impl LocksBuilder {
     ///
     /// Returns [`Error::Config`] if the URL is invalid or is `memory:`.
     pub fn admin(mut self) -> Result<Admin, Error> {
-        self.url = address::normalize(&self.url);
+        self.url = self.normalized_url();
         if self.url != "memory:" {
             // Validate the URL with the code that `connect` uses, so that both report the same
             // error. The prepared connection attempt is never started.
@@ -36,11 +36,6 @@ impl LocksBuilder {
         }
         let reason = "locks in memory exist only inside one `Locks`; use `Locks::admin`";
         self.admin_store()?.map(Admin::at_address).ok_or_else(|| Error::config(reason))
-    }
-
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn normalized_url(&self) -> String {
-        address::normalize(&self.url)
     }
 
     fn admin_store(&self) -> Result<Option<Arc<dyn AdminStore>>, Error> {
@@ -66,8 +61,8 @@ impl LocksBuilder {
         if let Some(database) = sql::at_address(&self.url) {
             // If the password is in the wrong part of the URL, fail without connecting. The errors
             // of the driver and the server could otherwise quote the password.
-            if let Some(reason) = address::misplaced_password(&self.url) {
-                let url = address::without_secrets(&self.url);
+            if let Some(reason) = super::address::misplaced_password(&self.url) {
+                let url = crate::typed::without_secrets(&self.url);
                 return Err(Error::config(format!("cannot connect to {url:?}: {reason}")));
             }
             return Ok(Some(database?.admin()));

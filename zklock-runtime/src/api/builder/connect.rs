@@ -2,10 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{
-    LocksBuilder, ServerOptions,
-    address::{self, without_secrets},
-};
+use super::{LocksBuilder, ServerOptions, address, warnings};
 #[cfg(any(feature = "sqlx", feature = "redis"))]
 use crate::store::queue::{Connect, Settings};
 #[cfg(feature = "redis")]
@@ -16,6 +13,7 @@ use crate::store::{lazy::awaits_call, sql};
 use crate::{
     background::clock::Tick,
     store::zookeeper::{Address, Config, Known, Limit, Sessions},
+    typed::{auth_name, has_ambiguous_login},
 };
 use crate::{
     background::thread::Background,
@@ -26,6 +24,7 @@ use crate::{
         lazy::{Lazy, LazySettings},
         memory::Memory,
     },
+    typed::{library_or_command, without_secrets},
 };
 
 /// One attempt to connect to a store whose address and options have been checked. The flag is set
@@ -45,7 +44,7 @@ impl LocksBuilder {
     ///
     /// This method is cancel safe. Dropping the future leaves no session or thread behind.
     pub async fn connect(mut self) -> Result<Locks, Error> {
-        self.url = address::normalize(&self.url);
+        self.url = self.normalized_url();
         if self.url == "memory:" {
             return self.open_memory();
         }
@@ -87,7 +86,7 @@ impl LocksBuilder {
     ///
     /// Returns [`Error::Config`] if the URL or an option is invalid.
     pub fn connect_lazy(mut self) -> Result<Locks, Error> {
-        self.url = address::normalize(&self.url);
+        self.url = self.normalized_url();
         if self.url == "memory:" {
             return self.open_memory();
         }
@@ -107,6 +106,13 @@ impl LocksBuilder {
             Err(error) => Box::pin(async { Err(error) }),
         });
         Ok(Locks::assemble(Arc::new(lazy.clone()), Some(lazy), background, parts))
+    }
+
+    /// Returns the URL in the form that the stores expect, and warns about likely mistakes in it.
+    pub(crate) fn normalized_url(&self) -> String {
+        let url = address::normalize(&self.url);
+        warnings::check_address(&url);
+        url
     }
 
     pub(super) fn open_memory(mut self) -> Result<Locks, Error> {
@@ -149,7 +155,7 @@ impl LocksBuilder {
         }
         #[cfg(feature = "zookeeper")]
         let suggestion = Address::meant_by(&self.url)
-            .filter(|_| !address::has_ambiguous_login(&self.url))
+            .filter(|_| !has_ambiguous_login(&self.url))
             .map_or_else(supported_urls, |url| format!("{url:?}"));
         #[cfg(not(feature = "zookeeper"))]
         let suggestion = supported_urls();
@@ -166,17 +172,21 @@ impl LocksBuilder {
             // The parser's error message may quote the text after the last `@` as the host. If that
             // `@` could be inside a password, use a fixed message instead, so that no part of the
             // password is shown.
-            let reason = if address::has_ambiguous_login(&self.url) && !Address::has_at_only_in_options(&self.url) {
-                "its only options are tls_ca, tls_cert, tls_key, sasl_user and sasl_password; write an `@` in \
-                 a value as %40, and pass other credentials to `auth`"
+            let reason = if has_ambiguous_login(&self.url) && !Address::has_at_only_in_options(&self.url) {
+                format!(
+                    "its only options are tls_ca, tls_cert, tls_key, sasl_user and sasl_password; write an \
+                     `@` in a value as %40, and pass other credentials to {}",
+                    auth_name()
+                )
             } else {
-                &reason
+                reason
             };
             Error::config(format!("{:?} is not a ZooKeeper address: {reason}", without_secrets(&self.url)))
         })?;
         if address.has_option_in_chroot() {
-            warn_of_option_in_chroot();
+            warnings::warn_once(OPTION_IN_CHROOT);
         }
+        warnings::check_zookeeper(&self.url, &server.auth);
         let config = Config {
             address,
             session_timeout,
@@ -271,19 +281,12 @@ impl LocksBuilder {
     }
 }
 
-/// Logs a warning, once per process, because `connect_lazy` parses its address at every attempt. The
-/// warning does not quote the chroot, which may contain a password.
+/// This warning does not quote the chroot, which may contain a password.
 #[cfg(feature = "zookeeper")]
-fn warn_of_option_in_chroot() {
-    // The flag is process-wide, because the address is parsed before any `Locks` exists.
-    static WARNING: std::sync::Once = std::sync::Once::new();
-    WARNING.call_once(|| {
-        crate::observe::log!(warn: "the path of the ZooKeeper address contains text that looks like an \
-            option, such as `&tls=true`. That text is part of the chroot and does not secure the connection; \
-            to turn TLS on, add `?tls_ca=FILE`. Before you change the path, stop all services that use it, \
-            or old and new processes will not exclude each other");
-    });
-}
+const OPTION_IN_CHROOT: &str = "the path of the ZooKeeper address contains text that looks like an \
+    option, such as `&tls=true`. That text is part of the chroot and does not secure the connection; \
+    to turn TLS on, add `?tls_ca=FILE`. Before you change the path, stop all services that use it, \
+    or old and new processes will not exclude each other";
 
 fn only_in_memory(option: &str) -> Error {
     Error::config(format!("`{option}` works only with in-memory locks; use `Locks::builder(\"memory:\")`"))
@@ -299,10 +302,9 @@ fn supported_urls() -> String {
         ("\"sqlite:file.db\"", "sqlite", cfg!(feature = "sqlite")),
         ("\"redis://host:port\"", "redis", cfg!(feature = "redis")),
     ];
-    let mut text = String::from("\"memory:\"");
-    for (address, ..) in all.iter().filter(|(.., is_enabled)| *is_enabled) {
-        text = format!("{address} or {text}");
-    }
+    let enabled = all.iter().rev().filter(|(.., is_enabled)| *is_enabled).map(|(address, ..)| *address);
+    let memory = library_or_command(Some("\"memory:\""), None);
+    let mut text = enabled.chain(memory).collect::<Vec<_>>().join(" or ");
     for (address, feature, _) in all.iter().filter(|(.., is_enabled)| !is_enabled) {
         text = format!("{text}, or enable the feature `{feature}` for {address}");
     }
@@ -326,8 +328,9 @@ fn checked_session_timeout(timeout: Duration) -> Result<Duration, Error> {
     if timeout >= SHORTEST_SESSION {
         return Ok(timeout.min(LONGEST_SESSION));
     }
+    let name = library_or_command("`session_timeout`", "--session-timeout");
     Err(Error::config(format!(
-        "a `session_timeout` of {timeout:?} is too short. A brief pause would make the process lose \
+        "a {name} of {timeout:?} is too short. A brief pause would make the process lose \
          its locks; use at least {SHORTEST_SESSION:?}"
     )))
 }

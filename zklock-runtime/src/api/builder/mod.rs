@@ -1,7 +1,7 @@
 //! Configures and connects a `Locks`.
 //!
-//! This file has the builder and its options. `address` corrects the spelling of the URL and
-//! hides its password, and `connect` chooses the lock store from the URL and starts it. The rest of
+//! This file has the builder and its options. `address` corrects the spelling of the URL, `warnings`
+//! reports likely mistakes, and `connect` chooses the lock store from the URL and starts it. The rest of
 //! the runtime sees only the `Store` trait, so calls behave the same on every store (G15).
 
 mod address;
@@ -10,6 +10,7 @@ mod admin;
 mod connect;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use std::{pin::Pin, process, sync::Arc, time::Duration};
 
@@ -24,7 +25,11 @@ use crate::{
     error::Error,
     handle::locks::{Defaults, Locks},
     observe::Observer,
+    typed::without_secrets,
 };
+
+/// The length of an identity in characters, which is limited by its column on MariaDB and MySQL.
+const LONGEST_IDENTITY: usize = 255;
 
 /// Configures and connects a [`Locks`].
 ///
@@ -85,7 +90,8 @@ impl Locks {
     /// | `zk://host:port,host:port/chroot` | `zookeeper` |
     /// | `memory:` | none |
     ///
-    /// Except in a ZooKeeper URL, the case of the scheme and blanks around the URL are ignored.
+    /// Except in a ZooKeeper URL, the case of the scheme and blanks around the URL are ignored. Other likely
+    /// mistakes, such as a stray quote or a missing SQLite database, are logged as warnings.
     ///
     /// In a ZooKeeper URL, the port defaults to 2181. The chroot appears once, after the last
     /// server, and is used literally, without percent escapes. The only query options are those for
@@ -197,9 +203,9 @@ impl LocksBuilder {
     }
 
     /// Sets the name of this process, which is shown to operators and to calls that wait for its
-    /// locks. The default is `host:pid`.
+    /// locks. The default is `host:pid`. A name is cut after 255 characters, or earlier by some stores.
     pub fn identity(mut self, identity: impl Into<String>) -> Self {
-        self.identity = identity.into();
+        self.identity = identity.into().chars().take(LONGEST_IDENTITY).collect();
         self
     }
 
@@ -214,6 +220,10 @@ impl LocksBuilder {
             any(feature = "postgres", feature = "mysql")
         ))]
         crate::store::sql::prepare_tls(&*pool.connect_options());
+        #[cfg(feature = "postgres")]
+        if (&pool as &dyn std::any::Any).is::<sqlx::PgPool>() {
+            warnings::environment::check_postgres();
+        }
         self.databases.add(pool);
         self
     }
@@ -390,4 +400,4 @@ fn default_identity() -> String {
     format!("{}:{}", host.as_deref().unwrap_or("unknown"), process::id())
 }
 
-impl_debug!(LocksBuilder, |builder| url: address::without_secrets(&builder.url), identity: builder.identity);
+impl_debug!(LocksBuilder, |builder| url: without_secrets(&builder.url), identity: builder.identity);

@@ -250,7 +250,7 @@ impl Postgres {
         };
         created.await.map_err(|error| match code(&error).as_deref() {
             Some(pg::INSUFFICIENT_PRIVILEGE | pg::UNKNOWN_SCHEMA) => {
-                missing(&format!(" and this role may not create them ({error})"))
+                missing(&format!(" and this role may not create them ({})", Cause::message_of(&error)))
             }
             Some(_) if !Self::is_transient(&error) && !Self::is_outage(&error) => Error::backend(None, error),
             _ => self.unavailable(Duration::ZERO, Cause::new(error)),

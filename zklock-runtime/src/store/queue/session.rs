@@ -133,7 +133,7 @@ pub(super) fn request_timeout(session_timeout: Duration) -> Duration {
 /// Converts an error of the server's client library to the error that callers see.
 pub(super) fn convert_error<S: Server>(error: S::Error, server: &S) -> Error {
     if S::is_refusal(&error) {
-        Error::Refused { path: None, reason: error.to_string() }
+        Error::Refused { path: None, reason: Cause::new(error).to_string() }
     } else if error.is_server_reply() && !S::is_outage(&error) {
         Error::backend(None, error)
     } else {

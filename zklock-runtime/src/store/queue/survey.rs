@@ -15,7 +15,7 @@ use super::{
     expiry::Liveness,
     server::{Failure, Heartbeat, Inspected, MAX_WATCHED, Server, Survey, Surveyed},
 };
-use crate::{background::clock::Tick, observe::log};
+use crate::{background::clock::Tick, observe::log, typed::library_or_command};
 
 /// How often the suspected sessions are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -60,9 +60,11 @@ pub(super) async fn expire_dead<S: Server>(
         }
         if suspects.values().all(|suspect| suspect.lease > settings.connect_timeout) {
             let Some(path) = &settings.watched_path else {
+                let setting = library_or_command("`connect_timeout`", "--connect-timeout");
+                let theirs = library_or_command("`session_timeout`", "--session-timeout");
                 log!(warn: sessions = suspects.len(), "other processes may have died while holding locks. \
                     The first calls for those locks may have to wait; to free such locks while connecting, \
-                    set `connect_timeout` to at least the `session_timeout` of those processes");
+                    set {setting} to at least the {theirs} of those processes");
                 return Ok(());
             };
             let is_suspect =

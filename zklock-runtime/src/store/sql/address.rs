@@ -1,6 +1,6 @@
 //! Selects the SQL store that a URL refers to.
 
-use crate::{error::Error, store::queue::Connect};
+use crate::{error::Error, store::queue::Connect, typed::PERCENT_ADVICE};
 
 /// Returns the store for a database URL, or `None` if the scheme is not that of an enabled
 /// database.
@@ -22,7 +22,13 @@ pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
         return Some(Err(Error::config(reason)));
     }
     Some(connect.map_err(|error: sqlx::Error| {
-        Error::config(format!("the database URL of the lock store is invalid: {error}"))
+        let reason = match error {
+            sqlx::Error::Configuration(cause) if cause.is::<std::str::Utf8Error>() => {
+                PERCENT_ADVICE.to_owned()
+            }
+            error => error.to_string(),
+        };
+        Error::config(format!("the database URL of the lock store is invalid: {reason}"))
     }))
 }
 

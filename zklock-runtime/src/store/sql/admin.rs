@@ -55,7 +55,7 @@ pub(in crate::store) fn no_tables(server: &str) -> Error {
 }
 
 pub(in crate::store) fn refused(error: &sqlx::Error) -> Error {
-    Error::Refused { path: None, reason: error.to_string() }
+    Error::Refused { path: None, reason: Cause::message_of(error) }
 }
 
 /// Converts an error that needs no special explanation.

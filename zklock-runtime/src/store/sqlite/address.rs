@@ -10,7 +10,10 @@ use std::{
 use sqlx::{ConnectOptions, Sqlite as Db, SqlitePool, sqlite::SqliteConnectOptions};
 
 use super::{Sqlite, TABLES};
-use crate::store::sql::home::{Connect, Home};
+use crate::{
+    store::sql::home::{Connect, Home},
+    typed::{library_or_command, shown},
+};
 
 impl Home for Db {
     const LOCK_TABLES: &'static str = TABLES;
@@ -25,8 +28,11 @@ impl Home for Db {
 /// Returns the store for a database that was given by URL instead of by pool.
 pub(in crate::store) fn connect(data: SqliteConnectOptions) -> Connect {
     let location = match Location::beside(&data) {
-        Ok(Location::Memory(_)) if data.get_filename().as_os_str().as_encoded_bytes().starts_with(b"file:") => {
-            Err("every connect to \"sqlite::memory:\" gets separate locks; for in-memory locks, write \"memory:\"".to_owned())
+        Ok(Location::Memory(_))
+            if data.get_filename().as_os_str().as_encoded_bytes().starts_with(b"file:") =>
+        {
+            let advice = library_or_command("for in-memory locks, write \"memory:\"", "name a file");
+            Err(format!("every connect to \"sqlite::memory:\" gets separate locks; {advice}"))
         }
         location => location,
     };
@@ -62,20 +68,24 @@ impl Location {
             || name == Path::new(":memory:")
             || is_in_memory && !has_option("cache", "shared")
         {
-            return Err(
-                "each connection of the pool has a separate in-memory database; write \"sqlite::memory:\", which all \
-                 connections share, or `Locks::builder(\"memory:\").pool(pool)`"
-                    .to_owned(),
-            );
+            return Err(library_or_command(
+                "each connection of the pool has a separate in-memory database; write \"sqlite::memory:\", \
+                 which all connections share, or `Locks::builder(\"memory:\").pool(pool)`",
+                "the address names no database file; write one as in \"sqlite:/var/lib/shop.db\"",
+            )
+            .to_owned());
         }
         if is_in_memory {
             return Ok(Self::Memory(with_suffix(name)));
         }
         if name.as_os_str().as_encoded_bytes().starts_with(b"file:") {
-            return Err(format!("{} is a URI; use the path of the database file instead", name.display()));
+            return Err(format!(
+                "{} is a URI; use the path of the database file instead",
+                shown(&name.to_string_lossy())
+            ));
         }
         let file = canonical(name).map_err(|error| {
-            format!("cannot resolve the path of the database {}: {error}", name.display())
+            format!("cannot resolve the path of the database {}: {error}", shown(&name.to_string_lossy()))
         })?;
         if file.is_dir() {
             return Err(format!("{} is a folder; use the path of a database file instead", file.display()));
@@ -87,7 +97,7 @@ impl Location {
 impl std::fmt::Display for Location {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::File(file) => file.display().fmt(f),
+            Self::File(file) => f.write_str(&shown(&file.to_string_lossy())),
             Self::Memory(_) => f.write_str("memory"),
         }
     }

@@ -2,7 +2,7 @@
 
 use zookeeper_client as zk;
 
-use crate::{background::clock::Tick, error::Error, path::LockPath};
+use crate::{background::clock::Tick, error::Error, path::LockPath, typed::auth_name};
 
 /// What an error of the client library implies about the request that caused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,8 @@ pub(crate) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: z
             path: path.cloned(),
             reason: format!(
                 "the {right} permission on node \"{node}\" is missing; grant the permission, or connect \
-                 with credentials (`auth`, SASL or a client certificate) that have it"
+                 with credentials ({}, SASL or a client certificate) that have it",
+                auth_name()
             ),
         },
         zk::Error::InvalidAcl => Error::Refused {

@@ -3,6 +3,10 @@
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod sql;
 
+use crate::typed::{Slip, is_blank, is_password_key, is_quote, without_secrets};
+#[cfg(feature = "sqlx")]
+use crate::typed::{has_password_option, split_scheme};
+
 /// The URL schemes for which `normalize` removes surrounding blanks and corrects the case.
 /// ZooKeeper's `zk` is left out for two reasons. Its parser explains such mistakes itself, and
 /// earlier releases treated trailing blanks as part of the chroot.
@@ -30,7 +34,7 @@ fn is_redis_form(scheme: &str) -> bool {
 /// Removes the blanks around `url`, converts its scheme to lower case, and gives a database's address
 /// the form that sqlx accepts.
 pub(super) fn normalize(url: &str) -> String {
-    let trimmed = url.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}').trim_ascii_end();
+    let trimmed = url.trim_start_matches(is_blank).trim_ascii_end();
     let Some((scheme, rest)) = trimmed.split_once(':') else { return url.to_owned() };
     let scheme = scheme.to_ascii_lowercase();
     if !SCHEMES.contains(&&*scheme) && !is_redis_form(&scheme) {
@@ -76,64 +80,6 @@ fn without_ignored_passwords(url: &str) -> String {
     format!("{base}?{}", query.split('&').filter(|option| !is_ignored(option)).collect::<Vec<_>>().join("&"))
 }
 
-/// Returns `true` if `text` ends with the name of an option that holds a password.
-fn is_password_key(text: &str) -> bool {
-    let text = text.trim_end().to_ascii_lowercase();
-    ["password", "passwd", "pass", "pwd"].iter().any(|key| text.ends_with(key))
-}
-
-/// Returns `url` in a form that is safe to log.
-///
-/// The text may be in any format, so this keeps only what is known to be harmless: the scheme, the
-/// hosts with their ports, and the path. Everything else is replaced with `..`.
-pub(super) fn without_secrets(url: &str) -> String {
-    let (scheme, rest) = split_scheme(url);
-    if has_ambiguous_login(rest) {
-        return format!("{scheme}..");
-    }
-    let (login, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("..@", rest));
-    let mut is_ipv6 = false;
-    for (at, c) in rest.char_indices() {
-        let (shown, after) = rest.split_at(at + c.len_utf8());
-        is_ipv6 = c == '[' || is_ipv6 && (c.is_ascii_hexdigit() || matches!(c, ':' | '.'));
-        let may_precede_secret = match c {
-            '?' | '#' | '=' => true,
-            // The percent escapes of `?` and `=`.
-            '%' => matches!(after.get(..2), Some("3F" | "3f" | "3D" | "3d")),
-            ':' => !is_ipv6 && !starts_with_port(after),
-            _ => c.is_whitespace() && !shown.trim().is_empty() && !after.trim().is_empty(),
-        };
-        if may_precede_secret {
-            return format!("{scheme}{login}{shown}..");
-        }
-    }
-    format!("{scheme}{login}{rest}")
-}
-
-/// Splits `url` after its scheme. The first part is empty if the text has no scheme.
-fn split_scheme(url: &str) -> (&str, &str) {
-    let name = url.trim_start().trim_start_matches(QUOTES);
-    let name = name.strip_prefix("jdbc:").unwrap_or(name);
-    let after = name.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
-    match after.strip_prefix("://").or_else(|| name.strip_prefix("sqlite:")) {
-        Some(rest) => url.split_at(url.len() - rest.len()),
-        None => ("", url),
-    }
-}
-
-const QUOTES: [char; 3] = ['"', '\'', '`'];
-
-fn starts_with_port(text: &str) -> bool {
-    let port = text.split([',', ';', '/', '?', '#']).next().unwrap_or_default().trim_end();
-    text.is_empty() || port.parse::<u16>().is_ok()
-}
-
-/// Returns `true` if the last `@` may be part of an option's value, as in `?password=a@b`. The text
-/// after the `@` is then not necessarily a host.
-pub(super) fn has_ambiguous_login(url: &str) -> bool {
-    url.rsplit_once('@').is_some_and(|(before, _)| before.contains('='))
-}
-
 /// Checks whether a database driver would mistake part of the password in `url` for a host, a
 /// database name or an option, and returns an explanation if so. The caller must then hide the
 /// errors of the driver and the server, because they could quote that part of the password.
@@ -151,27 +97,38 @@ pub(super) fn misplaced_password(url: &str) -> Option<&'static str> {
             "it has an `@` after its host; in a password, write `/` as %2F, `?` as %3F and `#` as %23",
         );
     }
+    if authority
+        .rsplit_once(['@', '＠'])
+        .is_some_and(|(login, _)| login.contains('：') && !login.contains(':'))
+    {
+        return Some("its login has a full-width colon; write `:` before the password");
+    }
     let host = authority.rsplit('@').next().unwrap_or_default();
-    let has_password = |text: &str| text.match_indices('=').any(|(at, _)| is_password_key(&text[..at]));
     let mut values = options().filter(|(key, _)| *key != "password").map(|(_, value)| value);
-    (has_password(host) || has_password(path) || values.any(has_password))
+    (has_password_option(host) || has_password_option(path) || values.any(has_password_option))
         .then_some("its password is in the wrong place; write \"scheme://user:password@host/database\"")
 }
 
 /// Returns advice for an address that no store accepts, if its mistake is a common one.
 pub(super) fn advice(url: &str) -> Option<String> {
-    let url = url.trim();
+    let url = url.trim_matches(is_blank);
     let lower = url.to_ascii_lowercase();
     let (scheme, rest) = lower.split_once(':').unwrap_or(("", &lower));
     let is_file = [".db", ".sqlite", ".sqlite3"].iter().any(|extension| lower.ends_with(extension))
         || ["./", "../"].iter().any(|start| url.starts_with(start));
     Some(if url.is_empty() {
         "it is empty; check the variable or the setting that supplies the URL".to_owned()
-    } else if url.starts_with(QUOTES) {
+    } else if url.starts_with(is_quote) {
         "remove the quotes around it".to_owned()
     } else if scheme == "jdbc" {
         "remove the prefix `jdbc:` and the JDBC options, as in \"postgres://user:password@host/database\""
             .to_owned()
+    } else if let Some(scheme) = scheme_after_prefix(&lower) {
+        // Any later word of the prefix may be a password, as in `PGPASSWORD=secret psql`.
+        let word = url.split_inclusive(|c: char| !c.is_alphanumeric() && !"_-".contains(c)).next()?;
+        format!("it starts with {:?}; remove all text before `{scheme}`, and any quotes", word.trim_end())
+    } else if let Some(slip @ (Slip::Variable | Slip::FullWidth)) = Slip::in_name(&without_secrets(url)) {
+        format!("it has {slip}")
     } else if let Some((base, driver)) = scheme.split_once('+')
         && SCHEMES.contains(&base)
         && !is_redis_form(scheme)
@@ -195,6 +152,13 @@ pub(super) fn advice(url: &str) -> Option<String> {
     })
 }
 
+/// Returns the scheme of an address that follows other text, as in `DATABASE_URL=postgres://db`.
+fn scheme_after_prefix(text: &str) -> Option<&str> {
+    let end = text.find("sqlite:").map(|at| at + "sqlite".len()).or_else(|| text.find("://"))?;
+    let (_, scheme) = text[..end].rsplit_once(|c: char| !c.is_ascii_alphanumeric() && c != '+')?;
+    (SCHEMES.contains(&scheme) || is_redis_form(scheme) || scheme == "zk").then_some(scheme)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::{prelude::*, sample::select, test_runner::RngSeed};
@@ -202,7 +166,10 @@ mod tests {
     use super::*;
 
     /// The ways in which people write a password into an address. `{}` stands for the password.
-    const FORMS: [&str; 10] = [
+    const FORMS: [&str; 13] = [
+        "URL=postgres://me:{}@db/shop",
+        "PGPASSWORD={} psql postgres://db/shop",
+        "“redis://:{}@cache”",
         "postgres://me:{}@db:5432/shop",
         "redis://:{}@cache",
         "me:{}@db/shop",
@@ -236,7 +203,7 @@ mod tests {
             password in "(Z|[@:/?#=&;, +.'\"\\[\\]%]|://){0,6}Z",
         ) {
             let url = form.replace("{}", &password);
-            let shown = format!("{} {:?}", without_secrets(&url), advice(&url));
+            let shown = format!("{} {} {:?}", without_secrets(&url), crate::typed::shown(&url), advice(&url));
             prop_assert!(!shown.contains('Z'), "{} is shown as {}", url, shown);
         }
 

@@ -1,8 +1,6 @@
 //! Handles the PostgreSQL and MySQL addresses that sqlx reads differently from other clients.
 
-use std::collections::BTreeSet;
-
-use crate::{observe::log, sync::Mutex};
+use crate::api::builder::warnings::warn_once;
 
 /// The parameters that sqlx 0.9 reads from the addresses of both databases.
 const COMMON: &str = "sslmode ssl-mode ssl-ca sslcert ssl-cert sslkey ssl-key statement-cache-capacity";
@@ -63,23 +61,18 @@ impl<'a> SqlAddress<'a> {
 
     /// Warns about each parameter that sqlx ignores. Each name is reported once per process.
     fn warn_about_ignored_parameters(&self) {
-        // The set is process-wide, because the address is read before any `Locks` exists, and `zklock`
-        // commands read it with several builders.
-        static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
         for name in self.ignored_parameters() {
-            if REPORTED.lock().insert(name.to_owned()) {
-                let advice = match name {
-                    "schema" | "search_path" | "currentSchema" if self.is_postgres() => {
-                        "to select a schema, write `options=-c%20search_path=SCHEMA`, and stop all processes first if \
-                         that moves the lock tables"
-                    }
-                    _ if ["ssl", "tls"].iter().any(|tls| name.to_ascii_lowercase().contains(tls)) => {
-                        "it does not secure the connection; TLS is set with `sslmode`, `ssl-ca`, `sslcert` and `sslkey`"
-                    }
-                    _ => "correct its spelling, or remove it",
-                };
-                log!(warn: "the parameter `{name}` of the database address is ignored; {advice}");
-            }
+            let advice = match name {
+                "schema" | "search_path" | "currentSchema" if self.is_postgres() => {
+                    "to select a schema, write `options=-c%20search_path=SCHEMA`, and stop all processes first if \
+                     that moves the lock tables"
+                }
+                _ if ["ssl", "tls"].iter().any(|tls| name.to_ascii_lowercase().contains(tls)) => {
+                    "it does not secure the connection; TLS is set with `sslmode`, `ssl-ca`, `sslcert` and `sslkey`"
+                }
+                _ => "correct its spelling, or remove it",
+            };
+            warn_once(&format!("the parameter `{name}` of the database address is ignored; {advice}"));
         }
     }
 

@@ -10,6 +10,8 @@ use std::{
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
+use crate::typed::{PERCENT_ADVICE, unescaped};
+
 /// A parsed Redis URL.
 #[derive(Debug)]
 pub(super) struct Address {
@@ -137,8 +139,9 @@ pub(super) fn parse(url: &str) -> Result<Address, String> {
     };
     // The `redis` crate decodes the login and the database number. RESP3 lets one connection carry
     // both requests and pub/sub wakeups.
-    let login = parse_server(&format!("redis://{login}localhost/{database}"))?.redis_settings().clone();
-    let login = login.set_protocol(ProtocolVersion::RESP3);
+    let server = parse_server(&format!("redis://{login}localhost/{database}"))
+        .map_err(|reason| decode(login).err().unwrap_or(reason))?;
+    let login = server.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
     if form == Form::Cluster && login.db() != 0 {
         return Err(
             "zklock uses only database 0 of a cluster; separate services with `?prefix=name`".to_owned()
@@ -255,18 +258,8 @@ fn namespace(prefix: Option<&str>, form: Form) -> Result<String, String> {
     Ok(if form == Form::Cluster { format!("{{{name}}}:") } else { format!("{name}:") })
 }
 
-/// Decodes percent escapes. A `+`, and a `%` that starts no escape, stand for themselves, as they
-/// do in the password before the `@`.
 fn decode(text: &str) -> Result<String, String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let digits = part.get(..2).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        let escaped = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        bytes.push(escaped.unwrap_or(b'%'));
-        bytes.extend(part.bytes().skip(if escaped.is_some() { 2 } else { 0 }));
-    }
-    String::from_utf8(bytes).map_err(|_| "it has a percent escape that is not valid UTF-8".to_owned())
+    unescaped(text).ok_or_else(|| PERCENT_ADVICE.to_owned())
 }
 
 /// Returns the address of the server that `source` has named. It uses TLS if `source` does. An

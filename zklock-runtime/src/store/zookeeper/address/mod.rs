@@ -6,8 +6,9 @@
 
 use self::{
     security::{Security, has_option, is_about_security, resembles_option},
-    spelling::{SCHEME, guess, is_blank, is_escaped, is_quote, repeats_its_path},
+    spelling::{SCHEME, guess, is_escaped, repeats_its_path},
 };
+use crate::typed::{is_blank, library_or_command};
 
 pub(super) mod security;
 mod spelling;
@@ -90,9 +91,11 @@ impl Address {
         let rest = url.strip_prefix(SCHEME).ok_or_else(|| wrong("it does not start with zk://"))?;
         if rest.contains('@') {
             // Reject credentials here, because they could be meant for either `digest` or SASL.
-            return Err(wrong(
+            return Err(wrong(library_or_command(
                 "it contains credentials, which must be set with `auth`, or with sasl_user and sasl_password",
-            ));
+                "it contains credentials, which must be set with --zookeeper-auth, or with sasl_user and \
+                 sasl_password",
+            )));
         }
         let (servers, chroot) = rest.find('/').map_or((rest, ""), |slash| rest.split_at(slash));
         let servers = servers.split(',').map(server).collect::<Result<Vec<_>, _>>().map_err(wrong)?;
@@ -135,7 +138,7 @@ fn odd_host(server: &str) -> Option<&'static str> {
         !c.is_ascii() || c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':' | '[' | ']')
     };
     if server.contains(['?', '#']) {
-        return Some(OPTIONS);
+        return Some(unsupported_options());
     }
     (!server.chars().all(is_known)).then_some("a host name contains an invalid character")
 }
@@ -146,14 +149,15 @@ fn odd_path(chroot: &str) -> Option<&'static str> {
     if chroot.contains([',', ';']) || repeats_its_path(chroot) {
         Some("its path must appear once, after all servers")
     } else if chroot.contains(['?', '#']) {
-        Some(OPTIONS)
+        Some(unsupported_options())
     } else if chroot.contains('\\') {
         Some("its path has a backslash")
     } else if is_escaped(chroot) {
         Some("its path contains a percent escape, which is not decoded")
     } else if chroot.split('/').any(has_blank_edges) || chroot.chars().any(|c| c != ' ' && is_blank(c)) {
         Some("its path has leading or trailing whitespace, or an invisible character")
-    } else if chroot.ends_with(is_quote) {
+    } else if chroot.ends_with(['"', '\'', '`']) {
+        // Other quotes get only a warning, because earlier releases accepted them.
         Some("its path ends with a quote")
     } else if chroot.contains(['{', '}', '<', '>']) || chroot.contains("/$") {
         Some("its path has a placeholder that was not filled in")
@@ -162,8 +166,13 @@ fn odd_path(chroot: &str) -> Option<&'static str> {
     }
 }
 
-const OPTIONS: &str =
-    "it contains options, which must be set on `Locks::builder(..)` instead, except those for TLS and SASL";
+fn unsupported_options() -> &'static str {
+    library_or_command(
+        "it contains options, which must be set on `Locks::builder(..)` instead, except those for TLS and \
+         SASL, or it contains a comment",
+        "it contains a comment, or options other than those for TLS and SASL",
+    )
+}
 
 /// Parses one server into `host:port`, adding the default port if necessary.
 fn server(text: &str) -> Result<String, &'static str> {

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::spelling::{is_blank, unescaped};
+use crate::typed::{is_blank, unescaped};
 
 /// How the connections to the servers are secured. The default is plain text without a login.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,7 +103,7 @@ fn decode(name: &str, text: &str) -> Result<String, &'static str> {
         // The slash may begin a chroot that was written after the options.
         Err("contains a slash; write the path before the `?`, and a slash in a value as %2F")
     } else {
-        unescaped(text).ok_or("is not valid UTF-8")
+        unescaped(text).ok_or("is not valid UTF-8; write a `%` in a value as %25")
     }
 }
 

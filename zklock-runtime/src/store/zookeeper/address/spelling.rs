@@ -1,5 +1,7 @@
 //! Guesses what a mistyped address was meant to be.
 
+use crate::typed::{escaped_bytes, is_blank, is_quote, unescaped};
+
 pub(super) const SCHEME: &str = "zk://";
 
 /// Guesses the address that `url` was meant to be. The guess may still be invalid. It never
@@ -40,38 +42,9 @@ pub(super) fn repeats_its_path(text: &str) -> bool {
     first.find('/').is_some_and(|slash| first.len() > slash + 1 && more.ends_with(&first[slash..]))
 }
 
-/// Returns whether `c` is whitespace or an invisible character.
-pub(super) fn is_blank(c: char) -> bool {
-    let is_invisible = matches!(c,
-        '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
-    c.is_whitespace() || c.is_control() || is_invisible
-}
-
-pub(super) fn is_quote(c: char) -> bool {
-    matches!(c, '"' | '\'' | '`')
-}
-
 /// Returns whether `text` contains a percent escape.
 pub(super) fn is_escaped(text: &str) -> bool {
-    text.split('%').skip(1).any(|after| escape(after).is_some())
-}
-
-/// Decodes the percent escapes in `text`. Returns `None` if the result is not UTF-8.
-pub(super) fn unescaped(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for after in parts {
-        let byte = escape(after);
-        bytes.push(byte.unwrap_or(b'%'));
-        bytes.extend(&after.as_bytes()[if byte.is_some() { 2 } else { 0 }..]);
-    }
-    String::from_utf8(bytes).ok()
-}
-
-/// Decodes the two hexadecimal digits at the start of `after`, the text that follows a `%`.
-fn escape(after: &str) -> Option<u8> {
-    let digits = after.get(..2)?;
-    digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| u8::from_str_radix(digits, 16).ok())?
+    escaped_bytes(text).next().is_some()
 }
 
 fn is_ours(scheme: &str) -> bool {

@@ -16,6 +16,7 @@ use crate::{
     background::clock::Tick,
     error::Error,
     store::zookeeper::{config::Config, errors::is_caused_by},
+    typed::{auth_name, library_or_command},
 };
 
 /// How long a server may take to open a session before the next server is asked too.
@@ -79,7 +80,7 @@ pub(super) async fn attempt(
     // `None` means that the client library panicked.
     let (client, task) = connected.ok_or_else(|| config.unavailable(None))?;
     let client = client.map_err(|error| match error {
-        zk::Error::AuthFailed => Error::Refused { path: None, reason: rejected_login(config).into() },
+        zk::Error::AuthFailed => Error::Refused { path: None, reason: rejected_login(config) },
         zk::Error::BadArguments(reason) => Error::Config { reason: (*reason).to_string() },
         error => config.unavailable(Some(error)),
     })?;
@@ -122,19 +123,20 @@ pub(super) async fn may_be_sasl_race(config: &Config, servers: &[String], error:
 }
 
 /// Explains `AuthFailed`, which a server also sends if it requires a login and received none.
-fn rejected_login(config: &Config) -> &'static str {
+fn rejected_login(config: &Config) -> String {
+    let (auth, part) = (auth_name(), library_or_command("scheme", "user"));
     match (config.address.security.sasl.is_some(), !config.auth.is_empty()) {
-        (true, false) => "ZooKeeper rejected the SASL login; check sasl_user and sasl_password",
-        (true, true) => {
-            "ZooKeeper rejected the SASL login or the credentials (`auth`); check sasl_user, sasl_password, \
-             and the scheme and the password of `auth`"
-        }
-        (false, true) => {
-            "ZooKeeper rejected the credentials (`auth`); check the scheme and the password, and whether \
+        (true, false) => "ZooKeeper rejected the SASL login; check sasl_user and sasl_password".to_owned(),
+        (true, true) => format!(
+            "ZooKeeper rejected the SASL login or the credentials ({auth}); check sasl_user, sasl_password, \
+             and the {part} and the password of {auth}"
+        ),
+        (false, true) => format!(
+            "ZooKeeper rejected the credentials ({auth}); check the {part} and the password, and whether \
              the servers require SASL"
-        }
-        (false, false) => {
-            "ZooKeeper requires a login; add sasl_user and sasl_password to the address, or use `auth`"
-        }
+        ),
+        (false, false) => format!(
+            "ZooKeeper requires a login; add sasl_user and sasl_password to the address, or use {auth}"
+        ),
     }
 }

@@ -9,6 +9,7 @@ use crate::{
     error::Error,
     path::LockPath,
     store::zookeeper::{errors::AttemptError, nodes::parents, session::Session},
+    typed::library_or_command,
 };
 
 /// The name of the persistent child that stores the number of permits, in decimal.
@@ -31,7 +32,11 @@ pub(crate) async fn stored(
     };
     let number = String::from_utf8_lossy(&data).parse().map_err(|_| {
         Error::config(format!(
-            "node \"{node}\" does not hold a number of permits; store one with `set_permits`"
+            "node \"{node}\" does not hold a number of permits; {}",
+            library_or_command(
+                "store one with `set_permits`",
+                "delete the node while nobody uses the semaphore"
+            )
         ))
     })?;
     Ok(Some(number))

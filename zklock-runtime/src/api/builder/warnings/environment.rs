@@ -1,0 +1,53 @@
+//! Checks the environment variables that the drivers read.
+
+use std::env;
+
+use super::warn_once;
+use crate::typed::Slip;
+
+/// Checks the variables from which sqlx takes the defaults of a PostgreSQL connection.
+#[cfg(feature = "postgres")]
+pub(in crate::api::builder) fn check_postgres() {
+    check_parsed::<sqlx::postgres::PgSslMode>(
+        "PGSSLMODE",
+        "the connection may be unencrypted; write disable, allow, prefer, require, verify-ca or verify-full",
+    );
+    check_parsed::<u16>("PGPORT", "another server may be used; write a port number");
+    check_parsed::<std::net::IpAddr>("PGHOSTADDR", "another server may be used; write an IP address");
+    for name in ["PGHOST", "PGDATABASE", "PGUSER", "PGPASSFILE"] {
+        check(name, Slip::in_name);
+    }
+    // These variables may contain the lines of a PEM file instead of its name.
+    for name in ["PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY"] {
+        check(name, |value| Slip::in_name(value).filter(|_| !value.trim_start().starts_with("-----BEGIN")));
+    }
+    check("PGOPTIONS", |value| Slip::in_name(value.trim_ascii()));
+    check("PGPASSWORD", Slip::in_secret);
+}
+
+/// Checks the variables that replace the system's trusted certificates.
+pub(super) fn check_certificates() {
+    check("SSL_CERT_FILE", Slip::in_name);
+    check("SSL_CERT_DIR", Slip::in_name);
+}
+
+/// Checks a variable that sqlx silently ignores unless it is a valid `T`.
+#[cfg(feature = "postgres")]
+fn check_parsed<T: std::str::FromStr>(name: &str, consequence: &str) {
+    if let Some(value) = read(name).filter(|value| value.parse::<T>().is_err()) {
+        let other = if value.is_empty() { "an empty value" } else { "an invalid value" };
+        let mistake = Slip::in_name(&value).map_or_else(|| other.to_owned(), |slip| slip.to_string());
+        warn_once(&format!("the variable {name} has {mistake} and is ignored, so {consequence}"));
+    }
+}
+
+fn check(name: &str, find: fn(&str) -> Option<Slip>) {
+    if let Some(slip) = read(name).as_deref().and_then(find) {
+        warn_once(&format!("the variable {name} has {slip}, which counts as part of its value"));
+    }
+}
+
+fn read(name: &str) -> Option<String> {
+    let value = env::var_os(name)?.into_string();
+    value.inspect_err(|_| warn_once(&format!("the variable {name} is not UTF-8, and may be ignored"))).ok()
+}

@@ -1,0 +1,41 @@
+//! Finds out whether an SQLite address misses the database of the other processes. Any file name gives
+//! working locks, so no error would reveal that.
+
+use std::path::{self, Path};
+
+use sqlx::sqlite::SqliteConnectOptions;
+
+use crate::typed::{Slip, shown};
+
+/// Describes the first mistake in `url`.
+pub(super) fn find_mistake(url: &str) -> Option<String> {
+    let options: SqliteConnectOptions = url.parse().ok()?;
+    let file = options.get_filename();
+    let name = file.to_str()?;
+    if name.is_empty() || name.starts_with("file:") {
+        // The store refuses these names, which include that of `sqlite::memory:`.
+        return None;
+    }
+    let (location, query) =
+        url.strip_prefix("sqlite:").map(|rest| rest.split_once('?').unwrap_or((rest, "")))?;
+    let has_option = |wanted| query.split('&').any(|option| option == wanted);
+    // `normalize` has already reported any blanks that it left at the end of the address.
+    let location = if query.is_empty() { location.trim_ascii_end() } else { location };
+    let is_beside_database = |suffix| name.strip_suffix(suffix).is_some_and(|data| Path::new(data).is_file());
+    if has_option("mode=memory") {
+        Some("with `mode=memory`, its locks exclude no other process".to_owned())
+    } else if let Some(slip) = location.rsplit('/').next().and_then(Slip::in_name) {
+        Some(format!("its file name has {slip}, so it has its own locks"))
+    } else if let Some(suffix) = ["-locks", "-wal", "-shm"].into_iter().find(|&end| is_beside_database(end)) {
+        Some(format!("it names a file beside the database, so it has its own locks; remove `{suffix}`"))
+    } else if file.exists() || has_option("mode=rwc") && file.is_absolute() {
+        // `mode=rwc` allows for a new database, but a relative name may still be in the wrong folder.
+        None
+    } else {
+        Some(format!(
+            "there is no database {:?}, so other processes may use other locks; correct the path, or create \
+             that file if you need only locks",
+            path::absolute(shown(name)).ok()?.to_string_lossy()
+        ))
+    }
+}

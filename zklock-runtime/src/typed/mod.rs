@@ -1,0 +1,21 @@
+//! Handles text that people type, for the library and the `zklock` command. This is not a public API.
+//!
+//! `slip` recognizes common typing mistakes, and `percent` decodes escapes. Before a message repeats
+//! any input, `secrets` removes passwords and `length` shortens it. `reader` selects the advice that
+//! the reader of a message can follow.
+
+mod length;
+mod percent;
+mod reader;
+mod secrets;
+mod slip;
+
+pub use self::{
+    length::{bounded, excerpt},
+    percent::{PERCENT_ADVICE, escaped_bytes, unescaped},
+    reader::{auth_name, library_or_command, use_command_wording},
+    secrets::{
+        has_ambiguous_login, has_password_option, is_password_key, shown, split_scheme, without_secrets,
+    },
+    slip::{Slip, is_blank, is_quote},
+};

@@ -1,0 +1,74 @@
+//! Keeps passwords out of messages.
+
+use super::{excerpt, is_blank, is_quote};
+
+/// Returns any typed `text` in a form that a message may repeat. Short text stays as it is, unless it
+/// looks like an address with a password.
+pub fn shown(text: &str) -> String {
+    // A lock path such as `/mail/to:ann@example.com` has no login.
+    let is_path = text.starts_with('/') && !text.contains("://");
+    let has_login =
+        !is_path && text.rsplit_once(['@', '＠']).is_some_and(|(before, _)| before.contains([':', '：']));
+    if has_login || has_password_option(text) { without_secrets(text) } else { excerpt(text) }
+}
+
+/// Returns `url` in a form that is safe to log.
+///
+/// The text may be in any format, so this keeps only what is known to be harmless: the scheme, the
+/// hosts with their ports, and the path. Everything else is replaced with `..`.
+pub fn without_secrets(url: &str) -> String {
+    let (scheme, rest) = split_scheme(url);
+    if has_ambiguous_login(rest) {
+        return format!("{scheme}..");
+    }
+    let (login, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("..@", rest));
+    let mut is_ipv6 = false;
+    for (at, c) in rest.char_indices() {
+        let (shown, after) = rest.split_at(at + c.len_utf8());
+        is_ipv6 = c == '[' || is_ipv6 && (c.is_ascii_hexdigit() || matches!(c, ':' | '.'));
+        let may_precede_secret = match c {
+            '?' | '#' | '=' | '：' | '？' | '＝' => true,
+            // The percent escapes of `?` and `=`.
+            '%' => matches!(after.get(..2), Some("3F" | "3f" | "3D" | "3d")),
+            ':' => !is_ipv6 && !starts_with_port(after),
+            _ => c.is_whitespace() && !shown.trim().is_empty() && !after.trim().is_empty(),
+        };
+        if may_precede_secret {
+            return excerpt(&format!("{scheme}{login}{shown}.."));
+        }
+    }
+    excerpt(&format!("{scheme}{login}{rest}"))
+}
+
+/// Splits `url` after its scheme. The first part is empty if the text has no scheme.
+pub fn split_scheme(url: &str) -> (&str, &str) {
+    let name = url.trim_start_matches(|c| is_blank(c) || is_quote(c));
+    let name = name.strip_prefix("jdbc:").unwrap_or(name);
+    let after = name.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
+    match after.strip_prefix("://").or_else(|| name.strip_prefix("sqlite:")) {
+        Some(rest) => url.split_at(url.len() - rest.len()),
+        None => ("", url),
+    }
+}
+
+fn starts_with_port(text: &str) -> bool {
+    let port = text.split([',', ';', '/', '?', '#']).next().unwrap_or_default().trim_end();
+    text.is_empty() || port.parse::<u16>().is_ok()
+}
+
+/// Returns `true` if the last `@` may be part of an option's value, as in `?password=a@b`. The text
+/// after the `@` is then not necessarily a host.
+pub fn has_ambiguous_login(url: &str) -> bool {
+    url.rsplit_once('@').is_some_and(|(before, _)| before.contains('='))
+}
+
+/// Returns `true` if `text` contains an option such as `password=`.
+pub fn has_password_option(text: &str) -> bool {
+    text.rsplit('=').skip(1).any(is_password_key)
+}
+
+/// Returns `true` if `text` ends with the name of an option that holds a password.
+pub fn is_password_key(text: &str) -> bool {
+    let text = text.trim_end().to_ascii_lowercase();
+    ["password", "passwd", "pass", "pwd"].iter().any(|key| text.ends_with(key))
+}
