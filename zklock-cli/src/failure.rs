@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use crate::wording;
+use crate::{spelling, usage};
 
 /// The exit codes. Scripts depend on them, so they must not change. The codes from 124 to 127 have
 /// the same meanings as in timeout(1).
@@ -72,6 +72,12 @@ impl Failure {
 impl From<zklock::Error> for Failure {
     fn from(error: zklock::Error) -> Self {
         let text = error.to_string();
+        if let zklock::Error::InvalidPath { path, .. } = &error
+            && let Some(hint) =
+                usage::advice_for_address(path).map(str::to_owned).or_else(|| spelling::hint(path))
+        {
+            return Self::new(error.kind(), format!("{text}; {hint}"));
+        }
         let may_have_sql = matches!(error, zklock::Error::Config { .. } | zklock::Error::Refused { .. });
         match text.split_once(":\n").filter(|_| may_have_sql) {
             Some((message, sql)) => {
@@ -79,9 +85,9 @@ impl From<zklock::Error> for Failure {
                 let is_complete =
                     sql.lines().last().is_some_and(|last| last.ends_with(';') || last.starts_with("--"));
                 let sql = Some(if is_complete { sql.to_owned() } else { format!("{sql};") });
-                Self { sql, ..Self::new(error.kind(), wording::for_command(message) + ":") }
+                Self { sql, ..Self::new(error.kind(), format!("{message}:")) }
             }
-            None => Self::new(error.kind(), wording::for_command(&text)),
+            None => Self::new(error.kind(), text),
         }
     }
 }

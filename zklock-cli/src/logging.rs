@@ -19,8 +19,9 @@ use tracing_subscriber::{
     layer::SubscriberExt,
     util::SubscriberInitExt,
 };
+use zklock::__typed::bounded;
 
-use crate::{output, wording};
+use crate::output;
 
 /// The target of the events that explain a delay. They are shown on a terminal and with `--verbose`,
 /// but not otherwise, because cron would mail them.
@@ -42,7 +43,7 @@ pub(crate) fn start(verbose: bool) -> io::Result<()> {
         for message in messages {
             match message {
                 Message::Line(line) => {
-                    output::print_error(&format!("zklock: {}", output::escape(&wording::for_command(&line))));
+                    output::print_error(&format!("zklock: {}", output::escape(&bounded(&line))));
                 }
                 Message::Flush(reply) => {
                     let _ = reply.send(());

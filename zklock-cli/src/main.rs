@@ -10,9 +10,10 @@ mod duration;
 mod failure;
 mod logging;
 mod output;
+mod spelling;
 mod store;
 mod table;
-mod wording;
+mod usage;
 
 use std::{
     panic::{self, AssertUnwindSafe},
@@ -40,7 +41,9 @@ fn main() -> ExitCode {
     if let Some(code) = commands::run::helper::run_if_requested() {
         return code;
     }
-    let Cli { command, context } = Cli::parse();
+    zklock::__typed::use_command_wording();
+    let Cli { command, context } =
+        Cli::try_parse().unwrap_or_else(|error| usage::safe_to_print(error).exit());
     // rustls is built with two providers, and panics unless one is the default. This is the first
     // attempt to install one, so it cannot fail.
     #[allow(deprecated, reason = "it is the provider that sqlx uses")]

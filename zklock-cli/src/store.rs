@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use zklock::{Error, Locks, LocksBuilder, sqlx};
+use zklock::{__typed::is_blank, Cause, Error, Locks, LocksBuilder, sqlx};
 
 use crate::{duration, failure::Failure, logging::NOTICE};
 
@@ -44,7 +44,7 @@ pub(crate) struct Store {
 impl Store {
     /// Returns the address without the blanks around it.
     pub(crate) fn url(&self) -> Result<&str, Failure> {
-        match self.url.as_deref().map(str::trim) {
+        match self.url.as_deref().map(|url| url.trim_start_matches(is_blank).trim_end()) {
             None | Some("") => Err(Failure::usage("no lock store was given; set ZKLOCK_URL, or pass --url")),
             Some(url) if url.eq_ignore_ascii_case("memory:") => Err(Failure::usage(
                 "locks in memory exist only inside one process; give the address of a server or an SQLite file",
@@ -128,19 +128,21 @@ impl Database {
     /// Parses the address of the database that has the fence table.
     pub(crate) fn of_fence_table(url: &str) -> Result<Self, Failure> {
         Self::at(url).ok_or_else(|| {
-            Failure::usage(
+            let mistake =
+                Locks::builder(url).admin().err().map(|error| format!(" ({error})")).unwrap_or_default();
+            Failure::usage(format!(
                 "the fence table is in your service's SQL database; pass its postgres, mysql or sqlite \
-                 address with --database",
-            )
+                 address with --database{mistake}"
+            ))
         })
     }
 
     /// Describes a failure to use this database. If the library finds a mistake in the address, its
     /// explanation is used, because the driver's error is less clear and could quote a password.
-    pub(crate) fn explain(&self, error: &sqlx::Error) -> String {
+    pub(crate) fn explain(&self, error: sqlx::Error) -> String {
         match Locks::builder(&self.url).admin() {
             Err(mistake) if self.dialect != Dialect::Sqlite => mistake.to_string(),
-            _ => error.to_string(),
+            _ => Cause::new(error).to_string(),
         }
     }
 }

@@ -2,13 +2,14 @@
 
 use std::{fmt::Write, time::SystemTime};
 
-use zklock::LockEntry;
+use zklock::{__typed::excerpt, LockEntry};
 
 use crate::output::escape;
 
-/// Formats `rows` in aligned columns, and escapes every cell.
+/// Formats `rows` in aligned columns, and escapes every cell. Long cells are shortened, because a
+/// width above 65,535 would make the formatter panic.
 pub(crate) fn format<const N: usize>(rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows: Vec<_> = rows.into_iter().map(|row| row.map(|cell| escape(&cell))).collect();
+    let rows: Vec<_> = rows.into_iter().map(|row| row.map(|cell| escape(&excerpt(&cell)))).collect();
     let widths: [usize; N] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
     let line = |row: &[String; N]| {
@@ -25,7 +26,7 @@ pub(crate) fn format<const N: usize>(rows: impl IntoIterator<Item = [String; N]>
 /// Returns the kind, the identity, the function and the time of the request of `entry`, with `-` for
 /// an unknown value.
 pub(crate) fn cells(entry: &LockEntry) -> [String; 4] {
-    let known = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+    let known = |value: Option<String>| excerpt(value.as_deref().unwrap_or("-"));
     [
         entry.kind.to_string(),
         known(entry.identity.clone()),

@@ -11,7 +11,7 @@ use zklock::{
 use super::Context;
 use crate::{
     failure::Failure,
-    output,
+    output, spelling,
     store::{Database, Dialect},
 };
 
@@ -33,7 +33,12 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
-    let path = args.path.as_deref().map(LockPath::try_from).transpose()?;
+    let path = args
+        .path
+        .as_deref()
+        .inspect(|path| spelling::warn_if_different(path))
+        .map(LockPath::try_from)
+        .transpose()?;
     let store = context.store.url()?;
     let url = args.database.as_deref().filter(|url| !url.is_empty());
     let database = Database::of_fence_table(url.unwrap_or(store))?;
@@ -57,7 +62,7 @@ async fn adopt<DB: zklock::Database>(
 ) -> Result<u64, Failure> {
     let options = PoolOptions::<DB>::new().acquire_timeout(context.store.connect_timeout());
     let pool = options.connect(&database.url).await.map_err(|error| {
-        let error = database.explain(&error);
+        let error = database.explain(error);
         Failure::new("database", format!("cannot connect to the database of the fence table: {error}"))
     })?;
     let locks = context.store.connect(|builder| builder).await?;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use serde_json::json;
-use zklock::{LockEntry, LockStatus};
+use zklock::{__typed::shown, LockEntry, LockStatus};
 
 use super::{Context, show};
 use crate::{failure::Failure, output, table};
@@ -51,7 +51,7 @@ fn choose<'a>(lock: &'a LockStatus, name: Option<&str>) -> Result<&'a LockEntry,
     match (name, &lock.holders[..]) {
         (Some(name), holders) => {
             let named = holders.iter().find(|holder| holder.name == name);
-            named.ok_or_else(|| not_held(format!("{name} does not hold {path}")))
+            named.ok_or_else(|| not_held(format!("{} does not hold {path}", shown(name))))
         }
         (None, []) => Err(not_held(format!("{path} is free"))),
         (None, [holder]) => Ok(holder),

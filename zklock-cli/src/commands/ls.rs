@@ -10,7 +10,7 @@ use serde_json::json;
 use zklock::{Admin, LockPage};
 
 use super::Context;
-use crate::{duration, failure::Failure, output, table};
+use crate::{duration, failure::Failure, output, spelling, table};
 
 /// List the locks that are held, with their holders
 #[derive(clap::Args)]
@@ -37,6 +37,7 @@ pub(crate) struct Args {
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
     let admin = context.store.builder()?.admin()?;
+    spelling::warn_if_different(&args.prefix);
     if !args.watch {
         print(&read(&admin, args).await?, context)?;
         return Ok(ExitCode::SUCCESS);
@@ -86,10 +87,19 @@ fn print(page: &LockPage, context: &Context) -> Result<(), Failure> {
         output::print_error(&format!("zklock: skipped {node}, because the READ permission is missing"));
     }
     if let Some(next) = page.next.as_ref().filter(|_| !context.output.json) {
-        let next = output::escape(next);
+        let next = shell_word(&output::escape(next));
         output::print_error(&format!(
             "zklock: more locks may follow; add --all, or continue with --from {next}"
         ));
     }
     Ok(())
+}
+
+/// Quotes `text` if a shell would otherwise split or expand it.
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/-_.:@+=,%".contains(c)) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use serde_json::json;
-use zklock::{Admin, LockStatus};
+use zklock::{__typed::shown, Admin, LockStatus};
 
 use super::Context;
-use crate::{failure::Failure, output::escape, table};
+use crate::{failure::Failure, output::escape, spelling, table};
 
 /// Show the holders and the waiters of one lock
 #[derive(clap::Args)]
@@ -24,11 +24,13 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
 /// Returns the lock that `name` stands for, which is a path or a hash from `zklock ls`.
 pub(super) async fn find(admin: &Admin, name: &str) -> Result<LockStatus, Failure> {
     if !name.starts_with("hash:") {
+        spelling::warn_if_different(name);
         return Ok(admin.show(name).await?);
     }
     // The first page has all locks whose paths are unknown, however small its limit is.
     let listed = admin.list("/", None, 1).await?.locks.into_iter().find(|lock| lock.path == name);
     listed.ok_or_else(|| {
+        let name = shown(name);
         Failure::new(
             "not_held",
             format!(
@@ -50,7 +52,7 @@ pub(super) fn text(lock: &LockStatus) -> String {
         [state.to_owned(), kind, identity, function, age, entry.name.clone()]
     });
     let text = table::format(std::iter::once(header).chain(rows));
-    match lock.waiting - lock.waiters.len() {
+    match lock.waiting.saturating_sub(lock.waiters.len()) {
         0 => text,
         more => format!("{text}\nwaiters that are not shown: {more}"),
     }

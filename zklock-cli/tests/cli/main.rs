@@ -25,4 +25,6 @@ mod stopping;
 mod suspects;
 mod tables;
 mod terminal;
+mod typed_addresses;
+mod typed_arguments;
 mod zookeeper;

@@ -130,6 +130,13 @@ impl Finished {
         assert_eq!(self.code, Some(code), "{self:?}");
         self
     }
+
+    /// Checks that standard error contains `text`, and not the password that the tests use.
+    #[track_caller]
+    pub(crate) fn expect_message(self, text: &str) -> Self {
+        assert!(self.stderr.contains(text) && !self.stderr.contains("hunter2"), "{text}: {self:?}");
+        self
+    }
 }
 
 impl From<Output> for Finished {
@@ -240,3 +247,10 @@ pub(crate) async fn wait_until_reaped(process: &str) {
 /// A script that ignores SIGTERM and starts a second process, which ignores it too. The script
 /// prints both process ids, and then waits.
 pub(crate) const STUBBORN: &str = "trap '' TERM; sleep 600 & echo $$ $!; wait";
+
+/// Runs `zklock ARGS`, in which the word `{}` stands for `typed`, which may contain blanks.
+pub(crate) async fn finish_typed(site: &Site, args: &str, typed: &str) -> Finished {
+    let mut command = site.zklock("");
+    command.args(args.split(' ').map(|word| word.replace("{}", typed)));
+    finish(command).await
+}

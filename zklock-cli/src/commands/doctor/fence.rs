@@ -2,8 +2,9 @@
 
 use std::error::Error;
 
-use zklock::sqlx::{
-    self, ConnectOptions, Connection, MySqlConnection, PgConnection, sqlite::SqliteConnectOptions,
+use zklock::{
+    Cause,
+    sqlx::{self, ConnectOptions, Connection, MySqlConnection, PgConnection, sqlite::SqliteConnectOptions},
 };
 
 use super::{
@@ -28,9 +29,9 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
         Ok(counts) => counts,
         // A service without transactions has no fence table.
         Err(error) if is_missing_table(&error) && database.is_none() => return,
-        Err(error) if database.is_none() => return report.skipped("foreign-fence", error),
+        Err(error) if database.is_none() => return report.skipped("foreign-fence", Cause::new(error)),
         Err(error) => {
-            let message = format!("cannot read `zklock_fence` in --database: {}", searched.explain(&error));
+            let message = format!("cannot read `zklock_fence` in --database: {}", searched.explain(error));
             let advice = "Check that the address names the service's database, schema and role.";
             return report.add(Level::Warning, "foreign-fence", message, advice);
         }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use zklock::sqlx::{self, Connection, PgConnection};
+use zklock::{
+    Cause,
+    sqlx::{self, Connection, PgConnection},
+};
 
 use super::{
     report::{Level, Report},
@@ -12,7 +15,7 @@ use super::{
 pub(super) async fn check(report: &mut Report, url: &str) {
     let mut connection = match PgConnection::connect(url).await {
         Ok(connection) => connection,
-        Err(error) => return report.unreachable(error),
+        Err(error) => return report.unreachable(Cause::new(error)),
     };
     sql::run(report, &mut connection, CHECKS).await;
     match is_pooled(&mut connection, url).await {
@@ -24,7 +27,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
             "Set `statement_cache_capacity(0)` on the service's pool, or `max_prepared_statements` in \
              PgBouncer. Give the pooler more server connections than the service can hold locks at once.",
         ),
-        Err(error) => report.skipped("pooler", error),
+        Err(error) => report.skipped("pooler", Cause::new(error)),
     }
     report.store_id = connection.value("SELECT ensemble FROM zklock_server").await.ok();
     sql::watch_sessions(report, &mut connection, "id").await;

@@ -21,7 +21,7 @@ pub(super) async fn check(report: &mut Report, database: &Database) {
         Dialect::Sqlite => Ok(()),
     };
     if let Err(error) = checked {
-        report.skipped(CHECK, database.explain(&error));
+        report.skipped(CHECK, database.explain(error));
     }
 }
 

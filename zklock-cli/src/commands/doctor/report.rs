@@ -6,6 +6,7 @@ use std::{
 };
 
 use serde::Serialize;
+use zklock::__typed::bounded;
 
 /// The longest time for which the heartbeats of a session are watched.
 const LONGEST_WATCH: Duration = Duration::from_secs(15);
@@ -51,7 +52,12 @@ pub(super) struct Session {
 
 impl Report {
     pub(super) fn add(&mut self, level: Level, check: &'static str, message: impl Display, advice: &str) {
-        self.findings.push(Finding { level, check, message: message.to_string(), advice: advice.to_owned() });
+        self.findings.push(Finding {
+            level,
+            check,
+            message: bounded(&message.to_string()),
+            advice: advice.to_owned(),
+        });
     }
 
     /// Records that a check could not run, so that its silence is not taken for success.

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use zklock::sqlx::{self, AssertSqlSafe, MySqlConnection, PgConnection, Row, SqliteConnection, raw_sql};
+use zklock::{
+    Cause,
+    sqlx::{self, AssertSqlSafe, MySqlConnection, PgConnection, Row, SqliteConnection, raw_sql},
+};
 
 use super::report::{Level, Report, Session};
 
@@ -68,7 +71,7 @@ pub(super) async fn run(report: &mut Report, connection: &mut impl Query, checks
                 }
             }
             Err(error) if is_missing_table(&error) => {}
-            Err(error) => report.skipped(name, error),
+            Err(error) => report.skipped(name, Cause::new(error)),
         }
     }
 }
@@ -82,7 +85,7 @@ pub(super) async fn watch_sessions(report: &mut Report, connection: &mut impl Qu
     };
     let read = async || match connection.rows(&query).await {
         Err(error) if is_missing_table(&error) => Ok(Vec::new()),
-        rows => rows.map(|rows| rows.into_iter().filter_map(session).collect()),
+        rows => rows.map(|rows| rows.into_iter().filter_map(session).collect()).map_err(Cause::new),
     };
     report.watch_sessions(read).await;
 }

@@ -17,6 +17,7 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, getpid, getppid, kill_current_process_group, kill_process},
 };
+use zklock::__typed::shown;
 
 use super::{processes, signals, watchdog};
 use crate::{failure::code, output};
@@ -80,7 +81,7 @@ fn launch(parent: Pid, command: &mut Command) -> u8 {
             .args(command.get_args())
             .exec();
     }
-    let program = output::escape(&command.get_program().to_string_lossy());
+    let program = output::escape(&shown(&command.get_program().to_string_lossy()));
     output::print_error(&format!("zklock: cannot run {program}: {error}"));
     if error.kind() == io::ErrorKind::NotFound { code::NOT_FOUND } else { code::CANNOT_EXECUTE }
 }

@@ -10,12 +10,13 @@
 //!
 //! `acquire` waits for the lock, `group` starts and signals the job, `processes` finds its
 //! descendants, `signals` catches the signals to forward, and `terminal` lets the job use the
-//! terminal.
+//! terminal. `script` explains why a script could not start.
 
 mod acquire;
 mod group;
 pub(crate) mod helper;
 mod processes;
+mod script;
 mod signals;
 mod supervisor;
 mod terminal;
@@ -32,7 +33,7 @@ use super::Context;
 use crate::{
     duration,
     failure::{Failure, code},
-    logging,
+    logging, spelling,
     store::Store,
 };
 
@@ -124,7 +125,12 @@ pub(crate) struct Args {
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
     let path = LockPath::try_from(args.path.as_str())?;
+    spelling::warn_if_different(&args.path);
     match connect_and_run(&path, args, &context.store).await? {
+        Outcome::Exited(code::NOT_FOUND) => {
+            script::warn_about_interpreter(&args.command[0]);
+            Ok(code::NOT_FOUND.into())
+        }
         Outcome::Exited(code) => Ok(code.into()),
         // A shell continues its script after Ctrl-C unless the running command dies of the signal.
         Outcome::Interrupted { is_from_lent_terminal } => {
