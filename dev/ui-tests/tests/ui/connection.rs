@@ -1,6 +1,6 @@
 use zklock::*;
 
-#[path = "../../../tests/attribute/recorder.rs"]
+#[path = "../../../../tests/attribute/recorder.rs"]
 mod recorder;
 
 #[zk_lock(path = "/a", transactional, crate = crate::recorder)]

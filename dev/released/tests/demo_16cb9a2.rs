@@ -1,8 +1,8 @@
 //! Runs the tests of the demo of 16cb9a2, which is built against today's code.
 
-#[path = "../../target/released/16cb9a2/examples/two_ports/tests/demo.rs"]
+#[path = "../../../target/released/16cb9a2/examples/two_ports/tests/demo.rs"]
 mod demo_16cb9a2;
-#[path = "../../target/released/16cb9a2/examples/two_ports/tests/two_processes.rs"]
+#[path = "../../../target/released/16cb9a2/examples/two_ports/tests/two_processes.rs"]
 mod two_processes_16cb9a2;
 
 use std::path::Path;

@@ -2,9 +2,9 @@
 
 #![no_main]
 
-#[path = "../../zklock-macros/src/errors.rs"]
+#[path = "../../../zklock-macros/src/errors.rs"]
 mod errors;
-#[path = "../../zklock-macros/src/template/mod.rs"]
+#[path = "../../../zklock-macros/src/template/mod.rs"]
 mod template;
 
 use proc_macro2::Span;

@@ -2,13 +2,13 @@
 
 #![no_main]
 
-#[path = "../../zklock-runtime/src/api/builder/address/mod.rs"]
+#[path = "../../../zklock-runtime/src/api/builder/address/mod.rs"]
 mod address;
-#[path = "../../zklock-runtime/src/store/redis/address/mod.rs"]
+#[path = "../../../zklock-runtime/src/store/redis/address/mod.rs"]
 mod redis_address;
-#[path = "../../zklock-runtime/src/typed/mod.rs"]
+#[path = "../../../zklock-runtime/src/typed/mod.rs"]
 pub mod typed;
-#[path = "../../zklock-runtime/src/store/zookeeper/address/mod.rs"]
+#[path = "../../../zklock-runtime/src/store/zookeeper/address/mod.rs"]
 mod zookeeper_address;
 
 use zookeeper_address::Address;

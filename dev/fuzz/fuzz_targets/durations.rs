@@ -2,9 +2,9 @@
 
 #![no_main]
 
-#[path = "../../zklock-macros/src/duration.rs"]
+#[path = "../../../zklock-macros/src/duration.rs"]
 mod attribute;
-#[path = "../../zklock-cli/src/duration.rs"]
+#[path = "../../../zklock-cli/src/duration.rs"]
 mod command_line;
 
 use std::time::Duration;

@@ -8,7 +8,7 @@
 //! 6e8f078 supports only mutexes, on ZooKeeper and in memory. `contention`, `every_store` and
 //! `ttl` cover what the later releases added.
 
-#[path = "../../../zklock-fixtures/src/child.rs"]
+#[path = "../../../fixtures/src/child.rs"]
 #[allow(dead_code, reason = "these tests use only a part of the module")]
 mod child;
 mod contention;
