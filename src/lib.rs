@@ -104,8 +104,6 @@ pub use zklock_runtime::IdempotencyKey;
 pub use zklock_runtime::MetricsObserver;
 #[doc(hidden)]
 pub use zklock_runtime::private as __private;
-#[doc(hidden)]
-pub use zklock_runtime::typed as __typed;
 pub use zklock_runtime::{
     Admin, CallInfo, Cause, Commits, Deletes, Ensemble, EntryKind, Error, Event, FencingToken, FromLockError,
     Guard, Health, HeldLock, HoldPhase, Lock, LockEntry, LockPage, LockPath, LockStatus, Locks, LocksBuilder,

@@ -19,7 +19,7 @@ use tracing_subscriber::{
     layer::SubscriberExt,
     util::SubscriberInitExt,
 };
-use zklock::__typed::bounded;
+use zklock::__private::typed::bounded;
 
 use crate::output;
 

@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     if let Some(code) = commands::run::helper::run_if_requested() {
         return code;
     }
-    zklock::__typed::use_command_wording();
+    zklock::__private::typed::use_command_wording();
     let Cli { command, context } =
         Cli::try_parse().unwrap_or_else(|error| usage::safe_to_print(error).exit());
     // rustls is built with two providers, and panics unless one is the default. This is the first

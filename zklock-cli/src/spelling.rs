@@ -4,7 +4,7 @@
 //! correct the path, because a template's literal text is not escaped, and may be what the user typed.
 
 use zklock::{
-    __typed::{Slip, escaped_bytes, shown, unescaped},
+    __private::typed::{Slip, escaped_bytes, shown, unescaped},
     LockPath,
 };
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use zklock::{__typed::is_blank, Cause, Error, Locks, LocksBuilder, sqlx};
+use zklock::{__private::typed::is_blank, Cause, Error, Locks, LocksBuilder, sqlx};
 
 use crate::{duration, failure::Failure, logging::NOTICE};
 

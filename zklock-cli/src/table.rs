@@ -2,7 +2,7 @@
 
 use std::{fmt::Write, time::SystemTime};
 
-use zklock::{__typed::excerpt, LockEntry};
+use zklock::{__private::typed::excerpt, LockEntry};
 
 use crate::output::escape;
 

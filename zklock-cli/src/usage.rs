@@ -1,7 +1,7 @@
 //! Keeps passwords and oversized arguments out of the errors about the command line.
 
 use clap::error::{ContextKind, ContextValue};
-use zklock::__typed::{shown, split_scheme};
+use zklock::__private::typed::{shown, split_scheme};
 
 use crate::output::escape;
 

@@ -28,8 +28,7 @@ mod debug;
 
 #[doc(hidden)]
 pub mod private;
-#[doc(hidden)]
-pub mod typed;
+mod typed;
 
 mod api;
 mod background;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use serde_json::json;
-use zklock::{__typed::shown, Admin, LockStatus};
+use zklock::{__private::typed::shown, Admin, LockStatus};
 
 use super::Context;
 use crate::{failure::Failure, output::escape, spelling, table};
@@ -51,7 +51,13 @@ pub(super) fn text(lock: &LockStatus) -> String {
         let [kind, identity, function, age] = table::cells(entry);
         [state.to_owned(), kind, identity, function, age, entry.name.clone()]
     });
-    let text = table::format(std::iter::once(header).chain(rows));
+    let mut text = table::format(std::iter::once(header).chain(rows));
+    if lock.blocked_by_transaction {
+        text = format!(
+            "an open transaction blocks {}; the runbook says how to find it\n{text}",
+            escape(&lock.path)
+        );
+    }
     match lock.waiting.saturating_sub(lock.waiters.len()) {
         0 => text,
         more => format!("{text}\nwaiters that are not shown: {more}"),

@@ -7,6 +7,7 @@ mod support;
 
 mod addresses;
 mod admin;
+mod blocked;
 mod broken;
 mod child;
 mod crashes;

@@ -52,8 +52,9 @@ impl Lock {
     /// # Cancel safety
     ///
     /// Dropping the future removes the request from the queue. The transaction may have got the lock
-    /// just before, and then holds it until it ends. On PostgreSQL, a call that has waited for over 500 ms may
-    /// be running a statement, which delays the transaction's next one by up to 3 seconds.
+    /// just before, and then holds it until it ends. On PostgreSQL, a call that is waiting may
+    /// be running a statement, which delays the transaction's next one by 100 ms. If the transaction has other
+    /// locks and so may be part of a deadlock, the delay can reach 3 seconds.
     pub async fn until_commit(self, tx: &mut impl SqlTransaction) -> Result<FencingToken, Error> {
         let call = until_commit::lock(self.transaction_request()?, tx, Purpose::Token).await?;
         observe::outcome(call.guard.span(), "joined");

@@ -304,3 +304,8 @@ pub async fn ask_zookeeper(
     let config = Locks::builder(url).zookeeper_config()?;
     config.ask_servers(command).await
 }
+
+/// The handling of typed input, which the `zklock` command shares with the library.
+pub mod typed {
+    pub use crate::typed::*;
+}

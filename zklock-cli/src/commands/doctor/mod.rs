@@ -3,6 +3,7 @@
 //! Each store has a module with its checks, which add their findings to a `report`. The checks only
 //! read, and use connections of their own.
 
+mod blocked;
 mod fence;
 mod mysql;
 mod postgres;
@@ -53,6 +54,17 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
         && tokio::time::timeout(TIME_LIMIT, check(&mut report, store.url()?, store, database)).await.is_err()
     {
         report.unreachable(format_args!("the checks did not finish within {TIME_LIMIT:?}"));
+    }
+    let own = Database::at(store.url()?);
+    if listed.is_ok()
+        && tokio::time::timeout(
+            TIME_LIMIT / 4,
+            blocked::check(&mut report, &admin, database.or(own.as_ref())),
+        )
+        .await
+        .is_err()
+    {
+        report.skipped("blocked-path", "listing all locks took too long");
     }
     let has_reported = |check| report.findings.iter().any(|finding| finding.check == check);
     match listed {

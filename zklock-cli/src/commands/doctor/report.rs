@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde::Serialize;
-use zklock::__typed::bounded;
+use zklock::__private::typed::bounded;
 
 /// The longest time for which the heartbeats of a session are watched.
 const LONGEST_WATCH: Duration = Duration::from_secs(15);

@@ -3,7 +3,7 @@
 use std::{ffi::OsStr, future::pending, time::Duration};
 
 use tokio::time::sleep;
-use zklock::{__typed::shown, Error, Guard, LockPath, Locks};
+use zklock::{__private::typed::shown, Error, Guard, LockPath, Locks};
 
 use super::Args;
 use crate::{logging::NOTICE, store::Store, table};

@@ -17,7 +17,7 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, getpid, getppid, kill_current_process_group, kill_process},
 };
-use zklock::__typed::shown;
+use zklock::__private::typed::shown;
 
 use super::{processes, signals, watchdog};
 use crate::{failure::code, output};

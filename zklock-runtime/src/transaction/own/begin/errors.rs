@@ -1,7 +1,7 @@
 //! Builds the errors of a transaction, or of a joined call, whose body could not start.
 
 use crate::{
-    error::Error,
+    error::{Cause, Error},
     hold::Hold,
     transaction::{
         driver::Database,
@@ -48,7 +48,9 @@ pub(crate) fn not_ready<DB: Database>(hold: &Hold, error: NotReady) -> Error {
     match error {
         // A missing table is a configuration error, because retrying the call would not help.
         NotReady::NoTable(table, why) => {
-            let why = why.map(|error| format!(" and may not be created ({error})")).unwrap_or_default();
+            let why = why
+                .map(|error| format!(" and may not be created ({})", Cause::message_of(&error)))
+                .unwrap_or_default();
             let (name, call, definition) = match table {
                 Table::Fence => ("zklock_fence", "transaction", DB::FENCE_TABLE),
                 Table::Once => ("zklock_once", "`once` call", DB::ONCE_TABLE),
