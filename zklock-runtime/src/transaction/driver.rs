@@ -193,13 +193,15 @@ pub trait Driver: sqlx::Database {
     /// transaction. Returns `None` if the row is missing or rejects the token. Otherwise returns
     /// whether the transaction's snapshot includes what the previous holder committed.
     ///
-    /// The lock times out after `remaining`, and `pool` probably leads to the same database.
+    /// The lock times out after `remaining`, and `pool` probably leads to the same database. With `may_insert`,
+    /// a dialect may create a missing row.
     fn advance_joined(
         connection: &mut Self::Connection,
         row: &Row,
         _remaining: Option<Duration>,
         _pool: Option<&sqlx::Pool<Self>>,
         _state: &PoolState,
+        _may_insert: bool,
     ) -> impl SqlFuture<Option<Visibility>> {
         async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
     }

@@ -8,27 +8,13 @@ use uuid::Uuid;
 
 use super::{
     expiry::{Liveness, watch_lease},
+    poll::{self, Activity},
     reconnect::{ReconnectPause, Renewal},
     server::{Batch, Failure, Heartbeat, Inspected, Purpose, Reply, Server, valid_for},
     session::{OwnSession, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
 use crate::{background::clock::Tick, backoff::Backoff, error::Error, observe::log, store::QueueEntry};
-
-/// How often this process asks the server whether its waiting requests have been granted. The slow
-/// interval applies if the server sends notifications, and the fast one if it does not. Waiting
-/// readers and semaphore requests always use the fast one, because the server may notify only some
-/// of them.
-const CHECK_INTERVAL: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(25)];
-
-/// Slows down polling when this process waits for many paths, which would otherwise keep the server
-/// busy. Each path adds this much to the polling interval, up to the longer [`CHECK_INTERVAL`].
-/// This applies only to servers that can send notifications.
-const CHECK_INTERVAL_PER_PATH: Duration = Duration::from_micros(250);
-
-/// Slows down polling while no queue moves, as for a standby that waits for days to become the
-/// leader. The interval is the time without news divided by this factor, within [`CHECK_INTERVAL`].
-const QUIET_FACTOR: u32 = 100;
 
 /// This process regularly compares its queue entries with those on the server, one page at a time.
 /// This is the pause between two pages.
@@ -284,14 +270,17 @@ impl<S: Server> Driver<S> {
         }
         if !self.shared.lock().queues.is_blocked() {
             self.blocked_since = None;
-            let [slow, fast] = CHECK_INTERVAL;
-            if self.gets_wakeups && !self.shared.lock().queues.has_waiting_sharer() {
-                return self.last_check + slow;
+            let queues = &self.shared.lock().queues;
+            // The server may notify only some of the waiting readers and semaphore requests.
+            if self.gets_wakeups && !queues.has_waiting_sharer() {
+                return self.last_check + poll::SLOW;
             }
-            let paths = if S::SENDS_WAKEUPS { self.shared.lock().queues.waiting_paths() } else { 0 };
-            let interval = CHECK_INTERVAL_PER_PATH * u32::try_from(paths).unwrap_or(u32::MAX);
-            let quiet = self.shared.lock().queues.last_change.elapsed();
-            return self.last_check + interval.max(quiet / QUIET_FACTOR).clamp(fast, slow);
+            let activity = Activity {
+                waiting_paths: queues.waiting_paths(),
+                since_change: queues.last_change.elapsed(),
+                since_move: queues.last_move.elapsed(),
+            };
+            return self.last_check + activity.interval(S::SENDS_WAKEUPS);
         }
         let [soon, later] = BLOCKED_INTERVAL;
         let since = *self.blocked_since.get_or_insert_with(Tick::now);

@@ -23,6 +23,7 @@ mod failure;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod hold_back;
 mod limits;
+mod poll;
 mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;

@@ -74,6 +74,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     pool: Option<Pool<DB>>,
     /// The state of `pool`.
     state: Arc<PoolState>,
+    /// `false` if the role is known to lack the INSERT privilege on the fence table.
+    may_insert: bool,
 }
 
 /// Says who began the outer transaction in which a call runs. This decides how zklock finds the
@@ -209,7 +211,16 @@ impl<'a, DB: Database> Joined<'a, DB> {
         // while this update waits for the row lock.
         for tries in 0.. {
             let pool = self.pool.as_ref();
-            match DB::advance_joined(&mut self.connection, &row, hold.remaining(), pool, &self.state).await {
+            match DB::advance_joined(
+                &mut self.connection,
+                &row,
+                hold.remaining(),
+                pool,
+                &self.state,
+                self.may_insert,
+            )
+            .await
+            {
                 Ok(Some(Visibility::Current)) => return Ok(false),
                 Ok(Some(Visibility::Stale(reads))) => {
                     self.stale_since = Some(reads);

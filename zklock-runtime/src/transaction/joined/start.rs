@@ -71,6 +71,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             fence_table: None,
             time_limit,
             server_table: None,
+            may_insert: true,
             state: states.of_joined(pool.as_ref()),
             pool,
         };
@@ -89,6 +90,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             names = names => names.map_err(|error| failed(hold, error))?,
             reason = limits::over(hold) => return Err(hold.error(reason)),
         };
+        joined.may_insert = names.may_insert;
         // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
         // transaction that the application began may be on a different database.
         if let OuterOwner::Ours(_) = &outer_owner {

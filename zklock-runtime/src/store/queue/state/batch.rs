@@ -260,7 +260,7 @@ impl<W, H, D> QueueState<W, H, D> {
             Stage::Joining | Stage::Held { .. } => None,
         };
         if before != Some((ahead, &holder)) {
-            self.last_change = now;
+            (self.last_change, self.last_move) = (now, now);
         }
         entry.stage = Stage::Queued { ticket, ahead, holder };
         self.update_behind(&path);

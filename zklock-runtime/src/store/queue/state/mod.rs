@@ -49,6 +49,8 @@ pub(super) struct QueueState<W, H, D> {
     checked_before: Option<LockPath>,
     /// The time at which the server last reported news about an entry.
     pub(super) last_change: Tick,
+    /// The time at which an entry last began to wait, or saw its queue move.
+    pub(super) last_move: Tick,
     /// The paths on which a waiting reader or semaphore request has just got the lock. The requests
     /// behind it may now get the lock too. Each path maps to the number of requests that the next
     /// batch checks.
@@ -135,6 +137,7 @@ impl<W, H, D> QueueState<W, H, D> {
             last_checked: None,
             checked_before: None,
             last_change: Tick::from_nanos(0),
+            last_move: Tick::from_nanos(0),
             admitting: BTreeMap::new(),
             needs_reconciliation: false,
             oldest: 0,

@@ -147,6 +147,7 @@ impl Driver for MySql {
         _: Option<Duration>,
         _: Option<&sqlx::MySqlPool>,
         _: &PoolState,
+        _: bool,
     ) -> sqlx::Result<Option<Visibility>> {
         snapshot::advance(connection, row, &format!("{NO_SNAPSHOT_CHECK}{}", update(row))).await
     }

@@ -3,7 +3,8 @@
 //! At SERIALIZABLE, a search of the fence table leaves a predicate lock on an index page or on the
 //! whole table. Transactions on unrelated paths would then fail each other. At that level, this
 //! module therefore writes with an upsert, which takes no predicate lock, and reads the floor row
-//! (which has the minimum token for new rows) by its physical address, which locks only that row.
+//! (which has the minimum token for new rows) by its physical address, which locks only that row. The same
+//! upsert creates a missing row at every level.
 
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ pub(super) async fn advance(
     remaining: Option<Duration>,
     pool: Option<&PgPool>,
     hints: &Hints,
+    may_insert: bool,
 ) -> sqlx::Result<bool> {
     let table = &row.table;
     let schemas = format!(
@@ -44,15 +46,18 @@ pub(super) async fn advance(
     if bound(update, row).fetch_optional(&mut *connection).await?.is_some() {
         return Ok(true);
     }
-    let is_serializable: bool =
-        query_scalar(AssertSqlSafe(format!("SELECT {IS_SERIALIZABLE}"))).fetch_one(&mut *connection).await?;
-    if !is_serializable {
+    // The upsert would hide the reason for a rejection from a role that may not insert.
+    if !may_insert
+        && !query_scalar::<_, bool>(AssertSqlSafe(format!("SELECT {IS_SERIALIZABLE}")))
+            .fetch_one(&mut *connection)
+            .await?
+    {
         return Ok(false);
     }
     // An updated row inherits the row lock of the upsert, so only a new row has no `xmax`.
     let upsert = format!(
         "INSERT INTO {table} (path, ensemble, token, attempt, writer) SELECT $1, $2, $3, $4, $5 WHERE {schemas} \
-         ON CONFLICT (path) DO UPDATE {ASSIGNMENTS} WHERE {MAY_FOLLOW} RETURNING xmax = 0"
+         ON CONFLICT (path) DO UPDATE {ASSIGNMENTS} WHERE {MAY_FOLLOW} RETURNING xmax = 0, {IS_SERIALIZABLE}"
     );
     let Some(written) = bound(upsert, row).fetch_optional(&mut *connection).await? else { return Ok(false) };
     let is_new: bool = written.try_get(0)?;
@@ -65,7 +70,8 @@ pub(super) async fn advance(
     {
         return Ok(true);
     }
-    if let Some(pool) = pool
+    let is_serializable: bool = written.try_get(1)?;
+    if let Some(pool) = pool.filter(|_| is_serializable)
         && let Some(address) = locate_floor(pool, row, remaining, hints).await
         && is_above_floor(connection, row, &address).await?
     {

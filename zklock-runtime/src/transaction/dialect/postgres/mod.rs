@@ -229,8 +229,9 @@ impl Driver for Postgres {
         remaining: Option<Duration>,
         pool: Option<&sqlx::PgPool>,
         state: &PoolState,
+        may_insert: bool,
     ) -> sqlx::Result<Option<Visibility>> {
-        Ok(join::advance(connection, row, remaining, pool, &state.postgres)
+        Ok(join::advance(connection, row, remaining, pool, &state.postgres, may_insert)
             .await?
             .then_some(Visibility::Current))
     }
