@@ -149,7 +149,25 @@ impl Hold {
     }
 }
 
-/// An overrun ends only the body, whose queue entry is still valid.
+/// An overrun ends only the body, whose queue entry is still valid. After `Unconfirmed`, the session may
+/// recover with its entries, so a late heartbeat must not let a job run twice.
 fn ends_period(reason: LostReason) -> bool {
-    !matches!(reason, LostReason::Overrun | LostReason::Released)
+    !matches!(reason, LostReason::Overrun | LostReason::Released | LostReason::Unconfirmed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Locks;
+
+    #[tokio::test]
+    async fn only_a_certain_loss_ends_the_period() {
+        for (reason, is_free) in [(LostReason::Unconfirmed, false), (LostReason::SessionExpired, true)] {
+            let lock = Locks::memory().mutex("/a").timeout(None).at_least(Duration::MAX);
+            let guard = lock.clone().acquire().await.unwrap();
+            guard.hold().end(reason);
+            drop(guard);
+            assert_eq!(lock.try_acquire().await.unwrap().is_some(), is_free, "{reason}");
+        }
+    }
 }
