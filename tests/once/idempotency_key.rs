@@ -57,8 +57,8 @@ async fn g14_the_example_of_a_web_service_pays_once() -> Outcome {
         requests.spawn(request(service, Some("b"), PAYMENT));
     }
     for _ in 0..2 {
-        let refused = soon("a request", requests.join_next()).await.ok_or("there are three")???;
-        assert_eq!(refused.0, 409, "{refused:?}");
+        let busy = soon("a request", requests.join_next()).await.ok_or("there are three")???;
+        assert_eq!(busy.0, 409, "{busy:?}");
     }
     sqlx::query("ROLLBACK").execute(&mut writer).await?;
     let slow = soon("the one that runs", requests.join_next()).await.ok_or("there are three")???;

@@ -22,7 +22,7 @@ pub(super) async fn lost_updates(cell: Cell, site: &Site) -> Result<()> {
             counts.extend(unless_retryable(result).with_context(|| format!("{inner:?} in {outer:?}"))?);
         }
         counts.sort_unstable();
-        let expected = Vec::from_iter(0..site.entries(order).await?.max(1));
+        let expected: Vec<_> = (0..site.entries(order).await?.max(1)).collect();
         ensure!(counts == expected, "{inner:?} in {outer:?}: the committed calls counted {counts:?} entries");
     }
     Ok(())

@@ -90,7 +90,8 @@ async fn an_inner_lock_of_an_unfenced_call_needs_no_fence_table() -> Outcome {
 }
 
 #[zk_lock(path = "/prices/1", locks = locks, read, until_commit)]
-async fn quote(locks: &Locks, _tx: &mut MySqlConnection) -> Called {
+async fn quote(locks: &Locks, tx: &mut MySqlConnection) -> Called {
+    sqlx::query("SELECT 1").execute(tx).await?;
     Ok(())
 }
 

@@ -28,7 +28,7 @@ fn from_runbook(title: &str) -> &'static str {
 }
 
 /// Blocks [`PATH`], and runs `operator` while calls with the given `wait` keep waiting for it.
-async fn block<DB: zklock::Database>(
+async fn block<DB: zklock::LockDatabase>(
     site: &Site,
     wait: Duration,
     operator: impl AsyncFnOnce(&sqlx::Pool<DB>),
@@ -117,7 +117,8 @@ async fn the_commands_and_the_runbook_lead_to_the_transaction() {
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_runbook_finds_the_transaction_on_mysql() {
-    let (server, mut site) = (MySql::start().await.unwrap(), Site::new(Store::Sqlite).await);
+    let (server, mut site) =
+        (MySql::start().await.unwrap().expect("run scripts/install-mysql"), Site::new(Store::Sqlite).await);
     site.url = server.create_database("blocked").await.unwrap();
     block::<sqlx::MySql>(&site, DEADLINE, async |pool| {
         follow_runbook!(pool, "-- MariaDB and MySQL", "KILL {}")

@@ -8,16 +8,15 @@ use super::{
     joining::acquire_in,
     route,
     transactional::{
-        after_commit::begin_with_list,
-        finish::finish,
-        once::{Answers, abandon, earlier, note, replay_without_lock},
+        engine::{engine, finish, note, replay_without_lock},
+        once::{Answers, abandon, earlier},
         verdict::judge,
     },
 };
 use crate::{
     error::Error,
     observe::Refusal,
-    transaction::{BoxFuture, Database, Once, Source, TxSpec},
+    transaction::{Database, Once, Source, TxSpec},
 };
 
 const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
@@ -52,13 +51,11 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
         }
         (Err(error), ..) => return Err(error.into()),
     };
-    // The box hides the lifetimes of this future. With them, the compiler could fail to prove that
-    // the caller's future is `Send`.
-    let begun: BoxFuture<'_, _> = Box::pin(begin_with_list(&mut call, SPEC, source.origin(), once, false));
+    let begun = engine().begin(&mut call, SPEC, source.origin(), once, false);
     let mut tx = match (begun.await, &answers) {
         (Ok(tx), _) => tx,
         (Err(error), Some(answers)) => return abandon::<_, DB>(call, error, answers).await?,
-        (Err(error), None) => return Err(Box::pin(end(call, error)).await.into()),
+        (Err(error), None) => return Err(end(call, error).await.into()),
     };
     let stored = answers.as_ref().and_then(|answers| earlier(&call, &mut tx, answers));
     let verdict = if let Some(stored) = stored {

@@ -14,6 +14,7 @@ use crate::{
     error::Error,
     handle::guard::Guard,
     observe,
+    store::BoxFuture,
 };
 
 /// A call that has acquired its lock.
@@ -67,12 +68,14 @@ impl Call {
 }
 
 /// Releases the lock after a failure, and waits for the release before it returns `error` to the
-/// caller.
-pub(crate) async fn end(call: Call, error: Error) -> Error {
-    let hold = call.guard.hold().clone();
-    let locks = call.guard.locks().clone();
-    observe::outcome(call.guard.span(), error.kind());
-    drop(call);
-    locks.wait_for_release(&hold).await;
-    note_inner_commits(error)
+/// caller. The box keeps this rare path out of every call's future, and out of the user's crate.
+pub(crate) fn end(call: Call, error: Error) -> BoxFuture<Error> {
+    Box::pin(async move {
+        let hold = call.guard.hold().clone();
+        let locks = call.guard.locks().clone();
+        observe::outcome(call.guard.span(), error.kind());
+        drop(call);
+        locks.wait_for_release(&hold).await;
+        note_inner_commits(error)
+    })
 }

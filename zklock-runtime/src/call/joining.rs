@@ -1,6 +1,8 @@
 //! Acquires the locks of a transactional call that may be given an open transaction. This step is above
 //! `transactional` and `until_commit`, because it can continue in either.
 
+use std::any::Any;
+
 use super::{
     acquire::{LockRequest, Via},
     granted::Call,
@@ -13,14 +15,23 @@ use crate::{
 
 /// Acquires the locks of a call that may join the transaction on `outer`. If that transaction has locked
 /// one of the paths with `until_commit`, the queue would grant the path only after the commit.
-#[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has such locks"))]
 pub(crate) fn acquire_in<DB: Database>(
     request: LockRequest,
     via: Via,
     outer: Option<&mut DB::Connection>,
 ) -> BoxFuture<'_, Result<Call, Error>> {
+    acquire_in_any(request, via, outer.map(|outer| outer as &mut dyn Any))
+}
+
+/// Does the same without a type parameter, so that the futures are not compiled in the user's crate.
+#[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has such locks"))]
+pub(crate) fn acquire_in_any(
+    request: LockRequest,
+    via: Via,
+    outer: Option<&mut dyn Any>,
+) -> BoxFuture<'_, Result<Call, Error>> {
     #[cfg(feature = "postgres")]
-    if let Some(outer) = outer.and_then(|outer| (outer as &mut dyn std::any::Any).downcast_mut()) {
+    if let Some(outer) = outer.and_then(<dyn Any>::downcast_mut) {
         use super::{
             route::reenters_until_commit,
             until_commit::{Purpose, lock},

@@ -195,7 +195,8 @@ fn watch<'a, DB: Database>(
     call: &'a Call,
 ) -> super::Boxed<'a, Result<(), Error>> {
     Box::pin(async move {
-        let watched = crate::call::snapshot::watch_snapshot::<DB>(connection, &call.frame).await;
+        let watched =
+            crate::call::transactional::engine::engine::<DB>().watch_snapshot(connection, &call.frame).await;
         watched.map_err(crate::call::transactional::errors::before_the_body)
     })
 }

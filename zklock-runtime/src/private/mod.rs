@@ -264,21 +264,25 @@ pub fn leave<R>(
     call: Call,
     output: Result<R, Interrupted>,
 ) -> Result<R, Pin<Box<dyn Future<Output = Error> + Send>>> {
-    let hold = call.guard.hold();
-    // Check the lock once more. If it was lost just before the body finished, part of the body ran
-    // without the lock, and the caller must get an error.
-    let checked = output.map_err(|interrupted| interrupted.error(hold)).and_then(|output| {
-        hold.check().map_err(|reason| hold.error(reason))?;
-        Ok(output)
-    });
-    match checked {
-        Ok(output) => {
-            observe::outcome(call.guard.span(), "released");
-            Ok(output)
+    match output {
+        // If the check fails, the output is dropped here, and so before the release.
+        Ok(output) => release_if_held(call).map(|()| output),
+        Err(interrupted) => {
+            let error = interrupted.error(call.guard.hold());
+            Err(end(call, error))
         }
-        // The error path is rare. Boxing it keeps its size out of every call's future.
-        Err(error) => Err(Box::pin(end(call, error))),
     }
+}
+
+/// Checks the lock once more. If it was lost just before the body finished, part of the body ran
+/// without the lock, and the caller must get an error.
+fn release_if_held(call: Call) -> Result<(), BoxFuture<Error>> {
+    let hold = call.guard.hold();
+    if let Err(error) = hold.check().map_err(|reason| hold.error(reason)) {
+        return Err(end(call, error));
+    }
+    observe::outcome(call.guard.span(), "released");
+    Ok(())
 }
 
 impl Limit {

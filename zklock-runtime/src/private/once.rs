@@ -9,13 +9,16 @@ use std::{fmt::Display, marker::PhantomData, sync::Arc};
 
 use super::{Boxed, Call, Limit, transaction::Connections};
 pub use crate::{
-    call::transactional::once::{Answers, answers, earlier, note},
+    call::transactional::{
+        engine::note,
+        once::{Answers, answers, earlier},
+    },
     transaction::{Once, OnceSpec, Replay},
 };
 use crate::{
     call::transactional::{
-        after_commit::begin_with_list,
-        once::{abandon, replay_without_lock, set_replayed},
+        engine::{engine, replay_without_lock},
+        once::{abandon, set_replayed},
     },
     error::Error,
     handle::locks::Locks,
@@ -97,7 +100,7 @@ where
     S: Connections<'a, T::Database>,
 {
     match once {
-        Ok(once) => Box::pin(begin_with_list(call, *spec, source.origin(), Some(once), T::IS_NESTED)),
+        Ok(once) => engine().begin(call, *spec, source.origin(), Some(once), T::IS_NESTED),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }
 }

@@ -3,19 +3,23 @@
 
 use std::sync::Arc;
 
-use super::{Boxed, Call, Interrupted, Kind, Locks, Paths, Spec, Via, end};
+use super::{Boxed, Call, Interrupted, Kind, Locks, Paths, Spec, Via};
 use crate::{
     call::transactional::{
-        self,
-        after_commit::begin_with_list,
-        verdict::{End, judge},
+        engine::engine,
+        step::{Step, WithValue},
+        verdict::End,
     },
-    call::{acquire::LockRequest, joining::acquire_in, route},
+    call::{
+        acquire::LockRequest,
+        joining::{acquire_in, acquire_in_any},
+        route,
+    },
     error::Error,
     transaction::Once,
 };
 pub use crate::{
-    call::transactional::{finish::finish, verdict::Verdict},
+    call::transactional::{engine::finish, verdict::Verdict},
     transaction::{Installed, Isolation, Source as Connections, Tx, TxParam, TxSpec},
 };
 
@@ -50,8 +54,10 @@ pub fn enter_transaction(
     paths: Result<impl Into<Paths>, Error>,
     via: Via,
 ) -> Boxed<'static, Result<Call, Error>> {
-    let request = spec.request(kind, locks, paths.map(Into::into));
-    Box::pin(async move { transactional::acquire(request?, via).await })
+    match spec.request(kind, locks, paths.map(Into::into)) {
+        Ok(request) => acquire_in_any(request, via, None),
+        Err(error) => Box::pin(std::future::ready(Err(error))),
+    }
 }
 
 /// The locks that a call wants. It borrows nothing, because the expressions for `locks` and `pool` may
@@ -95,7 +101,7 @@ where
     T: TxParam,
     S: Connections<'a, T::Database>,
 {
-    Box::pin(begin_with_list(call, *spec, source.origin(), None, T::IS_NESTED))
+    engine().begin(call, *spec, source.origin(), None, T::IS_NESTED)
 }
 
 /// Creates the temporary value (the slot) from which the user's function borrows its `#[tx]`
@@ -115,26 +121,36 @@ where
 
 /// Decides from the `output` of the user's function whether to commit. Then disposes of `slot`, the
 /// temporary value from which the function borrowed its `#[tx]` parameter.
-pub async fn close<'t, T, R>(
-    call: &Call,
+pub fn close<'f, 't: 'f, T, R>(
+    call: &'f Call,
     slot: T::Slot<'t>,
     output: Result<R, Interrupted>,
     commits: impl FnOnce(&R) -> bool,
-) -> Result<Verdict<R>, Error>
+) -> WithValue<'f, Verdict<R>>
 where
     T: TxParam + 't,
 {
-    let hold = call.guard.hold();
-    let verdict = judge(call, output, commits)?;
-    tokio::select! {
-        biased;
-        closed = T::close(slot, verdict.end == End::Commit) => closed?,
-        reason = hold.ended() => return Err(hold.error(reason)),
+    match output {
+        Ok(value) => {
+            let end = if commits(&value) { End::Commit } else { End::RollBack };
+            while_held(call, T::close(slot, end == End::Commit)).with_value(Verdict { value, end })
+        }
+        Err(interrupted) => Step::Failed(interrupted.error(call.guard.hold())).without_value(),
     }
-    Ok(verdict)
+}
+
+fn while_held<'f>(call: &'f Call, work: Boxed<'f, Result<(), Error>>) -> Step<'f> {
+    let hold = call.guard.hold();
+    Step::new(async move {
+        tokio::select! {
+            biased;
+            result = work => result,
+            reason = hold.ended() => Err(hold.error(reason)),
+        }
+    })
 }
 
 /// Releases the lock after `begin` has failed, and returns the error.
-pub async fn abandon<R>(call: Call, error: Error) -> Result<R, Error> {
-    Err(Box::pin(end(call, error)).await)
+pub fn abandon<R>(call: Call, error: Error) -> WithValue<'static, R> {
+    Step::release(call, error).without_value()
 }

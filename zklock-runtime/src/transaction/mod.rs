@@ -13,7 +13,12 @@
 //! This module keeps G2 (no stale commit), G12 (honest outcome) and G14 (once), and the
 //! transaction's part of G5 (release), G6 (overrun) and G7 (loss).
 
-use std::{borrow::Cow, pin::Pin, sync::Arc};
+use std::{
+    borrow::Cow,
+    mem::{self, ManuallyDrop},
+    pin::Pin,
+    sync::Arc,
+};
 
 use sqlx::Transaction;
 
@@ -137,7 +142,11 @@ pub enum Isolation {
 }
 
 /// An open transaction. Dropping it starts a rollback in the background.
-pub struct Tx<'a, DB: Database>(Inner<'a, DB>);
+pub struct Tx<'a, DB: Database> {
+    inner: ManuallyDrop<Inner<'a, DB>>,
+    /// Drops `inner`. With a direct call, each crate that drops a `Tx` would compile the rollback again.
+    drop: fn(&mut Inner<'_, DB>),
+}
 
 enum Inner<'a, DB: Database> {
     /// The call's own transaction, on a connection from a pool.
@@ -148,6 +157,15 @@ enum Inner<'a, DB: Database> {
 }
 
 impl<'a, DB: Database> Tx<'a, DB> {
+    fn new(inner: Inner<'a, DB>) -> Self {
+        let drop = |inner: &mut Inner<'_, DB>| {
+            if let Inner::Own(Some(session)) = mem::replace(inner, Inner::Own(None)) {
+                rollback::roll_back_in_background(session);
+            }
+        };
+        Self { inner: ManuallyDrop::new(inner), drop }
+    }
+
     /// Joins the caller's transaction by setting a savepoint in it.
     pub(crate) fn join<'f>(
         connection: OuterConnection<'a, DB>,
@@ -169,13 +187,13 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Commits, and returns `Ok` only if the commit is known to have succeeded. Dropping the future
     /// does not cancel the COMMIT.
     pub(crate) fn commit(mut self) -> BoxFuture<'a, Result<(), Error>> {
-        if let Inner::Own(session) = &mut self.0
+        if let Inner::Own(session) = &mut *self.inner
             && let Some(session) = session.take()
         {
             return Box::pin(commit::commit(session));
         }
         Box::pin(async move {
-            match &mut self.0 {
+            match &mut *self.inner {
                 Inner::Joined(joined) => joined.commit().await,
                 // Only the methods that consume `self` take the session, so this cannot happen.
                 Inner::Own(_) => Err(Error::Closed),
@@ -186,13 +204,13 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Rolls back, and returns whether all of the transaction's writes are known to be undone.
     /// Dropping the future does not cancel the rollback.
     pub(crate) fn rollback(mut self) -> BoxFuture<'a, bool> {
-        match &mut self.0 {
+        match &mut *self.inner {
             Inner::Own(session) => match session.take() {
                 Some(session) => Box::pin(rollback::roll_back(session)),
                 None => Box::pin(std::future::ready(false)),
             },
             Inner::Joined(_) => Box::pin(async move {
-                match &mut self.0 {
+                match &mut *self.inner {
                     Inner::Joined(joined) => joined.undo().await,
                     Inner::Own(_) => false,
                 }
@@ -203,7 +221,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Does the same as [`rollback`](Self::rollback), and also returns the conflict for which the database had
     /// already rolled back the whole transaction, if there was one.
     pub(crate) async fn rollback_after_body(mut self) -> (bool, Option<Conflict>) {
-        if let Inner::Joined(joined) = &mut self.0 {
+        if let Inner::Joined(joined) = &mut *self.inner {
             return joined.undo_after_error().await;
         }
         let running = self.running().cloned();
@@ -225,7 +243,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Returns the error that replaces the body's result if the body read from a snapshot older
     /// than its lock. For a joined transaction, `commit` makes this check itself.
     pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
-        match &mut self.0 {
+        match &mut *self.inner {
             Inner::Own(session) => {
                 let session = session.as_mut()?;
                 let (since, hold) = (*session.running().stale_since.get()?, session.hold().clone());
@@ -237,7 +255,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
 
     /// Returns whether the transaction's snapshot lacks the commit of a lock's previous holder.
     pub(crate) fn has_stale_snapshot(&self) -> bool {
-        match &self.0 {
+        match &*self.inner {
             Inner::Own(_) => self.running().is_some_and(|running| running.stale_since.get().is_some()),
             Inner::Joined(joined) => joined.stale_since.is_some(),
         }
@@ -245,7 +263,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
 
     /// Returns the claim on the idempotency key, if the call has `once`.
     pub(crate) fn claim(&mut self) -> Option<&mut Claim> {
-        match &mut self.0 {
+        match &mut *self.inner {
             Inner::Own(session) => session.as_mut()?.claim.as_mut(),
             Inner::Joined(joined) => joined.claim.as_mut(),
         }
@@ -255,13 +273,13 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// caller decides whether the work commits. Returns `false` inside a `TestTransaction`, where a
     /// savepoint stands in for a real transaction.
     pub(crate) fn is_joined(&self) -> bool {
-        matches!(&self.0, Inner::Joined(joined) if !joined.is_test_transaction())
+        matches!(&*self.inner, Inner::Joined(joined) if !joined.is_test_transaction())
     }
 
     /// Returns the transaction's shared state, or `None` if this is a savepoint in another
     /// transaction.
     pub(crate) fn running(&self) -> Option<&Arc<Running<DB>>> {
-        match &self.0 {
+        match &*self.inner {
             Inner::Own(session) => session.as_ref().map(|session| session.running()),
             Inner::Joined(_) => None,
         }
@@ -273,15 +291,15 @@ impl<'a, DB: Database> Tx<'a, DB> {
     }
 
     pub(crate) fn joined(joined: Joined<'a, DB>) -> Self {
-        Self(Inner::Joined(Box::new(joined)))
+        Self::new(Inner::Joined(Box::new(joined)))
     }
 
     fn own(session: Box<OwnTransaction<DB>>) -> Self {
-        Self(Inner::Own(Some(session)))
+        Self::new(Inner::Own(Some(session)))
     }
 
     pub(crate) fn connection(&mut self) -> Result<&mut DB::Connection, Error> {
-        match &mut self.0 {
+        match &mut *self.inner {
             Inner::Own(Some(session)) => session.connection(),
             Inner::Own(None) => Err(Error::Closed),
             Inner::Joined(joined) => Ok(joined.connection()),
@@ -290,7 +308,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
 
     /// Begins a `sqlx::Transaction` nested in this transaction.
     async fn nested(&mut self) -> Result<sqlx::Result<Transaction<'_, DB>>, Error> {
-        Ok(match &mut self.0 {
+        Ok(match &mut *self.inner {
             Inner::Own(Some(session)) => DB::nested(session.connection()?).await,
             Inner::Own(None) => return Err(Error::Closed),
             Inner::Joined(joined) => joined.nested().await,
@@ -299,14 +317,14 @@ impl<'a, DB: Database> Tx<'a, DB> {
 
     /// Returns the name of the savepoint that was set before the body started.
     fn savepoint(&self) -> Cow<'static, str> {
-        match &self.0 {
+        match &*self.inner {
             Inner::Own(_) => Cow::Borrowed(driver::GUARD),
             Inner::Joined(joined) => Cow::Owned(joined.savepoint()),
         }
     }
 
     pub(crate) fn hold(&self) -> Option<&Arc<Hold>> {
-        match &self.0 {
+        match &*self.inner {
             Inner::Own(session) => session.as_ref().map(|session| session.hold()),
             Inner::Joined(joined) => Some(joined.hold()),
         }
@@ -325,11 +343,7 @@ pub(crate) fn connection_id<DB: Database>(connection: &DB::Connection) -> usize 
 
 impl<DB: Database> Drop for Tx<'_, DB> {
     fn drop(&mut self) {
-        if let Inner::Own(session) = &mut self.0
-            && let Some(session) = session.take()
-        {
-            rollback::roll_back_in_background(session);
-        }
+        (self.drop)(&mut self.inner);
     }
 }
 

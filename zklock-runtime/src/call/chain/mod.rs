@@ -39,7 +39,7 @@ pub(crate) use self::{
     holds::Chain,
     inner_commits::note_inner_commits,
     open_transaction::OpenTransaction,
-    polling::{InFrame, current, scoped_locks},
+    polling::{Entered, current, scoped_locks},
 };
 #[cfg(feature = "sqlx")]
 use super::transaction_turn::TransactionTurn;

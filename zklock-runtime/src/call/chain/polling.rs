@@ -67,10 +67,7 @@ impl<F: Future> Future for InFrame<F> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let mut this = self.project();
-        if let Some(frame) = this.frame {
-            frame.follow();
-        }
-        let _entered = Entered::new(this.frame);
+        let _entered = Entered::for_poll(this.frame);
         let Some(future) = this.future.as_mut().as_pin_mut() else {
             panic!("future polled after completion")
         };
@@ -83,10 +80,17 @@ impl<F: Future> Future for InFrame<F> {
 }
 
 /// Makes a frame the current one, and restores the previous frame when dropped.
-struct Entered<'a>(&'a mut Option<Arc<Frame>>);
+pub(crate) struct Entered<'a>(&'a mut Option<Arc<Frame>>);
 
 impl<'a> Entered<'a> {
-    fn new(frame: &'a mut Option<Arc<Frame>>) -> Self {
+    pub(crate) fn for_poll(frame: &'a mut Option<Arc<Frame>>) -> Self {
+        if let Some(frame) = frame {
+            frame.follow();
+        }
+        Self::new(frame)
+    }
+
+    pub(crate) fn new(frame: &'a mut Option<Arc<Frame>>) -> Self {
         swap(frame);
         Self(frame)
     }

@@ -17,7 +17,7 @@ use std::{
 use pin_project_lite::pin_project;
 
 use crate::{
-    call::chain::{Frame, InFrame, note_inner_commits},
+    call::chain::{Entered, Frame, note_inner_commits},
     error::{Error, LostReason},
     handle::guard::Guard,
     hold::{Change, Hold, State},
@@ -54,8 +54,7 @@ impl Guard {
     }
 
     pub(crate) fn supervise_in<F: Future>(&self, frame: Arc<Frame>, future: F) -> Run<'_, F> {
-        let just_granted = frame.is_just_granted();
-        Run { body: Some(frame.run(future)), changed: None, guard: BodyMarker::of(self), just_granted }
+        Run { body: Some(future), supervisor: Supervisor::new(self, frame) }
     }
 }
 
@@ -68,17 +67,37 @@ pin_project! {
     #[must_use = "futures do nothing unless polled"]
     pub struct Run<'a, F> {
         #[pin]
-        body: Option<InFrame<F>>,
-        // Wakes the task when the state of the lock changes, for example when the lock is lost.
-        // This future is created only after the body has returned `Pending`. It is boxed to keep
-        // `Run` small, because every locked call contains a `Run`.
-        changed: Option<Pin<Box<Change>>>,
-        guard: BodyMarker<'a>,
-        // If the lock was granted during the current poll, the body's first poll skips the deadline
-        // check, which saves reading the clock.
-        just_granted: bool,
+        body: Option<F>,
+        supervisor: Supervisor<'a>,
+    }
+
+    impl<F> PinnedDrop for Run<'_, F> {
+        fn drop(this: Pin<&mut Self>) {
+            let mut this = this.project();
+            if this.body.is_some() {
+                let _entered = Entered::new(&mut this.supervisor.frame);
+                this.body.set(None);
+            }
+        }
     }
 }
+
+/// The part of [`Run`] that does not depend on the body's type, and so is compiled only once.
+struct Supervisor<'a> {
+    /// The body's frame, or `None` once the body has been dropped.
+    frame: Option<Arc<Frame>>,
+    /// Wakes the task when the state of the lock changes, for example when the lock is lost.
+    /// This future is created only after the body has returned `Pending`. It is boxed to keep
+    /// `Run` small, because every locked call contains a `Run`.
+    changed: Option<Pin<Box<Change>>>,
+    guard: BodyMarker<'a>,
+    /// If the lock was granted during the current poll, the body's first poll skips the deadline
+    /// check, which saves reading the clock.
+    just_granted: bool,
+}
+
+/// Polls the body if it gets a context, and returns `false` if the body is pending. Otherwise it drops the body.
+type PollOrDrop<'b> = &'b mut dyn FnMut(Option<&mut Context<'_>>) -> bool;
 
 /// Marks a lock as having user code running under it, for as long as this value exists.
 ///
@@ -122,31 +141,62 @@ impl<F: Future> Future for Run<'_, F> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut this = self.project();
-        let _entered = this.guard.0.span().enter();
-        let hold = this.guard.0.hold();
-        let is_fresh = mem::take(this.just_granted) && hold.state() == State::Held;
-        // The `changed` field is set the first time that the body returns `Pending`. If the field
-        // is still `None`, the body has never been polled.
-        let has_run = this.changed.is_some();
-        if !is_fresh && let Some(reason) = stop_reason(hold) {
-            this.body.set(None);
-            return Poll::Ready(Err(Interrupted { reason, has_run }));
-        }
-        let Some(body) = this.body.as_mut().as_pin_mut() else {
-            return Poll::Ready(Err(Interrupted { reason: LostReason::Released, has_run: true }));
-        };
-        if let Poll::Ready(output) = body.poll(context) {
+        let mut output = Poll::Pending;
+        let interrupted = this.supervisor.poll(context, &mut |context| {
+            if let (Some(context), Some(body)) = (context, this.body.as_mut().as_pin_mut()) {
+                let Poll::Ready(value) = body.poll(context) else { return false };
+                output = Poll::Ready(Ok(value));
+            }
             // Drop the body now, so that its destructors run while the lock is still held.
             this.body.set(None);
-            return Poll::Ready(Ok(output));
+            true
+        });
+        if let Some(interrupted) = interrupted { Poll::Ready(Err(interrupted)) } else { output }
+    }
+}
+
+impl<'a> Supervisor<'a> {
+    fn new(guard: &'a Guard, frame: Arc<Frame>) -> Self {
+        Self {
+            just_granted: frame.is_just_granted(),
+            frame: Some(frame),
+            changed: None,
+            guard: BodyMarker::of(guard),
         }
-        if hold.poll_ended(this.changed, context).is_ready()
+    }
+
+    /// Polls `body` if the lock is still held. Returns `Some` if the body had to be stopped.
+    fn poll(&mut self, context: &mut Context<'_>, body: PollOrDrop<'_>) -> Option<Interrupted> {
+        let guard = self.guard.0;
+        let (_entered, hold) = (guard.span().enter(), guard.hold());
+        let is_fresh = mem::take(&mut self.just_granted) && hold.state() == State::Held;
+        if !is_fresh && let Some(reason) = stop_reason(hold) {
+            self.stop(body);
+            // The `changed` field is set the first time that the body returns `Pending`.
+            return Some(Interrupted { reason, has_run: self.changed.is_some() });
+        }
+        if self.frame.is_none() {
+            return Some(Interrupted { reason: LostReason::Released, has_run: true });
+        }
+        let has_finished = {
+            let _entered = Entered::for_poll(&mut self.frame);
+            body(Some(context))
+        };
+        if has_finished {
+            self.frame = None;
+        } else if hold.poll_ended(&mut self.changed, context).is_ready()
             && let Some(reason) = stop_reason(hold)
         {
-            this.body.set(None);
-            return Poll::Ready(Err(Interrupted { reason, has_run: true }));
+            self.stop(body);
+            return Some(Interrupted { reason, has_run: true });
         }
-        Poll::Pending
+        None
+    }
+
+    fn stop(&mut self, body: PollOrDrop<'_>) {
+        let mut frame = self.frame.take();
+        let _entered = Entered::new(&mut frame);
+        body(None);
     }
 }
 
@@ -162,4 +212,4 @@ fn stop_reason(hold: &Arc<Hold>) -> Option<LostReason> {
     hold.check().err()
 }
 
-impl_debug!([F] Run<'_, F>, |run| hold: run.guard.0.hold());
+impl_debug!([F] Run<'_, F>, |run| hold: run.supervisor.guard.0.hold());

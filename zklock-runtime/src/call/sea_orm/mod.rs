@@ -115,7 +115,7 @@ async fn lend<'s, DB: SeaOrmDatabase>(
     // for which concurrent calls wait. So visit the outermost call first.
     for call in frame.as_ref().map(|frame| frame.calls_inside(owner)).unwrap_or_default().into_iter().rev() {
         call.borrow_transaction(id, Certainty::Known);
-        Box::pin(crate::call::snapshot::watch_snapshot::<DB>(connection, call)).await?;
+        crate::call::transactional::engine::engine::<DB>().watch_snapshot(connection, call).await?;
     }
     Ok(connection)
 }

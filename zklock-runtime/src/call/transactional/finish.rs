@@ -2,17 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{
-    after_commit,
-    once::set_replayed,
-    verdict::{End, Verdict},
-};
+use super::{after_commit, once::set_replayed, step::Step, verdict::End};
 use crate::{
-    call::{
-        chain::OpenTransaction,
-        granted::{Call, end},
-        snapshot::snapshot_check,
-    },
+    call::{chain::OpenTransaction, granted::Call, snapshot::snapshot_check},
     error::{Cause, Error},
     handle::guard::Guard,
     hold::Certainty,
@@ -20,35 +12,33 @@ use crate::{
     transaction::{self, Conflict, Database, Running, State, Tx},
 };
 
-/// Commits or rolls back, and then releases the lock.
-pub async fn finish<R, DB: Database>(
+/// Commits or rolls back. After a success, the lock has been released too.
+pub(super) async fn finish<DB: Database>(
     call: Call,
     mut tx: Tx<'_, DB>,
-    verdict: Result<Verdict<R>, Error>,
-) -> Result<R, Error> {
+    end: Result<End, Error>,
+) -> Step<'static> {
     if tx.claim().is_some() {
         // Tell `track_replay` whether this call returned a stored result. This overwrites the flag
         // that nested `once` calls may have set, because the flag must describe the outer call.
-        set_replayed(matches!(verdict, Ok(Verdict { end: End::Repeat, .. })));
+        set_replayed(matches!(end, Ok(End::Repeat)));
     }
     // The rarer paths are boxed, to keep their size out of every call's future.
-    match verdict {
-        Ok(Verdict { value, end: End::Commit }) if tx.is_joined() => {
-            Box::pin(commit_joined(call, tx)).await.map(|()| value)
-        }
-        Ok(Verdict { value, end: End::Commit }) => commit(call, tx).await.map(|()| value),
-        Ok(Verdict { value, end }) => Box::pin(roll_back(call, tx, Ok(value), end)).await,
+    match end {
+        Ok(End::Commit) if tx.is_joined() => Box::pin(commit_joined(call, tx)).await,
+        Ok(End::Commit) => commit(call, tx).await,
+        Ok(end) => Box::pin(roll_back(call, tx, Ok(()), end)).await,
         Err(error) => Box::pin(roll_back(call, tx, Err(error), End::RollBack)).await,
     }
 }
 
-/// Rolls back. `value` is the body's own failure, a stored result, or an error of zklock.
-async fn roll_back<R, DB: Database>(
+/// Rolls back. `value` is `Ok` if the caller is to get the body's own failure or a stored result.
+async fn roll_back<DB: Database>(
     call: Call,
     mut tx: Tx<'_, DB>,
-    mut value: Result<R, Error>,
+    mut value: Result<(), Error>,
     end: End,
-) -> Result<R, Error> {
+) -> Step<'static> {
     let is_repeat = end == End::Repeat;
     // A repeated `once` call has read nothing, but needs the check for stale reads too, because the check also
     // turns MySQL's statement profiling off again. On PostgreSQL, the body's error may be a serialization
@@ -87,17 +77,17 @@ async fn roll_back<R, DB: Database>(
     }
     let error = match (value, status) {
         // Callers expect an error of zklock for a stale snapshot, even if the server has noticed it first.
-        (Ok(_), Ok(())) if is_stale && conflict == Some(Conflict::RowChanged) => {
+        (Ok(()), Ok(())) if is_stale && conflict == Some(Conflict::RowChanged) => {
             let error =
                 Error::TransactionEnded { path: hold.path().clone(), source: Cause::conflict(ROW_CHANGED) };
-            return Err(failed(call, error, false).await);
+            return failed(call, error, false);
         }
-        (Ok(value), Ok(())) => {
+        (Ok(()), Ok(())) => {
             observe_rollback(&call, end, is_undone, conflict.is_some_and(Conflict::is_confirmed));
-            return Ok(value);
+            return Step::Done;
         }
         // Report the lost lock instead of the body's error, which may only be a symptom of the loss.
-        (Ok(_), Err(reason)) => {
+        (Ok(()), Err(reason)) => {
             if is_repeat {
                 set_replayed(false);
             }
@@ -107,7 +97,7 @@ async fn roll_back<R, DB: Database>(
     };
     let error = transaction::after_rollback(hold, error, is_undone);
     let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
-    Err(failed(call, error, is_repeatable).await)
+    failed(call, error, is_repeatable)
 }
 
 const ROW_CHANGED: &str = "the transaction's snapshot is older than a lock, and MariaDB refused a row that has \
@@ -155,9 +145,9 @@ fn is_repeatable<DB: Database>(has_key: bool, running: Option<&Running<DB>>, err
     has_key && running.is_some_and(|running| running.may_repeat(error))
 }
 
-/// Releases the lock of a failed call, and returns its error. If nested calls may have committed
+/// Returns the step that releases the lock of a failed call. If nested calls may have committed
 /// transactions of their own, the error claims no rollback and allows no repeat.
-async fn failed(call: Call, error: Error, is_repeatable: bool) -> Error {
+fn failed(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
     let error = if call.frame.may_have_committed() {
         transaction::after_rollback(call.guard.hold(), error, false)
     } else if is_repeatable {
@@ -165,11 +155,11 @@ async fn failed(call: Call, error: Error, is_repeatable: bool) -> Error {
     } else {
         error
     };
-    end(call, error).await
+    Step::release(call, error)
 }
 
 /// Commits the call's own transaction.
-async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Error> {
+async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let open = call.frame.take_transaction();
     let joined = open.iter().flat_map(|open| &open.joined).map(Guard::hold);
     let hold = call.guard.hold();
@@ -200,7 +190,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     let Err(mut error) = committed else {
         drop(open);
         observe::outcome(call.guard.span(), "committed");
-        return Ok(());
+        return Step::Done;
     };
     if let Some(running) = running.clone() {
         let lookup = Box::pin(break_error(running, &call.guard, Some(error.clone())));
@@ -212,7 +202,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
         open.inside.undone();
     }
     let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
-    Err(Box::pin(failed(call, error, is_repeatable)).await)
+    failed(call, error, is_repeatable)
 }
 
 /// Checks before COMMIT that the transaction's snapshot is not older than the lock of an inner
@@ -231,26 +221,26 @@ async fn check_snapshot<DB: Database>(
     Ok(())
 }
 
-/// Makes the call's writes part of its caller's transaction. `Ok` proves only that the call's
+/// Makes the call's writes part of its caller's transaction. Success proves only that the call's
 /// savepoint still existed and was released. The outer transaction decides whether they commit.
-async fn commit_joined<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Error> {
+async fn commit_joined<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let connection = tx.connection_id();
     let commit = after_commit::commit(&call, None, tx);
     let mut joining = Joining { call: Some(call), connection, outcome: "unknown" };
     let Err(error) = commit.await else {
         joining.outcome = "joined";
-        return Ok(());
+        return Step::Done;
     };
     // The lock was lost or timed out, but this call's writes may already be part of the outer
     // transaction. Dropping `joining` hands the lost lock to the outer transaction, which then
     // refuses to commit.
     if matches!(error, Error::Overrun { rolled_back: false, .. } | Error::Lost { rolled_back: false, .. }) {
         joining.outcome = error.kind();
-        return Err(error);
+        return Step::Failed(error);
     }
     match joining.call.take() {
-        Some(call) => Err(failed(call, error, false).await),
-        None => Err(error),
+        Some(call) => failed(call, error, false),
+        None => Step::Failed(error),
     }
 }
 

@@ -10,16 +10,19 @@
 //! 6. `after_commit` starts the work that the body has registered.
 //!
 //! `call::closure` runs these steps around a closure. The attribute's generated code calls the same steps
-//! through `private`, so that it can await its body in place.
+//! through `private`, so that it can await its body in place. Both go through `engine` and `step`, which keep
+//! the steps out of the user's crate.
 
 pub(crate) mod after_commit;
 pub(crate) mod begin;
+pub(crate) mod engine;
 pub(crate) mod errors;
-pub(crate) mod finish;
+mod finish;
 mod join;
 mod nesting;
 pub(crate) mod once;
 mod own;
+pub(crate) mod step;
 pub(crate) mod storable;
 pub(crate) mod verdict;
 

@@ -67,32 +67,19 @@ pub fn earlier<R, DB: Database>(
     Some(value.map(|value| Verdict { value, end: End::Repeat }))
 }
 
-/// Returns the stored result for a call that did not get its lock, if an earlier call with the same
-/// key has finished. Otherwise returns the error `busy`.
-pub(crate) fn replay_without_lock<'f, 'a: 'f, DB: Database, R: 'f>(
-    locks: Option<&Locks>,
-    origin: Origin<'a, DB>,
-    once: Result<Arc<Once>, Error>,
-    answers: &'f Answers<R>,
-    busy: Error,
-) -> BoxFuture<'f, Result<R, Error>> {
-    let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
-    Box::pin(async move {
-        let (Some(locks), Ok(once)) = (locks, once) else { return Err(busy) };
-        let record = async {
-            let outer = match origin {
-                Origin::Installed => {
-                    return look_up::<DB>(&locks, locks.databases().pool()?, once.clone()).await;
-                }
-                Origin::Pool(pool) => return look_up(&locks, pool, once.clone()).await,
-                Origin::Outer(outer) => outer,
-                Origin::Pending(outer) => outer.await.ok()?,
-            };
-            look_up_beside::<DB>(&locks, outer, false, once.clone()).await
-        };
-        let Some(record) = record.await else { return Err(busy) };
-        replayed(&once, &record, answers, DB::COMMITS_BY_DDL)
-    })
+/// Returns the record of a finished call with the key `once`, for a call that did not get its lock.
+pub(super) async fn find_record<DB: Database>(
+    locks: Locks,
+    origin: Origin<'_, DB>,
+    once: Arc<Once>,
+) -> Option<Record> {
+    let outer = match origin {
+        Origin::Installed => return look_up::<DB>(&locks, locks.databases().pool()?, once).await,
+        Origin::Pool(pool) => return look_up(&locks, pool, once).await,
+        Origin::Outer(outer) => outer,
+        Origin::Pending(outer) => outer.await.ok()?,
+    };
+    look_up_beside::<DB>(&locks, outer, false, once).await
 }
 
 /// Ends a `once` call whose transaction did not begin. If the call gave up waiting for its fence rows
@@ -102,7 +89,7 @@ pub(crate) async fn abandon<R, DB: Database>(
     error: Error,
     answers: &Answers<R>,
 ) -> Result<R, Error> {
-    let Some(repeats) = call.repeats.take() else { return Err(Box::pin(end(call, error)).await) };
+    let Some(repeats) = call.repeats.take() else { return Err(end(call, error).await) };
     let result = replayed(&repeats.0, &repeats.1, answers, DB::COMMITS_BY_DDL);
     crate::observe::outcome(call.guard.span(), result.as_ref().map_or_else(Error::kind, |_| "repeated"));
     result
@@ -227,21 +214,16 @@ pub(crate) fn nested(once: &Once) -> Error {
     ))
 }
 
-/// Stores the body's result in the `once` record, if the transaction is going to commit.
-pub async fn note<R, DB: Database>(
+/// Stores the serialized result `answer` in the `once` record, or leaves that to the commit.
+pub(super) async fn store_result<DB: Database>(
     call: &Call,
     tx: &mut Tx<'_, DB>,
-    answers: &Answers<R>,
-    verdict: Result<Verdict<R>, Error>,
-) -> Result<Verdict<R>, Error> {
-    let Verdict { value, end } = verdict?;
+    answer: String,
+) -> Result<(), Error> {
     let is_own = tx.running().is_some();
-    let Some(claim) = tx.claim().filter(|_| matches!(end, End::Commit)) else {
-        return Ok(Verdict { value, end });
-    };
+    let claim = tx.claim().ok_or(Error::Closed)?;
     let (once, table) = (claim.once.clone(), claim.table.clone());
     claim.state = State::Over;
-    let answer = serialized(&once, answers, &value)?;
     let must_store = answer != NOTHING || DB::COMMITS_BY_DDL;
     if must_store && DB::STORES_AFTER_CHECK && is_own {
         claim.state = State::Ends(answer);
@@ -254,7 +236,7 @@ pub async fn note<R, DB: Database>(
         };
         noted.map_err(|error| crate::transaction::not_stored(hold, error))?;
     }
-    Ok(Verdict { value, end })
+    Ok(())
 }
 
 /// Returns the form in which `value` is stored.

@@ -382,7 +382,7 @@ pub(super) fn floor(ensemble: Ensemble) -> String {
 /// `young` is full or has reached its age limit, `old` is discarded and `young` takes its place. This
 /// evicts the oldest entries without scanning.
 #[derive(Debug, Default)]
-pub(super) struct KnownRows {
+pub(crate) struct KnownRows {
     young: HashSet<u64>,
     old: HashSet<u64>,
     /// The time from which the age of `young` is counted.

@@ -18,8 +18,8 @@ use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+use self::stale_read::stale_read_error;
 pub(crate) use self::start::JoinStart;
-use self::{conflict, stale_read::stale_read_error};
 use super::{
     TxSpec,
     driver::{Conflict, Database, ReadCounters, Visibility, unwind},

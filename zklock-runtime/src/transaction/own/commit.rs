@@ -89,7 +89,7 @@ impl<DB: Database> Tx<'_, DB> {
         mut self,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
-        let Inner::Own(session) = &mut self.0 else {
+        let Inner::Own(session) = &mut *self.inner else {
             self.commit().await?;
             tokio::spawn(work);
             return Ok(());

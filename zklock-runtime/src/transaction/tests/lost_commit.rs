@@ -147,7 +147,7 @@ async fn a_row_missing_on_another_server_does_not_prove_a_rollback() {
     lab.begin(&older).await.unwrap().commit().await.unwrap();
     let (hold, _) = lab.hold("/a");
     let tx = lab.begin(&hold).await.unwrap();
-    let Inner::Own(Some(session)) = &tx.0 else { panic!("{tx:?}") };
+    let Inner::Own(Some(session)) = &*tx.inner else { panic!("{tx:?}") };
     let running = session.running().clone();
     let outcome = Db::resolve(&beside.options, &running.identity, running.row.as_ref().unwrap());
     assert_eq!(soon(outcome).await.unwrap(), None);
@@ -263,7 +263,7 @@ async fn a_missing_fence_row_does_not_prove_a_rollback<DB: TestDatabase>() {
     let (hold, _) = lab.hold("/elsewhere");
     let tx = lab.begin_on(&pool, &hold, FENCED).await.unwrap();
     {
-        let Inner::Own(Some(session)) = &tx.0 else { panic!("{tx:?}") };
+        let Inner::Own(Some(session)) = &*tx.inner else { panic!("{tx:?}") };
         let running = session.running();
         let options = running.options();
         let outcome = DB::resolve(&options, &running.identity, running.row.as_ref().unwrap());
