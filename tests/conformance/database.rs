@@ -2,18 +2,26 @@
 
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
 use zklock::{
-    Error, FencingToken, Guard, Locks, LocksBuilder, LostReason,
+    Error, Guard, Locks, LocksBuilder, LostReason,
     sqlx::{self, AssertSqlSafe, Connection, PgConnection, PgPool, Postgres as Db, postgres::PgPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{
-    Outcome, Pause, Paused, Problem, SOON, TryUntilAnswered, World, pause, queued, size, soon, until,
-};
+use zklock_fixtures::{Outcome, Problem, SOON, TryUntilAnswered, World, queued, soon, until};
 use zklock_testkit::{Direction, PgBouncer, Postgres, Proxy};
 
+use self::sql_server::Till;
 use crate::granting;
+
+#[allow(clippy::duplicate_mod)]
+#[path = "sql_server.rs"]
+mod sql_server;
+
+type Server = Postgres;
+const SET_SESSION: &str = "SET SESSION CHARACTERISTICS AS";
+const ISOLATION_LEVELS: [&str; 1] = ["READ COMMITTED"];
+const JOIN_AND_LEAVE: [&str; 2] = ["EXECUTE zklock_join", "EXECUTE zklock_leave"];
+const LOCK_STUCK_ROW: &str = "BEGIN; SELECT FROM zklock_line WHERE path = '/stuck' FOR UPDATE";
 
 async fn database() -> Outcome<String> {
     Ok(Postgres::shared().await?.create_database("locks").await?)
@@ -21,23 +29,6 @@ async fn database() -> Outcome<String> {
 
 fn patient(url: &str) -> LocksBuilder {
     Locks::builder(url).identity("a tester").default_timeout(None).default_wait(None).connect_timeout(SOON)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_first_connections_all_succeed() -> Outcome {
-    let url = database().await?;
-    let tasks: Vec<_> = (0..12).map(|_| tokio::spawn(patient(&url).connect())).collect();
-    let mut all = Vec::new();
-    for task in tasks {
-        all.push(soon("a connection", task).await??);
-    }
-    let guard = all[0].mutex("/a").acquire().await?;
-    let ensemble = guard.fencing_token().ensemble();
-    guard.release().await?;
-    assert_eq!(all[11].mutex("/a").acquire().await?.fencing_token().ensemble(), ensemble);
-    let elsewhere = patient(&database().await?).connect().await?;
-    assert_ne!(elsewhere.mutex("/a").acquire().await?.fencing_token().ensemble(), ensemble);
-    Ok(())
 }
 
 /// zklock must override each of these database defaults. Otherwise it would grant a lock twice or
@@ -132,32 +123,6 @@ async fn g13_a_call_on_a_silent_connection_ends() -> Outcome {
     Ok(())
 }
 
-/// A transaction lock and a queue entry on the same path must exclude each other.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn g01_a_transaction_lock_and_a_queue_entry_exclude_each_other() -> Outcome {
-    let url = database().await?;
-    let till = Till::open(&url).await?;
-    let other = patient(&url).connect().await?;
-    for _ in 0..3 {
-        let (call, mut body) = till.pause_in_a_transaction(&url).await?;
-        let till = till.clone();
-        assert!(other.mutex("/till").try_until_answered().await?.is_none());
-        let waiter = tokio::spawn(other.mutex("/till").acquire());
-        queued(&other, "/till", 2).await?;
-        body.go_on();
-        let first = soon("the call", call).await??;
-        let guard = soon("the lock after the transaction", waiter).await??;
-        assert!(guard.fencing_token() > first);
-        let next = tokio::spawn(async move { till.pay(None, Ok(())).await });
-        queued(&other, "/till", 2).await?;
-        let last = guard.fencing_token();
-        guard.release().await?;
-        assert!(soon("the next call", next).await?? > last);
-        queued(&other, "/till", 0).await?;
-    }
-    Ok(())
-}
-
 /// The pool's connection is terminated, as by an operator or a server restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transaction_locks_work_after_a_connection_was_terminated() -> Outcome {
@@ -216,121 +181,8 @@ async fn g07_an_outage_ends_a_transaction_lock_and_a_pending_release() -> Outcom
     Ok(())
 }
 
-/// Every task reads the counter, yields, and writes the value plus one. Half of the transactions
-/// fail on purpose.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn g01_transaction_locks_and_queue_entries_lose_no_update() -> Outcome {
-    let rounds = i64::try_from(size(10, 40))?;
-    let url = database().await?;
-    let tills = [Till::open(&url).await?, Till::open(&url).await?];
-    let mut tasks = Vec::new();
-    for number in 0..8 {
-        let till = tills[number % 2].clone();
-        tasks.push(tokio::spawn(async move {
-            for round in 0..rounds {
-                if number < 4 {
-                    let paid =
-                        till.pay(None, if round % 2 == 0 { Ok(()) } else { Err("changed its mind") }).await;
-                    assert_eq!(paid.is_ok(), round % 2 == 0, "{paid:?}");
-                    continue;
-                }
-                let guard = till.locks.mutex("/till").timeout(None).fair(number % 3 == 0).acquire().await?;
-                let mut connection = till.pool.acquire().await?;
-                add(&mut connection).await?;
-                guard.release().await?;
-            }
-            Ok::<_, Problem>(())
-        }));
-    }
-    for task in tasks {
-        tokio::time::timeout(Duration::from_mins(5), task).await???;
-    }
-    assert_eq!(count(&url, "SELECT value FROM till").await?, 4 * rounds / 2 + 4 * rounds);
-    queued(&tills[0].locks, "/till", 0).await
-}
-
-#[derive(Clone)]
-struct Till {
-    locks: Locks,
-    pool: PgPool,
-}
-
-impl Till {
-    async fn open(url: &str) -> Outcome<Self> {
-        let pool = PgPoolOptions::new().max_connections(10).connect(url).await?;
-        sqlx::query("CREATE TABLE IF NOT EXISTS till AS SELECT 0::int8 AS value").execute(&pool).await?;
-        let builder = Locks::database(pool.clone()).connect_timeout(SOON);
-        let locks = builder.default_timeout(SOON).default_wait(None).await?;
-        Ok(Self { locks, pool })
-    }
-
-    /// Starts a call that holds a transaction lock and pauses in its body. On a busy machine a call
-    /// may fall back to a queue entry, so this retries up to 100 times.
-    async fn pause_in_a_transaction(
-        &self,
-        url: &str,
-    ) -> Outcome<(JoinHandle<Result<FencingToken, Problem>>, Paused)> {
-        for _ in 0..100 {
-            let ((here, mut body), till) = (pause(), self.clone());
-            let call = tokio::spawn(async move { till.pay(Some(here), Ok(())).await });
-            body.reached().await?;
-            if count(url, "SELECT count(*) FROM zklock_line WHERE path = '/till'").await? == 0 {
-                return Ok((call, body));
-            }
-            body.go_on();
-            soon("the call", call).await??;
-            queued(&self.locks, "/till", 0).await?;
-        }
-        Err("no call took a transaction lock".into())
-    }
-
-    #[zk_lock(path = "/till", locks = self.locks, transactional)]
-    async fn pay(
-        &self,
-        here: Option<Pause>,
-        outcome: Result<(), &'static str>,
-        #[tx] tx: &mut PgConnection,
-        #[guard] guard: &Guard,
-    ) -> Result<FencingToken, Problem> {
-        add(&mut *tx).await?;
-        if let Some(here) = here {
-            here.here().await;
-        }
-        outcome.map_err(Problem::Own)?;
-        assert!(guard.is_held());
-        Ok(guard.fencing_token())
-    }
-}
-
-async fn add(connection: &mut PgConnection) -> Result<(), Problem> {
-    let value: i64 = sqlx::query_scalar("SELECT value FROM till").fetch_one(&mut *connection).await?;
-    tokio::task::yield_now().await;
-    sqlx::query("UPDATE till SET value = $1").bind(value + 1).execute(&mut *connection).await?;
-    Ok(())
-}
-
 async fn count(url: &str, query: &str) -> Outcome<i64> {
     Ok(Postgres::shared().await?.sql(url, query).await?.parse()?)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn g08_lost_replies_leave_no_queue_entry() -> Outcome {
-    let url = database().await?;
-    let proxy = Proxy::start(&url).await?;
-    let [locks, other] = [patient(&proxy.url(&url)).connect().await?, patient(&url).connect().await?];
-    for arrives in [true, false] {
-        for request in ["EXECUTE zklock_join", "EXECUTE zklock_leave"] {
-            let lost = if arrives { proxy.swallow_reply(request, 1) } else { proxy.drop_request(request, 1) };
-            let guard = soon("the lock", locks.mutex("/a").acquire()).await?;
-            assert!(other.mutex("/a").try_until_answered().await?.is_none());
-            soon("the release", guard.release()).await?;
-            lost.fired().await?;
-            queued(&other, "/a", 0).await.map_err(|error| format!("{error}: {request}, {arrives}"))?;
-            let guard = soon("the lock", other.mutex("/a").acquire()).await?;
-            guard.release().await?;
-        }
-    }
-    Ok(())
 }
 
 /// Simulates a failover to a server that is missing the last transactions.
@@ -374,33 +226,6 @@ async fn g01_a_sequence_reset_lets_no_waiter_overtake_the_holder() -> Outcome {
     for waiter in waiters {
         soon("a turn", waiter).await??;
     }
-    Ok(())
-}
-
-/// An operator locks a queue row, for example by deleting it, and forgets to commit.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn g07_a_locked_queue_row_blocks_only_its_own_path() -> Outcome {
-    let url = database().await?;
-    let [locks, other] = [patient(&url).connect().await?, patient(&url).connect().await?];
-    let [kept, stuck, free] = [
-        locks.mutex("/kept").acquire().await?,
-        locks.mutex("/stuck").acquire().await?,
-        locks.mutex("/free").acquire().await?,
-    ];
-    let mut operator = PgConnection::connect(&url).await?;
-    let lock = "BEGIN; SELECT FROM zklock_line WHERE path = '/stuck' FOR UPDATE";
-    sqlx::raw_sql(lock).execute(&mut operator).await?;
-    drop(stuck);
-    soon("the release", free.release()).await?;
-    for path in ["/free", "/new"] {
-        soon("a free lock", other.mutex(path).acquire()).await?.release().await?;
-        soon("a free lock", locks.mutex(path).acquire()).await?.release().await?;
-    }
-    assert!(kept.is_held());
-    assert!(other.mutex("/stuck").try_until_answered().await?.is_none());
-    operator.close().await?;
-    soon("the lock", other.mutex("/stuck").acquire()).await?.release().await?;
-    assert!(kept.is_held());
     Ok(())
 }
 
@@ -448,19 +273,6 @@ async fn are_blocked(connection: &mut PgConnection, number: i64) -> bool {
     let query = "SELECT count(*) >= $1 OR NOT EXISTS (SELECT FROM zklock_session) FROM pg_stat_activity \
                  WHERE datname = current_database() AND wait_event_type = 'Lock'";
     sqlx::query_scalar(query).bind(number).fetch_one(connection).await.expect("the query is valid")
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn g07_a_holder_notices_that_its_entry_was_deleted() -> Outcome {
-    let url = database().await?;
-    let [locks, other] = [patient(&url).connect().await?, patient(&url).connect().await?];
-    let guard = locks.mutex("/a").acquire().await?;
-    let waiter = tokio::spawn(other.mutex("/a").acquire());
-    queued(&locks, "/a", 2).await?;
-    Postgres::shared().await?.sql(&url, "DELETE FROM zklock_line").await?;
-    assert_eq!(soon("the loss", guard.lost()).await, LostReason::NodeGone);
-    soon("the lock after the waiter has queued again", waiter).await??.release().await?;
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
