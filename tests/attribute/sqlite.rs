@@ -254,6 +254,55 @@ async fn async_traits_have_transactions() {
     assert_eq!(paid(&pool).await, [(1, 1), (2, 2)]);
 }
 
+/// Defines functions of which each calls the next one in its own transaction.
+macro_rules! nested {
+    ($last:ident) => {
+        async fn $last(tx: &mut SqliteConnection, level: i64) -> Result<(), AppError> {
+            Ok(insert(tx, level, 1).await?)
+        }
+    };
+    ($name:ident $next:ident $($rest:ident)*) => {
+        #[zk_lock(path = "/levels/{level}", timeout = "1m", transactional(pool = outer))]
+        async fn $name(outer: &mut SqliteConnection, level: i64, #[tx] tx: &mut SqliteConnection) -> Result<(), AppError> {
+            $next(tx, level + 1).await
+        }
+        nested!($next $($rest)*);
+    };
+}
+
+nested!(one two three four five six seven eight nine ten eleven twelve innermost);
+
+#[tokio::test]
+async fn twelve_nested_calls_need_no_recursion_limit() {
+    let (pool, locks) = database("nested").await;
+    let mut tx = pool.begin().await.unwrap();
+    locks.scope(send(one(&mut tx, 0))).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(paid(&pool).await, [(12, 1)]);
+}
+
+/// Reports how many locks are held when it is dropped.
+struct Witness(Locks, std::sync::mpsc::Sender<usize>);
+
+impl Drop for Witness {
+    fn drop(&mut self) {
+        self.1.send(self.0.snapshot().held.len()).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_value_of_a_failed_commit_is_dropped_before_the_release() {
+    #[zk_lock(path = "/witness", timeout = "1m", transactional)]
+    async fn end_early(witness: Witness, #[tx] tx: &mut SqliteConnection) -> Result<Witness, AppError> {
+        sqlx::query("ROLLBACK").execute(tx).await?;
+        Ok(witness)
+    }
+
+    let ((_pool, locks), (sender, held)) = (database("witness").await, std::sync::mpsc::channel());
+    assert!(locks.scope(end_early(Witness(locks.clone(), sender))).await.is_err());
+    assert_eq!(held.try_recv(), Ok(1));
+}
+
 mod size {
     use super::*;
 
