@@ -14,7 +14,7 @@ use crate::{
 /// others get a retryable error.
 pub(super) async fn lost_updates(cell: Cell, site: &Site) -> Result<()> {
     site.known_order().await?;
-    for (outer, inner) in pairs().filter(|(_, inner)| !matches!(inner, Kind::Read | Kind::Unfenced)) {
+    for (outer, inner) in pairs().filter(|(_, inner)| !matches!(inner, Kind::Read)) {
         let order = fresh();
         let send = |caller| site.send(caller, cell.spelling, request(order, outer, inner));
         let mut counts = Vec::new();

@@ -105,3 +105,65 @@ async fn an_inner_reader_of_a_path_without_a_fence_row_blocks_no_neighbour() -> 
     };
     Ok(locks.mutex("/outer").transaction(body).await?)
 }
+
+#[zk_lock(path = "/audit", locks = locks, until_commit)]
+async fn audit(locks: &Locks, tx: &mut MySqlConnection) -> Called {
+    Ok(sqlx::raw_sql("SELECT * FROM audit FOR UPDATE").execute(tx).await.map(drop)?)
+}
+
+#[zk_lock(path = "/audit", locks = locks, read, transactional(pool = outer, unfenced))]
+async fn join_as_reader(
+    locks: &Locks,
+    outer: &mut MySqlConnection,
+    #[tx] _tx: &mut MySqlConnection,
+) -> Called {
+    Ok(())
+}
+
+#[zk_lock(path = "/audit", locks = locks, transactional(requires_new))]
+async fn audit_separately(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Called {
+    Ok(())
+}
+
+#[zk_lock(path = "/imports", locks = locks, permits = 2, transactional(unfenced))]
+async fn unfenced(
+    locks: &Locks,
+    body: impl AsyncFnOnce(&mut MySqlConnection) -> Called,
+    #[tx] tx: &mut MySqlConnection,
+) -> Called {
+    body(tx).await
+}
+
+/// Returns locks on a database in which `/audit` has a fence row.
+async fn audited() -> Outcome<(Locks, MySqlPool)> {
+    let pool = MySqlPool::connect(&mariadb_url().await?).await?;
+    sqlx::raw_sql("CREATE TABLE settings (id int); CREATE TABLE audit (id int)").execute(&pool).await?;
+    let locks = patient("memory:").pool(pool.clone()).await?;
+    audit_separately(&locks).await?;
+    Ok((locks, pool))
+}
+
+#[tokio::test]
+async fn g02_the_check_of_an_unfenced_inner_lock_takes_no_snapshot() -> Outcome {
+    for is_reader in [false, true] {
+        let (locks, pool) = audited().await?;
+        let body = async |tx: &mut MySqlConnection| {
+            if is_reader { join_as_reader(&locks, tx).await } else { audit(&locks, tx).await }?;
+            sqlx::raw_sql("INSERT INTO settings VALUES (1)").execute(&pool).await?;
+            assert_eq!(sqlx::raw_sql("SELECT * FROM settings").fetch_all(tx).await?.len(), 1);
+            Ok(())
+        };
+        unfenced(&locks, body).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_lock_that_an_unfenced_call_keeps_allows_a_separate_transaction() -> Outcome {
+    let (locks, _pool) = audited().await?;
+    let body = async |tx: &mut MySqlConnection| {
+        credit(&locks, "audit", tx).await?;
+        audit_separately(&locks).await
+    };
+    Ok(soon("both commits", unfenced(&locks, body)).await?)
+}

@@ -1,5 +1,7 @@
 //! The path under which a store keeps the waiting room of a lock.
 //!
+//! A waiting room is a second lock, in which calls queue while an open transaction has locked their fence row.
+//!
 //! A room is a sibling of the lock's first path, such as `/orders/42 (waiting)`. It therefore has the
 //! same parent and ACL on ZooKeeper, and is listed directly after the lock. Templates escape spaces and
 //! parentheses, so no value can produce such a path.
@@ -33,8 +35,8 @@ pub(crate) fn of_path(path: &LockPath) -> Option<LockPath> {
     (room.len() <= MAX_PATH).then(|| LockPath(Text::Plain(room.into())))
 }
 
-/// Returns the room of the calls that lock `paths`. Each list has its own room, because the head of a
-/// shared room could wait for a row that belongs to a call behind it.
+/// Returns the room of the calls that lock `paths`. If two lists used one room, its first call could
+/// wait for a fence row that a later call's transaction has locked.
 #[cfg(feature = "sqlx")]
 pub(crate) fn of(paths: &Paths) -> LockPath {
     of_path(paths.first()).filter(|_| paths.iter().nth(1).is_none()).unwrap_or_else(|| {

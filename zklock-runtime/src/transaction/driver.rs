@@ -218,8 +218,17 @@ pub trait Driver: sqlx::Database {
         async { Ok(Visibility::Current) }
     }
 
+    /// Starts to count reads, without taking a snapshot. Returns `None` if the database compares its snapshot
+    /// before a body instead.
+    fn count_reads(
+        _connection: &mut Self::Connection,
+        _identity: &Self::Identity,
+    ) -> impl SqlFuture<Option<ReadCounters>> {
+        async { Ok(None) }
+    }
+
     /// Returns whether the transaction may have read from its snapshot since the read counters in
-    /// `since` were recorded. This is called when the snapshot is known to be older than a lock.
+    /// `since` were recorded.
     fn has_read(_connection: &mut Self::Connection, _since: ReadCounters) -> impl SqlFuture<bool> {
         async { Ok(false) }
     }

@@ -34,6 +34,7 @@ pub(super) async fn list(store: &dyn AdminStore, range: PathRange<'_>) -> Result
     }
     if let Some((last, path)) =
         last.and_then(|last| Some((listing.0.get_mut(&last)?, LockPath::new(&last).ok()?)))
+        && last.rooms.iter().all(|room| room.path != last.status.path)
         && (room::of_path(&path).is_none()
             || page.next.as_ref().is_some_and(|next| next.starts_with(&format!("{path} "))))
     {
@@ -159,7 +160,7 @@ impl Lock {
             // The calls in the lock's own queue are in a room too, or are about to enter one.
             (status.waiting, status.waiters) = (0, Vec::new());
         }
-        // Behind a real holder, the first call of a room is usually among the lock's own waiters.
+        // While a holder runs its body, the first call of a room is usually in the lock's own queue too.
         let listed = usize::from(status.waiting > 0);
         for room in rooms {
             status.waiting += room.waiting + room.holders.len() - listed;

@@ -1,7 +1,7 @@
 //! Keeps `Error::Busy` from blaming a call that only waits for an open transaction.
 //!
 //! Such a call can have a grant, so the store names it as the holder. The call is then also queued in the path's
-//! waiting room, which is empty unless a transaction blocks the path.
+//! waiting room, a second lock that is empty unless a transaction blocks the path.
 
 use std::time::Duration;
 

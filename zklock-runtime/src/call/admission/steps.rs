@@ -107,7 +107,7 @@ impl Steps {
         Some(RowWait { limit, ..wait })
     }
 
-    /// Ends the visit of a call that has got its fence rows, and returns its grant.
+    /// Leaves the waiting room once the call has its fence rows, and returns its grant.
     pub(super) fn admit(mut self) -> Result<Arc<Hold>, Error> {
         self.decide(Visit::on_admission);
         match std::mem::replace(&mut self.claim, Claim::None) {
@@ -183,7 +183,7 @@ impl Steps {
         };
         let granted = poll_fn(|context| {
             let granted = granting.as_mut().poll(context);
-            // A head that is passing the room on leaves only after this poll has sent its request for
+            // A head that leaves the room early does so only after this poll has sent its request for
             // the paths. That request then precedes the request of the next head.
             self.room_entry.take_if(|_| !self.visit.is_in_room());
             granted

@@ -8,7 +8,6 @@
 mod tests;
 
 use std::{
-    mem,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -91,9 +90,6 @@ struct Supervisor<'a> {
     /// `Run` small, because every locked call contains a `Run`.
     changed: Option<Pin<Box<Change>>>,
     guard: BodyMarker<'a>,
-    /// If the lock was granted during the current poll, the body's first poll skips the deadline
-    /// check, which saves reading the clock.
-    just_granted: bool,
 }
 
 /// Polls the body if it gets a context, and returns `false` if the body is pending. Otherwise it drops the body.
@@ -157,19 +153,18 @@ impl<F: Future> Future for Run<'_, F> {
 
 impl<'a> Supervisor<'a> {
     fn new(guard: &'a Guard, frame: Arc<Frame>) -> Self {
-        Self {
-            just_granted: frame.is_just_granted(),
-            frame: Some(frame),
-            changed: None,
-            guard: BodyMarker::of(guard),
-        }
+        Self { frame: Some(frame), changed: None, guard: BodyMarker::of(guard) }
     }
 
     /// Polls `body` if the lock is still held. Returns `Some` if the body had to be stopped.
     fn poll(&mut self, context: &mut Context<'_>, body: PollOrDrop<'_>) -> Option<Interrupted> {
         let guard = self.guard.0;
         let (_entered, hold) = (guard.span().enter(), guard.hold());
-        let is_fresh = mem::take(&mut self.just_granted) && hold.state() == State::Held;
+        // If the lock was granted during the current poll, the body's first poll skips the deadline
+        // check, which saves reading the clock.
+        let is_fresh = self.changed.is_none()
+            && self.frame.as_ref().is_some_and(|frame| frame.is_just_granted())
+            && hold.state() == State::Held;
         if !is_fresh && let Some(reason) = stop_reason(hold) {
             self.stop(body);
             // The `changed` field is set the first time that the body returns `Pending`.

@@ -1,7 +1,7 @@
 //! Protects a call that uses an enclosing transaction whose snapshot is older than its lock.
 //!
-//! If the call receives the connection itself, [`watch_snapshot`] compares the snapshot with the lock
-//! before the body runs. Otherwise the transaction compares them before it commits, and fails if the
+//! If the call receives the connection itself, [`watch_snapshot`] counts the reads of its
+//! body. Otherwise the transaction compares the snapshot with the lock before it commits, and fails if the
 //! snapshot is older. That would also fail a call that zklock has only guessed to use the connection,
 //! so `requests` tries to prove that a MySQL connection stayed idle during such a call.
 
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Prepares to detect outdated reads by the call `frame`, which is about to use `connection`. Does
-/// nothing unless an enclosing call has a transaction on that connection which can read stale data.
+/// nothing unless an enclosing call has a transaction on that connection.
 ///
 /// If the transaction's snapshot is older than the call's lock, the transaction checks its read
 /// counters before it ends. The nested call cannot make that check, because it hands the connection
@@ -31,14 +31,19 @@ pub(crate) async fn watch_snapshot<DB: Database>(
     frame: &Frame,
 ) -> Result<(), Error> {
     let id = connection_id::<DB>(connection);
-    let outer = transaction_on::<DB>(frame, id).filter(|outer| outer.may_read_stale_data());
-    let (Some(outer), Some((hold, locks))) = (outer, frame.own_lock()) else {
+    let (Some(outer), Some((hold, locks))) = (transaction_on::<DB>(frame, id), frame.own_lock()) else {
         return Ok(());
     };
+    // A shared lock waits for a writer's open transaction at every isolation level.
+    if !outer.may_read_stale_data() && (DB::ONE_WRITER || !hold.kind().is_shared()) {
+        return Ok(());
+    }
     frame.borrow_transaction(id, Certainty::Known);
-    if frame.with_borrower(id, |own| own.snapshot != SnapshotCheck::Settled) == Some(true) {
+    if let Some(Some(kept)) =
+        frame.with_borrower(id, |own| (own.snapshot != SnapshotCheck::Settled).then(|| own.kept.clone()))
+    {
         frame.clear_just_granted();
-        Box::pin(snapshot_check(&outer, locks).compare(connection, hold)).await?;
+        Box::pin(snapshot_check(&outer, locks).before_body(connection, hold, &kept)).await?;
         frame.with_borrower(id, |own| own.snapshot = SnapshotCheck::Settled);
     }
     Ok(())

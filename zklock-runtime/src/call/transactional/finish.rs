@@ -169,6 +169,8 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
         && let Some(error) = Box::pin(tx.stale_read_error()).await
     {
         Some(error)
+    } else if let Err(error) = check_deferred_locks(&call, &mut tx).await {
+        Some(error)
     } else if hold.is_disconnected() || joined.clone().any(|hold| hold.is_disconnected()) {
         Box::pin(transaction::reconnected(hold, call.guard.locks().background())).await.err()
     } else {
@@ -217,6 +219,13 @@ async fn check_snapshot<DB: Database>(
     {
         let check = snapshot_check(&running, call.guard.locks());
         Box::pin(check.before_commit(tx, open.unchecked_locks())).await?;
+    }
+    Ok(())
+}
+
+async fn check_deferred_locks<DB: Database>(call: &Call, tx: &mut Tx<'_, DB>) -> Result<(), Error> {
+    if let Some(running) = tx.running().filter(|running| !running.deferred_locks.lock().is_empty()).cloned() {
+        Box::pin(snapshot_check(&running, call.guard.locks()).finish_deferred(tx.connection()?)).await?;
     }
     Ok(())
 }

@@ -17,7 +17,6 @@ use crate::{
     error::Error,
     handle::waiting_room::Caller,
     hold::Hold,
-    kind::Kind,
     transaction::{
         self, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowWait, Tx, TxSpec,
         WeakTestTransaction,
@@ -50,7 +49,7 @@ pub(super) async fn join<'a, DB: Database>(
     let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, states, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
     if let Some(running) = &running {
-        start.read_rows(running);
+        start.read_rows(running, false);
     }
     let first = FirstGrant::Granted(call.guard.hold().clone());
     if let Some(admission) = call.take_admission::<DB>().filter(|_| may_be_blocked)
@@ -63,10 +62,9 @@ pub(super) async fn join<'a, DB: Database>(
         return Err(before_the_body(error));
     }
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
-    // A single permit is exclusive, but its call cannot ask for a fence row.
-    if let Some(running) = running.filter(|_| call.guard.hold().kind() == Kind::Permit(1)) {
+    if let Some(running) = running {
         let check = snapshot_check(&running, call.guard.locks());
-        Box::pin(check.try_to_advance(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
+        Box::pin(check.defer(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
     }
     if let Some(pool) = &pool {
         let state = call.guard.locks().databases().pool_states().of(pool);

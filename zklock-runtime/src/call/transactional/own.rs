@@ -53,6 +53,12 @@ pub(super) async fn begin_own<'a, DB: Database>(
     if let (Some(running), Some(connection)) = (tx.running().cloned(), tx.connection_id()) {
         if running.row.is_some() {
             drop(locks.databases().pool_states().of(pool).sweep_if_due(pool, locks.store()));
+            // An enclosing transaction that has the same lock must not take this commit for another holder's.
+            call.frame.find_transaction(|_, open| {
+                let outer = open.running.downcast_ref::<crate::transaction::Running<DB>>()?;
+                call.guard.hold().parts().iter().for_each(|part| outer.note_earlier_lock(part));
+                None::<()>
+            });
         }
         call.frame.each_hold(|hold| running.note_earlier_lock(hold));
         call.frame.set_transaction(running, connection);

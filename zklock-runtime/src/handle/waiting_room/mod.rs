@@ -70,7 +70,7 @@ struct Room {
     /// The latest time at which a call had a long wait at the fence row, or else the time at which
     /// this record was created.
     slow: Tick,
-    /// Whether transactions are short again. Heads then pass the room on as soon as they have asked for the
+    /// Whether transactions are short again. Each head then leaves the room as soon as it has asked for the
     /// path, and newcomers ignore the room. A busy path would otherwise pay for two queues forever.
     is_draining: bool,
     /// Until this time, a newcomer probably belongs to the transaction that got the fence row last,

@@ -2,10 +2,17 @@
 //!
 //! Only the fence row shows that another holder has committed since the snapshot. An exclusive lock therefore
 //! advances its row for the sake of the next holder, and a shared lock reads the row.
+//!
+//! Unless both the transaction and the lock could be fenced, the row is written only before COMMIT, so that it cannot
+//! block a `requires_new` call. On `InnoDB`, the row is also read only then. An earlier read could take the snapshot,
+//! which would be outdated for the next inner lock.
 
 use std::sync::{Arc, atomic::Ordering};
 
-use super::{JoinStart, OuterOwner};
+use super::{
+    JoinStart, OuterOwner,
+    stale_read::{STALE_READ, has_read},
+};
 use crate::{
     error::{Error, code::is_outage},
     hold::{Certainty, Hold},
@@ -15,6 +22,7 @@ use crate::{
     transaction::{
         PoolStates, Running, Tx, TxSpec,
         driver::{Database, Visibility},
+        failed, limits,
         own::commit::not_committed,
         pool::test_transaction::OuterConnection,
     },
@@ -43,14 +51,10 @@ impl<DB: Database> Check<'_, DB> {
             if certainty == Certainty::Guessed && !DB::OVERWRITES_NEWER_ROWS {
                 continue;
             }
-            // `Error::Database` and `Error::Fenced` would tell the caller that the body has not run.
-            let after_the_body = |error| match error {
-                Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
-                error @ Error::Fenced { .. } => not_committed(&hold, error),
-                error => error,
-            };
+            let after_the_body = |error| after_the_body(&hold, error);
             let connection = tx.connection().map_err(after_the_body)?;
-            if self.compare(connection, &hold).await.map_err(after_the_body)? {
+            if let Visibility::Stale(since) = self.compare(connection, &hold).await.map_err(after_the_body)? {
+                self.outer.stale_since.get_or_init(|| since);
                 // This check also turns off the profiling that `compare` has turned on.
                 drop(tx.stale_read_error().await);
                 let remedy = if certainty == Certainty::Guessed { WRONG_GUESS } else { "" };
@@ -60,43 +64,104 @@ impl<DB: Database> Check<'_, DB> {
         Ok(())
     }
 
-    /// Returns whether the snapshot is older than the lock `hold`. If so, this saves the connection's read
-    /// counters in `outer`.
-    pub(crate) async fn compare(
+    /// Prepares to detect outdated reads by a body that is about to run under `hold`. The transaction keeps the
+    /// same lock as `kept`.
+    pub(crate) async fn before_body(
         &self,
         connection: &mut DB::Connection,
         hold: &Arc<Hold>,
-    ) -> Result<bool, Error> {
-        let visibility = if DB::OVERWRITES_NEWER_ROWS && self.outer.row.is_some() && !hold.kind().is_shared()
-        {
-            self.join(connection, hold, false).await?
-        } else if let Some(visibility) = self.try_to_advance(connection, hold).await? {
-            visibility
+        kept: &Arc<Hold>,
+    ) -> Result<(), Error> {
+        let is_fenced = self.is_fenced(hold);
+        if is_fenced || hold.kind().is_shared() || !DB::OVERWRITES_NEWER_ROWS {
+            let access = if is_fenced { Access::Write } else { Access::ReadBeforeBody };
+            if let Visibility::Stale(since) = self.join(connection, hold, access).await? {
+                self.outer.stale_since.get_or_init(|| since);
+            }
+        }
+        if is_fenced { Ok(()) } else { self.defer(connection, kept).await }
+    }
+
+    /// Leaves the fence rows of `hold` to [`Self::finish_deferred`].
+    pub(crate) async fn defer(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
+        if self.outer.may_read_stale_data() {
+            let since = tokio::select! {
+                biased;
+                since = DB::count_reads(connection, &self.outer.identity) => since.map_err(|error| failed(hold, error))?,
+                reason = limits::over(hold) => return Err(hold.error(reason)),
+            };
+            self.outer.deferred_locks.lock().push((Arc::downgrade(hold), since));
+        }
+        Ok(())
+    }
+
+    /// Checks and advances the rows of the deferred locks. Returns an error if the transaction must not commit.
+    pub(crate) async fn finish_deferred(&self, connection: &mut DB::Connection) -> Result<(), Error> {
+        let deferred = std::mem::take(&mut *self.outer.deferred_locks.lock());
+        // All counters are read first, because the comparisons would raise them. A read after one lock also came
+        // after all earlier ones.
+        let (mut locks, mut is_read) = (Vec::new(), false);
+        for (hold, since) in deferred.into_iter().rev() {
+            // A joined call that has failed has also released its lock.
+            let Some(hold) = hold.upgrade().filter(|hold| hold.check().is_ok()) else { continue };
+            if let Some(since) = since.filter(|_| !is_read) {
+                is_read = has_read::<DB>(connection, &hold, since).await?;
+            }
+            locks.push((hold, is_read));
+        }
+        for (hold, is_read) in locks.into_iter().rev() {
+            let after_the_body = |error| after_the_body(&hold, error);
+            if !is_read {
+                self.try_to_advance(connection, &hold).await.map_err(after_the_body)?;
+            } else if let Visibility::Stale(_) =
+                self.compare_unfenced(connection, &hold).await.map_err(after_the_body)?
+            {
+                return Err(not_committed(&hold, STALE_READ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the rows of `hold` must be written, like those of a fenced call.
+    fn is_fenced(&self, hold: &Hold) -> bool {
+        DB::OVERWRITES_NEWER_ROWS && self.outer.row.is_some() && !hold.kind().is_shared()
+    }
+
+    async fn compare(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<Visibility, Error> {
+        if self.is_fenced(hold) {
+            self.join(connection, hold, Access::Write).await
         } else {
-            self.join(connection, hold, true).await?
-        };
-        let Visibility::Stale(since) = visibility else { return Ok(false) };
-        self.outer.stale_since.get_or_init(|| since);
-        Ok(true)
+            self.compare_unfenced(connection, hold).await
+        }
+    }
+
+    async fn compare_unfenced(
+        &self,
+        connection: &mut DB::Connection,
+        hold: &Arc<Hold>,
+    ) -> Result<Visibility, Error> {
+        match self.try_to_advance(connection, hold).await? {
+            Some(visibility) => Ok(visibility),
+            None => self.join(connection, hold, Access::ReadBeforeCommit).await,
+        }
     }
 
     /// Advances the fence rows of `hold` if that lock is exclusive. Returns `None` if the rows cannot be written,
     /// which must not fail a call that has not asked for a fence.
-    pub(crate) async fn try_to_advance(
+    async fn try_to_advance(
         &self,
         connection: &mut DB::Connection,
         hold: &Arc<Hold>,
     ) -> Result<Option<Visibility>, Error> {
         let (outer, state) = (self.outer, self.states.of(self.outer.pool()));
         if hold.kind().is_shared() && hold.kind() != Kind::Permit(1)
-            || !outer.may_read_stale_data()
             || hold.parts().iter().any(|part| outer.began_under(part))
             || DB::is_read_only(&outer.identity)
             || state.is_fence_forbidden.load(Ordering::Relaxed)
         {
             return Ok(None);
         }
-        let error = match self.join(connection, hold, false).await {
+        let error = match self.join(connection, hold, Access::Write).await {
             Ok(visibility) => {
                 drop(state.sweep_if_due(outer.pool(), self.store));
                 return Ok(Some(visibility));
@@ -124,18 +189,36 @@ impl<DB: Database> Check<'_, DB> {
         &self,
         connection: &mut DB::Connection,
         hold: &Arc<Hold>,
-        unfenced: bool,
+        access: Access,
     ) -> Result<Visibility, Error> {
+        let unfenced = access != Access::Write;
         let spec = TxSpec { isolation: None, unfenced, requires_new: false };
         let (connection, owner) =
             (OuterConnection::Given(connection), OuterOwner::Ours(self.outer.pool().clone()));
         let mut start = JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None).await?;
         if unfenced {
-            start.read_rows(self.outer);
+            start.read_rows(self.outer, access == Access::ReadBeforeCommit);
         }
         let mut joined = start.finish().await?;
         let visibility = joined.stale_since.take().map_or(Visibility::Current, Visibility::Stale);
         joined.commit().await.map(|()| visibility)
+    }
+}
+
+/// What [`Check::join`] does with the fence rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Write,
+    ReadBeforeBody,
+    ReadBeforeCommit,
+}
+
+/// Replaces the errors that would tell the caller that the body has not run.
+fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
+    match error {
+        Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
+        error @ Error::Fenced { .. } => not_committed(hold, error),
+        error => error,
     }
 }
 

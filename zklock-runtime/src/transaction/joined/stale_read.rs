@@ -20,19 +20,25 @@ pub(crate) async fn stale_read_error<DB: Database>(
     hold: &Arc<Hold>,
     since: ReadCounters,
 ) -> Option<Error> {
-    let has_read = tokio::select! {
-        biased;
-        has_read = DB::has_read(connection, since) => has_read,
-        reason = limits::over(hold) => return Some(hold.error(reason)),
-    };
-    match has_read {
-        Ok(false) => None,
-        Ok(true) => Some(not_committed(hold, STALE_READ)),
-        Err(error) => Some(not_committed(hold, error)),
+    match has_read::<DB>(connection, hold, since).await {
+        Ok(has_read) => has_read.then(|| not_committed(hold, STALE_READ)),
+        Err(error) => Some(error),
     }
 }
 
-const STALE_READ: &str = "the body read from a snapshot that is older than its lock, so the data may be \
+pub(super) async fn has_read<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Arc<Hold>,
+    since: ReadCounters,
+) -> Result<bool, Error> {
+    tokio::select! {
+        biased;
+        has_read = DB::has_read(connection, since) => has_read.map_err(|error| not_committed(hold, error)),
+        reason = limits::over(hold) => Err(hold.error(reason)),
+    }
+}
+
+pub(super) const STALE_READ: &str = "the body read from a snapshot that is older than its lock, so the data may be \
     stale. The outer transaction took the snapshot with an earlier read, which can be zklock's own check in \
     an earlier nested call, and another holder of the lock has committed since. Run the outer transaction \
     again. To avoid this, lock all paths in one list, \

@@ -117,8 +117,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
-    pub(crate) fn read_rows(&mut self, outer: &Running<DB>) {
-        self.unfenced_rows = UnfencedRows::new(&self.joined.hold, outer, &self.names.fence);
+    pub(crate) fn read_rows(&mut self, outer: &Running<DB>, is_before_commit: bool) {
+        self.unfenced_rows = UnfencedRows::new(&self.joined.hold, outer, &self.names.fence, is_before_commit);
     }
 
     /// Creates the fence rows that this process has not seen yet, outside the caller's transaction.

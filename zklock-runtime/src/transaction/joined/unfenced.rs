@@ -24,15 +24,22 @@ pub(super) struct UnfencedRows {
     rows: Vec<Row>,
     /// The rows that may exist, once the call has looked for them under its current grant.
     existing: Option<Vec<Row>>,
-    has_snapshot: bool,
+    /// Whether the rows are compared with the snapshot. Before a body on `InnoDB`, that could take the snapshot.
+    compares: bool,
 }
 
 impl UnfencedRows {
     /// Selects the rows of the paths that were locked after the transaction `outer` began.
-    pub(super) fn new<DB: Database>(hold: &Arc<Hold>, outer: &Running<DB>, table: &Arc<str>) -> Self {
+    pub(super) fn new<DB: Database>(
+        hold: &Arc<Hold>,
+        outer: &Running<DB>,
+        table: &Arc<str>,
+        is_before_commit: bool,
+    ) -> Self {
         let parts = hold.parts().iter().filter(|part| !outer.began_under(part));
         let rows = parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
-        Self { rows, existing: None, has_snapshot: outer.may_read_stale_data() }
+        let compares = outer.may_read_stale_data() && (is_before_commit || !DB::OVERWRITES_NEWER_ROWS);
+        Self { rows, existing: None, compares }
     }
 
     /// Returns `false` if a transaction that has written one of the rows is still open after `limit`.
@@ -50,8 +57,8 @@ impl UnfencedRows {
         &mut self,
         joined: &mut Joined<'_, DB>,
     ) -> Result<(), Error> {
-        if !self.has_snapshot {
-            return Ok(());
+        if !self.compares {
+            return self.await_writers_unless_done(joined).await;
         }
         let rows = match self.existing.take() {
             Some(rows) => rows,
@@ -64,6 +71,28 @@ impl UnfencedRows {
             Err(error) => return Err(joined.to_error(error)),
         }
         Ok(())
+    }
+
+    /// Makes a shared lock wait for open writers, unless `await_writers` has already done so.
+    async fn await_writers_unless_done<DB: Database>(
+        &mut self,
+        joined: &mut Joined<'_, DB>,
+    ) -> Result<(), Error> {
+        if DB::ONE_WRITER
+            || self.rows.is_empty()
+            || self.existing.is_some()
+            || !joined.hold.kind().is_shared()
+        {
+            return Ok(());
+        }
+        loop {
+            match self.await_writers(joined, Duration::from_mins(1)).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) if DB::is_forbidden(&error) => return joined.return_to_savepoint().await,
+                Err(error) => return Err(joined.to_error(error)),
+            }
+        }
     }
 
     async fn find<DB: Database>(&self, joined: &mut Joined<'_, DB>) -> sqlx::Result<Vec<Row>> {

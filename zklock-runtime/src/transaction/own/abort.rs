@@ -46,7 +46,10 @@ pub(crate) struct Running<DB: Database> {
     /// value is the connection's read counters at that moment. If they grow before the transaction
     /// ends, a query may have read outdated data.
     pub(crate) stale_since: OnceLock<ReadCounters>,
-    /// The [`Hold::root_id`] of each lock that the call chain already held at BEGIN.
+    /// The inner locks whose fence rows are checked before COMMIT, with the read counters at their grants.
+    pub(crate) deferred_locks: Mutex<Vec<(std::sync::Weak<Hold>, Option<ReadCounters>)>>,
+    /// The [`Hold::root_id`] of each lock that the call chain already held at BEGIN, or whose fence row a
+    /// `requires_new` call has written since.
     earlier_locks: Mutex<Vec<u64>>,
     /// Whether the transaction has acquired its lock itself, as a transaction lock.
     holds_own_lock: bool,
@@ -104,6 +107,7 @@ impl<DB: Database> Running<DB> {
             others: rows.collect(),
             rows_with_stored_ids: OnceLock::new(),
             stale_since: OnceLock::new(),
+            deferred_locks: Mutex::default(),
             earlier_locks: Mutex::default(),
             holds_own_lock,
             end: Mutex::default(),

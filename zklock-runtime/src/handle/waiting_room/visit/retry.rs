@@ -50,7 +50,7 @@ impl Visit {
     /// Returns the first step under a new grant.
     pub(super) fn retry(&mut self, now: Tick) -> Step {
         let blocked = self.time_blocked(now);
-        // If the head kept two grants in a row for long, the heads of two rooms would outbid each other.
+        // Never extend two grants in a row. The heads of two rooms for one path would lengthen each other's waits.
         let may_keep_long = !std::mem::take(&mut self.retries.has_kept_grant_long) && self.is_head();
         if may_keep_long && blocked >= EXTRA_AFTER && now.since(self.asked) >= RETRY_WAIT[0] {
             self.stage = Stage::Retrying;

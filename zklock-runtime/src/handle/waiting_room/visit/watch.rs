@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{background::clock::Tick, handle::waiting_room::WaitingRooms};
 
-/// Replaces `CHECK_INTERVAL` and `STANDSTILL` as the limits for a stuck head, for waiters on InnoDB,
-/// after a deadlock.
+/// After a deadlock on InnoDB, waiters start to watch once the head has not changed for this long. This replaces
+/// `CHECK_INTERVAL` and `STANDSTILL`.
 pub(super) const EAGER_STANDSTILL: Duration = Duration::from_millis(100);
 
 /// The pause before each watch on PostgreSQL, and the shortest watch. The server looks for a deadlock
@@ -65,7 +65,7 @@ impl Visit {
     }
 
     /// Returns the step that must precede a watch which became due at `due`, if there is one. A watch on InnoDB
-    /// needs a fresh reading of the head, because it would take the row from a room that has begun to move.
+    /// needs a fresh reading of the head, because it could lock the row before a new head does.
     /// All waiters of a process are due at once, so one of them reads the head while the others pause.
     pub(crate) fn before_watch(&self, rooms: &mut WaitingRooms, due: Tick, now: Tick) -> Option<Step> {
         let room = rooms.get_mut(self.key, now).filter(|_| self.caller == Caller::OpenOnInnoDb)?;
@@ -120,7 +120,7 @@ impl Visit {
             return None;
         }
         if self.caller == Caller::OpenOnInnoDb {
-            // The watch has taken the row, so the call probes under its next grant.
+            // The watch has locked the row, so the call tries the row under its next grant.
             (self.has_probed, self.probe_by) = (false, now);
             return Some(self.ask(now));
         }

@@ -55,6 +55,8 @@ pub struct Identity {
     /// The assignments that release the `GET_LOCK` locks on which other calls wait for this
     /// transaction's paths, to be appended to `RESTORE`. See `own_lock`.
     release_gates: Mutex<String>,
+    /// Whether `snapshot::count_reads` has turned statement profiling on.
+    is_profiling: Mutex<bool>,
     /// The value of [`Limits::row_wait`].
     row_wait: Mutex<Option<Duration>>,
 }
@@ -103,6 +105,7 @@ impl Driver for MySql {
             origin: Mutex::new(None),
             delete_label: Mutex::new(None),
             release_gates: Mutex::default(),
+            is_profiling: Mutex::default(),
             row_wait: Mutex::new(None),
         }
     }
@@ -158,6 +161,13 @@ impl Driver for MySql {
 
     async fn compare_snapshot(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
         snapshot::compare(connection, rows).await
+    }
+
+    async fn count_reads(
+        connection: &mut MySqlConnection,
+        identity: &Identity,
+    ) -> sqlx::Result<Option<ReadCounters>> {
+        snapshot::count_reads(connection, identity).await.map(Some)
     }
 
     async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
@@ -233,7 +243,8 @@ impl Driver for MySql {
 
     async fn restore(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
         let text = format!("{RESTORE}{}", identity.release_gates.lock());
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
+        if *identity.is_profiling.lock() { snapshot::restore_profiling(connection).await } else { Ok(()) }
     }
 
     fn is_read_only(identity: &Identity) -> bool {

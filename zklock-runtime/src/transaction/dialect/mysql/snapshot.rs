@@ -114,6 +114,14 @@ pub(super) fn writer(reply: &Reply) -> sqlx::Result<Vec<u8>> {
     reply.rows.first().map_or(Ok(Vec::new()), |row| row.try_get(0))
 }
 
+pub(super) async fn count_reads(
+    connection: &mut MySqlConnection,
+    identity: &Identity,
+) -> sqlx::Result<ReadCounters> {
+    *identity.is_profiling.lock() = true;
+    Ok(ReadCounters { selects: counters(connection).await?.selects, last: watch(connection).await? })
+}
+
 /// Turns on statement profiling, and returns the id of the most recent profiled statement. On a
 /// server without profiling, every later SELECT counts as a snapshot read.
 async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
@@ -130,12 +138,16 @@ async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
 pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
     let selects = counters(connection).await?.selects.saturating_sub(since.selects);
     let statements = statements(connection).await?;
-    match raw_sql("SET profiling = @zklock_profiling").execute(connection).await {
-        Ok(_) | Err(sqlx::Error::Database(_)) => {}
-        Err(error) => return Err(error),
-    }
+    restore_profiling(connection).await?;
     let harmless = statements.iter().filter(|(number, text)| *number > since.last && is_locking(text));
     Ok(selects > harmless.count() as u64)
+}
+
+pub(super) async fn restore_profiling(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+    match raw_sql("SET profiling = @zklock_profiling").execute(connection).await {
+        Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the ids and texts of the session's recent statements, as far as profiling has recorded
