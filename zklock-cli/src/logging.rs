@@ -23,8 +23,8 @@ use zklock::__private::typed::bounded;
 
 use crate::output;
 
-/// The target of the events that explain a delay. They are shown on a terminal and with `--verbose`,
-/// but not otherwise, because cron would mail them.
+/// The target of the events that explain a delay or give a hint. They are shown on a terminal and with
+/// `--verbose`, but not otherwise, because cron would mail them.
 pub(crate) const NOTICE: &str = "zklock::notice";
 
 /// The channel to the thread that writes the log. It is process-wide, like the subscriber that uses it.

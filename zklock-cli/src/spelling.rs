@@ -8,15 +8,30 @@ use zklock::{
     LockPath,
 };
 
+use crate::logging::NOTICE;
+
 /// Warns if a template would spell `path` differently. `path` may also be a prefix that ends with `/`.
 pub(crate) fn warn_if_different(path: &str) {
-    // The error for an invalid path includes the hint.
-    if LockPath::new(path.trim_end_matches('/')).is_ok()
-        && let Some(hint) = hint(path)
-    {
-        let slip = Slip::in_name(path).map(|slip| format!(" has {slip}, and")).unwrap_or_default();
-        tracing::warn!("the path {path:?}{slip} is used as it was typed; {hint}");
+    if let Some(message) = difference(path) {
+        tracing::warn!("{message}");
     }
+}
+
+/// Like `warn_if_different`, but logs only a notice unless `path` has a slip. A job may use such a path
+/// deliberately, and cron would mail a warning after every run.
+pub(crate) fn note_if_different(path: &str) {
+    if Slip::in_name(path).is_some() {
+        warn_if_different(path);
+    } else if let Some(message) = difference(path) {
+        tracing::info!(target: NOTICE, "{message}");
+    }
+}
+
+fn difference(path: &str) -> Option<String> {
+    // The error for an invalid path includes the hint.
+    let hint = hint(path).filter(|_| LockPath::new(path.trim_end_matches('/')).is_ok())?;
+    let slip = Slip::in_name(path).map(|slip| format!(" has {slip}, and")).unwrap_or_default();
+    Some(format!("the path {path:?}{slip} is used as it was typed; {hint}, which is another lock"))
 }
 
 /// Names the path that a template would produce from the segments of `path`, if that is another one.

@@ -41,7 +41,7 @@ async fn a_damaged_postgres_variable_is_named() {
         ("PGSSLMODE", "verify-full\r", "a stray blank"),
         ("PGSSLMODE", "\"verify-full\"", "a stray quote"),
         ("PGSSLMODE", "verify_full", "an invalid value"),
-        ("PGPORT", "5433 # live", "a comment"),
+        ("PGHOSTADDR", "127.0.0.1 # live", "a comment"),
         ("PGOPTIONS", "-c search_path=$SCHEMA,public", "a variable"),
         ("PGPASSWORD", "hunter2\n", "a stray blank"),
     ] {
@@ -104,4 +104,22 @@ async fn postgres_errors_quote_parameters_as_typed_and_no_source_line() {
         let text = failed.stdout + &failed.stderr;
         assert!(text.contains("does not exist") && !text.contains("at line"), "{text}");
     }
+}
+
+#[tokio::test]
+async fn a_variable_that_the_address_overrides_gets_no_warning() {
+    let mut site = Site::new(Store::Postgres).await;
+    site.url += "?sslmode=disable";
+    let mut command = site.run("", "true");
+    command.envs([("PGPORT", ""), ("PGSSLMODE", ""), ("PGUSER", "$USER")]);
+    let finished = finish(command).await.expect_code(0);
+    assert!(!finished.stderr.contains("the variable"), "{finished:?}");
+}
+
+#[tokio::test]
+async fn percent_escapes_silence_the_warning_about_an_sqlite_name() {
+    let site = Site::new(Store::Sqlite).await;
+    std::fs::write(site.file("shop #2.db"), "").unwrap();
+    finish_typed(&site, RUN, "sqlite:shop #2.db").await.expect_code(0).expect_message("percent-encode");
+    assert_eq!(finish_typed(&site, RUN, "sqlite:shop %232.db").await.expect_code(0).stderr, "");
 }

@@ -64,10 +64,11 @@ async fn the_spelling_of_a_template_is_shown() {
     for value in ["张三", "o'brien", "Ann Lee", "100%", "a-lock-b", "😀", "${A}", "a\r", &"x".repeat(129)]
     {
         let spelled = LockPath::from_segments(["users", value]).unwrap();
-        for args in ["show /users/{}", "break /users/{}", "run /users/{} -- true"] {
+        for args in ["show /users/{}", "break /users/{}"] {
             let finished = finish_typed(&site, args, value).await.expect_message(spelled.as_str());
             assert!(!finished.stderr.contains("LockPath"), "{finished:?}");
         }
+        finish_typed(&site, "run /users/{} -v -- true", value).await.expect_message(spelled.as_str());
         assert_eq!(finish_typed(&site, "show {}", spelled.as_str()).await.expect_code(0).stderr, "");
     }
     finish(site.zklock("ls /ü/%c3%bc/a%2Db/")).await.expect_code(0).expect_message("/%C3%BC/%C3%BC/a%2Db/");
@@ -112,5 +113,28 @@ async fn a_script_whose_interpreter_is_not_found_is_explained() {
         fs::write(site.file("job"), format!("#!{line}\ntrue\n")).unwrap();
         fs::set_permissions(site.file("job"), fs::Permissions::from_mode(0o755)).unwrap();
         finish(site.zklock("run /job -- ./job")).await.expect_code(127).expect_message(cause);
+    }
+}
+
+#[tokio::test]
+async fn a_cron_job_gets_a_warning_about_its_path_only_for_a_slip() {
+    let site = used_site().await;
+    let args = "run /jobs/{} -n -E 0 -- true";
+    assert_eq!(finish_typed(&site, args, "备份").await.expect_code(0).stderr, "");
+    finish_typed(&site, args, "$NAME").await.expect_message("not expanded").expect_message("another lock");
+}
+
+#[tokio::test]
+async fn misplaced_credentials_and_quoted_command_lines_are_cut() {
+    let site = used_site().await;
+    for (args, typed, expected) in [
+        ("ls {}", "--zookeeper-auth u:hunter2", "u:.."),
+        ("ls --zookeeper-auth= {}", "u:hunter2", "u:.."),
+        ("doctor {}", "u:hunter2", "u:.."),
+        ("ls {}", "--zookeeper-auth", "<USER:PASSWORD>"),
+        ("run /job -- {}", "/nonexistent/mysqldump -uroot -phunter2 shop", "/mysqldump .."),
+        ("run /job -- {}", "/bin/true app:hunter2@db", "/bin/true .."),
+    ] {
+        finish_typed(&site, args, typed).await.expect_message(expected);
     }
 }

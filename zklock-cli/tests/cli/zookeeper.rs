@@ -82,6 +82,18 @@ async fn doctor_fails_if_no_acl_permits_a_lock() {
 }
 
 #[tokio::test]
+async fn doctor_fails_for_an_empty_chroot_that_it_may_not_use() {
+    let (server, mut site) = (ZooKeeper::shared().await.unwrap(), Site::new(Store::Sqlite).await);
+    let chroot = server.chroot("closed").await.unwrap();
+    site.url = chroot.url();
+    server.set_permissions(chroot.path(), "a").await.unwrap();
+    let report = finish(site.zklock("doctor")).await.expect_code(1).stdout;
+    assert!(report.contains("no lock can be taken"), "{report}");
+    // This fails if the trial has deleted the node.
+    server.set_permissions(chroot.path(), "rwcda").await.unwrap();
+}
+
+#[tokio::test]
 async fn doctor_accepts_a_chroot_that_it_may_not_list() {
     let (server, mut site) = (ZooKeeper::shared().await.unwrap(), Site::new(Store::Sqlite).await);
     let chroot = server.chroot("unlisted").await.unwrap();

@@ -7,7 +7,7 @@ use std::{fmt, time::Duration};
 use super::{Cause, Error, LostReason, cause::Reply, marks::Mark};
 use crate::{
     path::LockPath,
-    typed::{bounded, excerpt, library_or_command, shown},
+    typed::{bounded, excerpt, library_or_command, shown, shown_argument},
 };
 
 /// Returns the advice for a caller that declares a different number of permits than the other users of the
@@ -97,7 +97,8 @@ impl Error {
                 write!(f, "the value {path:?} of `{argument}` cannot be used in a lock path: {reason}")
             }
             Self::InvalidPath { path, argument: None, reason } => {
-                write!(f, "{:?} is not a valid lock path: {reason}", shown(path))
+                let path = library_or_command(shown(path), shown_argument(path));
+                write!(f, "{path:?} is not a valid lock path: {reason}")
             }
             Self::InvalidKey { key, argument, reason } => invalid_key(f, key, argument.as_deref(), reason),
             Self::KeyReused { path, key, reason } => write!(

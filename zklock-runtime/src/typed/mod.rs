@@ -15,7 +15,8 @@ pub use self::{
     percent::{PERCENT_ADVICE, escaped_bytes, unescaped},
     reader::{auth_name, library_or_command, use_command_wording},
     secrets::{
-        has_ambiguous_login, has_password_option, is_password_key, shown, split_scheme, without_secrets,
+        has_ambiguous_login, has_password_option, is_password_key, shown, shown_argument, split_scheme,
+        without_secrets,
     },
     slip::{Slip, is_blank, is_quote},
 };

@@ -6,10 +6,33 @@ use super::{excerpt, is_blank, is_quote};
 /// looks like an address with a password.
 pub fn shown(text: &str) -> String {
     // A lock path such as `/mail/to:ann@example.com` has no login.
-    let is_path = text.starts_with('/') && !text.contains("://");
+    let is_path = looks_like_path(text);
     let has_login =
         !is_path && text.rsplit_once(['@', '＠']).is_some_and(|(before, _)| before.contains([':', '：']));
-    if has_login || has_password_option(text) { without_secrets(text) } else { excerpt(text) }
+    // In a path, a word such as `bypass` is not the name of a password.
+    let is_word =
+        |key: &str| key.strip_suffix("pass").is_some_and(|start| start.ends_with(char::is_alphabetic));
+    let has_password = text.rsplit('=').skip(1).filter(|key| !(is_path && is_word(key))).any(is_password_key);
+    if has_login || has_password { without_secrets(text) } else { excerpt(text) }
+}
+
+/// Like `shown`, for an argument that the command cannot use. Such an argument may also be a misplaced
+/// `USER:PASSWORD`, or a whole command line in quotes.
+pub fn shown_argument(text: &str) -> String {
+    if !split_scheme(text).0.is_empty() {
+        return shown(text);
+    }
+    let first_word = text.split(' ').next().unwrap_or_default();
+    let path_length = if looks_like_path(first_word) { first_word.len() } else { 0 };
+    let colon = text.match_indices([':', '：']).find(|&(at, _)| at >= path_length);
+    match colon.into_iter().chain(text.match_indices(" -")).min() {
+        Some((at, separator)) => format!("{}{separator}..", shown(&text[..at])),
+        None => shown(text),
+    }
+}
+
+fn looks_like_path(text: &str) -> bool {
+    text.trim_start_matches('.').starts_with('/') && !text.contains("://")
 }
 
 /// Returns `url` in a form that is safe to log.
@@ -71,4 +94,25 @@ pub fn has_password_option(text: &str) -> bool {
 pub fn is_password_key(text: &str) -> bool {
     let text = text.trim_end().to_ascii_lowercase();
     ["password", "passwd", "pass", "pwd"].iter().any(|key| text.ends_with(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_shown_as_typed() {
+        for path in ["/jobs//bypass=1", "./backup:db@2.sh", "/mail/to:ann@example.com"] {
+            assert_eq!([shown(path), shown_argument(path)], [path, path]);
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_misplaced_password_is_shown() {
+        for text in
+            ["u:Z@Z", "u：Z", "--auth u:Z", "/bin/a -pZ:Z", "/bin/a u:Z@db", "/a?pass=Z", "dbpass=Z:Z"]
+        {
+            assert!(!shown_argument(text).contains('Z'), "{text}");
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::percent::escape;
+use super::percent::{escape, unescaped};
 
 /// A likely mistake in a value. Its text completes a sentence such as "the path has ..".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,10 @@ fn has_stray_blank(text: &str) -> bool {
 /// An apostrophe inside a name is no mistake, and neither are SQL's quotes in `search_path="Shop"`.
 fn has_stray_quote(text: &str) -> bool {
     let ends_with_identifier = text.ends_with('"') && text.matches('"').count().is_multiple_of(2);
-    text.starts_with(is_quote) || text.ends_with(is_quote) && !ends_with_identifier
+    let is_stray = |c: char| c != '"' && is_quote(c);
+    text.starts_with('"')
+        || text.ends_with('"') && !ends_with_identifier
+        || text.split(['=', ',']).any(|item| item.starts_with(is_stray) || item.ends_with(is_stray))
 }
 
 fn has_variable(text: &str) -> bool {
@@ -90,7 +93,10 @@ fn has_variable(text: &str) -> bool {
         after.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '('))
             && !(after.starts_with("user") && text.contains("search_path"))
     };
-    let is_windows = |name: &str| is_variable_name(name) && escape(name).is_none();
+    // `%DB_SCHEMA%` starts like a percent escape, but does not decode to UTF-8.
+    let is_encoded = unescaped(text).is_some();
+    let is_windows =
+        |name: &str| is_variable_name(name) && (escape(name).is_none() || name.len() > 2 && !is_encoded);
     text.contains(['{', '<'])
         || text.split('$').skip(1).any(is_unix)
         || text.rsplit_once('%').is_some_and(|(before, _)| before.split('%').skip(1).any(is_windows))
@@ -150,6 +156,18 @@ mod tests {
         for password in ["", "pa$Sword'", "$ecret", "a{b#c;d=", "two words"] {
             assert_eq!(Slip::in_secret(password), None, "{password}");
         }
+    }
+
+    #[test]
+    fn a_slip_inside_a_list_is_named() {
+        for (schema, slip) in
+            [("'shop'", Slip::Quote), ("“shop”", Slip::Quote), ("%DB_SCHEMA%", Slip::Variable)]
+        {
+            for start in ["-c search_path=", "-c%20search_path=", "-c%20search_path%3D"] {
+                assert_eq!(Slip::in_name(&format!("{start}{schema},public")), Some(slip), "{start}{schema}");
+            }
+        }
+        assert_eq!(Slip::in_name("%C3%A9COLE%20A"), None);
     }
 
     proptest! {

@@ -3,10 +3,10 @@
 use std::{ffi::OsStr, future::pending, time::Duration};
 
 use tokio::time::sleep;
-use zklock::{__private::typed::shown, Error, Guard, LockPath, Locks};
+use zklock::{Error, Guard, LockPath, Locks};
 
 use super::Args;
-use crate::{logging::NOTICE, store::Store, table};
+use crate::{logging::NOTICE, store::Store, table, usage};
 
 /// How long a wait must last before zklock looks up the holder.
 const NOTICE_AFTER: Duration = Duration::from_millis(500);
@@ -51,7 +51,7 @@ pub(super) async fn acquire(
 /// Returns the text that `zklock ls` shows in place of a function's name. It omits the arguments,
 /// which may contain secrets. It is short and in ASCII, so that every database can store it.
 fn function_name(program: &OsStr) -> String {
-    let bytes = shown(&program.to_string_lossy()).into_bytes();
+    let bytes = usage::shown_program(program).into_bytes();
     let end = &bytes[bytes.len().saturating_sub(LONGEST_PROGRAM)..];
     let printable =
         end.iter().map(|&byte| if (b' '..=b'~').contains(&byte) { char::from(byte) } else { '?' });

@@ -17,10 +17,9 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, getpid, getppid, kill_current_process_group, kill_process},
 };
-use zklock::__private::typed::shown;
 
 use super::{processes, signals, watchdog};
-use crate::{failure::code, output};
+use crate::{failure::code, output, usage};
 
 /// The environment variable that marks the processes of a job. Its value is zklock's process id, a
 /// colon, and a number that distinguishes this run from others with the same id.
@@ -81,7 +80,7 @@ fn launch(parent: Pid, command: &mut Command) -> u8 {
             .args(command.get_args())
             .exec();
     }
-    let program = output::escape(&shown(&command.get_program().to_string_lossy()));
+    let program = output::escape(&usage::shown_program(command.get_program()));
     output::print_error(&format!("zklock: cannot run {program}: {error}"));
     if error.kind() == io::ErrorKind::NotFound { code::NOT_FOUND } else { code::CANNOT_EXECUTE }
 }

@@ -125,7 +125,7 @@ pub(crate) struct Args {
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
     let path = LockPath::try_from(args.path.as_str())?;
-    spelling::warn_if_different(&args.path);
+    spelling::note_if_different(&args.path);
     match connect_and_run(&path, args, &context.store).await? {
         Outcome::Exited(code::NOT_FOUND) => {
             script::warn_about_interpreter(&args.command[0]);

@@ -222,7 +222,7 @@ impl LocksBuilder {
         crate::store::sql::prepare_tls(&*pool.connect_options());
         #[cfg(feature = "postgres")]
         if (&pool as &dyn std::any::Any).is::<sqlx::PgPool>() {
-            warnings::environment::check_postgres();
+            warnings::environment::check_postgres(None);
         }
         self.databases.add(pool);
         self

@@ -32,14 +32,14 @@ pub(super) async fn lock(root: &zk::Client, config: &Config) -> Result<Option<Er
 }
 
 /// Searches the nodes below the chroot for one whose ACL permits locks, because ZooKeeper's nodes do
-/// not inherit their ACLs. A tree that is too large to search, or that has a node whose children may
-/// not be listed, counts as permitting them.
+/// not inherit their ACLs. A tree that is too large to search, or that has an unreadable node that may
+/// have children, counts as permitting them.
 async fn may_work_further_down(root: &zk::Client, config: &Config) -> Result<bool, Error> {
     let (mut parents, mut tried) = (VecDeque::from([config.address.chroot().to_owned()]), 0);
     while let Some(parent) = parents.pop_front() {
         let children = match root.list_children(if parent.is_empty() { "/" } else { &parent }).await {
-            Err(zk::Error::NoAuth) => return Ok(true),
-            Err(zk::Error::NoNode) => continue,
+            Err(zk::Error::NoAuth) if may_have_children(root, &parent).await => return Ok(true),
+            Err(zk::Error::NoAuth | zk::Error::NoNode) => continue,
             children => children.map_err(|error| config.unavailable(Some(error)))?,
         };
         // No lock can have one of these names.
@@ -53,6 +53,24 @@ async fn may_work_further_down(root: &zk::Client, config: &Config) -> Result<boo
         }
     }
     Ok(false)
+}
+
+/// Returns `false` if the unreadable `node` is known to have no child that could contain locks.
+async fn may_have_children(root: &zk::Client, node: &str) -> bool {
+    let path = if node.is_empty() { "/" } else { node };
+    if let Ok(stat) = root.check_stat(path).await {
+        // Neither the ensemble id nor `/zookeeper` contains locks.
+        let id_node = format!("{node}{}", ensemble::NODE);
+        let has_id = matches!(root.check_stat(&id_node).await, Ok(Some(_)));
+        return stat.is_some_and(|stat| stat.num_children > i32::from(has_id) + i32::from(node.is_empty()));
+    }
+    // ZooKeeper 3.9 also refuses `exists`. A trial deletion depends only on the parent's ACL, and passes
+    // only if the node is empty. The check after it always fails, so the server deletes nothing.
+    let mut multi = root.new_multi_writer();
+    if multi.add_delete(path, None).and_then(|()| multi.add_check_version(path, -1)).is_err() {
+        return true;
+    }
+    !matches!(multi.commit().await, Err(zk::MultiWriteError::OperationFailed { index: 1, .. }))
 }
 
 /// Returns the error that a service would get from locking a path directly below `directory`.

@@ -6,23 +6,62 @@ use super::warn_once;
 use crate::typed::Slip;
 
 /// Checks the variables from which sqlx takes the defaults of a PostgreSQL connection.
+/// A variable is skipped if `url` overrides it. The address of a pool is unknown, so without a `url`,
+/// only empty variables are skipped.
 #[cfg(feature = "postgres")]
-pub(in crate::api::builder) fn check_postgres() {
-    check_parsed::<sqlx::postgres::PgSslMode>(
-        "PGSSLMODE",
-        "the connection may be unencrypted; write disable, allow, prefer, require, verify-ca or verify-full",
-    );
-    check_parsed::<u16>("PGPORT", "another server may be used; write a port number");
-    check_parsed::<std::net::IpAddr>("PGHOSTADDR", "another server may be used; write an IP address");
+pub(in crate::api::builder) fn check_postgres(url: Option<&str>) {
+    let applies = |name: &str| match url {
+        Some(url) => !overrides(url, name),
+        None => env::var_os(name).is_some_and(|value| !value.is_empty()),
+    };
+    if applies("PGSSLMODE") {
+        check_parsed::<sqlx::postgres::PgSslMode>(
+            "PGSSLMODE",
+            "the connection may be unencrypted; write disable, allow, prefer, require, verify-ca or verify-full",
+        );
+    }
+    if applies("PGPORT") {
+        check_parsed::<u16>("PGPORT", "another server may be used; write a port number");
+    }
+    if applies("PGHOSTADDR") {
+        check_parsed::<std::net::IpAddr>("PGHOSTADDR", "another server may be used; write an IP address");
+    }
     for name in ["PGHOST", "PGDATABASE", "PGUSER", "PGPASSFILE"] {
-        check(name, Slip::in_name);
+        if applies(name) {
+            check(name, Slip::in_name);
+        }
     }
     // These variables may contain the lines of a PEM file instead of its name.
     for name in ["PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY"] {
         check(name, |value| Slip::in_name(value).filter(|_| !value.trim_start().starts_with("-----BEGIN")));
     }
     check("PGOPTIONS", |value| Slip::in_name(value.trim_ascii()));
-    check("PGPASSWORD", Slip::in_secret);
+    if applies("PGPASSWORD") {
+        check("PGPASSWORD", Slip::in_secret);
+    }
+}
+
+/// Returns `true` if `url` has the setting whose default comes from `variable`.
+#[cfg(feature = "postgres")]
+fn overrides(url: &str, variable: &str) -> bool {
+    let (_, rest) = crate::typed::split_scheme(url.split('#').next().unwrap_or_default());
+    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (authority, database) = location.split_once('/').unwrap_or((location, ""));
+    let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let has = |start: &str| query.split('&').any(|option| option.starts_with(start));
+    match variable {
+        "PGSSLMODE" => has("sslmode=") || has("ssl-mode="),
+        "PGPORT" => {
+            has("port=") || host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+        }
+        "PGHOSTADDR" => has("hostaddr="),
+        "PGHOST" => has("host=") || !host.is_empty(),
+        "PGDATABASE" => has("dbname=") || !database.is_empty(),
+        "PGUSER" => has("user=") || !user.is_empty(),
+        "PGPASSWORD" => has("password=") || !password.is_empty(),
+        _ => false,
+    }
 }
 
 /// Checks the variables that replace the system's trusted certificates.

@@ -36,7 +36,7 @@ pub(super) fn check_address(url: &str) {
     }
     #[cfg(feature = "postgres")]
     if url.starts_with("postgres") {
-        environment::check_postgres();
+        environment::check_postgres(Some(url));
     }
 }
 

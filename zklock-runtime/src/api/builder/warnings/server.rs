@@ -44,6 +44,9 @@ fn in_password(password: &str) -> Option<String> {
 fn in_options(query: &str) -> Option<String> {
     let mut earlier = HashMap::new();
     query.split('&').zip(1_usize..).find_map(|(option, number)| {
+        if let Some(slip) = option.split('=').next().and_then(Slip::in_name) {
+            return Some(format!("the name of its option number {number} has {slip}"));
+        }
         let (name, value) = option.split_once('=')?;
         // sqlx reads `ssl-mode` as `sslmode`, and joins the values of `options`.
         let replaced = earlier.insert(name.replace('-', ""), value).filter(|_| name != "options");
@@ -81,6 +84,9 @@ mod tests {
             ("postgres://db/shop?application_name=a?sslmode=require", "wrong separator"),
             ("postgres://db/shop?password=a sslmode=require", "wrong separator"),
             ("mysql://db/shop?ssl-mode=required&sslmode=disabled", "number 2 replaces"),
+            ("postgres://db/shop?sslmode =require", "stray blank"),
+            ("postgres://db/shop?sslmode＝require", "full-width"),
+            ("postgres://db/shop?${SSL}", "not expanded"),
             ("redis://app:@cache", "default user"),
             ("mysql://me:50%41@db/shop", "%25"),
         ] {

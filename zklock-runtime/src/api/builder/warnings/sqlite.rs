@@ -25,7 +25,10 @@ pub(super) fn find_mistake(url: &str) -> Option<String> {
     if has_option("mode=memory") {
         Some("with `mode=memory`, its locks exclude no other process".to_owned())
     } else if let Some(slip) = location.rsplit('/').next().and_then(Slip::in_name) {
-        Some(format!("its file name has {slip}, so it has its own locks"))
+        Some(format!(
+            "its file name has {slip}, so it has its own locks; if the name is right, percent-encode \
+             those characters, as in %23 for `#`, which keeps the same locks"
+        ))
     } else if let Some(suffix) = ["-locks", "-wal", "-shm"].into_iter().find(|&end| is_beside_database(end)) {
         Some(format!("it names a file beside the database, so it has its own locks; remove `{suffix}`"))
     } else if file.exists() || has_option("mode=rwc") && file.is_absolute() {
