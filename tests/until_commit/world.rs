@@ -67,11 +67,15 @@ impl World {
         self.server.sql(&self.url, sql).await.unwrap()
     }
 
-    /// Waits until the queue of `path` has `count` entries, apart from a transaction lock.
+    /// Waits until the queue of `path` has `count` entries, apart from a transaction lock. Calls that wait for an
+    /// open transaction soon move to the path's waiting room, so they may also be there.
     pub(crate) async fn queued(&self, path: &str, count: usize) {
-        wait_until(LONG, "the queue has its entries", async || {
+        let has_entries = async |path: &str| {
             let entries = self.ours.inspect(path).await;
             entries.is_ok_and(|all| all.iter().filter(|entry| entry.name != "transaction").count() == count)
+        };
+        wait_until(LONG, "the queue has its entries", async || {
+            has_entries(path).await || count > 0 && has_entries(&format!("{path} (waiting)")).await
         })
         .await
         .unwrap();
