@@ -167,3 +167,28 @@ async fn a_lock_that_an_unfenced_call_keeps_allows_a_separate_transaction() -> O
     };
     Ok(soon("both commits", unfenced(&locks, body)).await?)
 }
+
+#[tokio::test]
+async fn g02_an_unfenced_inner_lock_behind_an_open_writer_commits_only_without_a_read() -> Outcome {
+    let (locks, pool) = audited().await?;
+    let mut open = pool.begin().await?;
+    locks.mutex("/audit").until_commit(&mut open).await?;
+    soon("the commit", unfenced(&locks, async |tx| audit(&locks, tx).await)).await?;
+    let refused = soon("the refusal", unfenced(&locks, async |tx| credit(&locks, "audit", tx).await)).await;
+    assert!(format!("{refused:?}").contains("has not ended its transaction"), "{refused:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn many_locking_reads_under_an_outdated_snapshot_commit() -> Outcome {
+    let (locks, _pool) = audited().await?;
+    let body = async |tx: &mut MySqlConnection| {
+        sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
+        audit_separately(&locks).await?;
+        for _ in 0..30 {
+            audit(&locks, tx).await?;
+        }
+        Ok(())
+    };
+    Ok(unfenced(&locks, body).await?)
+}

@@ -12,7 +12,9 @@ pub fn shown(text: &str) -> String {
     // In a path, a word such as `bypass` is not the name of a password.
     let is_word =
         |key: &str| key.strip_suffix("pass").is_some_and(|start| start.ends_with(char::is_alphabetic));
-    let has_password = text.rsplit('=').skip(1).filter(|key| !(is_path && is_word(key))).any(is_password_key);
+    let is_plain_path = is_path && !text.contains(['?', '&', ';', ' ']);
+    let has_password =
+        text.rsplit('=').skip(1).filter(|key| !(is_plain_path && is_word(key))).any(is_password_key);
     if has_login || has_password { without_secrets(text) } else { excerpt(text) }
 }
 
@@ -102,6 +104,7 @@ mod tests {
 
     #[test]
     fn paths_are_shown_as_typed() {
+        assert!(!shown("/run/db?dbpass=hunter2").contains("hunter2"));
         for path in ["/jobs//bypass=1", "./backup:db@2.sh", "/mail/to:ann@example.com"] {
             assert_eq!([shown(path), shown_argument(path)], [path, path]);
         }

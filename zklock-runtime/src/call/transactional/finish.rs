@@ -224,8 +224,11 @@ async fn check_snapshot<DB: Database>(
 }
 
 async fn check_deferred_locks<DB: Database>(call: &Call, tx: &mut Tx<'_, DB>) -> Result<(), Error> {
-    if let Some(running) = tx.running().filter(|running| !running.deferred_locks.lock().is_empty()).cloned() {
-        Box::pin(snapshot_check(&running, call.guard.locks()).finish_deferred(tx.connection()?)).await?;
+    if let Some(running) = tx.running().filter(|running| !running.deferred.lock().locks.is_empty()).cloned() {
+        Box::pin(
+            snapshot_check(&running, call.guard.locks()).finish_deferred(tx.connection()?, call.guard.hold()),
+        )
+        .await?;
     }
     Ok(())
 }

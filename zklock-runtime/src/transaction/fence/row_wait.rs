@@ -32,6 +32,10 @@ impl RowWait {
     pub(crate) const AGAIN: Self = Self { limit: Duration::from_millis(5), was_locked: true };
 }
 
+/// How long a check that the call has not asked for waits for a locked row. This outlasts another call's
+/// unsuccessful attempt at the row.
+pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(250);
+
 /// The time that a lock had left before its call began to wait for fence rows or for a `once` key.
 pub(crate) struct TimeLeft {
     remaining: Option<Duration>,
@@ -87,6 +91,12 @@ pub trait RowLocks: Driver {
     /// Returns `false` if such a transaction is still open. This changes no data and no setting, and
     /// works inside and outside a transaction.
     fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
+
+    /// Does the same as [`are_free`](Self::are_free) with a brief wait. This causes no deadlock, even if a row's
+    /// owner is waiting for this transaction.
+    fn are_free_soon(connection: &mut Self::Connection, rows: &[&Row]) -> impl SqlFuture<bool> {
+        Self::are_free(connection, rows, BRIEF_WAIT)
+    }
 
     /// Does the same as [`are_free`](Self::are_free) for a shared lock, whose holders must not block each other.
     /// If the fence table is missing or inaccessible, the rows count as free.

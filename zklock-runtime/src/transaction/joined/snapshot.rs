@@ -22,7 +22,9 @@ use crate::{
     transaction::{
         PoolStates, Running, Tx, TxSpec,
         driver::{Database, Visibility},
-        failed, limits,
+        failed,
+        fence::row_wait::BRIEF_WAIT,
+        limits,
         own::commit::not_committed,
         pool::test_transaction::OuterConnection,
     },
@@ -85,34 +87,50 @@ impl<DB: Database> Check<'_, DB> {
     /// Leaves the fence rows of `hold` to [`Self::finish_deferred`].
     pub(crate) async fn defer(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
         if self.outer.may_read_stale_data() {
+            self.note_reads(connection, hold).await?;
             let since = tokio::select! {
                 biased;
                 since = DB::count_reads(connection, &self.outer.identity) => since.map_err(|error| failed(hold, error))?,
                 reason = limits::over(hold) => return Err(hold.error(reason)),
             };
-            self.outer.deferred_locks.lock().push((Arc::downgrade(hold), since));
+            let mut deferred = self.outer.deferred.lock();
+            deferred.locks.push(Arc::downgrade(hold));
+            deferred.since = since;
         }
         Ok(())
     }
 
-    /// Checks and advances the rows of the deferred locks. Returns an error if the transaction must not commit.
-    pub(crate) async fn finish_deferred(&self, connection: &mut DB::Connection) -> Result<(), Error> {
-        let deferred = std::mem::take(&mut *self.outer.deferred_locks.lock());
-        // All counters are read first, because the comparisons would raise them. A read after one lock also came
-        // after all earlier ones.
-        let (mut locks, mut is_read) = (Vec::new(), false);
-        for (hold, since) in deferred.into_iter().rev() {
+    /// Records whether the transaction has read since its last deferred lock. This runs for each new lock, because
+    /// the server remembers only its last 100 statements.
+    async fn note_reads(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
+        let since = self.outer.deferred.lock().since;
+        if let Some(since) = since
+            && has_read::<DB>(connection, hold, since).await?
+        {
+            let mut deferred = self.outer.deferred.lock();
+            deferred.before_last_read = deferred.locks.len();
+        }
+        Ok(())
+    }
+
+    /// Checks and advances the rows of the deferred locks. Returns an error if the transaction, whose own lock is
+    /// `owner`, must not commit.
+    pub(crate) async fn finish_deferred(
+        &self,
+        connection: &mut DB::Connection,
+        owner: &Arc<Hold>,
+    ) -> Result<(), Error> {
+        self.note_reads(connection, owner).await?;
+        let deferred = std::mem::take(&mut *self.outer.deferred.lock());
+        for (index, hold) in deferred.locks.iter().enumerate() {
             // A joined call that has failed has also released its lock.
             let Some(hold) = hold.upgrade().filter(|hold| hold.check().is_ok()) else { continue };
-            if let Some(since) = since.filter(|_| !is_read) {
-                is_read = has_read::<DB>(connection, &hold, since).await?;
-            }
-            locks.push((hold, is_read));
-        }
-        for (hold, is_read) in locks.into_iter().rev() {
             let after_the_body = |error| after_the_body(&hold, error);
-            if !is_read {
-                self.try_to_advance(connection, &hold).await.map_err(after_the_body)?;
+            if index >= deferred.before_last_read {
+                match self.try_to_advance(connection, &hold).await {
+                    Ok(_) | Err(Error::Busy { .. }) => {}
+                    Err(error) => return Err(after_the_body(error)),
+                }
             } else if let Visibility::Stale(_) =
                 self.compare_unfenced(connection, &hold).await.map_err(after_the_body)?
             {
@@ -147,7 +165,7 @@ impl<DB: Database> Check<'_, DB> {
     }
 
     /// Advances the fence rows of `hold` if that lock is exclusive. Returns `None` if the rows cannot be written,
-    /// which must not fail a call that has not asked for a fence.
+    /// which must not fail a call that has not asked for a fence. Returns `Error::Busy` if a row stays locked.
     async fn try_to_advance(
         &self,
         connection: &mut DB::Connection,
@@ -155,13 +173,12 @@ impl<DB: Database> Check<'_, DB> {
     ) -> Result<Option<Visibility>, Error> {
         let (outer, state) = (self.outer, self.states.of(self.outer.pool()));
         if hold.kind().is_shared() && hold.kind() != Kind::Permit(1)
-            || hold.parts().iter().any(|part| outer.began_under(part))
             || DB::is_read_only(&outer.identity)
             || state.is_fence_forbidden.load(Ordering::Relaxed)
         {
             return Ok(None);
         }
-        let error = match self.join(connection, hold, Access::Write).await {
+        let error = match self.advance_later_paths(connection, hold).await {
             Ok(visibility) => {
                 drop(state.sweep_if_due(outer.pool(), self.store));
                 return Ok(Some(visibility));
@@ -184,6 +201,25 @@ impl<DB: Database> Check<'_, DB> {
         }
     }
 
+    /// Advances the rows of the paths of `hold` that were locked after the transaction began.
+    async fn advance_later_paths(
+        &self,
+        connection: &mut DB::Connection,
+        hold: &Arc<Hold>,
+    ) -> Result<Visibility, Error> {
+        let mut holds: Vec<_> = hold.parts().iter().filter(|part| !self.outer.began_under(part)).collect();
+        if holds.len() == hold.parts().len() {
+            holds = vec![hold];
+        }
+        let mut visibility = Visibility::Current;
+        for hold in holds {
+            if let stale @ Visibility::Stale(_) = self.join(connection, hold, Access::WriteIfFree).await? {
+                visibility = stale;
+            }
+        }
+        Ok(visibility)
+    }
+
     /// Takes the steps of a joined call with an empty body.
     async fn join(
         &self,
@@ -191,13 +227,18 @@ impl<DB: Database> Check<'_, DB> {
         hold: &Arc<Hold>,
         access: Access,
     ) -> Result<Visibility, Error> {
-        let unfenced = access != Access::Write;
+        let unfenced = matches!(access, Access::ReadBeforeBody | Access::ReadBeforeCommit);
         let spec = TxSpec { isolation: None, unfenced, requires_new: false };
         let (connection, owner) =
             (OuterConnection::Given(connection), OuterOwner::Ours(self.outer.pool().clone()));
         let mut start = JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None).await?;
         if unfenced {
             start.read_rows(self.outer, access == Access::ReadBeforeCommit);
+        }
+        if access == Access::WriteIfFree && !start.are_rows_free_soon().await? {
+            let busy = Error::Busy { path: hold.path().clone(), waited: BRIEF_WAIT, holder: None };
+            start.give_up(&busy).await;
+            return Err(busy);
         }
         let mut joined = start.finish().await?;
         let visibility = joined.stale_since.take().map_or(Visibility::Current, Visibility::Stale);
@@ -209,6 +250,7 @@ impl<DB: Database> Check<'_, DB> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
     Write,
+    WriteIfFree,
     ReadBeforeBody,
     ReadBeforeCommit,
 }
@@ -218,9 +260,13 @@ fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
     match error {
         Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
         error @ Error::Fenced { .. } => not_committed(hold, error),
+        Error::Busy { .. } => not_committed(hold, OPEN_WRITER),
         error => error,
     }
 }
+
+const OPEN_WRITER: &str = "an earlier holder of an inner lock has not ended its transaction, so the data that the \
+    body read may be stale. Run the outer transaction again. A fenced inner call waits for such a holder";
 
 const HIDDEN_READ: &str = "the body may have read from a snapshot that is older than its lock. One of its \
     arguments can contain the connection of the outer transaction, which took its snapshot before another \

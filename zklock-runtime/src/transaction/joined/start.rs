@@ -173,6 +173,25 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         Ok(are_free)
     }
 
+    /// Returns `false` if one of the fence rows stays locked for more than a moment.
+    pub(crate) async fn are_rows_free_soon(&mut self) -> Result<bool, Error> {
+        if DB::LOCKS_GAPS && !self.has_rows {
+            return Ok(true);
+        }
+        let (hold, rows) = (self.joined.hold.clone(), self.all_rows());
+        let check = async {
+            match DB::are_free_soon(&mut self.joined.connection, &Vec::from_iter(&rows)).await {
+                Ok(are_free) => Ok(are_free),
+                Err(error) => self.recover(error).await.map(|()| true),
+            }
+        };
+        tokio::select! {
+            biased;
+            are_free = check => are_free,
+            reason = limits::over(&hold) => Err(hold.error(reason)),
+        }
+    }
+
     /// Waits for up to `limit` for the fence rows, after the call has given up its grant. Returns whether
     /// they are free.
     pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<bool, Error> {

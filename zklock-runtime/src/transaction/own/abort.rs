@@ -46,8 +46,7 @@ pub(crate) struct Running<DB: Database> {
     /// value is the connection's read counters at that moment. If they grow before the transaction
     /// ends, a query may have read outdated data.
     pub(crate) stale_since: OnceLock<ReadCounters>,
-    /// The inner locks whose fence rows are checked before COMMIT, with the read counters at their grants.
-    pub(crate) deferred_locks: Mutex<Vec<(std::sync::Weak<Hold>, Option<ReadCounters>)>>,
+    pub(crate) deferred: Mutex<Deferred>,
     /// The [`Hold::root_id`] of each lock that the call chain already held at BEGIN, or whose fence row a
     /// `requires_new` call has written since.
     earlier_locks: Mutex<Vec<u64>>,
@@ -55,6 +54,16 @@ pub(crate) struct Running<DB: Database> {
     holds_own_lock: bool,
     end: Mutex<End>,
     ended: Notify,
+}
+
+/// The inner locks whose fence rows are checked just before COMMIT.
+#[derive(Default)]
+pub(crate) struct Deferred {
+    pub(crate) locks: Vec<std::sync::Weak<Hold>>,
+    /// How many of `locks` were granted before the transaction's last read from its snapshot.
+    pub(crate) before_last_read: usize,
+    /// The connection's read counters at the latest grant.
+    pub(crate) since: Option<ReadCounters>,
 }
 
 #[derive(Default)]
@@ -107,7 +116,7 @@ impl<DB: Database> Running<DB> {
             others: rows.collect(),
             rows_with_stored_ids: OnceLock::new(),
             stale_since: OnceLock::new(),
-            deferred_locks: Mutex::default(),
+            deferred: Mutex::default(),
             earlier_locks: Mutex::default(),
             holds_own_lock,
             end: Mutex::default(),

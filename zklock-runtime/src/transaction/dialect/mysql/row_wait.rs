@@ -18,7 +18,7 @@ use crate::{
     transaction::fence::{
         Row,
         list::ROWS_PER_MESSAGE,
-        row_wait::{Creation, RowLocks},
+        row_wait::{BRIEF_WAIT, Creation, RowLocks},
     },
 };
 
@@ -33,6 +33,24 @@ impl RowLocks for MySql {
         limit: Duration,
     ) -> sqlx::Result<bool> {
         lock_all(connection, rows, Some(limit), Mode::Exclusive).await
+    }
+
+    /// `InnoDB` reports a deadlock as soon as a statement begins to wait, so this polls instead.
+    async fn are_free_soon(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<bool> {
+        for rows in rows.chunks(ROWS_PER_MESSAGE) {
+            let try_row = |row: &&Row| lock(NO_SNAPSHOT_CHECK, row, None, Mode::Exclusive, "1") + " NOWAIT";
+            let text = rows.iter().map(try_row).collect::<Vec<_>>().join("; ");
+            let mut pauses = 0..BRIEF_WAIT.as_millis() / 10;
+            while let Err(error) = message::send(connection, &text, &mut Vec::new()).await {
+                if !my::is_locked(&error) {
+                    return Err(error);
+                } else if pauses.next().is_none() {
+                    return Ok(false);
+                }
+                raw_sql("DO SLEEP(0.01)").execute(&mut *connection).await?;
+            }
+        }
+        Ok(true)
     }
 
     async fn await_writers(

@@ -4,18 +4,17 @@
 //! are based on that row. The fence row shows whether another holder has committed since the snapshot. If one
 //! has, the transaction's statistics show whether it has searched a table afterwards.
 
-use std::time::Duration;
-
 use sqlx::{PgConnection, Row as _, raw_sql};
 
 use super::row_wait::{self, RowState};
 use crate::transaction::{
     driver::{ReadCounters, Visibility},
-    fence::Row,
+    fence::{Row, row_wait::BRIEF_WAIT},
 };
 
 pub(super) async fn compare(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
-    if row_wait::wait(connection, rows, Duration::MAX).await? == RowState::Free {
+    // A longer wait is useless, because the snapshot would not include the commit of an open writer either.
+    if row_wait::wait(connection, rows, BRIEF_WAIT).await? == RowState::Free {
         return Ok(Visibility::Current);
     }
     Ok(Visibility::Stale(ReadCounters { selects: count_reads(connection).await?.unwrap_or(0), last: 0 }))
