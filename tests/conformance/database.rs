@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zklock::{
-    Error, Guard, Locks, LocksBuilder, LostReason,
+    Error, Guard, Locks, LocksBuilder,
     sqlx::{self, AssertSqlSafe, Connection, PgConnection, PgPool, Postgres as Db, postgres::PgPoolOptions},
     zk_lock,
 };

@@ -121,7 +121,7 @@ async fn the_runbook_finds_the_transaction_on_mysql() {
         (MySql::start().await.unwrap().expect("run scripts/install-mysql"), Site::new(Store::Sqlite).await);
     site.url = server.create_database("blocked").await.unwrap();
     block::<sqlx::MySql>(&site, DEADLINE, async |pool| {
-        follow_runbook!(pool, "-- MariaDB and MySQL", "KILL {}")
+        follow_runbook!(pool, "-- MariaDB and MySQL", "KILL {}");
     })
     .await;
 }
