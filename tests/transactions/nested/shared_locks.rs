@@ -8,6 +8,7 @@ use zklock::{
     zk_lock,
 };
 use zklock_fixtures::{Outcome, SOON, log, patient, soon, until};
+use zklock_testkit::MariaDb;
 
 use super::{Called, mariadb_url, postgres_url};
 
@@ -135,8 +136,8 @@ async fn unfenced(
 }
 
 /// Returns locks on a database in which `/audit` has a fence row.
-async fn audited() -> Outcome<(Locks, MySqlPool)> {
-    let pool = MySqlPool::connect(&mariadb_url().await?).await?;
+async fn audited(url: &str) -> Outcome<(Locks, MySqlPool)> {
+    let pool = MySqlPool::connect(url).await?;
     sqlx::raw_sql("CREATE TABLE settings (id int); CREATE TABLE audit (id int)").execute(&pool).await?;
     let locks = patient("memory:").pool(pool.clone()).await?;
     audit_separately(&locks).await?;
@@ -146,7 +147,7 @@ async fn audited() -> Outcome<(Locks, MySqlPool)> {
 #[tokio::test]
 async fn g02_the_check_of_an_unfenced_inner_lock_takes_no_snapshot() -> Outcome {
     for is_reader in [false, true] {
-        let (locks, pool) = audited().await?;
+        let (locks, pool) = audited(&mariadb_url().await?).await?;
         let body = async |tx: &mut MySqlConnection| {
             if is_reader { join_as_reader(&locks, tx).await } else { audit(&locks, tx).await }?;
             sqlx::raw_sql("INSERT INTO settings VALUES (1)").execute(&pool).await?;
@@ -160,7 +161,7 @@ async fn g02_the_check_of_an_unfenced_inner_lock_takes_no_snapshot() -> Outcome 
 
 #[tokio::test]
 async fn a_lock_that_an_unfenced_call_keeps_allows_a_separate_transaction() -> Outcome {
-    let (locks, _pool) = audited().await?;
+    let (locks, _pool) = audited(&mariadb_url().await?).await?;
     let body = async |tx: &mut MySqlConnection| {
         credit(&locks, "audit", tx).await?;
         audit_separately(&locks).await
@@ -170,7 +171,13 @@ async fn a_lock_that_an_unfenced_call_keeps_allows_a_separate_transaction() -> O
 
 #[tokio::test]
 async fn g02_an_unfenced_inner_lock_behind_an_open_writer_commits_only_without_a_read() -> Outcome {
-    let (locks, pool) = audited().await?;
+    let strict = MariaDb::builder().option("--innodb-rollback-on-timeout=ON").start().await?;
+    commit_behind_an_open_writer(&strict.create_database("strict").await?).await?;
+    commit_behind_an_open_writer(&mariadb_url().await?).await
+}
+
+async fn commit_behind_an_open_writer(url: &str) -> Outcome {
+    let (locks, pool) = audited(url).await?;
     let mut open = pool.begin().await?;
     locks.mutex("/audit").until_commit(&mut open).await?;
     soon("the commit", unfenced(&locks, async |tx| audit(&locks, tx).await)).await?;
@@ -181,7 +188,7 @@ async fn g02_an_unfenced_inner_lock_behind_an_open_writer_commits_only_without_a
 
 #[tokio::test]
 async fn many_locking_reads_under_an_outdated_snapshot_commit() -> Outcome {
-    let (locks, _pool) = audited().await?;
+    let (locks, _pool) = audited(&mariadb_url().await?).await?;
     let body = async |tx: &mut MySqlConnection| {
         sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
         audit_separately(&locks).await?;

@@ -92,7 +92,7 @@ pub trait RowLocks: Driver {
     /// works inside and outside a transaction.
     fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
 
-    /// Does the same as [`are_free`](Self::are_free) with a brief wait. This causes no deadlock, even if a row's
+    /// Does the same as [`are_free`](Self::are_free) with a brief wait. This tries to avoid a deadlock, even if a row's
     /// owner is waiting for this transaction.
     fn are_free_soon(connection: &mut Self::Connection, rows: &[&Row]) -> impl SqlFuture<bool> {
         Self::are_free(connection, rows, BRIEF_WAIT)

@@ -128,7 +128,11 @@ impl<DB: Database> Check<'_, DB> {
             let after_the_body = |error| after_the_body(&hold, error);
             if index >= deferred.before_last_read {
                 match self.try_to_advance(connection, &hold).await {
-                    Ok(_) | Err(Error::Busy { .. }) => {}
+                    Ok(_) => {}
+                    Err(Error::Busy { .. }) => {
+                        log!(warn: path = %hold.path(), "an unfenced inner lock commits while \
+                        an earlier holder's transaction is open, so updates can be lost; fence every writer")
+                    }
                     Err(error) => return Err(after_the_body(error)),
                 }
             } else if let Visibility::Stale(_) =

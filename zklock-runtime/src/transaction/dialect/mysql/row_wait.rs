@@ -37,6 +37,11 @@ impl RowLocks for MySql {
 
     /// `InnoDB` reports a deadlock as soon as a statement begins to wait, so this polls instead.
     async fn are_free_soon(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<bool> {
+        // With this setting, a failure of NOWAIT would roll back the whole transaction.
+        let read = format!("{MARKER}SELECT 1 FROM DUAL WHERE @@innodb_rollback_on_timeout LIMIT 1");
+        if !raw_sql(AssertSqlSafe(read)).fetch_all(&mut *connection).await?.is_empty() {
+            return Self::are_free(connection, rows, BRIEF_WAIT).await;
+        }
         for rows in rows.chunks(ROWS_PER_MESSAGE) {
             let try_row = |row: &&Row| lock(NO_SNAPSHOT_CHECK, row, None, Mode::Exclusive, "1") + " NOWAIT";
             let text = rows.iter().map(try_row).collect::<Vec<_>>().join("; ");
