@@ -5,12 +5,7 @@
 
 use std::time::Duration;
 
-use crate::{
-    background::clock::Tick,
-    error::Error,
-    handle::locks::Locks,
-    path::{LockPath, room},
-};
+use crate::{background::clock::Tick, error::Error, handle::locks::Locks, path::room};
 
 /// The `holder` of a path whose fence row is locked.
 pub(crate) const OPEN_TRANSACTION: &str = "an open transaction";
@@ -18,8 +13,9 @@ pub(crate) const OPEN_TRANSACTION: &str = "an open transaction";
 /// The time limit for reading the room. The call's `wait` is already over.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Returns the error for a call to which the store has named `holder`.
-pub(super) async fn error(locks: &Locks, path: LockPath, waited: Duration, holder: String) -> Error {
+/// Replaces the holder that the store has named in `error`, if an open transaction blocks the path.
+pub(super) async fn correct_holder(locks: &Locks, error: Error) -> Error {
+    let Error::Busy { path, waited, holder: Some(holder) } = error else { return error };
     let paths = path.clone().into();
     let key = room::key(&paths);
     if locks.waiting_rooms().start_busy_check(Tick::now()) {

@@ -328,21 +328,22 @@ async fn unless_interrupted<T>(
 }
 
 async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<Hold>, Error> {
-    let hold = match unless_interrupted(locks, grant, &mut waiter).await? {
-        #[cfg(feature = "sqlx")]
-        Err(Error::Busy { path, waited, holder: Some(holder) }) => {
-            drop(waiter);
-            return Err(Box::pin(busy::error(locks, path, waited, holder)).await);
+    // The second `await` stays outside this statement, whose temporaries would enlarge every waiter's future.
+    let error = match unless_interrupted(locks, grant, &mut waiter).await? {
+        Ok(hold) => {
+            // Skip a part that `turns` has re-entered, because the store's grant of that lock is already recorded.
+            for part in hold.parts().iter().filter(|part| !part.is_nested()) {
+                locks.reaper().watch(part);
+                locks.wait_graph().add_holder(part);
+            }
+            return Ok(hold);
         }
-        granted => granted?,
+        Err(error) => error,
     };
-    // Skip a part that `turns` has re-entered, because the store's grant of that lock is already recorded.
-    for part in hold.parts().iter().filter(|part| !part.is_nested()) {
-        locks.reaper().watch(part);
-        locks.wait_graph().add_holder(part);
-    }
     drop(waiter);
-    Ok(hold)
+    #[cfg(feature = "sqlx")]
+    let error = Box::pin(busy::correct_holder(locks, error)).await;
+    Err(error)
 }
 
 fn reenter(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc<Hold>, Error> {
