@@ -131,7 +131,7 @@ impl<DB: Database> Check<'_, DB> {
                     Ok(_) => {}
                     Err(Error::Busy { .. }) => {
                         log!(warn: path = %hold.path(), "an unfenced inner lock commits while \
-                        an earlier holder's transaction is open, so updates can be lost; fence every writer")
+                            an earlier holder's transaction is open, so updates can be lost; fence every writer");
                     }
                     Err(error) => return Err(after_the_body(error)),
                 }
