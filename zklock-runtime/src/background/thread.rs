@@ -12,6 +12,7 @@ use crate::{
         clock::{Clock, TestClock, Tick},
         timers::Timers,
     },
+    boxed::boxed,
     sync::Mutex,
 };
 
@@ -54,7 +55,7 @@ impl Background {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (timers, task) = Timers::new(Clock::System);
-        handle.spawn(task);
+        handle.spawn(boxed(task));
         let mut runtime = UnstartedRuntime(Some(runtime));
         thread::Builder::new().name("zklock".into()).spawn(move || {
             if let Some(runtime) = runtime.0.take() {
@@ -76,25 +77,25 @@ impl Background {
         let (alive, running) = watch::channel(());
         let handle = clock.runtime().clone();
         let (timers, task) = Timers::new(Clock::Test(clock.clone()));
-        handle.spawn(async move {
+        handle.spawn(boxed(async move {
             tokio::select! {
                 _ = stopped => {}
                 () = task => {}
             }
             drop(alive);
-        });
+        }));
         Self { handle, timers, stop: Mutex::new(Some(stop)), running }
     }
 
     /// Spawns `task`, and cancels it when the background thread stops.
     pub(crate) fn serve(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut running = self.running.clone();
-        self.handle.spawn(async move {
+        self.handle.spawn(boxed(async move {
             tokio::select! {
                 _ = running.changed() => {}
                 () = task => {}
             }
-        });
+        }));
     }
 
     pub(crate) fn clock(&self) -> &Clock {
@@ -117,10 +118,10 @@ impl Background {
     /// Runs the future `last`, and then stops the thread.
     pub(crate) fn stop_after(&self, last: impl Future<Output = ()> + Send + 'static) {
         if let Some(stop) = self.stop.lock().take() {
-            self.handle.spawn(async move {
+            self.handle.spawn(boxed(async move {
                 last.await;
                 drop(stop);
-            });
+            }));
         }
     }
 

@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::{Contender, Done, Hold, State, entry::StoreEntry};
 use crate::{
     background::{clock::Tick, thread::Background},
+    boxed::boxed,
     error::{Error, LostReason},
 };
 
@@ -81,14 +82,14 @@ impl Contender for DelayedEntry {
             return self.remove(&hold, done);
         }
         let runtime = self.background.handle().clone();
-        runtime.spawn(async move {
+        runtime.spawn(boxed(async move {
             tokio::select! {
                 () = self.background.sleep_until(self.until) => {}
                 () = self.lost.notified() => {}
                 _ = self.is_stopping.wait_for(|is_stopping| *is_stopping) => {}
             }
             self.remove(&hold, Done(None));
-        });
+        }));
         // Report the release now, so that the caller does not wait for the end of the period.
         drop(done);
     }

@@ -16,7 +16,6 @@
 use std::{
     borrow::Cow,
     mem::{self, ManuallyDrop},
-    pin::Pin,
     sync::Arc,
 };
 
@@ -26,7 +25,9 @@ use self::{
     joined::{Joined, conflict, stale_read},
     own::{commit, rollback, transaction::OwnTransaction},
 };
+pub(crate) use crate::boxed::BoxFuture;
 use crate::{
+    boxed::boxed,
     error::{Cause, Error},
     hold::Hold,
 };
@@ -114,8 +115,6 @@ pub const fn once_table_sql<DB: Database>() -> &'static str {
 pub const fn begin_function_sql() -> &'static str {
     dialect::BEGIN_FUNCTION
 }
-
-pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The options of `transactional(..)`, which the macro emits as a constant.
 #[derive(Clone, Copy, Debug)]
@@ -247,7 +246,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
             Inner::Own(session) => {
                 let session = session.as_mut()?;
                 let (since, hold) = (*session.running().stale_since.get()?, session.hold().clone());
-                Box::pin(stale_read::stale_read_error::<DB>(session.connection().ok()?, &hold, since)).await
+                boxed(stale_read::stale_read_error::<DB>(session.connection().ok()?, &hold, since)).await
             }
             Inner::Joined(joined) => joined.stale_read_error().await,
         }

@@ -20,6 +20,7 @@ use std::{fmt, future::poll_fn, sync::Arc, time::Duration};
 use self::waiter::Waiter;
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     call::{
         chain::{self, Chain},
         nested_wait::{self, Wait},
@@ -342,7 +343,7 @@ async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<
     };
     drop(waiter);
     #[cfg(feature = "sqlx")]
-    let error = Box::pin(busy::correct_holder(locks, error)).await;
+    let error = boxed(busy::correct_holder(locks, error)).await;
     Err(error)
 }
 

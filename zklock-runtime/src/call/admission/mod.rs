@@ -24,6 +24,7 @@ pub(crate) use self::deadline::Deadline;
 use self::steps::Steps;
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     call::acquire::LockRequest,
     call::acquire::busy::OPEN_TRANSACTION,
     error::Error,
@@ -133,7 +134,7 @@ impl Admission {
             }
             let Step::Attempt(wait) = steps.current() else {
                 is_waiter = true;
-                Box::pin(wait_or_watch(&mut steps, route)).await?;
+                boxed(wait_or_watch(&mut steps, route)).await?;
                 continue;
             };
             let attempted = match steps.grant() {

@@ -10,6 +10,7 @@ use std::{
 
 use crate::{
     background::clock::{Clock, Tick},
+    boxed::boxed,
     call::acquire::LockRequest,
     handle::waiting_room::EARLY_CHECK,
     hold::Hold,
@@ -45,7 +46,7 @@ pub(crate) async fn first_grant<T>(request: &LockRequest, granting: impl Future<
         let (locks, key) = (&request.locks, key(request));
         locks.background().sleep_until(Tick::now() + EARLY_CHECK).await;
         if locks.waiting_rooms().start_early_check(key, Tick::now()) {
-            Box::pin(refresh(request, Tick::now() + READ_TIMEOUT)).await;
+            boxed(refresh(request, Tick::now() + READ_TIMEOUT)).await;
         }
     };
     tokio::select! {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 pub(crate) use self::requests::{Moment, watch_requests};
 use super::chain::{Frame, borrowers::SnapshotCheck};
 use crate::{
+    boxed::boxed,
     error::Error,
     handle::locks::Locks,
     hold::Certainty,
@@ -43,7 +44,7 @@ pub(crate) async fn watch_snapshot<DB: Database>(
         frame.with_borrower(id, |own| (own.snapshot != SnapshotCheck::Settled).then(|| own.kept.clone()))
     {
         frame.clear_just_granted();
-        Box::pin(snapshot_check(&outer, locks).before_body(connection, hold, &kept)).await?;
+        boxed(snapshot_check(&outer, locks).before_body(connection, hold, &kept)).await?;
         frame.with_borrower(id, |own| own.snapshot = SnapshotCheck::Settled);
     }
     Ok(())

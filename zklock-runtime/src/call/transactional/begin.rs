@@ -8,6 +8,7 @@ use super::{
     own::begin_own,
 };
 use crate::{
+    boxed::boxed,
     call::{granted::Call, route::Route},
     error::Error,
     transaction::{Database, Once, Origin, Tx, TxSpec},
@@ -35,14 +36,14 @@ pub(crate) async fn begin<'a, DB: Database>(
             if matches!(begun, Err(Error::Busy { .. }))
                 && let Some(once) = once
             {
-                let record = Box::pin(look_up(call.guard.locks(), pool, once.clone())).await;
+                let record = boxed(look_up(call.guard.locks(), pool, once.clone())).await;
                 call.repeats = record.map(|record| Box::new((once, record)));
             }
             begun
         }
         Route::Join(outer) => {
-            Box::pin(join(call, spec, outer.await?, once)).await.map_err(Error::in_callers_transaction)
+            boxed(join(call, spec, outer.await?, once)).await.map_err(Error::in_callers_transaction)
         }
-        Route::Test(test_transaction) => Box::pin(begin_in_test(call, spec, test_transaction, once)).await,
+        Route::Test(test_transaction) => boxed(begin_in_test(call, spec, test_transaction, once)).await,
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{after_commit, once::set_replayed, step::Step, verdict::End};
 use crate::{
+    boxed::boxed,
     call::{chain::OpenTransaction, granted::Call, snapshot::snapshot_check},
     error::{Cause, Error},
     handle::guard::Guard,
@@ -25,10 +26,10 @@ pub(super) async fn finish<DB: Database>(
     }
     // The rarer paths are boxed, to keep their size out of every call's future.
     match end {
-        Ok(End::Commit) if tx.is_joined() => Box::pin(commit_joined(call, tx)).await,
+        Ok(End::Commit) if tx.is_joined() => boxed(commit_joined(call, tx)).await,
         Ok(End::Commit) => commit(call, tx).await,
-        Ok(end) => Box::pin(roll_back(call, tx, Ok(()), end)).await,
-        Err(error) => Box::pin(roll_back(call, tx, Err(error), End::RollBack)).await,
+        Ok(end) => boxed(roll_back(call, tx, Ok(()), end)).await,
+        Err(error) => boxed(roll_back(call, tx, Err(error), End::RollBack)).await,
     }
 }
 
@@ -166,13 +167,13 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let refused = if let Err(error) = check_snapshot(&call, &mut tx, open.as_ref()).await {
         Some(error)
     } else if tx.has_stale_snapshot()
-        && let Some(error) = Box::pin(tx.stale_read_error()).await
+        && let Some(error) = boxed(tx.stale_read_error()).await
     {
         Some(error)
     } else if let Err(error) = check_deferred_locks(&call, &mut tx).await {
         Some(error)
     } else if hold.is_disconnected() || joined.clone().any(|hold| hold.is_disconnected()) {
-        Box::pin(transaction::reconnected(hold, call.guard.locks().background())).await.err()
+        boxed(transaction::reconnected(hold, call.guard.locks().background())).await.err()
     } else {
         None
     };
@@ -218,7 +219,7 @@ async fn check_snapshot<DB: Database>(
         && let Some(running) = tx.running().filter(|running| running.may_read_stale_data()).cloned()
     {
         let check = snapshot_check(&running, call.guard.locks());
-        Box::pin(check.before_commit(tx, open.unchecked_locks())).await?;
+        boxed(check.before_commit(tx, open.unchecked_locks())).await?;
     }
     Ok(())
 }

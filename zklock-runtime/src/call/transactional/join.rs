@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     call::{
         admission::{Attempted, Attempts, FirstGrant, Reply},
         granted::Call,
@@ -64,7 +65,7 @@ pub(super) async fn join<'a, DB: Database>(
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
     if let Some(running) = running {
         let check = snapshot_check(&running, call.guard.locks());
-        Box::pin(check.defer(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
+        boxed(check.defer(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
     }
     if let Some(pool) = &pool {
         let state = call.guard.locks().databases().pool_states().of(pool);

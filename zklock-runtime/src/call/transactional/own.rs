@@ -13,6 +13,7 @@ use super::{
     nesting::{check_nesting, explain_exhausted_pool, nesting_error},
 };
 use crate::{
+    boxed::boxed,
     call::{
         admission::{Attempted, Attempts, FirstGrant, Reply},
         granted::Call,
@@ -121,7 +122,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                 once: self.once.cloned(),
                 row_wait: wait.filter(|_| self.waits_for_rows() || self.once.is_some()),
             };
-            match Box::pin(begin.on(connected)).await {
+            match boxed(begin.on(connected)).await {
                 Err(Error::Busy { holder: None, .. }) => return Ok(Attempted::Blocked),
                 Err(Error::Busy { .. }) => return Ok(Attempted::KeyInUse),
                 result => self.tx = Some(result.map_err(before_the_body)?),

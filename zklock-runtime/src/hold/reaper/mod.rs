@@ -25,6 +25,7 @@ use crate::{
         clock::{Clock, Tick},
         thread::Background,
     },
+    boxed::boxed,
     error::LostReason,
     hold::{Hold, Overseer, State},
     observe::log,
@@ -278,7 +279,7 @@ impl Reaper {
             None => force_release(hold),
             Some(transaction) => {
                 let hold = hold.clone();
-                self.background.spawn(async move {
+                self.background.spawn(boxed(async move {
                     // The transaction has already logged why the abort failed. The failure is an
                     // error only if the user's function may still use the transaction.
                     if let Err(error) = transaction.stop().await
@@ -290,7 +291,7 @@ impl Reaper {
                             times it out");
                     }
                     force_release(&hold);
-                });
+                }));
             }
         }
     }

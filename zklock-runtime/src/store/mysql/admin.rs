@@ -22,6 +22,7 @@ use super::{
     statements::{Hex, PROBE, SETTINGS},
 };
 use crate::{
+    boxed::outlined,
     error::{Error, code::my},
     path::LockPath,
     store::{
@@ -162,7 +163,7 @@ impl MySql {
     /// Opens a connection to the database of the lock tables. Each statement on it is a transaction
     /// of its own.
     async fn connect_admin(&self) -> sqlx::Result<MySqlConnection> {
-        let mut login = self.options.quiet().connect().await?;
+        let mut login = outlined(self.options.quiet().connect()).await?;
         let mut connection = self.follow_pool(&mut login).await?.unwrap_or(login);
         // At READ COMMITTED, a locking read takes no gap locks, which would block inserts.
         let text = format!(

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::{MySql, TABLES, grants, statements, uuid};
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::{Cause, Error, code::my},
     store::{
         queue::server::{Connecting, Purpose, Server},
@@ -93,7 +94,7 @@ impl MySql {
     /// Opens a connection without running the pool's `after_connect` hook. `asked` is the time when
     /// the attempt began, and is used in the error.
     pub(super) async fn log_in(&self, asked: Tick) -> Result<MySqlConnection, Error> {
-        self.options.quiet().connect().await.map_err(|error| match my::number(&error) {
+        outlined(self.options.quiet().connect()).await.map_err(|error| match my::number(&error) {
             _ if my::is_login_rejected(&error) => self.refused(&error),
             // The server requires TLS.
             Some(my::TLS_REQUIRED) => {

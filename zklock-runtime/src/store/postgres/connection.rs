@@ -18,7 +18,7 @@ use super::{
     signal::{Delivery, Signal},
     statements, uuid,
 };
-use crate::{background::clock::Tick, error::code::pg, observe::log};
+use crate::{background::clock::Tick, boxed::outlined, error::code::pg, observe::log};
 
 /// The dedicated connection, which also receives the notifications for this session.
 pub(super) struct Connection {
@@ -62,7 +62,7 @@ impl Postgres {
         // 500 ms, connect directly as well to learn the real error.
         let why = async {
             sleep(Duration::from_millis(500)).await;
-            match self.options.quiet().connect().await {
+            match outlined(self.options.quiet().connect()).await {
                 Ok(connection) => {
                     drop(connection);
                     std::future::pending().await
@@ -71,7 +71,7 @@ impl Postgres {
             }
         };
         let mut listener = tokio::select! {
-            listener = PgListener::connect_with(&pool) => listener?,
+            listener = outlined(PgListener::connect_with(&pool)) => listener?,
             error = why => return Err(error),
         };
         listener.ignore_pool_close_event(true);
@@ -121,7 +121,7 @@ impl Connection {
         let begin = self.settings()
             + "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 10000; \
                SET LOCAL idle_in_transaction_session_timeout = 60000; SET LOCAL jit = off";
-        let connection = self.listener.acquire().await?;
+        let connection = outlined(self.listener.acquire()).await?;
         let delivery = match raw_sql(AssertSqlSafe(begin)).execute(&mut *connection).await {
             Ok(_) => Signal::Terminate.send(connection, pid, condition).await,
             Err(error) => Err(error),

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::{Postgres, TABLES, connection::Connection, statements};
 use crate::{
+    boxed::boxed,
     error::{
         Cause, Error,
         code::{code, pg},
@@ -135,14 +136,14 @@ impl Postgres {
     pub(super) async fn locate(&self, connection: &mut Connection) -> sqlx::Result<()> {
         match self.choice.get() {
             None => self.choose(connection).await,
-            Some(Choice::Login) => connection.take_inventory().await,
+            Some(Choice::Login) => boxed(connection.take_inventory()).await,
             Some(Choice::Hook { schema }) => {
                 connection.place =
-                    self.place_of_pool().await?.map(|of_pool| of_pool.settings).unwrap_or_default();
-                connection.take_inventory().await?;
+                    boxed(self.place_of_pool()).await?.map(|of_pool| of_pool.settings).unwrap_or_default();
+                boxed(connection.take_inventory()).await?;
                 if connection.inventory.schema.as_ref() != Some(schema) {
                     connection.place = format!("{}SET LOCAL search_path = {schema}; ", connection.place);
-                    connection.take_inventory().await?;
+                    boxed(connection.take_inventory()).await?;
                 }
                 Ok(())
             }
@@ -150,17 +151,17 @@ impl Postgres {
     }
 
     async fn choose(&self, connection: &mut Connection) -> sqlx::Result<()> {
-        connection.take_inventory().await?;
+        boxed(connection.take_inventory()).await?;
         if connection.inventory.schema.is_some() && connection.inventory.grants.is_none() {
             return Ok(());
         }
-        let Some(of_pool) = self.place_of_pool().await? else { return Ok(()) };
+        let Some(of_pool) = boxed(self.place_of_pool()).await? else { return Ok(()) };
         if of_pool.settings == Place::read(&connection.run(format!("{BEGIN}{PLACE}")).await?)?.settings {
             return Ok(());
         }
         let of_login = std::mem::take(&mut connection.inventory);
         connection.place = of_pool.settings;
-        connection.take_inventory().await?;
+        boxed(connection.take_inventory()).await?;
         if !of_login.may_create {
             return Ok(());
         }
@@ -246,7 +247,7 @@ impl Postgres {
             if is_first {
                 connection.create_companions().await?;
             }
-            connection.take_inventory().await
+            boxed(connection.take_inventory()).await
         };
         created.await.map_err(|error| match code(&error).as_deref() {
             Some(pg::INSUFFICIENT_PRIVILEGE | pg::UNKNOWN_SCHEMA) => {
@@ -276,7 +277,7 @@ impl Postgres {
                 taken; grant the role DELETE on `zklock_session`");
         }
         if connection.place.is_empty()
-            && let Ok(Ok(Some(of_pool))) = timeout(WARNING_TIMEOUT, self.place_of_pool()).await
+            && let Ok(Ok(Some(of_pool))) = timeout(WARNING_TIMEOUT, boxed(self.place_of_pool())).await
             && of_pool.schema != *schema
         {
             log!(warn: schema, "the pool's `after_connect` hook hides the lock tables in this schema from \

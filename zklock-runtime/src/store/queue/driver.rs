@@ -14,7 +14,9 @@ use super::{
     session::{OwnSession, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
-use crate::{background::clock::Tick, backoff::Backoff, error::Error, observe::log, store::QueueEntry};
+use crate::{
+    background::clock::Tick, backoff::Backoff, boxed::outlined, error::Error, observe::log, store::QueueEntry,
+};
 
 /// This process regularly compares its queue entries with those on the server, one page at a time.
 /// This is the pause between two pages.
@@ -144,7 +146,7 @@ impl<S: Server> Driver<S> {
                     return;
                 }
                 if let Ok((mut connection, _)) =
-                    self.server.connect(connecting(Purpose::Background, session_timeout)).await
+                    outlined(self.server.connect(connecting(Purpose::Background, session_timeout))).await
                 {
                     let _ = self.close(&mut connection, session.id).await;
                 }

@@ -54,6 +54,7 @@ use self::{
 use super::{BoxFuture, Deletes, Granting, QueueEntry, Request, Store, admin::AdminStore};
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
+    boxed::{boxed, outlined},
     error::Error,
     hold::{Hold, reaper::Reaper},
     kind::Kind,
@@ -102,7 +103,7 @@ impl QueueStore {
         let asked = server.clone();
         // Connect on the background thread, because a connection stops working when the runtime
         // that created it shuts down.
-        background.handle().spawn(async move {
+        background.handle().spawn(boxed(async move {
             let (session, connection) = match OwnSession::start(&*server, &settings).await {
                 Ok(started) => started,
                 Err(error) => return drop(started.send(Err(error))),
@@ -117,7 +118,7 @@ impl QueueStore {
             }
             Driver::new(server, shared, lease, connect_timeout).run(session, connection).await;
             drop(alive);
-        });
+        }));
         let shared = opened.await.unwrap_or(Err(Error::Closed))?;
         Ok(Self {
             shared,
@@ -181,7 +182,7 @@ impl QueueStore {
 #[cfg(feature = "sqlx")]
 async fn in_use<S: Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
     let connecting = session::connecting(server::Purpose::Background, session_timeout);
-    let (mut connection, ensemble) = server.connect(connecting).await.ok()?;
+    let (mut connection, ensemble) = outlined(server.connect(connecting)).await.ok()?;
     Some(super::InUse { ensemble, paths: server.paths(&mut connection).await?, tokens_from: None })
 }
 

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
+    boxed::{boxed, outlined},
     error::{Error, LostReason},
     observe::log,
     token::Ensemble,
@@ -54,7 +55,7 @@ impl<S: Server> Driver<S> {
             let asked = Tick::now();
             let attempt = async {
                 let (connection, ensemble) =
-                    self.server.connect(connecting(purpose, self.session_timeout)).await?;
+                    outlined(self.server.connect(connecting(purpose, self.session_timeout))).await?;
                 self.switch_to(session, connection, ensemble).await
             };
             let error = match timeout(limit, attempt).await {
@@ -229,12 +230,12 @@ impl<S: Server> Renewal<S> {
         (self.due, self.requested_for) = (Tick::NEVER, unfit);
         let server = server.clone();
         self.attempt = JoinSet::new();
-        self.attempt.spawn(async move {
-            let connect = server.connect(connecting(Purpose::Background, session_timeout));
+        self.attempt.spawn(boxed(async move {
+            let connect = outlined(server.connect(connecting(Purpose::Background, session_timeout)));
             let silent =
                 || Error::Unavailable { servers: server.address(), waited: connect_timeout, source: None };
             timeout(connect_timeout, connect).await.unwrap_or_else(|_| Err(silent()))
-        });
+        }));
     }
 
     /// Waits for the result of the attempt in progress, if there is one. This method is cancel safe.

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::{Cause, Error},
     hold::Lease,
     token::Ensemble,
@@ -37,8 +38,10 @@ impl OwnSession {
         let silent =
             |_| Error::Unavailable { servers: server.address(), waited: asked.elapsed(), source: None };
         let connect = async {
-            let (mut connection, ensemble) =
-                server.connect(Connecting { is_idle, ..connecting(Purpose::Start, session_timeout) }).await?;
+            let (mut connection, ensemble) = outlined(
+                server.connect(Connecting { is_idle, ..connecting(Purpose::Start, session_timeout) }),
+            )
+            .await?;
             let found = server.survey(&mut connection).await.map_err(|error| convert_error(error, server))?;
             Ok::<_, Error>((connection, ensemble, found))
         };

@@ -4,6 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use sqlx::{ConnectOptions, Pool};
 
+use crate::boxed::outlined;
+
 /// The source of the options for connecting to the database that stores the locks.
 pub(in crate::store) enum Options<DB: sqlx::Database> {
     Own(Arc<<DB::Connection as sqlx::Connection>::Options>),
@@ -48,6 +50,6 @@ impl<DB: sqlx::Database> Options<DB> {
         let options = pool.options().clone().min_connections(0).max_connections(1);
         let options = options.max_lifetime(None).idle_timeout(None).acquire_timeout(Duration::from_secs(10));
         let temporary = options.connect_lazy_with(self.quiet());
-        Ok(Some(temporary.acquire().await?.detach()))
+        Ok(Some(outlined(temporary.acquire()).await?.detach()))
     }
 }

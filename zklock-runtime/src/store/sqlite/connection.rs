@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::code::sqlite,
     token::{Ensemble, FencingToken},
 };
@@ -68,7 +69,7 @@ impl Connection {
             // for this task to read the rows.
             .row_buffer_size(1_000_000)
             .disable_statement_logging();
-        let connection = options.connect().await?;
+        let connection = outlined(options.connect()).await?;
         if let Some(file) = file.filter(|_| is_new)
             && let Ok(data) = fs::metadata(data.get_filename())
             && !data.permissions().readonly()
@@ -219,7 +220,7 @@ fn copy_access(data: &fs::Metadata, file: &Path) -> io::Result<()> {
 /// Returns `None` if there is no such row or the table cannot be read.
 async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
     let options = data.clone().read_only(true).create_if_missing(false);
-    let mut connection = options.connect().await.ok()?;
+    let mut connection = outlined(options.connect()).await.ok()?;
     let row = query(
         "SELECT ensemble, (SELECT max(token) FROM zklock_fence a WHERE a.ensemble = f.ensemble) \
          FROM zklock_fence f WHERE substr(path, 1, $1) <> $2 AND token <> $3 ORDER BY updated_at DESC LIMIT 1",

@@ -22,6 +22,7 @@ use super::{dry_run, session::ensemble};
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 use crate::{
+    boxed::boxed,
     error::Error,
     path::LockPath,
     store::admin::{
@@ -102,7 +103,7 @@ impl ZooKeeperAdmin {
         let config = &self.0;
         let io = Io::start(&Handle::current())
             .map_err(|error| Error::config(format!("cannot start a thread: {error}")))?;
-        let connection = connect::connect_for_request(config, &io.tasks).await?;
+        let connection = boxed(connect::connect_for_request(config, &io.tasks)).await?;
         let (client, handle) = (zk::Client::clone(&connection), connection.handle.clone());
         drop(connection);
         let result = match Tree::enter(config, client).await {

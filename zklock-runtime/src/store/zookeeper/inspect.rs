@@ -14,7 +14,7 @@ use super::{
     session::{Session, read_limiter::Holder},
     shared::{entries, permits},
 };
-use crate::{kind::Kind, path::LockPath, store::QueueEntry};
+use crate::{boxed::outlined, kind::Kind, path::LockPath, store::QueueEntry};
 
 /// The maximum number of queue nodes to read. Operators mainly care about the front of a queue.
 const MOST: usize = 1000;
@@ -24,7 +24,7 @@ pub(crate) async fn queue_of(
     session: &Arc<Session>,
     path: &LockPath,
 ) -> Result<Vec<QueueEntry>, AttemptError> {
-    read(session, path, MOST).await
+    outlined(read(session, path, MOST)).await
 }
 
 /// Returns the name that the holder of `path` wrote into its node. Concurrent callers share one
@@ -45,7 +45,7 @@ pub(crate) async fn holder_of(session: &Arc<Session>, path: &LockPath) -> Holder
 }
 
 async fn first_of(session: &Arc<Session>, path: &LockPath) -> Holder {
-    let holder = read(session, path, 1).await.ok()?.into_iter().next()?;
+    let holder = outlined(read(session, path, 1)).await.ok()?.into_iter().next()?;
     match (holder.identity, holder.function) {
         (Some(identity), Some(function)) => Some(format!("{identity} in {function}")),
         (identity, _) => identity,

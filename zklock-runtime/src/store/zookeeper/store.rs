@@ -22,6 +22,7 @@ use crate::{
         thread::{Background, sleep_until},
     },
     backoff::Backoff,
+    boxed::{boxed, outlined},
     error::Error,
     hold::Hold,
     path::LockPath,
@@ -63,7 +64,7 @@ impl ZooKeeper {
             ensemble_check::check_at_connect(&first, wait_until).await?;
             let (current, receiver) = watch::channel(Current::Live(first.clone()));
             let tasks = io.tasks.clone();
-            handle.spawn(supervisor::supervise(opening, first, io, current, closed));
+            handle.spawn(boxed(supervisor::supervise(opening, first, io, current, closed)));
             Ok((tasks, receiver))
         })
         .await?;
@@ -133,7 +134,7 @@ impl ZooKeeper {
 
     #[cfg(feature = "sqlx")]
     pub(super) fn inspect_front(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
-        self.briefly(path, |session, path| async move { inspect::read(&session, &path, 1).await })
+        self.briefly(path, |session, path| async move { outlined(inspect::read(&session, &path, 1)).await })
     }
 
     pub(super) fn close(&self) -> BoxFuture<()> {
@@ -171,13 +172,13 @@ async fn open(config: &Arc<Config>, io: &Io, last: &mut Option<Error>) -> Result
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
     loop {
         let started = Tick::now();
-        let error = match Session::open(config, &io.tasks).await {
+        let error = match outlined(Session::open(config, &io.tasks)).await {
             Err(error @ Error::Unavailable { .. }) => error,
             opened => return opened,
         };
         // The deadline may pass during the probe, so keep an error before it begins.
         last.get_or_insert_with(|| error.clone());
-        match probe::explain(config, started, error).await {
+        match outlined(probe::explain(config, started, error)).await {
             error @ Error::Unavailable { .. } if error.is_retryable() => *last = Some(error),
             error => return Err(error),
         }
@@ -198,10 +199,10 @@ where
         // No value is ever sent. This returns when the sender is dropped.
         let _ = gone.await;
     }));
-    background.handle().spawn(async move {
+    background.handle().spawn(boxed(async move {
         // If the caller has gone, the result is dropped here, which releases any lock in it.
         let _ = answer.send(task.await);
-    });
+    }));
     let answer = answered.await;
     drop(here);
     // The sender is dropped without a reply only if the background thread has stopped.

@@ -53,6 +53,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     hold::Hold,
     token::{Ensemble, FencingToken},
 };
@@ -123,7 +124,7 @@ impl PoolState {
         if !self.common.migrates || self.tables.are_located() {
             return;
         }
-        let Ok(mut connection) = pool.connect_options().connect().await else { return };
+        let Ok(mut connection) = outlined(pool.connect_options().connect()).await else { return };
         let is_there = match DB::read_row(&mut connection, TABLE, "").await {
             Err(error) if DB::is_missing_table(&error) => {
                 matches!(create_table::<DB>(&mut connection, Table::Fence, TABLE).await, Ok(Created::Yes))

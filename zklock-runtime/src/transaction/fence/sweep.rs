@@ -14,6 +14,7 @@ use sqlx::Pool;
 use super::{BATCH, CLOSED, Old, Row, floor};
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     store::{InUse, Store},
     token::Ensemble,
     transaction::{
@@ -73,7 +74,7 @@ impl PoolState {
             }
         };
         let runtime = tokio::runtime::Handle::try_current().ok()?;
-        Some(runtime.spawn(async { tokio::time::timeout(EVERY, sweep).await.unwrap_or_default() }))
+        Some(runtime.spawn(boxed(async { tokio::time::timeout(EVERY, sweep).await.unwrap_or_default() })))
     }
 
     fn claim_fence_sweep(&self, now: Tick) -> bool {

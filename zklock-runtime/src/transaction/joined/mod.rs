@@ -39,6 +39,7 @@ use super::{
     },
 };
 use crate::{
+    boxed::boxed,
     error::{Cause, Error},
     hold::Hold,
     observe::log,
@@ -181,13 +182,13 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
-        let mut stale_since = self.advance_one(first, table.clone()).await?.then_some(first);
+        let mut stale_since = boxed(self.advance_one(first, table.clone())).await?.then_some(first);
         let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
         let rows: Vec<_> = rows.iter().collect();
         let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;
         for index in remaining.map_err(|error| self.to_error(error))? {
             let part = &others[index];
-            if self.advance_one(part, table.clone()).await? {
+            if boxed(self.advance_one(part, table.clone())).await? {
                 stale_since = Some(part);
             }
         }
@@ -196,7 +197,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
             // compares the connection's read counters before and after the user's function. Call
             // `advance_one` again to record the counters now. This leaves out zklock's own reads
             // for the other paths.
-            self.advance_one(part, table).await?;
+            boxed(self.advance_one(part, table)).await?;
         }
         Ok(())
     }

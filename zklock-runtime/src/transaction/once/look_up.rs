@@ -11,12 +11,15 @@ use sqlx::Pool;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{Once, Record, UNFINISHED, in_flight::InFlight};
-use crate::transaction::{
-    OuterOwner, PoolStates, connection_id,
-    driver::Database,
-    pool::{
-        second_connection::{self, IfPoolIsFull},
-        tables::{Needs, ONCE_TABLE},
+use crate::{
+    boxed::{boxed, outlined},
+    transaction::{
+        OuterOwner, PoolStates, connection_id,
+        driver::Database,
+        pool::{
+            second_connection::{self, IfPoolIsFull},
+            tables::{Needs, ONCE_TABLE},
+        },
     },
 };
 
@@ -34,8 +37,8 @@ pub(crate) async fn finished_record<DB: Database>(
     let state = states.of(&pool);
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
-    let task = Handle::try_current().ok()?.spawn(async move {
-        let mut connection = timeout(STEP_TIMEOUT, pool.acquire()).await.ok()?.ok()?;
+    let task = Handle::try_current().ok()?.spawn(boxed(async move {
+        let mut connection = timeout(STEP_TIMEOUT, outlined(pool.acquire())).await.ok()?.ok()?;
         let read = async {
             let names =
                 state.tables.locate::<DB>(&mut *connection, Needs { fence: false, once: true }).await?;
@@ -51,7 +54,7 @@ pub(crate) async fn finished_record<DB: Database>(
             connection.close_on_drop();
         }
         None
-    });
+    }));
     timeout(time_limit, task).await.ok()?.ok()?.filter(is_finished::<DB>)
 }
 

@@ -9,6 +9,7 @@ use sqlx::Pool;
 
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     transaction::{
         driver::Database,
         pool::{
@@ -32,12 +33,12 @@ impl PoolState {
             && self.claim_once_sweep(Tick::now())
         {
             let (pool, table, owner) = (pool.clone(), table.clone(), Arc::downgrade(self));
-            drop(runtime.spawn(async move {
+            drop(runtime.spawn(boxed(async move {
                 if let Err(error) = clean_up(&pool, &table, &owner).await {
                     tracing::debug!(target: "zklock", %error, "could not delete expired `once` records; the \
                                                                next sweep will try again");
                 }
-            }));
+            })));
         }
     }
 

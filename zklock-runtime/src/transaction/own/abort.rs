@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use crate::{
     background::thread::Background,
+    boxed::boxed,
     error::{Cause, Error, code::is_outage},
     hold::{Hold, Stop},
     path::LockPath,
@@ -228,13 +229,13 @@ impl<DB: Database> Running<DB> {
             end.forced = true;
         }
         let running = self.clone();
-        let task = self.background.handle().spawn(async move {
+        let task = self.background.handle().spawn(boxed(async move {
             let options = running.options();
             let cancel = DB::cancel(&options, &running.identity);
             // Ignore the result. The caller sees on the transaction's own connection whether the
             // statement has stopped.
             drop(tokio::time::timeout(CANCEL_TIMEOUT, cancel).await);
-        });
+        }));
         let _ = task.await;
     }
 
@@ -253,7 +254,7 @@ impl<DB: Database> Running<DB> {
             end.forced.then(|| {
                 DB::interrupt(&self.identity);
                 let running = self.clone();
-                self.background.handle().spawn(async move {
+                self.background.handle().spawn(boxed(async move {
                     let options = running.options();
                     let stop = DB::stop(&options, &running.identity, running.row.as_ref());
                     let stopped = tokio::time::timeout(STOP_TIMEOUT, stop).await;
@@ -271,7 +272,7 @@ impl<DB: Database> Running<DB> {
                         Ok(Err(error)) => Err(Cause::new(error)),
                         Err(_) => Err(Cause::new("timed out while aborting the transaction")),
                     }
-                })
+                }))
             })
         };
         let running = self.clone();

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     background::{clock::Tick, thread::Background},
+    boxed::boxed,
     error::{
         Cause, Error, LostReason,
         code::{is_read_only_transaction, pg},
@@ -91,7 +92,7 @@ impl<DB: Database> Tx<'_, DB> {
     ) -> Result<(), Error> {
         let Inner::Own(session) = &mut *self.inner else {
             self.commit().await?;
-            tokio::spawn(work);
+            tokio::spawn(boxed(work));
             return Ok(());
         };
         let session = session.take().ok_or(Error::Closed)?;
@@ -99,7 +100,7 @@ impl<DB: Database> Tx<'_, DB> {
         let response = RunToCompletion::new(runtime, |reply| async move {
             let committed = commit(session).await;
             if committed.is_ok() {
-                tokio::spawn(work);
+                tokio::spawn(boxed(work));
             }
             let _ = reply.send(committed);
         });

@@ -5,9 +5,12 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 use super::abort::Running;
-use crate::transaction::{
-    driver::{CommitOutcome, Database},
-    fence::{Row, Stored},
+use crate::{
+    boxed::boxed,
+    transaction::{
+        driver::{CommitOutcome, Database},
+        fence::{Row, Stored},
+    },
 };
 
 /// How long one lookup waits for the transaction to end by itself.
@@ -50,7 +53,7 @@ fn fence_rows<DB: Database>(running: &Running<DB>) -> Vec<Row> {
 async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) -> Option<CommitOutcome> {
     rows.first()?;
     let task_running = running.clone();
-    let task = running.background().handle().spawn(async move {
+    let task = running.background().handle().spawn(boxed(async move {
         let (options, deadline) = (task_running.options(), Instant::now() + QUERY_TIMEOUT);
         let mut outcome = None;
         for row in &rows {
@@ -69,7 +72,7 @@ async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) ->
             }
         }
         outcome
-    });
+    }));
     let outcome = task.await.ok().flatten();
     if matches!(outcome, Some(CommitOutcome::Committed | CommitOutcome::MaybePartial)) {
         // `mark_partial` forbids repeating the call, which matters only if the call fails. In that

@@ -17,7 +17,10 @@ use super::{
     savepoint::{SavepointState, probe_savepoint_with_retries},
     transaction::{OwnTransaction, Phase},
 };
-use crate::transaction::driver::{CommitOutcome, Conflict, Database, GUARD, unwind};
+use crate::{
+    boxed::boxed,
+    transaction::driver::{CommitOutcome, Conflict, Database, GUARD, unwind},
+};
 
 /// How long a rollback waits for a running statement, before the statement or the transaction is
 /// aborted from another connection.
@@ -34,14 +37,14 @@ pub(crate) async fn roll_back<DB: Database>(session: Box<OwnTransaction<DB>>) ->
     let handle = session.handle.clone();
     // A join error means that the runtime has shut down. The session's `Drop` has then aborted the
     // transaction.
-    handle.spawn(session.roll_back(true)).await.unwrap_or(false)
+    handle.spawn(boxed(session.roll_back(true))).await.unwrap_or(false)
 }
 
 /// Rolls back a transaction whose body has not run. Dropping the caller does not cancel the
 /// rollback.
 pub(crate) async fn clean_up<DB: Database>(session: Box<OwnTransaction<DB>>) {
     let handle = session.handle.clone();
-    let _ = handle.spawn(session.roll_back(false)).await;
+    let _ = handle.spawn(boxed(session.roll_back(false))).await;
 }
 
 /// Starts a rollback without waiting for it.
@@ -49,7 +52,7 @@ pub(crate) fn roll_back_in_background<DB: Database>(session: Box<OwnTransaction<
     let handle = session.handle.clone();
     // Nothing needs to wait for the task, because `session` keeps the lock from being released
     // until the rollback has finished.
-    drop(handle.spawn(session.roll_back(false)));
+    drop(handle.spawn(boxed(session.roll_back(false))));
 }
 
 impl<DB: Database> OwnTransaction<DB> {

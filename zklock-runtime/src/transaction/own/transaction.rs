@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use super::abort::{Running, Stopper};
 use crate::{
     backoff::Backoff,
+    boxed::boxed,
     error::Error,
     hold::{Attached, Hold, Stop},
     transaction::{driver::Database, limits::RESTORE_TIMEOUT, once::Claim, pool::writer_queue::WriterPermit},
@@ -157,7 +158,7 @@ impl<DB: Database> Drop for OwnTransaction<DB> {
             return;
         }
         let (running, hold) = (self.running.clone(), self.hold.clone());
-        self.running.background().handle().spawn(async move {
+        self.running.background().handle().spawn(boxed(async move {
             let until = tokio::time::Instant::now() + ABORT_RETRY_PERIOD;
             let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
             while let Err(error) = running.stop().await {
@@ -175,6 +176,6 @@ impl<DB: Database> Drop for OwnTransaction<DB> {
             }
             running.end();
             drop(attached);
-        });
+        }));
     }
 }

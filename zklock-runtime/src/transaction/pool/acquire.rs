@@ -20,6 +20,7 @@ use tokio::{
 use super::run_to_completion::RunToCompletion;
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::{Cause, Error, LostReason, code::is_connection_limit},
     hold::Hold,
     sync::Mutex,
@@ -138,7 +139,8 @@ impl Shortage {
                     "the database did not respond to a connection attempt",
                 )
             };
-            let connected = tokio::time::timeout(PROBE_TIMEOUT, pool.connect_options().connect()).await;
+            let connected =
+                tokio::time::timeout(PROBE_TIMEOUT, outlined(pool.connect_options().connect())).await;
             match connected.unwrap_or_else(|_| Err(sqlx::Error::Io(silent()))) {
                 Ok(_) => Probe::Connected,
                 Err(error) if is_connection_limit(&error) => Probe::Full(Cause::new(error)),
@@ -176,7 +178,7 @@ fn no_connection<DB: Database>(pool: &Pool<DB>, waited: Duration, is_exhausted: 
 /// the pool is testing an idle connection would close that connection. That wastes a connection, and
 /// it can destroy an in-memory SQLite database.
 pub(crate) async fn acquire<DB: sqlx::Database>(pool: &Pool<DB>) -> sqlx::Result<PoolConnection<DB>> {
-    let request = pool.acquire();
+    let request = outlined(pool.acquire());
     let work = |mut reply: Sender<_>| async move {
         let mut request = pin!(request);
         tokio::select! {

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 
 use sqlx::{Pool, pool::PoolConnection};
 
-use crate::transaction::driver::Database;
+use crate::{boxed::outlined, transaction::driver::Database};
 
 /// How long one batch of a sweep may take before its connection counts as broken.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
@@ -24,7 +24,7 @@ impl<DB: Database> Borrowed<DB> {
     }
 
     async fn prepared(pool: &Pool<DB>, is_sweep: bool) -> sqlx::Result<Self> {
-        let mut borrowed = Self { connection: pool.acquire().await?, is_clean: false };
+        let mut borrowed = Self { connection: outlined(pool.acquire()).await?, is_clean: false };
         within_time_limit(DB::save_settings(&mut borrowed.connection, is_sweep)).await?;
         Ok(borrowed)
     }

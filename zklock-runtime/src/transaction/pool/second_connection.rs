@@ -13,6 +13,7 @@ use sqlx::{
 use tokio::sync::Semaphore;
 
 use crate::{
+    boxed::{boxed, outlined},
     sync::Mutex,
     transaction::{BoxFuture, driver::Driver, pool},
 };
@@ -91,9 +92,9 @@ pub(crate) async fn run<DB: Driver, T>(
             return None;
         }
         if let Some(spare) = Spare::of(pool) {
-            return run_on(spare.pool.acquire().await.ok()?, &work).await.ok()?;
+            return run_on(outlined(spare.pool.acquire()).await.ok()?, &work).await.ok()?;
         }
-        let mut fresh = pool.connect_options().connect().await.ok()?;
+        let mut fresh = outlined(pool.connect_options().connect()).await.ok()?;
         let result = work(&mut fresh).await;
         let _ = fresh.close().await;
         result.ok()
@@ -155,7 +156,7 @@ impl<DB: sqlx::Database> Spare<DB> {
             PoolOptions::new().max_connections(SPARE_CONNECTIONS).connect_lazy_with((*options).clone());
         let spare = Arc::new(Self { options, pool });
         *open = Some(Arc::<Self>::downgrade(&spare));
-        tokio::spawn(spare.clone().close_later(original.close_event()));
+        tokio::spawn(boxed(spare.clone().close_later(original.close_event())));
         Some(spare)
     }
 
@@ -165,7 +166,7 @@ impl<DB: sqlx::Database> Spare<DB> {
         let _ = tokio::time::timeout(SPARE_LIFETIME, closed).await;
         loop {
             match Arc::try_unwrap(self) {
-                Ok(unused) => return unused.pool.close().await,
+                Ok(unused) => return outlined(unused.pool.close()).await,
                 Err(used) => self = used,
             }
             tokio::time::sleep(SPARE_LIFETIME).await;

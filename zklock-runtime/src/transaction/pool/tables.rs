@@ -11,6 +11,7 @@ use sqlx::{ConnectOptions, Connection, Pool};
 
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     observe::log,
     sync::Mutex,
     transaction::{driver::Driver, fence::function::Version},
@@ -162,10 +163,10 @@ impl Tables {
 
     async fn find_for_pool<DB: Driver>(&self, pool: &Pool<DB>) -> sqlx::Result<Option<Found>> {
         if !self.are_located() {
-            let Ok(pooled) = tokio::time::timeout(POOL_TIMEOUT, pool.acquire()).await else {
+            let Ok(pooled) = tokio::time::timeout(POOL_TIMEOUT, outlined(pool.acquire())).await else {
                 // The pool is exhausted, so use a fresh connection. Do not cache the result,
                 // because this connection lacks the settings that the pool applies to its own.
-                let mut fresh = pool.connect_options().connect().await?;
+                let mut fresh = outlined(pool.connect_options().connect()).await?;
                 let found = DB::find_tables(&mut fresh, None).await;
                 let _ = fresh.close().await;
                 return found;

@@ -14,6 +14,7 @@ use super::{
     tables::ONCE_TABLE,
 };
 use crate::{
+    boxed::outlined,
     error::{Error, LostReason},
     hold::{Attached, Hold, Stop, Unstoppable},
     transaction::{driver::Database, failed, limits},
@@ -51,7 +52,7 @@ impl<DB: Database> TestTransaction<DB> {
     pub async fn begin(pool: &Pool<DB>) -> sqlx::Result<Self> {
         if !DB::TRANSACTIONAL_DDL
             && let Ok(Created::Unknown(error)) | Err(NotReady::Failed(error)) =
-                create_table::<DB>(&mut *pool.acquire().await?, Table::Once, ONCE_TABLE).await
+                create_table::<DB>(&mut *outlined(pool.acquire()).await?, Table::Once, ONCE_TABLE).await
         {
             return Err(error);
         }

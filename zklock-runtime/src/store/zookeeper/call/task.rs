@@ -10,6 +10,7 @@ use super::{
     progress::Stage,
 };
 use crate::{
+    boxed::boxed,
     error::{Cause, Error},
     kind::Kind,
     store::zookeeper::{
@@ -61,7 +62,7 @@ impl Call {
                 Kind::Unfair => unfair::acquire(&attempt).await,
                 // Box the future for read-write locks, semaphores and TTL locks. It is large, and
                 // would otherwise increase the task size of every mutex waiter.
-                _ => Box::pin(shared::acquire(&attempt)).await,
+                _ => boxed(shared::acquire(&attempt)).await,
             };
             match tried {
                 Ok(()) => return Ok(()),

@@ -7,6 +7,7 @@ use zookeeper_client as zk;
 use super::{exists, node::Node, unreadable};
 use crate::{
     background::clock::Tick,
+    boxed::{boxed, outlined},
     store::{
         BoxFuture,
         zookeeper::{
@@ -187,7 +188,7 @@ async fn watch(
         Err(error) => return Ok(Err(error)),
     }
     // Box this rare future, so that it does not enlarge the task of every waiter.
-    let unread = Box::pin(unreadable::watch(session, node, Some(permit))).await?;
+    let unread = outlined(unreadable::watch(session, node, Some(permit))).await?;
     Ok(unread.map(|unread| unread.map(|unread| unread.changed)))
 }
 
@@ -272,7 +273,7 @@ pub(crate) async fn node_gone(session: &Session, node: &Node) -> Result<(), Atte
         // requests. Box the request to save memory: it is four times as large as the rest of this
         // future.
         let turn = session.read_limiter.node_permit().await;
-        let asked = Box::pin(watch_own(session, node)).await?;
+        let asked = boxed(watch_own(session, node)).await?;
         drop(turn);
         let event = match asked {
             Ok(Some(watcher)) => watcher.changed().await,

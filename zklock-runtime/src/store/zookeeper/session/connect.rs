@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::Error,
     store::zookeeper::{config::Config, errors::is_caused_by},
     typed::{auth_name, library_or_command},
@@ -95,9 +96,9 @@ pub(crate) async fn connect_for_request(config: &Config, tasks: &Tasks) -> Resul
         let started = Tick::now();
         let error = match connect(config, tasks, &connector).await {
             Ok(client) => return Ok(client),
-            Err(error) => probe::explain(config, started, error).await,
+            Err(error) => outlined(probe::explain(config, started, error)).await,
         };
-        if retries == 0 || !may_be_sasl_race(config, &config.servers().await, &error).await {
+        if retries == 0 || !may_be_sasl_race(config, &outlined(config.servers()).await, &error).await {
             return Err(error);
         }
         retries -= 1;

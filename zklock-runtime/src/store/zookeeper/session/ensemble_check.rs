@@ -15,7 +15,11 @@ use zookeeper_client as zk;
 
 use super::{Session, connect, connection::Connection, ensemble};
 use crate::{
-    background::clock::Tick, error::Error, store::zookeeper::errors::is_lasting_refusal, token::Ensemble,
+    background::clock::Tick,
+    boxed::{boxed, outlined},
+    error::Error,
+    store::zookeeper::errors::is_lasting_refusal,
+    token::Ensemble,
 };
 
 /// The pause between attempts to reach a server that does not reply.
@@ -51,7 +55,7 @@ async fn compare(session: &Arc<Session>, minority_wait: Duration) -> Result<(), 
     let mut asked = JoinSet::new();
     for server in unknown(session).await {
         let session = session.clone();
-        asked.spawn(async move { (check_server(&session, &server).await, server) });
+        asked.spawn(boxed(async move { (check_server(&session, &server).await, server) }));
     }
     loop {
         let passed = session.config.known.servers(session.id_node.ensemble, |known| known.len());
@@ -71,7 +75,7 @@ async fn compare(session: &Arc<Session>, minority_wait: Duration) -> Result<(), 
 
 /// Returns the servers whose ensemble id has not been checked yet. A single server needs no check.
 async fn unknown(session: &Session) -> Vec<String> {
-    let mut servers = session.config.servers().await;
+    let mut servers = outlined(session.config.servers()).await;
     if servers.len() == 1 {
         return Vec::new();
     }
@@ -115,7 +119,9 @@ async fn connect_to(session: &Session, server: &str) -> Option<Connection> {
     loop {
         let connector = connect::connector(&session.config).await.ok()?;
         let error =
-            match connect::attempt(&session.config, &session.tasks, connector, server.to_owned()).await {
+            match outlined(connect::attempt(&session.config, &session.tasks, connector, server.to_owned()))
+                .await
+            {
                 Ok(accepted) => return Some(accepted.start(&session.tasks)),
                 Err(error) => error,
             };

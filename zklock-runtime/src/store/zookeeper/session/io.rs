@@ -68,7 +68,7 @@ impl Io {
 impl Tasks {
     /// Spawns `task` on the I/O thread, or drops it if the thread has stopped.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.detach(self.with_timers(task));
+        self.detach(self.with_timers(Box::pin(task)));
     }
 
     /// Runs `task` on the I/O thread and returns its output, or `None` if the thread has stopped or
@@ -79,9 +79,9 @@ impl Tasks {
     ) -> Option<T> {
         let (done, is_done) = oneshot::channel();
         // Use a channel, because awaiting the task handle would propagate the task's panic.
-        let _task = self.executor.upgrade()?.spawn(self.with_timers(async move {
+        let _task = self.executor.upgrade()?.spawn(self.with_timers(Box::pin(async move {
             let _ = done.send(task.await);
-        }));
+        })));
         is_done.await.ok()
     }
 
@@ -107,9 +107,8 @@ impl Tasks {
         }
     }
 
-    fn with_timers<T, F: Future<Output = T>>(&self, task: F) -> impl Future<Output = T> + use<T, F> {
+    fn with_timers(&self, mut task: BoxFuture<()>) -> impl Future<Output = ()> + use<> {
         let background = self.background.clone();
-        let mut task = Box::pin(task);
         poll_fn(move |context| {
             let _here = background.enter();
             task.as_mut().poll(context)

@@ -63,6 +63,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     error::{Error, LostReason},
     hold::{Hold, Lease},
     observe::log,
@@ -133,7 +134,7 @@ impl Session {
     /// heartbeat.
     pub(crate) async fn open(config: &Arc<Config>, tasks: &Tasks) -> Result<Arc<Self>, Error> {
         let connector = connect::connector(config).await?;
-        let client = connect::connect(config, tasks, &connector).await?;
+        let client = boxed(connect::connect(config, tasks, &connector)).await?;
         let (asked, root) = (client.handle.asked, zk::Client::clone(&client));
         let client = enter_chroot(config, client).await?;
         let sent = Tick::now();

@@ -14,6 +14,7 @@ use super::socket::{MAX_ANSWER, exchange};
 use super::tls::Tls;
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     error::{Cause, Error},
     store::zookeeper::{address::Address, config::Config},
 };
@@ -113,7 +114,7 @@ where
     let mut probes = JoinSet::new();
     for (index, server) in address.servers().split(',').map(str::to_owned).enumerate() {
         let probing = probe(transport.clone(), server.clone());
-        probes.spawn(async move { (index, (server, probing.await)) });
+        probes.spawn(boxed(async move { (index, (server, probing.await)) }));
     }
     let mut results = Vec::new();
     while let Some(result) = probes.join_next().await {

@@ -12,6 +12,7 @@ use zookeeper_client as zk;
 
 use super::connection::Accepted;
 use crate::{
+    boxed::{boxed, outlined},
     error::Error,
     store::zookeeper::{config::Config, errors::is_caused_by},
 };
@@ -35,7 +36,7 @@ where
 {
     let mut race = Race::default();
     loop {
-        let mut servers = config.servers().await;
+        let mut servers = outlined(config.servers()).await;
         servers.sort_by_cached_key(|server| (Some(server.as_str()) == suspect, Uuid::new_v4()));
         for server in &servers {
             if race.failed.get(server).is_some_and(is_rejected_login) || !race.running.insert(server.clone())
@@ -43,7 +44,7 @@ where
                 continue;
             }
             let (name, connecting) = (server.clone(), attempt(server.clone()));
-            race.attempts.spawn(async move { (name, connecting.await) });
+            race.attempts.spawn(boxed(async move { (name, connecting.await) }));
             let failure = race.run_until(|race| !race.running.contains(server));
             if let Ok(ControlFlow::Break(result)) = timeout(head_start, failure).await {
                 return result;

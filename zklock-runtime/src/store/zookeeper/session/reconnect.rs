@@ -11,7 +11,8 @@ use zookeeper_client as zk;
 
 use super::{Session, connect, connection::Connection, heartbeats::Heartbeat, race};
 use crate::{
-    background::clock::Tick, backoff::Backoff, observe::log, store::zookeeper::errors::is_caused_by,
+    background::clock::Tick, backoff::Backoff, boxed::outlined, observe::log,
+    store::zookeeper::errors::is_caused_by,
 };
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), race::RETRY_PAUSE);
@@ -91,7 +92,7 @@ async fn resume(session: &Arc<Session>, suspect: &str, head_start: Duration) -> 
             let connector = session.connector.lock().clone();
             let connector =
                 connector.with_session_timeout(session.timeout).with_session(session.credentials.clone());
-            connect::attempt(&session.config, &session.tasks, connector, server).await
+            outlined(connect::attempt(&session.config, &session.tasks, connector, server)).await
         }
     };
     let mut backoff = BACKOFF;

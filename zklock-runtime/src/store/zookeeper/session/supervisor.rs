@@ -22,6 +22,7 @@ use super::{
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
+    boxed::{boxed, outlined},
     error::LostReason,
     observe::log,
     store::zookeeper::{
@@ -122,7 +123,7 @@ async fn reopen(
         // reconnect at once.
         backoff.pause().await;
         let started = Tick::now();
-        let opened = timeout(patience, Session::open(config, &io.tasks)).await;
+        let opened = timeout(patience, outlined(Session::open(config, &io.tasks))).await;
         let error = match opened {
             Ok(Ok(next)) => match ensemble_check::check_at_connect(&next, Tick::now() + next.timeout).await {
                 Ok(()) => return next,
@@ -131,9 +132,9 @@ async fn reopen(
             // A certificate may have expired since the first session. A plain address has already
             // worked, so its settings are not in doubt.
             Ok(Err(error)) if config.address.security.tls.is_some() => {
-                probe::explain(config, started, error).await
+                outlined(probe::explain(config, started, error)).await
             }
-            Ok(Err(error)) => probe::explain_outage(config, started, error).await,
+            Ok(Err(error)) => outlined(probe::explain_outage(config, started, error)).await,
             Err(_) => config.unavailable(None),
         };
         log!(warn: %error, "cannot open a new session with ZooKeeper; zklock keeps retrying, and calls \
@@ -290,7 +291,7 @@ impl<'a> Monitor<'a> {
         log!(debug: "disconnected");
         self.session.lease.connected(false);
         self.in_flight = JoinSet::new();
-        self.reconnecting.spawn(reconnect::reconnect(self.session.clone()));
+        self.reconnecting.spawn(boxed(reconnect::reconnect(self.session.clone())));
     }
 
     /// Starts to use a new connection, on which a quorum has committed `write`.
@@ -315,7 +316,7 @@ impl<'a> Monitor<'a> {
         if is_write {
             self.wrote = Some(Tick::now());
         }
-        self.in_flight.spawn(heartbeat(self.session.clone(), is_write));
+        self.in_flight.spawn(boxed(heartbeat(self.session.clone(), is_write)));
     }
 
     /// Returns whether the next heartbeat must be a write, to prove a quorum. A session without

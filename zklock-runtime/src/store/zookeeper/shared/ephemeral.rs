@@ -6,6 +6,7 @@ use zookeeper_client as zk;
 
 use super::{completion::run_to_completion, entries, pair::Pair, refusal::refusal, turn};
 use crate::{
+    boxed::outlined,
     error::{Error, LostReason},
     hold::{Contender, Done, Grant, Hold},
     store::{
@@ -31,7 +32,7 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
     let session = attempt.session;
     let own = run_to_completion(session, Own::create(session.clone(), attempt.call.clone())).await?;
     let pair = &own.pair;
-    while turn::wait(attempt, pair).await? {
+    while outlined(turn::wait(attempt, pair)).await? {
         let grant = Grant {
             path: pair.path.clone(),
             options: attempt.call.request.options,
@@ -75,7 +76,7 @@ impl Own {
             format!("{path}/{}{}", entries::marker_prefix(uuid, call.request.options.kind), i32::MIN);
         let _reserved =
             (Reserved::of(&session, path.as_str(), true)?, Reserved::of(&session, &longest, false)?);
-        let pair = Pair::create(&Attempt { session: &session, call: &call }, uuid, b"").await?;
+        let pair = outlined(Pair::create(&Attempt { session: &session, call: &call }, uuid, b"")).await?;
         let lock = noted(&session, &pair.lock, pair.czxid);
         let state = Mutex::new(State { marker: noted(&session, &pair.marker, pair.czxid), done: None });
         Ok(Arc::new(Self { common: call.common.clone(), session, pair, lock, state }))

@@ -8,6 +8,7 @@ use zookeeper_client as zk;
 use super::{entries, probe, refusal::refusal};
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::{Error, LostReason},
     kind::Kind,
     path::LockPath,
@@ -61,7 +62,7 @@ impl Pair {
                     return Ok(pair);
                 }
                 Err(zk::Error::NoNode) if with_directory => {
-                    parents::make(session, path, path.as_str()).await?;
+                    outlined(parents::make(session, path, path.as_str())).await?;
                 }
                 Err(zk::Error::NoNode) => with_directory = true,
                 Err(zk::Error::NodeExists) if with_directory => with_directory = false,

@@ -23,7 +23,7 @@ use super::{
     session::{Session, heartbeats::without_slack},
     shared::{completion::run_to_completion, pair::Pair, turn},
 };
-use crate::{background::clock::Tick, hold::Hold};
+use crate::{background::clock::Tick, boxed::outlined, hold::Hold};
 
 /// Joins the queue and waits for the lock. Returns `None` if our nodes were lost before their turn.
 /// Cancel-safe.
@@ -34,7 +34,7 @@ pub(crate) async fn contend(attempt: &Attempt<'_>, millis: u32) -> Result<Option
             .await?;
     let pair = ttl_lock.nodes.pair.clone();
     let is_first = tokio::select! {
-        is_first = turn::wait(attempt, &pair) => is_first?,
+        is_first = outlined(turn::wait(attempt, &pair)) => is_first?,
         lost = ttl_lock.nodes.keep_waiting() => lost.map(|()| false)?,
     };
     if !is_first {
@@ -48,7 +48,8 @@ async fn create(session: Arc<Session>, call: Arc<Call>, periods: Periods) -> Res
     let open = common.recipe.persistent.subscribe();
     let record = Record { owner: uuid.to_string(), ..Record::default() };
     let expires = Tick::now() + without_slack(periods.ttl, periods.ttl);
-    let created = Pair::create(&Attempt { session: &session, call: &call }, uuid, &record.to_bytes()).await;
+    let created =
+        outlined(Pair::create(&Attempt { session: &session, call: &call }, uuid, &record.to_bytes())).await;
     let options = call.request.options;
     let ttl_lock = move |pair| TtlLock {
         nodes: Nodes { common, pair, periods, record, options, version: 0, expires, _open: open },

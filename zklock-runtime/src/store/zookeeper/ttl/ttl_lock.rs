@@ -11,6 +11,7 @@ use zookeeper_client as zk;
 use super::record::{Periods, Record, State};
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     error::{Cause, Error, LostReason},
     hold::Done,
     observe::log,
@@ -110,7 +111,8 @@ impl Nodes {
         // The server first collects expired nodes, and later deletes them without checking again. A
         // late renewal could therefore succeed on a node that is about to be deleted. Count the
         // renewal only if its reply arrived before the nodes could have expired.
-        let is_renewed = sent < self.expires && self.write(Some(state)).await? && Tick::now() < self.expires;
+        let is_renewed =
+            sent < self.expires && boxed(self.write(Some(state))).await? && Tick::now() < self.expires;
         if is_renewed {
             self.expires = sent + without_slack(self.periods.ttl, self.periods.ttl);
         }
@@ -123,7 +125,7 @@ impl Nodes {
     async fn end(&mut self, detach: bool) -> Result<bool, Error> {
         let is_kept = if detach { self.renew(State::Detached).await } else { Ok(false) };
         let stays = !matches!(is_kept, Ok(false));
-        let ended = if stays { is_kept } else { self.write(None).await };
+        let ended = if stays { is_kept } else { boxed(self.write(None)).await };
         if let Err(error) = &ended {
             log!(warn: path = %self.pair.path, %error, "cannot release or detach the lock; the lock stays \
                 taken until its TTL expires");

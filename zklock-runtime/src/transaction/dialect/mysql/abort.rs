@@ -10,6 +10,7 @@ use sqlx::{
 use super::{IDENTIFY, Identity, ServerInfo};
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::code::my,
     store::mysql::SETTINGS,
     transaction::{
@@ -105,7 +106,7 @@ impl Abort for MySql {
 /// Opens a separate connection, with a lock wait timeout and isolation level that do not depend on
 /// the server's defaults.
 async fn connect(options: &MySqlConnectOptions) -> sqlx::Result<MySqlConnection> {
-    let mut connection = options.connect().await?;
+    let mut connection = outlined(options.connect()).await?;
     let text = format!(
         "{SETTINGS}, innodb_lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"
     );

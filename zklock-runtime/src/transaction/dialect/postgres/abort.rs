@@ -9,6 +9,7 @@ use sqlx::{
 
 use super::{Identity, ServerInfo};
 use crate::{
+    boxed::outlined,
     error::code::pg,
     store::postgres::signal::{Delivery, Signal},
     transaction::{
@@ -131,7 +132,7 @@ async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
                           SET LOCAL idle_in_transaction_session_timeout = 60000";
     // Disable named prepared statements, because a pooler may use a different backend for each
     // transaction.
-    let mut connection = options.clone().statement_cache_capacity(0).connect().await?;
+    let mut connection = outlined(options.clone().statement_cache_capacity(0).connect()).await?;
     let has_transaction_timeout = connection.server_version_num() >= Some(17_00_00);
     let more = if has_transaction_timeout { "; SET LOCAL transaction_timeout = 0" } else { "" };
     let begin = |access| AssertSqlSafe(format!("BEGIN ISOLATION LEVEL READ COMMITTED{access}{LIMITS}{more}"));

@@ -5,9 +5,12 @@ use std::time::Duration;
 use sqlx::{ConnectOptions, Connection, Sqlite, raw_sql};
 
 use super::Identity;
-use crate::transaction::{
-    driver::{Abort, CommitOutcome, Driver, Options},
-    fence::{FenceTable, Row},
+use crate::{
+    boxed::outlined,
+    transaction::{
+        driver::{Abort, CommitOutcome, Driver, Options},
+        fence::{FenceTable, Row},
+    },
 };
 
 /// How long the separate connection waits for SQLite's write lock.
@@ -18,7 +21,7 @@ impl Abort for Sqlite {
         Self::interrupt(identity);
         // This connection cannot roll the transaction back, so wait until the interrupted call has done so.
         // SQLite has one writer at a time, so getting the write lock proves that the transaction has ended.
-        let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
+        let mut connection = outlined(options.clone().busy_timeout(WAIT).connect()).await?;
         raw_sql("BEGIN IMMEDIATE; ROLLBACK").execute(&mut connection).await?;
         let _ = connection.close().await;
         Ok(true)
@@ -30,7 +33,7 @@ impl Abort for Sqlite {
         _: &Identity,
         row: &Row,
     ) -> sqlx::Result<Option<CommitOutcome>> {
-        let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
+        let mut connection = outlined(options.clone().busy_timeout(WAIT).connect()).await?;
         raw_sql("BEGIN IMMEDIATE").execute(&mut connection).await?;
         let mut stored = Self::read_row(&mut connection, &row.table, &row.key).await?;
         if stored.is_none() {

@@ -7,6 +7,7 @@ use tokio::runtime::Handle;
 use uuid::Uuid;
 
 use crate::{
+    boxed::boxed,
     error::Error,
     hold::Hold,
     transaction::{
@@ -32,7 +33,7 @@ impl<DB: Database> Connected<DB> {
         }
         match hold.take_transaction() {
             Some(begun) => Ok(Self::Begun(Box::new(begun))),
-            None => Box::pin(state.shortage.connection(pool, hold)).await.map(Self::Idle),
+            None => boxed(state.shortage.connection(pool, hold)).await.map(Self::Idle),
         }
     }
 }

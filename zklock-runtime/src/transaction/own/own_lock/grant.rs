@@ -7,6 +7,7 @@ use tokio::runtime::Handle;
 use super::OwnLock;
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     hold::{Contender, Done, Grant, Hold},
     store::{Expected, Reservation},
     transaction::own::begin::Begun,
@@ -106,10 +107,10 @@ impl<DB: OwnLock> Contender for TransactionLock<DB> {
         // If the call never continued the transaction that acquired the lock, roll it back now to
         // release the lock. Otherwise the transaction has already ended, which released the lock.
         if open.begun.is_some() {
-            open.runtime.clone().spawn(async move {
+            open.runtime.clone().spawn(boxed(async move {
                 open.roll_back().await;
                 drop((reservation, done));
-            });
+            }));
         }
     }
 }

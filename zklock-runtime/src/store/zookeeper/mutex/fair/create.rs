@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::{Error, LostReason},
     store::zookeeper::{
         REQUEST_BACKOFF,
@@ -82,7 +83,7 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptE
                 }
             }
             CreateOutcome::Refused(Step::Directory, zk::Error::NoNode) => {
-                parents::make(session, path, directory).await?;
+                outlined(parents::make(session, path, directory)).await?;
             }
             CreateOutcome::Refused(Step::Node, zk::Error::NoNode) if only_join => {
                 let above = attempt.full(directory.rsplit_once('/').map_or("/", |(above, _)| above));

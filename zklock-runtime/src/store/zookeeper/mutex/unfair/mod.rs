@@ -18,6 +18,7 @@ use self::local_queue::{Asking, LocalQueue, Newcomer, Status};
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
+    boxed::outlined,
     error::{Error, LostReason},
     path::LockPath,
     store::{
@@ -127,7 +128,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                         }
                     }
                     CreateOutcome::Refused(zk::Error::NoNode) => {
-                        parents::make(session, attempt.path(), attempt.node()).await?;
+                        outlined(parents::make(session, attempt.path(), attempt.node())).await?;
                     }
                     CreateOutcome::NotMade | CreateOutcome::Refused(zk::Error::Throttled) => {}
                     CreateOutcome::Refused(error) => {
@@ -236,7 +237,7 @@ async fn watch(
             (Some(stat), Tag::read(&data).identity, Box::pin(gone))
         }
         Err(zk::Error::NoNode) => return Ok(None),
-        Err(zk::Error::NoAuth) => match unreadable::watch(session, node, permit).await? {
+        Err(zk::Error::NoAuth) => match outlined(unreadable::watch(session, node, permit)).await? {
             Ok(Some(Unreadable { stat, changed })) => {
                 (stat, None, Box::pin(async move { _ = changed.await }))
             }
