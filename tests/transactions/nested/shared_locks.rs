@@ -199,3 +199,33 @@ async fn many_locking_reads_under_an_outdated_snapshot_commit() -> Outcome {
     };
     Ok(unfenced(&locks, body).await?)
 }
+
+#[tokio::test]
+async fn a_locking_read_after_a_fenced_call_with_an_outdated_snapshot_commits() -> Outcome {
+    let (locks, _pool) = audited(&mariadb_url().await?).await?;
+    let nothing = async |_: &mut MySqlConnection| Called::Ok(());
+    for (read, commits) in [("SELECT * FROM audit FOR UPDATE", true), ("SELECT * FROM audit", false)] {
+        let body = async |tx: &mut MySqlConnection| {
+            sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
+            audit_separately(&locks).await?;
+            tokio::spawn(locks.mutex("/fenced").transaction(nothing)).await.unwrap()?;
+            audit(&locks, tx).await?;
+            locks.mutex("/fenced").transaction_on(&mut *tx, nothing).await?;
+            Ok(sqlx::raw_sql(read).execute(tx).await.map(drop)?)
+        };
+        let result = unfenced(&locks, body).await;
+        assert_eq!(result.is_ok(), commits, "{read}: {result:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_connection_returns_to_its_pool_without_profiling() -> Outcome {
+    let url = mariadb_url().await?;
+    audited(&url).await?;
+    let pool = sqlx::mysql::MySqlPoolOptions::new().max_connections(1).connect(&url).await?;
+    let locks = patient("memory:").pool(pool.clone()).await?;
+    unfenced(&locks, async |tx| audit(&locks, tx).await).await?;
+    assert!(sqlx::raw_sql("SELECT 1 FROM DUAL WHERE @@profiling").fetch_all(&pool).await?.is_empty());
+    Ok(())
+}

@@ -212,8 +212,8 @@ pub trait Driver: sqlx::Database {
         false
     }
 
-    /// Waits for the transactions that have written `rows`, and returns whether the snapshot includes their
-    /// commits. This writes nothing.
+    /// Returns whether the snapshot includes the commits of all transactions that have written `rows`. This
+    /// writes nothing. `InnoDB` waits for an open writer, whereas PostgreSQL soon reports an outdated snapshot.
     fn compare_snapshot(_connection: &mut Self::Connection, _rows: &[&Row]) -> impl SqlFuture<Visibility> {
         async { Ok(Visibility::Current) }
     }

@@ -37,7 +37,7 @@ pub(super) struct Steps {
     room_entry: Option<RoomEntry>,
     /// Whether the call occupies a connection while it waits.
     pub(super) has_connection: bool,
-    /// What has kept the call waiting outside the store's queue, for `Error::Busy`.
+    /// The reason why the call has waited outside the store's queue, for `Error::Busy`.
     pub(super) blocker: Option<&'static str>,
 }
 

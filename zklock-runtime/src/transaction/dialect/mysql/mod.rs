@@ -244,7 +244,7 @@ impl Driver for MySql {
     async fn restore(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
         let text = format!("{RESTORE}{}", identity.release_gates.lock());
         raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
-        if *identity.is_profiling.lock() { snapshot::restore_profiling(connection).await } else { Ok(()) }
+        if *identity.is_profiling.lock() { snapshot::stop_counting(connection).await } else { Ok(()) }
     }
 
     fn is_read_only(identity: &Identity) -> bool {

@@ -114,11 +114,14 @@ pub(super) fn writer(reply: &Reply) -> sqlx::Result<Vec<u8>> {
     reply.rows.first().map_or(Ok(Vec::new()), |row| row.try_get(0))
 }
 
+/// Starts to count reads. Profiling then stays on until [`stop_counting`], even if a joined call ends its own
+/// check in the meantime. Without a profile, every locking read would count as a read from the snapshot.
 pub(super) async fn count_reads(
     connection: &mut MySqlConnection,
     identity: &Identity,
 ) -> sqlx::Result<ReadCounters> {
     *identity.is_profiling.lock() = true;
+    raw_sql("SET @zklock_counting = 1").execute(&mut *connection).await?;
     Ok(ReadCounters { selects: counters(connection).await?.selects, last: watch(connection).await? })
 }
 
@@ -134,7 +137,7 @@ async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
 }
 
 /// Returns whether a SELECT may have read from the transaction's snapshot since the counters in
-/// `since` were recorded. Also restores the session's `profiling` setting, which `watch` turned on.
+/// `since` were recorded. Also restores the session's `profiling` setting, unless [`count_reads`] needs it.
 pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
     let selects = counters(connection).await?.selects.saturating_sub(since.selects);
     let statements = statements(connection).await?;
@@ -143,8 +146,13 @@ pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounte
     Ok(selects > harmless.count() as u64)
 }
 
-pub(super) async fn restore_profiling(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-    match raw_sql("SET profiling = @zklock_profiling").execute(connection).await {
+pub(super) async fn stop_counting(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+    raw_sql("SET @zklock_counting = 0").execute(&mut *connection).await?;
+    restore_profiling(connection).await
+}
+
+async fn restore_profiling(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+    match raw_sql("SET profiling = IF(@zklock_counting, 1, @zklock_profiling)").execute(connection).await {
         Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
         Err(error) => Err(error),
     }
