@@ -100,9 +100,9 @@ pub(crate) enum Holder {
 const DATABASES: [(Database, &str); 5] = [
     (Database::Postgres, "postgres"),
     (Database::MariaDb, "mariadb"),
-    (Database::MySql, "mysql"),
     (Database::Sqlite, "sqlite"),
     (Database::MariaDbSnapshotIsolation, "mariadb_snapshot_isolation"),
+    (Database::MySql, "mysql"),
 ];
 
 const STORES: [(Store, &str); 3] =
@@ -193,9 +193,8 @@ fn named(words: &str, runs_mysql: bool) -> Result<Vec<Cell>> {
 
 /// Returns every cell, and whether the default selection contains it.
 ///
-/// The selection asks each question of each spelling on two or three of the databases, with one store. The
-/// databases and the store rotate from one question or spelling to the next. The setting of MariaDB matters
-/// most to the questions about snapshots, so those are asked on every database.
+/// The selection asks each question of each spelling on some of the databases, with one store. The
+/// databases and the store rotate from one question or spelling to the next.
 fn cells() -> impl Iterator<Item = (Cell, bool)> {
     let mut cells = Vec::new();
     for (question_index, (question, _)) in QUESTIONS.into_iter().enumerate() {
@@ -205,14 +204,19 @@ fn cells() -> impl Iterator<Item = (Cell, bool)> {
             Question::LostUpdates | Question::StaleReads => spelling.is_inner(),
             _ => true,
         });
-        let is_about_snapshots =
-            matches!(question, Question::ReadFirst | Question::LostUpdates | Question::StaleReads);
+        // A step of 2 selects every second database.
+        let step = match question {
+            // The databases and their settings differ most in how they treat snapshots.
+            Question::ReadFirst | Question::LostUpdates | Question::StaleReads => 1,
+            // These questions apply to few spellings, or SQLite skips them.
+            Question::Repeat(_) | Question::Statements | Question::Neighbour | Question::ShortWait(_) => 2,
+            _ => 4,
+        };
         for (spelling_index, spelling) in spellings.enumerate() {
             for (database_index, (database, _)) in DATABASES.into_iter().enumerate() {
-                let turn = (question_index + spelling_index + database_index) % (2 * STORES.len());
+                let turn = (question_index + spelling_index + database_index) % (step * STORES.len());
                 for (store_index, (store, _)) in STORES.into_iter().enumerate() {
-                    let is_default =
-                        turn / 2 == store_index && (turn.is_multiple_of(2) || is_about_snapshots);
+                    let is_default = turn == step * store_index;
                     cells.push((Cell { database, store, spelling, question }, is_default));
                 }
             }

@@ -18,8 +18,10 @@ use crate::{
 /// The version of each child process.
 const VERSIONS: [&str; 7] = ["5800c38", "new", "16cb9a2", "16f22fa", "8911db0", "345a5cc", "new"];
 
-/// How many times each task of a child repeats its call.
-const ROUNDS: i64 = 15;
+/// Returns how many times each task of a child repeats its call.
+fn rounds() -> usize {
+    crate::size::size(6, 15)
+}
 
 /// The tasks of a child that contends for one path.
 pub(crate) const DEPOSITS: [Call; 3] = [Deposit { to: 1 }; 3];
@@ -73,7 +75,7 @@ async fn adds_up<Observer: Service>(database: &str, task: &str, per_round: [i64;
         observer.number("SELECT cents FROM accounts WHERE id = 1").await?,
         observer.number("SELECT cents FROM accounts WHERE id = 2").await?,
     ];
-    let rounds = ROUNDS * i64::try_from(VERSIONS.len())?;
+    let rounds = i64::try_from(rounds() * VERSIONS.len())?;
     assert_eq!(balances, per_round.map(|cents| cents * rounds));
     observer.close().await;
     Ok(())
@@ -86,9 +88,9 @@ pub(crate) async fn call<B: Bank>(database: &str, calls: &[Call]) -> Outcome {
     say("ready");
     hear()?;
     try_join_all(calls.iter().map(async |&call| {
-        for round in 0..ROUNDS {
+        for round in 0..rounds() {
             // A slow body outlasts the brief wait in the database, so its waiters move to the queue table.
-            let pause = Duration::from_millis(if round == ROUNDS / 2 { 100 } else { 1 });
+            let pause = Duration::from_millis(if round == rounds() / 2 { 100 } else { 1 });
             match call {
                 Deposit { to } => bank.deposit(to, pause).await?,
                 Transfer { from, to, cents } => bank.transfer(from, to, cents, pause).await?,

@@ -1,6 +1,6 @@
 use crate::{
     child::Child,
-    roles::{DATABASE, LOCKS, ROUNDS, TASK},
+    roles::{DATABASE, LOCKS, TASK, rounds},
     support::{Outcome, SOON, chroot, mariadb, postgres, soon, until},
     versions::{CountUnder, Service, new, v6e8f078, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
 };
@@ -29,7 +29,7 @@ async fn g02_old_and_new_processes_count_exactly_without_a_common_lock() -> Outc
 pub(crate) async fn count<Observer: Service>(locks: &str, database: &str, roles: &[(&str, &str)]) -> Outcome {
     let observer = counter::<Observer>("memory:", database).await?;
     run_children(locks, database, roles).await?;
-    let counted = i64::try_from(roles.len() * ROUNDS)?;
+    let counted = i64::try_from(roles.len() * rounds())?;
     assert_eq!(observer.number("SELECT value FROM counter").await?, counted, "{roles:?}");
     observer.close().await;
     Ok(())

@@ -18,6 +18,8 @@ mod exclusion;
 mod function;
 mod kinds;
 mod roles;
+#[path = "../../../fixtures/src/size.rs"]
+mod size;
 mod slow_commits;
 mod stored;
 mod support;

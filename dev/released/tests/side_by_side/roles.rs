@@ -12,8 +12,10 @@ pub(crate) const LOCKS: &str = "ZKLOCK_TEST_CHILD_LOCKS";
 pub(crate) const DATABASE: &str = "ZKLOCK_TEST_CHILD_DATABASE";
 pub(crate) const TASK: &str = "ZKLOCK_TEST_CHILD_TASK";
 
-/// How many times each child increments the counter.
-pub(crate) const ROUNDS: usize = 50;
+/// Returns how many times each child increments the counter.
+pub(crate) fn rounds() -> usize {
+    crate::size::size(20, 50)
+}
 
 #[test]
 #[ignore = "the entry point of a child process"]
@@ -61,7 +63,7 @@ async fn count<S: Service>() -> Outcome {
     };
     say("ready");
     hear()?;
-    let mut left = ROUNDS;
+    let mut left = rounds();
     while left > 0 {
         match service.count(under, "all").await {
             Ok(()) => left -= 1,
