@@ -48,6 +48,7 @@ use self::connection::Connection;
 pub(crate) use self::{break_note::transaction_key, holder::label};
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     error::{Cause, Error, code::pg},
     kind::Kind,
     path::LockPath,
@@ -305,7 +306,7 @@ impl Server for Postgres {
     }
 
     async fn wakeup(&self, connection: &mut Connection, _: bool) -> sqlx::Result<Option<Status>> {
-        match connection.listener.try_recv().await? {
+        match outlined(connection.listener.try_recv()).await? {
             Some(_) => {
                 // Discard the other buffered notifications, because one status query covers them
                 // all.

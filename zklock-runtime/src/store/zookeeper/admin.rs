@@ -106,7 +106,7 @@ impl ZooKeeperAdmin {
         let connection = boxed(connect::connect_for_request(config, &io.tasks)).await?;
         let (client, handle) = (zk::Client::clone(&connection), connection.handle.clone());
         drop(connection);
-        let result = match Tree::enter(config, client).await {
+        let result = match boxed(Tree::enter(config, client)).await {
             Ok(tree) => request(tree).await,
             Err(error) => Err(error),
         };

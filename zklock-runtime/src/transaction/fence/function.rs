@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::Row;
 use crate::{
     background::clock::Tick,
+    boxed::outlined,
     transaction::{
         Isolation,
         driver::Database,
@@ -75,7 +76,7 @@ impl PoolState {
         // not create the path's own row. The caller may not have the lock yet, and would wait for a
         // holder that has inserted that row.
         self.forget_row(row);
-        self.prepare_row::<DB>(connection, &Row { key: row.floor.clone(), ..row.clone() }).await?;
+        outlined(self.prepare_row::<DB>(connection, &Row { key: row.floor.clone(), ..row.clone() })).await?;
         let version = match DB::find_function(connection, &row.table, self.common.migrates).await {
             Ok(version) => version,
             Err(sqlx::Error::Database(_)) => None,

@@ -147,7 +147,7 @@ impl PoolState {
         row: &Row,
     ) -> Result<(), NotReady> {
         if !self.knows_floor(row) {
-            self.prepare_row::<DB>(connection, row).await?;
+            outlined(self.prepare_row::<DB>(connection, row)).await?;
             self.remember_floor(row);
         }
         Ok(())

@@ -14,6 +14,7 @@ use super::{
     stale_read::{STALE_READ, has_read},
 };
 use crate::{
+    boxed::outlined,
     error::{Error, code::is_outage},
     hold::{Certainty, Hold},
     kind::Kind,
@@ -77,7 +78,7 @@ impl<DB: Database> Check<'_, DB> {
         let is_fenced = self.is_fenced(hold);
         if is_fenced || hold.kind().is_shared() || !DB::OVERWRITES_NEWER_ROWS {
             let access = if is_fenced { Access::Write } else { Access::ReadBeforeBody };
-            if let Visibility::Stale(since) = self.join(connection, hold, access).await? {
+            if let Visibility::Stale(since) = outlined(self.join(connection, hold, access)).await? {
                 self.outer.stale_since.get_or_init(|| since);
             }
         }
@@ -151,7 +152,7 @@ impl<DB: Database> Check<'_, DB> {
 
     async fn compare(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<Visibility, Error> {
         if self.is_fenced(hold) {
-            self.join(connection, hold, Access::Write).await
+            outlined(self.join(connection, hold, Access::Write)).await
         } else {
             self.compare_unfenced(connection, hold).await
         }
@@ -164,7 +165,7 @@ impl<DB: Database> Check<'_, DB> {
     ) -> Result<Visibility, Error> {
         match self.try_to_advance(connection, hold).await? {
             Some(visibility) => Ok(visibility),
-            None => self.join(connection, hold, Access::ReadBeforeCommit).await,
+            None => outlined(self.join(connection, hold, Access::ReadBeforeCommit)).await,
         }
     }
 
@@ -217,7 +218,9 @@ impl<DB: Database> Check<'_, DB> {
         }
         let mut visibility = Visibility::Current;
         for hold in holds {
-            if let stale @ Visibility::Stale(_) = self.join(connection, hold, Access::WriteIfFree).await? {
+            if let stale @ Visibility::Stale(_) =
+                outlined(self.join(connection, hold, Access::WriteIfFree)).await?
+            {
                 visibility = stale;
             }
         }

@@ -234,9 +234,7 @@ pub(crate) async fn wait_for_permit(
 /// zxid.
 pub(crate) async fn stands(session: &Session, path: &str, czxid: Option<i64>) -> Result<bool, AttemptError> {
     let _turn = session.read_limiter.node_permit().await;
-    // Box the request, so that the many tasks that wait between polls do not each reserve space for
-    // it.
-    let asked = Box::pin(session.ask(|client| async move {
+    let asked = session.ask(|client| async move {
         match client.check_stat(path).await {
             Ok(stat) => Ok(stat.is_some_and(|stat| czxid.is_none_or(|czxid| stat.czxid == czxid))),
             // A node exists, but we may not read its creation zxid. The node that we expect was
@@ -245,7 +243,7 @@ pub(crate) async fn stands(session: &Session, path: &str, czxid: Option<i64>) ->
             Err(zk::Error::NoAuth) => Ok(czxid.is_none() || exists::is_own(&client, path).await?),
             Err(error) => Err(error),
         }
-    }));
+    });
     // A refused request does not prove that the node is gone.
     Ok(asked.await?.unwrap_or(true))
 }

@@ -36,14 +36,14 @@ const MINORITY_WAIT: Duration = Duration::from_millis(500);
 /// `until` has passed. A silent minority is skipped sooner, so that one dead machine does not delay
 /// the start of every process.
 pub(crate) async fn check_at_connect(session: &Arc<Session>, until: Tick) -> Result<(), Error> {
-    timeout(until.remaining() / 2, compare(session, MINORITY_WAIT)).await.unwrap_or(Ok(()))
+    timeout(until.remaining() / 2, outlined(compare(session, MINORITY_WAIT))).await.unwrap_or(Ok(()))
 }
 
 /// Keeps checking the servers that have not replied yet, and returns an error if one belongs to
 /// another ensemble. Otherwise never returns.
 pub(crate) async fn differ(session: &Arc<Session>) -> Error {
     while !unknown(session).await.is_empty() {
-        if let Err(error) = compare(session, Duration::MAX).await {
+        if let Err(error) = outlined(compare(session, Duration::MAX)).await {
             return error;
         }
         sleep(PAUSE).await;

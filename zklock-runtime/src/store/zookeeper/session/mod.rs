@@ -63,7 +63,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
-    boxed::boxed,
+    boxed::{BoxFuture, boxed, outlined},
     error::{Error, LostReason},
     hold::{Hold, Lease},
     observe::log,
@@ -128,6 +128,9 @@ pub(crate) struct Live {
     /// `None` while the node is still waiting for the lock.
     hold: Option<Weak<Hold>>,
 }
+
+/// Sends one request. As a trait object, it lets all requests with one type of reply share the code that retries them.
+type Question<'a, T> = Box<dyn Fn(Arc<Connection>) -> BoxFuture<'a, Result<T, zk::Error>> + Send + 'a>;
 
 impl Session {
     /// Connects, creates the chroot if it is missing, and confirms the session with a first
@@ -231,13 +234,20 @@ impl Session {
 
     /// Sends an idempotent request, and repeats it until the server applies or refuses it.
     /// Cancel-safe.
-    pub(crate) async fn ask<T, F>(
-        &self,
-        question: impl Fn(Arc<Connection>) -> F,
-    ) -> Result<Result<T, zk::Error>, AttemptError>
+    pub(crate) fn ask<'a, T: Send + 'a, F>(
+        &'a self,
+        question: impl Fn(Arc<Connection>) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<Result<T, zk::Error>, AttemptError>>
     where
-        F: Future<Output = Result<T, zk::Error>>,
+        F: Future<Output = Result<T, zk::Error>> + Send + 'a,
     {
+        outlined(self.ask_until_answered(Box::new(move |client| boxed(question(client)))))
+    }
+
+    async fn ask_until_answered<T>(
+        &self,
+        question: Question<'_, T>,
+    ) -> Result<Result<T, zk::Error>, AttemptError> {
         let mut backoff = REQUEST_BACKOFF;
         loop {
             let client = self.connected_client().await?;

@@ -7,7 +7,8 @@
 
 use std::{io, time::Duration};
 
-use tokio::{task::JoinSet, time::timeout};
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use super::socket::{MAX_ANSWER, exchange};
 #[cfg(feature = "zookeeper-tls")]
@@ -111,18 +112,10 @@ where
     let transport = Tls::load(address).await?.map_or(Transport::Plain, |tls| Transport::Tls(tls.into()));
     #[cfg(not(feature = "zookeeper-tls"))]
     let transport = Transport::Plain;
-    let mut probes = JoinSet::new();
-    for (index, server) in address.servers().split(',').map(str::to_owned).enumerate() {
-        let probing = probe(transport.clone(), server.clone());
-        probes.spawn(boxed(async move { (index, (server, probing.await)) }));
-    }
-    let mut results = Vec::new();
-    while let Some(result) = probes.join_next().await {
-        // A probe is cancelled only when the runtime shuts down.
-        results.push(result.map_err(|_| Error::Closed)?);
-    }
-    results.sort_by_key(|(index, _)| *index);
-    Ok(results.into_iter().map(|(_, result)| result).collect())
+    let servers: Vec<_> = address.servers().split(',').map(str::to_owned).collect();
+    let results =
+        join_all(servers.iter().map(|server| boxed(probe(transport.clone(), server.clone())))).await;
+    Ok(servers.into_iter().zip(results).collect())
 }
 
 impl Transport {

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     background::clock::Tick,
     backoff::{Backoff, jitter},
+    boxed::outlined,
     error::Error,
     hold::Hold,
     transaction::{
@@ -196,7 +197,7 @@ impl<DB: Database> Begin<DB> {
             // has deleted it. The rows of this call's other paths may be gone too, so remove all of
             // them from the cache of existing rows. Then create this row.
             session.running().rows().for_each(|row| self.state.forget_row(row));
-            let ready = self.state.prepare_row::<DB>(session.connection()?, row).await;
+            let ready = outlined(self.state.prepare_row::<DB>(session.connection()?, row)).await;
             ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
         }
         Ok(())
