@@ -9,5 +9,8 @@ async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     for cases in ["forms", "routes", "sharing", "two_writers", "waiting"] {
         MySql::repeat(&format!("mariadb::{cases}::"), &[]).await?;
     }
+    for test in ["a_locking_read_after_a_fenced_call", "a_connection_returns_to_its_pool"] {
+        MySql::repeat(&format!("shared_locks::{test}"), &[]).await?;
+    }
     Ok(())
 }

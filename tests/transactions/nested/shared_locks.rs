@@ -215,6 +215,7 @@ async fn a_locking_read_after_a_fenced_call_with_an_outdated_snapshot_commits() 
         };
         let result = unfenced(&locks, body).await;
         assert_eq!(result.is_ok(), commits, "{read}: {result:?}");
+        assert!(commits || format!("{result:?}").contains("older than its lock"), "{result:?}");
     }
     Ok(())
 }

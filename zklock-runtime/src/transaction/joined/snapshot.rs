@@ -242,10 +242,13 @@ impl<DB: Database> Check<'_, DB> {
         if unfenced {
             start.read_rows(self.outer, access == Access::ReadBeforeCommit);
         }
-        if access == Access::WriteIfFree && !start.are_rows_free_soon().await? {
-            let busy = Error::Busy { path: hold.path().clone(), waited: BRIEF_WAIT, holder: None };
-            start.give_up(&busy).await;
-            return Err(busy);
+        if access == Access::WriteIfFree {
+            let busy = || Error::Busy { path: hold.path().clone(), waited: BRIEF_WAIT, holder: None };
+            let are_free = start.are_rows_free_soon().await;
+            if let Some(error) = are_free.map_or_else(Some, |are_free| (!are_free).then(busy)) {
+                start.give_up(&error).await;
+                return Err(error);
+            }
         }
         let mut joined = start.finish().await?;
         let visibility = joined.stale_since.take().map_or(Visibility::Current, Visibility::Stale);
@@ -273,12 +276,13 @@ fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
 }
 
 const OPEN_WRITER: &str = "an earlier holder of an inner lock has not ended its transaction, so the data that the \
-    body read may be stale. Run the outer transaction again. A fenced inner call waits for such a holder";
+    body read may be stale. Run the outer transaction again if its error is retryable. \
+    A fenced inner call waits for such a holder";
 
 const HIDDEN_READ: &str = "the body may have read from a snapshot that is older than its lock. One of its \
     arguments can contain the connection of the outer transaction, which took its snapshot before another \
     holder of the lock committed. zklock's own check in an earlier nested call can have taken that snapshot. \
-    Run the outer transaction again. To avoid this, give the outer call \
+    Run the outer transaction again if its error is retryable. To avoid this, give the outer call \
     `transactional(isolation = \"read committed\")`";
 
 const WRONG_GUESS: &str =

@@ -128,7 +128,8 @@ pub(super) async fn count_reads(
 /// Turns on statement profiling, and returns the id of the most recent profiled statement. On a
 /// server without profiling, every later SELECT counts as a snapshot read.
 async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
-    let text = "SET @zklock_profiling = COALESCE(@zklock_profiling, @@profiling), profiling_history_size = 100, profiling = 1";
+    let text = "SET @zklock_profiling = COALESCE(@zklock_profiling, IF(@@profiling, 'ON', 'OFF')), \
+                profiling_history_size = 100, profiling = 1";
     match raw_sql(text).execute(&mut *connection).await {
         Ok(_) => Ok(statements(connection).await?.last().map_or(0, |(number, _)| *number)),
         Err(sqlx::Error::Database(_)) => Ok(0),
@@ -152,7 +153,7 @@ pub(super) async fn stop_counting(connection: &mut MySqlConnection) -> sqlx::Res
 }
 
 async fn restore_profiling(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-    match raw_sql("SET profiling = IF(@zklock_counting, 1, @zklock_profiling)").execute(connection).await {
+    match raw_sql("SET profiling = IF(@zklock_counting, 'ON', @zklock_profiling)").execute(connection).await {
         Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
         Err(error) => Err(error),
     }
