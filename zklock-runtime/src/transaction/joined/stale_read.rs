@@ -41,6 +41,6 @@ pub(super) async fn has_read<DB: Database>(
 pub(super) const STALE_READ: &str = "the body read from a snapshot that is older than its lock, so the data may be \
     stale. The outer transaction took the snapshot with an earlier read, which can be zklock's own check in \
     an earlier nested call, and another holder of the lock has committed since. Run the outer transaction \
-    again, unless it has committed work elsewhere. To avoid this, lock all paths in one list, \
+    again if its error is retryable. To avoid this, lock all paths in one list, \
     or run the outer transaction at READ COMMITTED (`transactional(isolation = \"read committed\")`, or \
     `SET TRANSACTION ISOLATION LEVEL READ COMMITTED` before your own BEGIN)";
