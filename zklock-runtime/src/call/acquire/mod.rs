@@ -20,7 +20,6 @@ use std::{fmt, future::poll_fn, sync::Arc, time::Duration};
 use self::waiter::Waiter;
 use crate::{
     background::clock::Tick,
-    boxed::boxed,
     call::{
         chain::{self, Chain},
         nested_wait::{self, Wait},
@@ -343,7 +342,7 @@ async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<
     };
     drop(waiter);
     #[cfg(feature = "sqlx")]
-    let error = boxed(busy::correct_holder(locks, error)).await;
+    let error = crate::boxed::boxed(busy::correct_holder(locks, error)).await;
     Err(error)
 }
 

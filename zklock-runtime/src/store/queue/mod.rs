@@ -54,7 +54,7 @@ use self::{
 use super::{BoxFuture, Deletes, Granting, QueueEntry, Request, Store, admin::AdminStore};
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
-    boxed::{boxed, outlined},
+    boxed::boxed,
     error::Error,
     hold::{Hold, reaper::Reaper},
     kind::Kind,
@@ -182,7 +182,7 @@ impl QueueStore {
 #[cfg(feature = "sqlx")]
 async fn in_use<S: Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
     let connecting = session::connecting(server::Purpose::Background, session_timeout);
-    let (mut connection, ensemble) = outlined(server.connect(connecting)).await.ok()?;
+    let (mut connection, ensemble) = crate::boxed::outlined(server.connect(connecting)).await.ok()?;
     Some(super::InUse { ensemble, paths: server.paths(&mut connection).await?, tokens_from: None })
 }
 
