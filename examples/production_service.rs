@@ -3,7 +3,7 @@
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://localhost/shop
-//! cargo run --example production_service --features axum,metrics,postgres
+//! cargo run --example production_service --features metrics,postgres
 //! curl -i http://127.0.0.1:8080/ready
 //! curl -i -X POST -H 'Idempotency-Key: 1' 'http://127.0.0.1:8080/accounts/7/deposits?cents=100'
 //! curl -i -X POST -H 'Idempotency-Key: 2' 'http://127.0.0.1:8080/accounts/7/payments?cents=30'
@@ -22,7 +22,7 @@ use std::{
 use axum::{
     Router,
     extract::{Path, Query, State},
-    http::{StatusCode, header::RETRY_AFTER},
+    http::{HeaderMap, StatusCode, header::RETRY_AFTER},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -34,7 +34,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use zklock::{
-    Error, IdempotencyKey, Locks, MetricsObserver,
+    Error, Locks, MetricsObserver,
     sqlx::{self, PgConnection, postgres::PgPoolOptions},
     zk_lock,
 };
@@ -145,7 +145,9 @@ impl Service {
     }
 
     /// Answers a request to change a balance by `cents`.
-    async fn handle(&self, account: i64, cents: i64, key: &str) -> Result<String, Problem> {
+    async fn handle(&self, account: i64, cents: i64, headers: &HeaderMap) -> Result<String, Problem> {
+        let key = headers.get("Idempotency-Key").and_then(|key| key.to_str().ok());
+        let key = key.filter(|key| !key.is_empty()).ok_or(Problem::NoKey)?;
         self.check_ready()?;
         for pause in [20, 100].map(Duration::from_millis) {
             match self.book(account, cents, key).await {
@@ -198,21 +200,22 @@ async fn deposit(
     State(service): State<Service>,
     Path(account): Path<i64>,
     Query(amount): Query<Amount>,
-    key: IdempotencyKey,
+    headers: HeaderMap,
 ) -> Result<String, Problem> {
-    service.handle(account, i64::from(amount.cents), key.as_str()).await
+    service.handle(account, i64::from(amount.cents), &headers).await
 }
 
 async fn pay(
     State(service): State<Service>,
     Path(account): Path<i64>,
     Query(amount): Query<Amount>,
-    key: IdempotencyKey,
+    headers: HeaderMap,
 ) -> Result<String, Problem> {
-    service.handle(account, -i64::from(amount.cents), key.as_str()).await
+    service.handle(account, -i64::from(amount.cents), &headers).await
 }
 
 enum Problem {
+    NoKey,
     NotReady,
     Declined,
     Lock(Error),
@@ -235,6 +238,7 @@ impl IntoResponse for Problem {
     /// Error messages can name hosts and keys, so they go to the log and not to the client.
     fn into_response(self) -> Response {
         let (status, text, may_retry) = match self {
+            Self::NoKey => (400, "the header Idempotency-Key is missing", false),
             Self::NotReady => (503, "not ready", true),
             Self::Declined => (402, "declined", false),
             Self::Lock(error) => {

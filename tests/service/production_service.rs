@@ -56,11 +56,11 @@ async fn books_each_key_once(service: SocketAddr) {
         ("deposits?cents=100", "a", 200, "the balance is 100"),
         ("payments?cents=31", "b", 422, "key reused"),
         ("payments?cents=71", "c", 402, "declined"),
+        ("payments?cents=1", "", 400, "the header Idempotency-Key is missing"),
     ] {
         let response = book(service, request, key).await;
         assert_eq!((response.status, &*response.body, response.may_retry), (status, body, false));
     }
-    assert_eq!(book(service, "payments?cents=1", "").await.status, 400);
     let metrics = send(service, "GET /metrics", "").await.body;
     let counts_commits = |line: &str| {
         ["zklock_calls_total", "/accounts/{account}", "\"committed\"} 2"]
