@@ -14,6 +14,7 @@ mod second_connection;
 mod settings;
 #[cfg(unix)]
 mod stuck;
+mod waiters;
 
 use std::{
     sync::{Arc, Mutex},

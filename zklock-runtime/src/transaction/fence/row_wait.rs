@@ -119,6 +119,11 @@ pub trait RowLocks: Driver {
         async { Ok(rows) }
     }
 
+    /// Unlocks the rows that checks have locked since `savepoint`, as far as the database allows that.
+    fn unlock(_connection: &mut Self::Connection, _savepoint: &str) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
     /// Returns `false` if no other transaction can be waiting for the one on `connection`. The caller must have
     /// written nothing since `savepoint`.
     fn may_deadlock(_connection: &mut Self::Connection, _savepoint: &str) -> impl SqlFuture<bool> {

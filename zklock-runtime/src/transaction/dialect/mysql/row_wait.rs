@@ -78,6 +78,14 @@ impl RowLocks for MySql {
         new_rows::without_gaps(connection, pool, rows, remaining).await
     }
 
+    /// `InnoDB` frees row locks here only if the transaction had used none of its tables before `savepoint`.
+    async fn unlock(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
+        raw_sql(AssertSqlSafe(format!("ROLLBACK TO SAVEPOINT {savepoint}")))
+            .execute(connection)
+            .await
+            .map(drop)
+    }
+
     async fn create_ahead(
         connection: &mut MySqlConnection,
         pool: &MySqlPool,
