@@ -27,21 +27,28 @@ mod mariadb {
     #[tokio::test]
     async fn g09_a_waiter_leaves_the_fence_row_to_the_holder() -> Result<()> {
         let url = database().await?;
-        let read_row = format!("SELECT 1 FROM zklock_fence WHERE path = '{PATH}' FOR UPDATE");
-        let read_row = format!("SET innodb_lock_wait_timeout = 20; {read_row}");
-        wait_behind_holder(&url, "DO 0", async || Ok(assert_eq!(sql(&url, &read_row).await?, "1"))).await
+        wait_behind_holder(&url, "DO 0", async || {
+            let read = format!("SELECT 1 FROM zklock_fence WHERE path = '{PATH}' FOR UPDATE");
+            assert_eq!(sql(&url, &read).await?, "1");
+            Ok(())
+        })
+        .await
     }
 
     #[tokio::test]
-    async fn a_waiter_keeps_its_earlier_writes_and_row_locks() -> Result<()> {
-        let url = database().await?;
-        sql(&url, "CREATE TABLE items (id int PRIMARY KEY)").await?;
-        wait_behind_holder(&url, "INSERT INTO items VALUES (7)", async || {
-            assert!(sql(&url, "SELECT id FROM items FOR UPDATE NOWAIT").await.is_err());
-            Ok(())
-        })
-        .await?;
-        assert_eq!(sql(&url, "SELECT id FROM items").await?, "7");
+    async fn a_waiter_keeps_its_earlier_row_locks_and_writes() -> Result<()> {
+        const READ: &str = "SELECT stock FROM items FOR UPDATE";
+        for (first, stock) in [(READ, "7"), ("UPDATE items SET stock = 6", "6")] {
+            let url = database().await?;
+            sql(&url, "CREATE TABLE items AS SELECT 7 AS stock").await?;
+            wait_behind_holder(&url, first, async || {
+                let read = sql(&url, &format!("SET innodb_lock_wait_timeout = 2; {READ}")).await;
+                assert!(read.is_err_and(|error| error.to_string().contains("ERROR 1205")));
+                Ok(())
+            })
+            .await?;
+            assert_eq!(sql(&url, READ).await?, stock);
+        }
         Ok(())
     }
 

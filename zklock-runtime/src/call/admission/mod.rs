@@ -66,6 +66,11 @@ pub(crate) trait Attempts: Send {
     /// whether the rows are free, or `None` if the call has got no working connection.
     fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>>;
 
+    /// Unlocks a fence row that the call has got without being admitted, if the database allows that.
+    fn unlock_row(&mut self) -> Reply<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns `false` if no other transaction can be waiting for that of the call.
     fn may_deadlock(&mut self) -> Reply<'_, bool> {
         Box::pin(async { Ok(true) })
@@ -180,17 +185,24 @@ impl Admission {
     }
 }
 
-/// Performs one step that is not an attempt, unless a watch of the fence rows is due first.
+/// Performs one step that is not an attempt, unless the call must first watch or unlock its fence rows.
 async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<(), Error> {
     let locks = steps.locks().clone();
     let next_watch = steps.next_watch(UNIX_EPOCH.elapsed().unwrap_or_default()) + route.watch_delay();
     if matches!(steps.current(), Step::Watch) && Tick::now() < next_watch && !steps.remaining().is_zero() {
         return watch(steps, route, FIRST_WAIT).await;
     }
+    let next_unlock = steps.next_unlock;
+    let due = next_watch.min(next_unlock);
     tokio::select! {
         biased;
-        () = locks.background().sleep_until(next_watch), if next_watch != Tick::NEVER => {}
+        () = locks.background().sleep_until(due), if due != Tick::NEVER => {}
         performed = steps.perform() => return performed,
+    }
+    if next_unlock < next_watch {
+        route.unlock_row().await?;
+        steps.plan_unlock();
+        return Ok(());
     }
     let Some(limit) = steps.start_watch().await else { return Ok(()) };
     // A long watch only serves to detect a deadlock, and delays the rollback of a call that is cancelled.

@@ -24,6 +24,11 @@ use crate::{
 /// A call that is blocked at a fence row keeps no grant for this long, so one that does is a real holder.
 const LONGEST_BLOCKED_GRANT: Duration = Duration::from_millis(2500);
 
+/// How long a call on InnoDB keeps its fence row while it waits for a grant. A watch locks the row, and so can
+/// an attempt whose time runs out. A holder of release 0.1.3 keeps its grant until it has that row, so the two
+/// calls would wait for each other.
+const UNLOCK_AFTER: Duration = Duration::from_millis(500);
+
 /// The state of one call in the admission loop. Dropping it removes the call's queue entries.
 pub(super) struct Steps {
     admission: Admission,
@@ -39,6 +44,8 @@ pub(super) struct Steps {
     pub(super) has_connection: bool,
     /// The reason why the call has waited outside the store's queue, for `Error::Busy`.
     pub(super) blocker: Option<&'static str>,
+    /// The time at which [`UNLOCK_AFTER`] has passed.
+    pub(super) next_unlock: Tick,
 }
 
 /// The call's position in the queues of its paths.
@@ -70,6 +77,7 @@ impl Steps {
             room_entry: None,
             has_connection: route.has_connection(),
             blocker: None,
+            next_unlock: Tick::NEVER,
         };
         match first {
             FirstGrant::Granted(hold) => steps.on_grant(hold),
@@ -255,6 +263,7 @@ impl Steps {
 
     fn set_step(&mut self, step: Step) {
         self.step = step;
+        self.plan_unlock();
         if self.visit.is_in_room() && self.room_entry.is_none() {
             self.room_entry = Some(RoomEntry::new(&self.admission.request));
             self.blocker = Some(OPEN_TRANSACTION);
@@ -262,6 +271,13 @@ impl Steps {
         if matches!(step, Step::Pause(_) | Step::Watch | Step::Ask) {
             self.give_up();
         }
+    }
+
+    pub(super) fn plan_unlock(&mut self) {
+        self.next_unlock = match (self.caller, self.step) {
+            (Caller::OpenOnInnoDb, Step::Ask) => self.locks().clock().now() + UNLOCK_AFTER,
+            _ => Tick::NEVER,
+        };
     }
 
     /// Leaves the room for good, and gives up the grant. The next step asks for the lock again.

@@ -122,6 +122,10 @@ impl<DB: Database> Attempts for JoinAttempts<'_, '_, DB> {
         })
     }
 
+    fn unlock_row(&mut self) -> Reply<'_, ()> {
+        Box::pin(self.start.unlock_row())
+    }
+
     fn may_deadlock(&mut self) -> Reply<'_, bool> {
         Box::pin(self.start.may_deadlock())
     }

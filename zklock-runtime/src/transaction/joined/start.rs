@@ -196,23 +196,22 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// they are free.
     pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<bool, Error> {
         let (hold, rows) = (self.joined.hold.clone(), self.rows());
-        let wait = async {
-            let are_free = self.check(&rows, limit).await?;
-            self.unlock_row().await.map(|()| are_free)
-        };
-        in_time(&hold, limit, wait).await
+        in_time(&hold, limit, self.check(&rows, limit)).await
     }
 
-    /// Unlocks the fence row of a call that goes on waiting without a grant. A holder of release 0.1.3 keeps its
-    /// grant until it has the row, so the two calls would wait for each other.
-    ///
-    /// A list keeps its rows, because it might never find all of them free at once.
-    async fn unlock_row(&mut self) -> Result<(), Error> {
-        if self.spec.unfenced || self.joined.hold.parts().len() > 1 {
+    /// Unlocks the fence row, if a wait has left it locked and the database allows that. A list keeps its rows,
+    /// because it might never find all of them free at once.
+    pub(crate) async fn unlock_row(&mut self) -> Result<(), Error> {
+        let (hold, savepoint) = (self.joined.hold.clone(), self.joined.savepoint());
+        if self.spec.unfenced || hold.parts().len() > 1 {
             return Ok(());
         }
-        let savepoint = self.joined.savepoint();
-        DB::unlock(&mut self.joined.connection, &savepoint).await.map_err(|error| self.joined.to_error(error))
+        let unlock = async {
+            DB::unlock(&mut self.joined.connection, &savepoint)
+                .await
+                .map_err(|error| self.joined.to_error(error))
+        };
+        in_time(&hold, Duration::ZERO, unlock).await
     }
 
     /// Returns `false` if no other transaction can be waiting for the joined one.
@@ -267,10 +266,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         match DB::lock_or_create(&mut self.joined.connection, &Vec::from_iter(rows), Some(limit)).await {
             Ok(are_free) => {
                 self.checked = if are_free { rows.len() } else { 0 };
-                // A statement can get the row just as its time runs out. Undoing an insert would lock a gap.
-                if !are_free && self.has_rows {
-                    self.unlock_row().await?;
-                }
                 Ok(are_free)
             }
             Err(error) => self.recover(error).await.map(|()| true),

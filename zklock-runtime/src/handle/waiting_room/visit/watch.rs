@@ -120,7 +120,7 @@ impl Visit {
             return None;
         }
         if self.caller == Caller::OpenOnInnoDb {
-            // The watch may have left the row locked, so the call tries the row under its next grant.
+            // The watch has locked the row, so the call tries the row under its next grant.
             (self.has_probed, self.probe_by) = (false, now);
             return Some(self.ask(now));
         }

@@ -78,7 +78,7 @@ impl RowLocks for MySql {
         new_rows::without_gaps(connection, pool, rows, remaining).await
     }
 
-    /// `InnoDB` frees row locks here only if the transaction had used none of its tables before `savepoint`.
+    /// This frees row locks only if the transaction had used no `InnoDB` table before `savepoint`.
     async fn unlock(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
         raw_sql(AssertSqlSafe(format!("ROLLBACK TO SAVEPOINT {savepoint}")))
             .execute(connection)
