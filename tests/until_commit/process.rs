@@ -43,7 +43,8 @@ impl Holder {
     /// Lets the process send COMMIT, and checks that the commit fails.
     pub(crate) fn fails_to_commit(mut self) {
         // `wait` closes the child's input.
-        assert!(self.0.wait().unwrap().success());
+        let status = self.0.wait().unwrap();
+        assert!(status.success(), "the child ended with {status}");
     }
 }
 
