@@ -10,9 +10,11 @@ async fn the_mariadb_tests_pass_on_mysql() -> Result<()> {
 }
 
 mod mariadb {
-    use anyhow::Result;
+    use std::pin::pin;
+
+    use anyhow::{Result, bail};
     use zklock::{
-        Locks,
+        Error, Locks,
         sqlx::{MySqlPool, raw_sql},
     };
     use zklock_fixtures::PATIENCE;
@@ -52,6 +54,28 @@ mod mariadb {
         Ok(())
     }
 
+    /// All timers of a closed `Locks` are due at once, including the one for unlocking the row.
+    #[tokio::test]
+    async fn a_waiter_that_is_polled_only_after_close_ends() -> Result<()> {
+        let (pool, ours, theirs) = services(&database().await?).await?;
+        let (mut owner, mut waiter) = (pool.begin().await?, pool.begin().await?);
+        theirs.mutex(PATH).until_commit(&mut owner).await?;
+        let mut wait = pin!(ours.mutex(PATH).until_commit(&mut waiter));
+        let hold = async {
+            await_entries(&theirs, ROOM, 1).await?;
+            let holder = theirs.mutex(PATH).acquire().await?;
+            await_entries(&theirs, PATH, 2).await.map(|()| holder)
+        };
+        let _holder = tokio::select! {
+            ended = &mut wait => bail!("the wait has ended early: {ended:?}"),
+            holder = hold => holder?,
+        };
+        ours.close().await;
+        let ended = tokio::time::timeout(PATIENCE, wait).await?;
+        assert!(matches!(ended, Err(Error::Closed)), "{ended:?}");
+        Ok(())
+    }
+
     /// Runs `first` in a transaction, which then waits for the path and commits. `check` runs when that
     /// transaction has found the fence row free, but another holder has the path.
     async fn wait_behind_holder(
@@ -59,11 +83,7 @@ mod mariadb {
         first: &'static str,
         check: impl AsyncFnOnce() -> Result<()>,
     ) -> Result<()> {
-        let pool = MySqlPool::connect(url).await?;
-        let connect = || Locks::database(pool.clone()).default_timeout(None).default_wait(None);
-        let (ours, theirs) = (connect().await?, connect().await?);
-        let has_waiter = async |path| theirs.inspect(path).await.is_ok_and(|entries| entries.len() == 2);
-
+        let (pool, ours, theirs) = services(url).await?;
         let (mut owner, mut waiter) = (pool.begin().await?, pool.begin().await?);
         theirs.mutex(PATH).until_commit(&mut owner).await?;
         // A waiter looks at the row by itself only if the waiting room does not move.
@@ -74,12 +94,23 @@ mod mariadb {
             anyhow::Ok(waiter.commit().await?)
         };
         let hold = async {
-            wait_until(PATIENCE, "the waiter enters the room", async || has_waiter(ROOM).await).await?;
+            await_entries(&theirs, ROOM, 2).await?;
             let _holder = theirs.mutex(PATH).acquire().await?;
             owner.commit().await?;
-            wait_until(PATIENCE, "the waiter asks for the path", async || has_waiter(PATH).await).await?;
+            await_entries(&theirs, PATH, 2).await?;
             check().await
         };
         tokio::time::timeout(2 * PATIENCE, async { tokio::try_join!(wait, hold) }).await?.map(drop)
+    }
+
+    async fn services(url: &str) -> Result<(MySqlPool, Locks, Locks)> {
+        let pool = MySqlPool::connect(url).await?;
+        let connect = || Locks::database(pool.clone()).default_timeout(None).default_wait(None);
+        Ok((pool.clone(), connect().await?, connect().await?))
+    }
+
+    async fn await_entries(locks: &Locks, path: &'static str, count: usize) -> Result<()> {
+        let has_entries = async || locks.inspect(path).await.is_ok_and(|entries| entries.len() == count);
+        Ok(wait_until(PATIENCE, format!("{count} entries at {path}"), has_entries).await?)
     }
 }

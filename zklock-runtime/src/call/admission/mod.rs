@@ -193,13 +193,17 @@ async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<()
         return watch(steps, route, FIRST_WAIT).await;
     }
     let next_unlock = steps.next_unlock;
-    let due = next_watch.min(next_unlock);
-    tokio::select! {
+    let must_unlock = tokio::select! {
         biased;
-        () = locks.background().sleep_until(due), if due != Tick::NEVER => {}
+        () = locks.background().sleep_until(next_watch), if next_watch != Tick::NEVER => false,
         performed = steps.perform() => return performed,
+        () = locks.background().sleep_until(next_unlock), if next_unlock != Tick::NEVER => true,
+    };
+    // All timers of a closed `Locks` are due at once, so the call could loop forever.
+    if locks.is_closed() {
+        return Err(Error::Closed);
     }
-    if next_unlock < next_watch {
+    if must_unlock {
         route.unlock_row().await?;
         steps.plan_unlock();
         return Ok(());
