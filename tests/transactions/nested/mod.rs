@@ -8,6 +8,7 @@ mod deadlines;
 mod guess;
 mod inner_commits;
 mod lock_timeout;
+mod sea_orm_hooks;
 mod serializable;
 mod shared_locks;
 mod stale_snapshots;
