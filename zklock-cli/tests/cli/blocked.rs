@@ -118,7 +118,7 @@ async fn the_commands_and_the_runbook_lead_to_the_transaction() {
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_runbook_finds_the_transaction_on_mysql() {
     let (server, mut site) =
-        (MySql::start().await.unwrap().expect("run scripts/install-mysql"), Site::new(Store::Sqlite).await);
+        (MySql::start().await.unwrap().expect("run scripts/test --mysql"), Site::new(Store::Sqlite).await);
     site.url = server.create_database("blocked").await.unwrap();
     block::<sqlx::MySql>(&site, DEADLINE, async |pool| {
         follow_runbook!(pool, "-- MariaDB and MySQL", "KILL {}");
