@@ -69,6 +69,11 @@ impl Queue {
         self.entries.iter().any(|entry| entry.0 == worker)
     }
 
+    /// Returns a name that identifies the first entry.
+    fn head(&self) -> Option<String> {
+        self.entries.front().map(|entry| format!("{entry:?}"))
+    }
+
     fn is_held_by(&self, worker: usize, now: u64) -> bool {
         self.entries.front().is_some_and(|entry| entry.0 == worker) && now >= self.granted
     }
@@ -184,7 +189,7 @@ impl Model {
     }
 
     fn continue_admission(&mut self, id: usize) {
-        let (now, head) = (self.now, self.room.entries.front().map(|entry| format!("{entry:?}")));
+        let now = self.now;
         let is_row_free = self.row_owner.is_none_or(|owner| owner == id);
         let worker = &mut self.workers[id];
         let (rooms, elapsed) = (&mut self.processes[worker.process], now - worker.step_began);
@@ -193,13 +198,13 @@ impl Model {
             Step::Ask if self.path.is_held_by(id, now) => Event::Granted,
             Step::Attempt(_) if is_row_free => return self.admit(id),
             Step::Attempt(wait) if Duration::from_millis(elapsed) >= wait.limit => Event::Blocked,
-            Step::ReadHead => Event::HeadRead(head),
+            Step::ReadHead => Event::HeadRead(self.room.head()),
             Step::Pause(until) if is_head || tick(now) >= until => Event::Woke,
             Step::Pause(_) => return self.watch(id, is_row_free),
             Step::Ask if worker.visit.is_none() && Duration::from_millis(elapsed) == EARLY_CHECK => {
                 if rooms.start_early_check(KEY, tick(now)) {
                     self.requests += 1;
-                    rooms.on_head_read(KEY, head, tick(now));
+                    rooms.on_head_read(KEY, self.room.head(), tick(now));
                 }
                 return;
             }
@@ -235,7 +240,7 @@ impl Model {
         }
         if visit.before_watch(rooms, now, now).is_some() {
             self.requests += 1;
-            rooms.on_head_read(KEY, self.room.entries.front().map(|entry| format!("{entry:?}")), now);
+            rooms.on_head_read(KEY, self.room.head(), now);
         }
         if visit.start_watch(rooms, now).is_none() {
             return;
