@@ -136,7 +136,7 @@ pub(crate) async fn breaking_the_lock_ends_the_period(world: World) -> Outcome {
 }
 
 pub(crate) async fn many_paths_stay_taken_together(world: World) -> Outcome {
-    let (locks, count) = (world.locks().await?, size(200, 10_000));
+    let (locks, count) = (world.locks().await?, size(200, 100_000));
     let lock = |user| locks.mutex(format!("/users/{user}"));
     for first in (0..count).step_by(200) {
         let calls: JoinSet<_> = (first..first + 200).map(|user| start_period(lock(user))).collect();
