@@ -237,8 +237,9 @@ impl Lock {
     /// ```
     ///
     /// **The period is not stored, so a restart ends it.** So do [`Locks::shutdown`], [`Locks::close`],
-    /// dropping the last clone of the `Locks`, an expired session, breaking the lock, and
-    /// [`Guard::detach`]. Use `once` if a second run would do harm.
+    /// dropping the last clone of the `Locks`, a lost session, breaking the lock, and [`Guard::detach`].
+    /// During an outage, zklock can abandon a session before its timeout has passed. Use `once` if a
+    /// second run would do harm.
     ///
     /// - A reader keeps only writers out, and a permit holder keeps only its own permit.
     /// - The period of a list starts when its last path is granted.
