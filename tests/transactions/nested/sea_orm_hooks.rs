@@ -30,7 +30,9 @@ async fn g02_a_hook_gives_no_number_twice() -> Outcome {
             tokio::spawn(import(async {})).await.unwrap().unwrap();
         };
         let error = import(other_import).await.expect_err("the hook has counted in an outdated snapshot");
-        assert!(Error::from_db_err(&error).is_some_and(Error::is_retryable), "{error}");
+        let cause = Error::from_db_err(&error);
+        assert!(matches!(cause, Some(Error::NotCommitted { rolled_back: true, .. })), "{error:?}");
+        assert!(cause.is_some_and(Error::is_retryable), "{error}");
     }
     assert_eq!(import(async {}).await?.number, 3);
     Ok(())
