@@ -142,7 +142,10 @@ pub(crate) async fn many_paths_stay_taken_together(world: World) -> Outcome {
         let calls: JoinSet<_> = (first..first + 200).map(|user| start_period(lock(user))).collect();
         calls.join_all().await.into_iter().collect::<Outcome>()?;
     }
-    assert!(is_taken(lock(0)).await? && is_taken(lock(count - 1)).await?);
+    // The ZooKeeper store spreads many locks over several sessions, and each can be lost separately.
+    for user in (0..count).step_by(100).chain([count - 1]) {
+        assert!(is_taken(lock(user)).await?, "the path of user {user} is free");
+    }
     assert!(locks.shutdown(Duration::ZERO).await);
     Ok(())
 }
