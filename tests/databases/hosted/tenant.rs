@@ -93,7 +93,7 @@ async fn a_sweep_on_mariadb_returns_its_connection_unchanged() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs MySQL"]
+#[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn a_sweep_on_mysql_returns_its_connection_unchanged() -> Result<()> {
     let server =
         zklock_testkit::MySql::shared().await?.ok_or_else(|| anyhow::anyhow!("MySQL is not installed"))?;
