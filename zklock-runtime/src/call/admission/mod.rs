@@ -1,10 +1,10 @@
 //! Admits a call to its body: repeats the lock request until the call has both a grant from the store
 //! and its fence rows, which an earlier holder's transaction may still have locked.
 //!
-//! A new holder may need something that one of its own waiters has. The transaction that has locked the
-//! fence row may want the path a second time, and nested calls may occupy the whole pool. The body has
-//! not started, so the holder can give up its grant and ask again. This time counts as waiting for the
-//! lock, and each grant has the full `timeout` (G9, G13).
+//! A call that has just got the lock can be blocked by calls that wait for the same lock. A waiter's
+//! transaction may still have the fence row locked, or waiters may occupy every connection of the pool. The
+//! body has not started, so the holder can give up its grant and ask again. This time counts as waiting for
+//! the lock, and each grant has the full `timeout` (G9, G13).
 //!
 //! Every route (own transaction, joined transaction or `until_commit`) goes through the loop in this file,
 //! which owns the `deadline`, shutdown, the grants and `Error::Busy`. A route supplies only [`Attempts`] with
@@ -113,8 +113,9 @@ pub(crate) enum Attempted {
 /// The first grant of a call.
 pub(crate) enum FirstGrant {
     Granted(Arc<Hold>),
-    /// The store has not granted the lock yet, so the call also watches its rows during that wait.
-    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL has long watches"))]
+    /// The first request of an `until_commit` call, which the store has not granted yet. The call also waits
+    /// at its fence rows meanwhile, so that the database can detect a deadlock.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only used on PostgreSQL"))]
     Pending(Granting),
 }
 

@@ -1,6 +1,6 @@
 //! Performs the steps that the waiting room chooses for a call, and owns the call's queue entries
-//! meanwhile. The room is a second fair lock, whose holder is the *head*. An *attempt* waits for the
-//! fence rows under a grant, and a *watch* waits for them without one.
+//! meanwhile. The room is a second fair lock, whose holder is the *head*. A *grant* is the lock on the call's
+//! own paths. An *attempt* waits for the fence rows under a grant, and a *watch* waits for them without one.
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
@@ -21,7 +21,8 @@ use crate::{
     transaction::RowWait,
 };
 
-/// A call that is blocked at a fence row keeps no grant for this long, so one that does is a real holder.
+/// An upper bound on how long a call that is blocked at a fence row keeps one grant. If a repeated request fails
+/// after a shorter wait, the holder that the store names may be such a call, so `Error::Busy` reports `blocker`.
 const LONGEST_BLOCKED_GRANT: Duration = Duration::from_millis(2500);
 
 /// How long a call on InnoDB keeps its fence row while it waits for a grant. A watch locks the row, and so can
@@ -191,8 +192,8 @@ impl Steps {
         };
         let granted = poll_fn(|context| {
             let granted = granting.as_mut().poll(context);
-            // A head that leaves the room early does so only after this poll has sent its request for
-            // the paths. That request then precedes the request of the next head.
+            // When transactions are short again, a head leaves the room before it has the fence rows. The
+            // poll above has sent its request for the paths, which thus precedes that of the next head.
             self.room_entry.take_if(|_| !self.visit.is_in_room());
             granted
         });
@@ -240,7 +241,8 @@ impl Steps {
 
     /// Moves on after an attempt that found a row locked.
     pub(super) fn on_block(&mut self) {
-        // A waiter with a connection may belong to the transaction that blocks this call.
+        // On SQLite, a call makes several attempts under its first grant. Stop them if the time is up, or if a
+        // waiter has a connection, because that waiter may belong to the transaction that blocks this call.
         let is_wanted = |path| self.locks().wait_graph().has_waiter_with_connection(path);
         if self.admission.request.paths.iter().any(is_wanted) || self.remaining().is_zero() {
             self.visit.end_first_grant();

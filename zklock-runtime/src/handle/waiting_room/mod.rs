@@ -73,8 +73,8 @@ struct Room {
     /// Whether transactions are short again. Each head then leaves the room as soon as it has asked for the
     /// path, and newcomers ignore the room. A busy path would otherwise pay for two queues forever.
     is_draining: bool,
-    /// Until this time, a newcomer probably belongs to the transaction that got the fence row last,
-    /// and so need not wait for that row.
+    /// Until this time, a new call in an open transaction probably belongs to the transaction that has just
+    /// locked the fence row. Such a call tries the row at once, instead of queueing in the room first.
     expects_owner_until: Tick,
     /// The earliest time at which another waiter may borrow a pool connection to check the fence row.
     next_row_check: Tick,

@@ -1,6 +1,6 @@
 //! The state machine of one call, from its first grant until its body may start. The *room* is a
 //! second fair lock, in which calls queue while a transaction has their path's fence row locked. The
-//! room's holder is the *head*.
+//! room's holder is the *head*. A *grant* is the lock on the path itself, as the store has granted it.
 //!
 //! 1. A call that stays blocked at the fence row gives up its grant, and queues in the room.
 //! 2. The head waits at the row in such a way that the transaction that has locked the row, its *owner*, can
@@ -61,8 +61,8 @@ pub(crate) struct Visit {
     first_attempts_left: u8,
     /// Whether the call has found the row locked, and so does not own it.
     has_probed: bool,
-    /// The time from which the call probes although the head may not be blocked. An owner would otherwise
-    /// never probe while one head after another gives up, because a changing head looks like progress.
+    /// The time from which the call probes even if the head is not known to be blocked. Heads that give up
+    /// one after another look like a moving queue, so the row's owner might otherwise never probe.
     probe_by: Tick,
     /// The time of a last probe before the call's `wait` ends. A failed probe can be wrong, because a loaded
     /// server may exceed its limit, and because the call may own some rows of a list.
@@ -72,8 +72,8 @@ pub(crate) struct Visit {
     suspect: Option<Head>,
     /// The next pause of a call that has not probed.
     pause: Duration,
-    /// Whether the call has passed on a draining room. It does that only once, so that it cannot lose
-    /// its position again and again.
+    /// Whether the call has left a draining room as its head, to join the path's queue. If the call is
+    /// blocked again, it returns to the room and stays there, so that it loses its position at most once.
     has_passed_on: bool,
     last_watch: Tick,
 }
@@ -243,7 +243,8 @@ impl Visit {
             if !self.caller.is_own() {
                 room.expects_owner_until = now + FIRST_WAIT;
             }
-            // A call that gets past a stuck head also shows that the row is free, so that head may be frozen.
+            // The head normally decides whether the room drains. A call that has overtaken a stuck head
+            // decides too, because that head may be frozen.
             if self.position == Position::Head || room.standstill() >= STANDSTILL {
                 room.is_draining = now.since(room.slow) >= STANDSTILL;
             }
@@ -369,8 +370,9 @@ impl Visit {
         Some(if self.has_probed { Step::Pause(self.last_probe.min(now + interval)) } else { self.pause(now) })
     }
 
-    /// Returns whether a probe cannot overtake the head. A blocked head on PostgreSQL is not in the path's queue, and
-    /// may be just about to ask for a row that has become free.
+    /// Returns whether the head is known to be blocked, so that a probe cannot overtake it. This is never true
+    /// on PostgreSQL. A blocked head there waits outside the path's queue, so a probe could take a row that
+    /// has just become free.
     fn is_behind_blocked_head(&self, room: &Room) -> bool {
         room.is_head_blocked && !self.caller.is_on_postgres()
     }

@@ -26,8 +26,8 @@ const STARVING: Duration = Duration::from_secs(3);
 /// The head adds nothing until it has been blocked for this long.
 const EXTRA_AFTER: Duration = Duration::from_millis(300);
 
-/// A head that has waited at the row for this long in all shows that transactions are still slow. The time
-/// between its attempts does not count, because a loaded machine would otherwise keep every room alive.
+/// Once the head has waited at the row for this long in total, transactions count as slow, and the room stays
+/// in use. The time between attempts does not count, or a loaded machine would keep every room in use.
 const LONG_BLOCK: Duration = Duration::from_millis(30);
 
 /// What a call remembers from one wait at its fence row to the next.
@@ -97,7 +97,8 @@ impl Visit {
             Some(true) if blocked >= STARVING => LONGEST_EXTRA[1],
             Some(true) | None => LONGEST_EXTRA[0],
         };
-        // The wait for the grant was about as long as the rest of a competing transaction.
+        // The head has waited for this grant while a competing transaction finished. That wait, plus a
+        // quarter, estimates how long the head must keep the grant to outlast such a transaction.
         self.attempt_again((now.since(self.asked) / 4 * 5).min(blocked).min(longest), now)
     }
 

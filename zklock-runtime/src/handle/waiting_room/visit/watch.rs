@@ -16,9 +16,9 @@ use crate::{background::clock::Tick, handle::waiting_room::WaitingRooms};
 /// `CHECK_INTERVAL` and `STANDSTILL`.
 pub(super) const EAGER_STANDSTILL: Duration = Duration::from_millis(100);
 
-/// The pause before each watch on PostgreSQL, and the shortest watch. The server looks for a deadlock
-/// once in each wait, by default after a second. With these values, one of two waiters always does so
-/// while the other one is waiting.
+/// The pause before each watch on PostgreSQL, and the shortest watch. The server checks for a deadlock
+/// once per wait, after `deadlock_timeout` (1 s by default). With these values, the check for one of two
+/// deadlocked waiters always falls within a watch of the other.
 const POSTGRES_WATCH: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
 
 /// The longest watch on PostgreSQL. A call that is dropped during a watch keeps its connection busy
@@ -44,8 +44,9 @@ impl Visit {
     /// Returns the time of the call's next watch. `time_of_day` is the time since the Unix epoch.
     pub(crate) fn next_watch(&self, rooms: &WaitingRooms, now: Tick, time_of_day: Duration) -> Tick {
         match self.caller {
-            // A watch takes the transaction's snapshot, so it must not precede the call's first attempt. Only
-            // an `until_commit` call gets here without a grant, and that call has already run a query.
+            // A watch takes the transaction's snapshot, so it must not precede the call's first attempt. The
+            // exception is an `until_commit` call that awaits its first grant (`Stage::New`), because that
+            // call has already run a query.
             Caller::OpenOnPostgres if self.has_probed || self.stage == Stage::New => {
                 self.last_watch + POSTGRES_WATCH[0]
             }
