@@ -121,7 +121,8 @@ struct Service {
 }
 
 impl Service {
-    /// Migrates the schema as soon as the database can be reached. zklock creates its own tables.
+    /// Migrates the schema as soon as the database can be reached. This example has no migration tool, so
+    /// it lets zklock create its own tables. `docs/operating/migrations.md` shows the alternative.
     async fn migrate(self) {
         while let Err(error) = self.create_accounts().await {
             tracing::warn!(%error, "the migration failed, and will be tried again");
