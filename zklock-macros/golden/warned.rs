@@ -44,9 +44,10 @@ impl Service {
             .await
         {
             ::zklock::__private::core::result::Result::Ok(call) => {
+                let mut call = call;
                 if let ::zklock::__private::core::result::Result::Err(error) = {
                     use ::zklock::__private::Unwatched as _;
-                    ::zklock::__private::Snapshot(&mut *outer).watch(&call).await
+                    ::zklock::__private::Snapshot(&mut *outer).watch(&mut call).await
                 } {
                     ::zklock::__private::core::result::Result::Err(error)
                 } else {

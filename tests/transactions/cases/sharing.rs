@@ -26,6 +26,11 @@ async fn read_joined(
     count(tx).await
 }
 
+#[zk_lock(path = "/{name}", locks = locks, read, until_commit)]
+async fn read_borrowed(locks: &Locks, name: &str, tx: &mut Connection) -> Result<i64, Problem> {
+    count(tx).await
+}
+
 async fn count(tx: &mut Connection) -> Result<i64, Problem> {
     Ok(sqlx::query_scalar("SELECT count(*) FROM changes").fetch_one(tx).await?)
 }
@@ -37,20 +42,23 @@ async fn g04_a_reader_waits_for_the_commit_of_a_writer_that_has_returned() -> Ou
     let locks = &site.locks;
     assert_eq!(read(locks, "a").await?, 0, "a reader needs no fence table");
     // The first writer of each path inserts its fence row.
-    for (name, joins) in [("a", false), ("a", false), ("b", true), ("b", true)] {
+    for name in ["own", "own", "joined", "joined", "borrowed", "borrowed"] {
         let (path, before, mut tx) = (format!("/{name}"), site.changes().await?, site.pool.begin().await?);
         locks.write(&*path).until_commit(&mut tx).await?;
         let reader = async {
-            if !joins {
-                return read(locks, name).await;
+            let outer = locks.mutex("/outer");
+            match name {
+                "own" => read(locks, name).await,
+                "joined" => {
+                    outer.transaction(async |tx: &mut Connection| read_joined(locks, name, tx).await).await
+                }
+                _ => {
+                    outer.transaction(async |tx: &mut Connection| read_borrowed(locks, name, tx).await).await
+                }
             }
-            locks
-                .mutex("/outer")
-                .transaction(async |tx: &mut Connection| read_joined(locks, name, tx).await)
-                .await
         };
         let writer = async {
-            let blocked = if joins && site.url.starts_with("sqlite") { "/outer" } else { &path };
+            let blocked = if name != "own" && site.url.starts_with("sqlite") { "/outer" } else { &path };
             queued(locks, &format!("{blocked} (waiting)"), 1).await?;
             locks.write(&*path).transaction_on(&mut tx, change).await?;
             Outcome::Ok(tx.commit().await?)

@@ -8,11 +8,13 @@ mod deadlines;
 mod guess;
 mod inner_commits;
 mod lock_timeout;
+mod readers;
 mod sea_orm_hooks;
 mod serializable;
 mod shared_locks;
 mod stale_snapshots;
 mod turns;
+mod unfenced_rows;
 mod waiting_room;
 
 use tempfile::TempDir;

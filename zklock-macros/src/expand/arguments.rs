@@ -100,9 +100,10 @@ impl Expansion<'_> {
         }
         let (error, err) = (local("error"), quote!(#rt::core::result::Result::Err));
         quote! {
+            let mut #call = #call;
             #(if let #err(#error) = {
                 use #rt::Unwatched as _;
-                #rt::Snapshot(&mut *#names).watch(&#call).await
+                #rt::Snapshot(&mut *#names).watch(&mut #call).await
             } {
                 #err(#error)
             } else)* {

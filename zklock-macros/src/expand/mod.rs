@@ -120,6 +120,7 @@ impl Expansion<'_> {
         };
         let bind_guard =
             plan.guard.map(|param| bind(param, &respan(&quote!(#rt::guard(#guard)), param.ty.span())));
+        let (bind_period, start_period) = self.at_least().unzip();
         let held = match (&plan.transaction, &plan.until_commit) {
             (None, Some(UntilCommit::Given(given))) if plan.once.is_some() => {
                 self.once_in_given(given, brace, &quote!(#bind_guard), body)
@@ -130,6 +131,8 @@ impl Expansion<'_> {
                 self.check_snapshots(
                     &call,
                     quote! {
+                        // The checks above may have replaced the call's grant.
+                        #start_period
                         #lend_guard
                         let #out = #rt::run(&#call, #body).await;
                         // Only the error branch awaits. The body's result is never held across an
@@ -155,7 +158,6 @@ impl Expansion<'_> {
             None => (TokenStream::new(), quote!(#path)),
         };
         let (bind_spec, spec) = self.spec();
-        let (bind_period, start_period) = self.at_least().unzip();
         let arguments = quote!(#spec, #given_locks, #path_of);
         let (bind_outer, enter) =
             self.enter_joining(&arguments).unwrap_or_else(|| (TokenStream::new(), self.enter(&arguments)));
@@ -182,7 +184,6 @@ impl Expansion<'_> {
             #bind_refusal
             let #out = match #enter.await {
                 #ok(#mutable #call) => {
-                    #start_period
                     #held
                 }
                 #replay_if_busy

@@ -23,7 +23,7 @@ pub struct Call {
     pub(crate) guard: Guard,
     /// Records this call's lock and transaction, so that nested calls can find them.
     pub(crate) frame: OwnedFrame,
-    /// Lets a transactional call ask for its lock again, until its transaction has begun.
+    /// Lets a call that waits for fence rows ask for its lock again, until its body starts.
     #[cfg(feature = "sqlx")]
     pub(super) admission: Option<Box<Admission>>,
     /// The call's idempotency key and the record of an earlier call with that key. This is set only if the

@@ -148,7 +148,7 @@ impl<T: ?Sized> Fallback for Referent<'_, T> {
 }
 
 /// Wraps an argument that may be a connection whose snapshot is older than the lock. The
-/// macro emits `Snapshot(&mut *tx).watch(&call)`.
+/// macro emits `Snapshot(&mut *tx).watch(&mut call)`.
 #[derive(Debug)]
 pub struct Snapshot<'a, T: ?Sized>(pub &'a mut T);
 
@@ -157,7 +157,7 @@ pub struct Snapshot<'a, T: ?Sized>(pub &'a mut T);
 pub trait Unwatched: Sized {
     /// Does nothing. If the argument contains a connection, the outer call checks the snapshot
     /// before it commits.
-    fn watch(self, _: &Call) -> std::future::Ready<Result<(), Error>> {
+    fn watch(self, _: &mut Call) -> std::future::Ready<Result<(), Error>> {
         ready(Ok(()))
     }
 }
@@ -168,7 +168,7 @@ impl<T: ?Sized> Unwatched for Snapshot<'_, T> {}
 impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
     /// Makes the outer `#[zk_lock]` transaction fail if it goes on to read from a snapshot older
     /// than this call's lock.
-    pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
+    pub fn watch(self, call: &'a mut Call) -> super::Boxed<'a, Result<(), Error>> {
         watch::<sqlx::MySql>(self.0, call)
     }
 }
@@ -176,7 +176,7 @@ impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
 #[cfg(feature = "postgres")]
 impl<'a> Snapshot<'a, sqlx::PgConnection> {
     /// Does the same on PostgreSQL.
-    pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
+    pub fn watch(self, call: &'a mut Call) -> super::Boxed<'a, Result<(), Error>> {
         watch::<sqlx::Postgres>(self.0, call)
     }
 }
@@ -185,18 +185,17 @@ impl<'a> Snapshot<'a, sqlx::PgConnection> {
 // Method resolution would otherwise choose `Unwatched` for such a function.
 impl<'a, DB: Database> Snapshot<'a, sqlx::Transaction<'_, DB>> {
     /// Does the same for the transaction's connection.
-    pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
+    pub fn watch(self, call: &'a mut Call) -> super::Boxed<'a, Result<(), Error>> {
         watch::<DB>(self.0, call)
     }
 }
 
 fn watch<'a, DB: Database>(
     connection: &'a mut DB::Connection,
-    call: &'a Call,
+    call: &'a mut Call,
 ) -> super::Boxed<'a, Result<(), Error>> {
     Box::pin(async move {
-        let watched =
-            crate::call::transactional::engine::engine::<DB>().watch_snapshot(connection, &call.frame).await;
+        let watched = crate::call::transactional::engine::engine::<DB>().borrow(call, connection).await;
         watched.map_err(crate::call::transactional::errors::before_the_body)
     })
 }

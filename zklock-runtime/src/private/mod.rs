@@ -49,6 +49,8 @@ pub use self::{
 };
 
 #[cfg(feature = "sqlx")]
+use crate::call::transactional;
+#[cfg(feature = "sqlx")]
 pub use crate::observe::Refusal;
 pub use crate::{
     api::outcome::{Commits, FromLockError},
@@ -186,8 +188,16 @@ pub fn enter_as<'a>(
 pub struct Enter<'a>(Entering<'a>);
 
 enum Entering<'a> {
-    Unstarted { kind: Kind, spec: &'a Spec, locks: Option<&'a Locks>, paths: Result<Paths, Error> },
+    Unstarted {
+        kind: Kind,
+        spec: &'a Spec,
+        locks: Option<&'a Locks>,
+        paths: Result<Paths, Error>,
+    },
     Waiting(BoxFuture<Result<Guard, Error>>),
+    /// The call may have to ask for its lock again before its body starts.
+    #[cfg(feature = "sqlx")]
+    Repeatable(BoxFuture<Result<Call, Error>>),
     Done,
 }
 
@@ -196,13 +206,29 @@ impl Future for Enter<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut waits = match mem::replace(&mut self.0, Entering::Done) {
-            Entering::Unstarted { kind, spec, locks, paths } => match start(kind, spec, locks, paths) {
-                Acquiring::Ready(result) => {
-                    return Poll::Ready(result.map(|guard| Call::new(guard, true)));
+            Entering::Unstarted { kind, spec, locks, paths } => {
+                let request = spec.request(kind, locks, paths)?;
+                #[cfg(feature = "sqlx")]
+                if transactional::borrow::may_wait_for_writers(&request) {
+                    self.0 = Entering::Repeatable(Box::pin(transactional::acquire(request, Via::Join)));
+                    return self.poll(context);
                 }
-                Acquiring::Pending(waits) => waits,
-            },
+                match request.start(Via::Queue) {
+                    Acquiring::Ready(result) => {
+                        return Poll::Ready(result.map(|guard| Call::new(guard, true)));
+                    }
+                    Acquiring::Pending(waits) => waits,
+                }
+            }
             Entering::Waiting(waits) => waits,
+            #[cfg(feature = "sqlx")]
+            Entering::Repeatable(mut call) => {
+                let result = call.as_mut().poll(context);
+                if result.is_pending() {
+                    self.0 = Entering::Repeatable(call);
+                }
+                return result;
+            }
             Entering::Done => panic!("future polled after completion"),
         };
         let result = waits.as_mut().poll(context);
@@ -214,13 +240,6 @@ impl Future for Enter<'_> {
 }
 
 impl_debug!(Enter<'_>);
-
-fn start(kind: Kind, spec: &Spec, locks: Option<&Locks>, paths: Result<Paths, Error>) -> Acquiring {
-    match spec.request(kind, locks, paths) {
-        Ok(request) => request.start(Via::Queue),
-        Err(error) => Acquiring::Ready(Err(error)),
-    }
-}
 
 impl Spec {
     /// Finds the `Locks` of a call, and fills in its defaults.

@@ -218,12 +218,14 @@ pub trait Driver: sqlx::Database {
         async { Ok(Visibility::Current) }
     }
 
-    /// Starts to count reads, without taking a snapshot. Returns `None` if the database compares its snapshot
-    /// before a body instead.
+    /// Returns the read counters, and whether the transaction may have read from its snapshot after `since`, the
+    /// previous result. This takes no snapshot. Returns `None` if the database compares its snapshot before a
+    /// body instead.
     fn count_reads(
         _connection: &mut Self::Connection,
         _identity: &Self::Identity,
-    ) -> impl SqlFuture<Option<ReadCounters>> {
+        _since: Option<ReadCounters>,
+    ) -> impl SqlFuture<Option<(ReadCounters, bool)>> {
         async { Ok(None) }
     }
 

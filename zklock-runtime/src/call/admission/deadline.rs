@@ -20,7 +20,7 @@ pub(crate) struct Deadline {
     granted: Tick,
     /// How long the call may wait after its first grant, even if its `wait` is shorter, or `None` for
     /// no limit. Programs written for earlier releases rely on this extension in `transactional`
-    /// calls. The extension is zero for `until_commit`.
+    /// calls. The extension is zero for all other calls.
     pub(crate) extension: Option<Duration>,
 }
 

@@ -13,7 +13,7 @@ use super::{
     verdict::{End, Verdict},
 };
 use crate::{
-    call::{chain::Frame, granted::Call, snapshot::watch_snapshot},
+    call::granted::Call,
     error::Error,
     handle::locks::Locks,
     transaction::{BoxFuture, Database, Once, Origin, Record, Tx, TxSpec},
@@ -46,12 +46,21 @@ pub(crate) trait Engine<DB: Database>: Sync {
         Box::pin(begin_with_list(call, spec, origin, once, is_nested))
     }
 
+    fn borrow<'f>(
+        &self,
+        call: &'f mut Call,
+        connection: &'f mut DB::Connection,
+    ) -> BoxFuture<'f, Result<(), Error>> {
+        Box::pin(super::borrow::borrow::<DB>(call, connection))
+    }
+
+    #[cfg(feature = "sea-orm")]
     fn watch_snapshot<'f>(
         &self,
         connection: &'f mut DB::Connection,
-        frame: &'f Frame,
+        frame: &'f crate::call::chain::Frame,
     ) -> BoxFuture<'f, Result<(), Error>> {
-        Box::pin(watch_snapshot::<DB>(connection, frame))
+        Box::pin(crate::call::snapshot::watch_snapshot::<DB>(connection, frame))
     }
 
     fn find_record<'a>(

@@ -80,9 +80,9 @@ pub(super) async fn join<'a, DB: Database>(
 }
 
 /// The attempts of a call that has set its savepoint.
-struct JoinAttempts<'s, 'a, DB: Database> {
-    call: &'s mut Call,
-    start: &'s mut JoinStart<'a, DB>,
+pub(super) struct JoinAttempts<'s, 'a, DB: Database> {
+    pub(super) call: &'s mut Call,
+    pub(super) start: &'s mut JoinStart<'a, DB>,
 }
 
 impl<DB: Database> JoinAttempts<'_, '_, DB> {

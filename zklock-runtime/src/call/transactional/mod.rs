@@ -3,7 +3,8 @@
 //! 1. `call::route` chooses how the call gets its lock and its transaction.
 //! 2. [`acquire`] gets the lock.
 //! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. Both
-//!    make their attempts in the loop of `call::admission`.
+//!    make their attempts in the loop of `call::admission`. So does `borrow`, for a reader that only receives its
+//!    caller's connection.
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12).
@@ -15,6 +16,7 @@
 
 pub(crate) mod after_commit;
 pub(crate) mod begin;
+pub(crate) mod borrow;
 pub(crate) mod engine;
 pub(crate) mod errors;
 mod finish;

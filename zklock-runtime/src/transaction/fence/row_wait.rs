@@ -108,6 +108,18 @@ pub trait RowLocks: Driver {
         Self::are_free(connection, rows, limit)
     }
 
+    /// Returns `true` if a second connection finds that no open transaction has written one of `rows`. Only a
+    /// database whose checks keep their locks needs this. The other arguments are those of
+    /// [`create_ahead`](Self::create_ahead).
+    fn are_free_beside(
+        _connection: &mut Self::Connection,
+        _pool: &Pool<Self>,
+        _rows: &[Row],
+        _remaining: Option<Duration>,
+    ) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
     /// Removes those of `rows` that are missing, if a search for them on `connection` would lock a gap. The other
     /// arguments are those of [`create_ahead`](Self::create_ahead).
     fn without_gaps(

@@ -9,10 +9,9 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use super::{
-    JoinStart, OuterOwner,
-    stale_read::{STALE_READ, has_read},
-};
+use uuid::Uuid;
+
+use super::{JoinStart, OuterOwner, stale_read::STALE_READ, start::create_ahead};
 use crate::{
     boxed::outlined,
     error::{Error, code::is_outage},
@@ -24,10 +23,10 @@ use crate::{
         PoolStates, Running, Tx, TxSpec,
         driver::{Database, Visibility},
         failed,
-        fence::row_wait::BRIEF_WAIT,
+        fence::{Row, list::ROWS_PER_MESSAGE, row_wait::BRIEF_WAIT},
         limits,
         own::commit::not_committed,
-        pool::test_transaction::OuterConnection,
+        pool::{state::PoolState, test_transaction::OuterConnection},
     },
 };
 
@@ -49,6 +48,11 @@ impl<DB: Database> Check<'_, DB> {
         tx: &mut Tx<'_, DB>,
         holds: Vec<(Arc<Hold>, Certainty)>,
     ) -> Result<(), Error> {
+        if let Some((first, _)) = holds.first() {
+            let connection = tx.connection().map_err(|error| after_the_body(first, error))?;
+            outlined(self.create_rows(connection, &Vec::from_iter(holds.iter().map(|(hold, _)| hold))))
+                .await?;
+        }
         for (hold, certainty) in holds {
             // Only MySQL can show that a guess was wrong.
             if certainty == Certainty::Guessed && !DB::OVERWRITES_NEWER_ROWS {
@@ -78,25 +82,36 @@ impl<DB: Database> Check<'_, DB> {
         let is_fenced = self.is_fenced(hold);
         if is_fenced || hold.kind().is_shared() || !DB::OVERWRITES_NEWER_ROWS {
             let access = if is_fenced { Access::Write } else { Access::ReadBeforeBody };
-            if let Visibility::Stale(since) = outlined(self.join(connection, hold, access)).await? {
-                self.outer.stale_since.get_or_init(|| since);
-            }
+            self.remember(outlined(self.join(connection, hold, access)).await?);
         }
         if is_fenced { Ok(()) } else { self.defer(connection, kept).await }
+    }
+
+    /// Starts the part of [`Self::before_body`] that precedes [`Self::defer`], for a shared lock. The call can
+    /// then wait for open writers without its lock, before [`Self::finish_reader`].
+    pub(crate) async fn start_reader<'c>(
+        &self,
+        connection: &'c mut DB::Connection,
+        hold: &Arc<Hold>,
+    ) -> Result<JoinStart<'c, DB>, Error> {
+        self.start(connection, hold, Access::ReadBeforeBody).await
+    }
+
+    pub(crate) async fn finish_reader(&self, start: JoinStart<'_, DB>) -> Result<(), Error> {
+        finish(start).await.map(|visibility| self.remember(visibility))
+    }
+
+    fn remember(&self, visibility: Visibility) {
+        if let Visibility::Stale(since) = visibility {
+            self.outer.stale_since.get_or_init(|| since);
+        }
     }
 
     /// Leaves the fence rows of `hold` to [`Self::finish_deferred`].
     pub(crate) async fn defer(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
         if self.outer.may_read_stale_data() {
             self.note_reads(connection, hold).await?;
-            let since = tokio::select! {
-                biased;
-                since = DB::count_reads(connection, &self.outer.identity) => since.map_err(|error| failed(hold, error))?,
-                reason = limits::over(hold) => return Err(hold.error(reason)),
-            };
-            let mut deferred = self.outer.deferred.lock();
-            deferred.locks.push(Arc::downgrade(hold));
-            deferred.since = since;
+            self.outer.deferred.lock().locks.push(Arc::downgrade(hold));
         }
         Ok(())
     }
@@ -105,11 +120,17 @@ impl<DB: Database> Check<'_, DB> {
     /// the server remembers only its last 100 statements.
     async fn note_reads(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
         let since = self.outer.deferred.lock().since;
-        if let Some(since) = since
-            && has_read::<DB>(connection, hold, since).await?
-        {
+        let counted = tokio::select! {
+            biased;
+            counted = DB::count_reads(connection, &self.outer.identity, since) => counted,
+            reason = limits::over(hold) => return Err(hold.error(reason)),
+        };
+        if let Some((counters, has_read)) = counted.map_err(|error| failed(hold, error))? {
             let mut deferred = self.outer.deferred.lock();
-            deferred.before_last_read = deferred.locks.len();
+            deferred.since = Some(counters);
+            if has_read {
+                deferred.before_last_read = deferred.locks.len();
+            }
         }
         Ok(())
     }
@@ -121,11 +142,14 @@ impl<DB: Database> Check<'_, DB> {
         connection: &mut DB::Connection,
         owner: &Arc<Hold>,
     ) -> Result<(), Error> {
-        self.note_reads(connection, owner).await?;
+        self.note_reads(connection, owner).await.map_err(|error| after_the_body(owner, error))?;
         let deferred = std::mem::take(&mut *self.outer.deferred.lock());
-        for (index, hold) in deferred.locks.iter().enumerate() {
-            // A joined call that has failed has also released its lock.
-            let Some(hold) = hold.upgrade().filter(|hold| hold.check().is_ok()) else { continue };
+        // A joined call that has failed has also released its lock.
+        let holds: Vec<_> =
+            deferred.locks.iter().map(|hold| hold.upgrade().filter(|hold| hold.check().is_ok())).collect();
+        outlined(self.create_rows(connection, &Vec::from_iter(holds.iter().flatten()))).await?;
+        for (index, hold) in holds.into_iter().enumerate() {
+            let Some(hold) = hold else { continue };
             let after_the_body = |error| after_the_body(&hold, error);
             if index >= deferred.before_last_read {
                 match self.try_to_advance(connection, &hold).await {
@@ -177,10 +201,7 @@ impl<DB: Database> Check<'_, DB> {
         hold: &Arc<Hold>,
     ) -> Result<Option<Visibility>, Error> {
         let (outer, state) = (self.outer, self.states.of(self.outer.pool()));
-        if hold.kind().is_shared() && hold.kind() != Kind::Permit(1)
-            || DB::is_read_only(&outer.identity)
-            || state.is_fence_forbidden.load(Ordering::Relaxed)
-        {
+        if !self.may_advance(hold, &state) {
             return Ok(None);
         }
         let error = match self.advance_later_paths(connection, hold).await {
@@ -198,12 +219,65 @@ impl<DB: Database> Check<'_, DB> {
                 COMMITTED, or give the process access to that table and restart it");
             return Ok(None);
         }
+        if matches!(error, Error::ForeignFence { .. })
+            && !state.has_reported_foreign_row.swap(true, Ordering::Relaxed)
+        {
+            log!(warn: path = %hold.path(), "the fence row of an inner lock belongs to another lock store, so \
+                the lock's holders may read from outdated snapshots without an error; if the locks have moved \
+                to this store, run `zklock adopt`");
+        }
         let is_refused = matches!(error, Error::Fenced { .. } | Error::ForeignFence { .. });
         if is_refused || is_caused_by(DB::is_conflict) || is_caused_by(is_outage) {
             Ok(None)
         } else {
             Err(error)
         }
+    }
+
+    fn may_advance(&self, hold: &Arc<Hold>, state: &PoolState) -> bool {
+        (!hold.kind().is_shared() || hold.kind() == Kind::Permit(1))
+            && !DB::is_read_only(&self.outer.identity)
+            && !state.is_fence_forbidden.load(Ordering::Relaxed)
+            // While a service moves to a new store, it locks each path in both. A row with the id of the new
+            // store would shut out the instances that know only the old one.
+            && !hold.parts().iter().any(|part| self.outer.began_under_another_store(part))
+    }
+
+    /// Creates the missing rows of all `holds` before the transaction locks the first one. When `InnoDB` splits
+    /// a page, it can turn a row lock into a gap lock, for which the inserts of the other rows would wait.
+    async fn create_rows(&self, connection: &mut DB::Connection, holds: &[&Arc<Hold>]) -> Result<(), Error> {
+        if !DB::LOCKS_GAPS {
+            return Ok(());
+        }
+        let (pool, state) = (self.outer.pool(), self.states.of(self.outer.pool()));
+        let mut parts: Vec<_> = holds
+            .iter()
+            .filter(|hold| self.may_advance(hold, &state))
+            .flat_map(|hold| hold.parts())
+            .collect();
+        parts.retain(|part| !self.outer.began_under(part));
+        let store = |part: &Hold| part.token().ensemble().to_bytes();
+        parts.sort_by_key(|part| (store(part), part.path()));
+        parts.dedup_by_key(|part| (store(part), part.path()));
+        // A single row needs no extra step. Each batch has its own time limit on the second connection.
+        let stores = parts.chunk_by(|one, next| store(one) == store(next)).filter(|_| parts.len() > 1);
+        for parts in stores.flat_map(|parts| parts.chunks(ROWS_PER_MESSAGE)).collect::<Vec<_>>() {
+            let (first, table) = (parts[0], state.tables.names().fence);
+            let server_table = state.lock_tables.server_table(store(first));
+            let row = |part: &&Arc<Hold>| Row {
+                server_table: server_table.clone(),
+                ..Row::new(part, Uuid::nil(), table.clone())
+            };
+            let rows = parts.iter().map(row).collect();
+            tokio::select! {
+                biased;
+                created = create_ahead(connection, pool, &state, rows, first.remaining()) => {
+                    created.map_err(|error| not_committed(first, error))?;
+                }
+                reason = limits::over(first) => return Err(first.error(reason)),
+            }
+        }
+        Ok(())
     }
 
     /// Advances the rows of the paths of `hold` that were locked after the transaction began.
@@ -234,14 +308,7 @@ impl<DB: Database> Check<'_, DB> {
         hold: &Arc<Hold>,
         access: Access,
     ) -> Result<Visibility, Error> {
-        let unfenced = matches!(access, Access::ReadBeforeBody | Access::ReadBeforeCommit);
-        let spec = TxSpec { isolation: None, unfenced, requires_new: false };
-        let (connection, owner) =
-            (OuterConnection::Given(connection), OuterOwner::Ours(self.outer.pool().clone()));
-        let mut start = JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None).await?;
-        if unfenced {
-            start.read_rows(self.outer, access == Access::ReadBeforeCommit);
-        }
+        let mut start = self.start(connection, hold, access).await?;
         if access == Access::WriteIfFree {
             let busy = || Error::Busy { path: hold.path().clone(), waited: BRIEF_WAIT, holder: None };
             let are_free = start.are_rows_free_soon().await;
@@ -250,10 +317,31 @@ impl<DB: Database> Check<'_, DB> {
                 return Err(error);
             }
         }
-        let mut joined = start.finish().await?;
-        let visibility = joined.stale_since.take().map_or(Visibility::Current, Visibility::Stale);
-        joined.commit().await.map(|()| visibility)
+        finish(start).await
     }
+
+    async fn start<'c>(
+        &self,
+        connection: &'c mut DB::Connection,
+        hold: &Arc<Hold>,
+        access: Access,
+    ) -> Result<JoinStart<'c, DB>, Error> {
+        let unfenced = matches!(access, Access::ReadBeforeBody | Access::ReadBeforeCommit);
+        let spec = TxSpec { isolation: None, unfenced, requires_new: false };
+        let (connection, owner) =
+            (OuterConnection::Given(connection), OuterOwner::Ours(self.outer.pool().clone()));
+        let mut start = JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None).await?;
+        if unfenced {
+            start.read_rows(self.outer, access == Access::ReadBeforeCommit);
+        }
+        Ok(start)
+    }
+}
+
+async fn finish<DB: Database>(start: JoinStart<'_, DB>) -> Result<Visibility, Error> {
+    let mut joined = start.finish().await?;
+    let visibility = joined.stale_since.take().map_or(Visibility::Current, Visibility::Stale);
+    joined.commit().await.map(|()| visibility)
 }
 
 /// What [`Check::join`] does with the fence rows.

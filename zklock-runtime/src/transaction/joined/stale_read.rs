@@ -20,21 +20,13 @@ pub(crate) async fn stale_read_error<DB: Database>(
     hold: &Arc<Hold>,
     since: ReadCounters,
 ) -> Option<Error> {
-    match has_read::<DB>(connection, hold, since).await {
-        Ok(has_read) => has_read.then(|| not_committed(hold, STALE_READ)),
-        Err(error) => Some(error),
-    }
-}
-
-pub(super) async fn has_read<DB: Database>(
-    connection: &mut DB::Connection,
-    hold: &Arc<Hold>,
-    since: ReadCounters,
-) -> Result<bool, Error> {
     tokio::select! {
         biased;
-        has_read = DB::has_read(connection, since) => has_read.map_err(|error| not_committed(hold, error)),
-        reason = limits::over(hold) => Err(hold.error(reason)),
+        has_read = DB::has_read(connection, since) => match has_read {
+            Ok(has_read) => has_read.then(|| not_committed(hold, STALE_READ)),
+            Err(error) => Some(not_committed(hold, error)),
+        },
+        reason = limits::over(hold) => Some(hold.error(reason)),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
+use sqlx::Pool;
 use uuid::Uuid;
 
 use super::{Joined, OuterOwner, unfenced::UnfencedRows};
@@ -18,7 +19,10 @@ use crate::{
         },
         limits,
         own::rollback,
-        pool::tables::{Names, Needs},
+        pool::{
+            state::PoolState,
+            tables::{Names, Needs},
+        },
     },
 };
 
@@ -121,27 +125,12 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         self.unfenced_rows = UnfencedRows::new(&self.joined.hold, outer, &self.names.fence, is_before_commit);
     }
 
-    /// Creates the fence rows that this process has not seen yet, outside the caller's transaction.
-    /// Returns whether all rows are expected to exist now.
+    /// Returns whether all of the call's fence rows are expected to exist now.
     async fn create_rows(&mut self) -> Result<bool, Error> {
         let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
-        let mut rows = self.all_rows();
-        rows.retain(|row| !self.joined.state.knows_row(row));
-        if rows.is_empty() {
-            return Ok(true);
-        }
-        let (has_floor, remaining) = (self.joined.state.knows_floor(&rows[0]), self.joined.hold.remaining());
-        let creation =
-            DB::create_ahead(&mut self.joined.connection, &pool, rows.clone(), has_floor, remaining).await;
-        let creation = creation.map_err(|error| self.joined.to_error(error))?;
-        // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
-        if creation != Creation::Failed {
-            self.joined.state.remember_floor(&rows[0]);
-            for row in &rows {
-                self.joined.state.remember_row(row);
-            }
-        }
-        Ok(creation == Creation::Done)
+        let (rows, Joined { connection, state, hold, .. }) = (self.all_rows(), &mut self.joined);
+        let has_rows = create_ahead(&mut **connection, &pool, state, rows, hold.remaining()).await;
+        has_rows.map_err(|error| self.joined.to_error(error))
     }
 
     /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
@@ -379,6 +368,29 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             may_create = false;
         }
     }
+}
+
+/// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows
+/// belong to one lock store. Returns whether all of them are expected to exist now.
+pub(super) async fn create_ahead<DB: Database>(
+    connection: &mut DB::Connection,
+    pool: &Pool<DB>,
+    state: &PoolState,
+    mut rows: Vec<Row>,
+    remaining: Option<Duration>,
+) -> sqlx::Result<bool> {
+    rows.retain(|row| !state.knows_row(row));
+    let Some(first) = rows.first() else { return Ok(true) };
+    let creation =
+        DB::create_ahead(connection, pool, rows.clone(), state.knows_floor(first), remaining).await?;
+    // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
+    if creation != Creation::Failed {
+        state.remember_floor(first);
+        for row in &rows {
+            state.remember_row(row);
+        }
+    }
+    Ok(creation == Creation::Done)
 }
 
 /// Awaits `statements`, which may wait for `limit` in the server. The call need not hold its lock.

@@ -48,6 +48,14 @@ impl UnfencedRows {
         joined: &mut Joined<'_, DB>,
         limit: Duration,
     ) -> sqlx::Result<bool> {
+        // On InnoDB, the lock of a check in the transaction would outlast a reader that fails. If the caller
+        // then asks for the write lock, it would deadlock with other callers that do the same.
+        if let Some(pool) = joined.pool.as_ref().filter(|_| self.existing.is_none() && !self.rows.is_empty())
+            && DB::are_free_beside(&mut joined.connection, pool, &self.rows, joined.hold.remaining()).await?
+        {
+            self.existing = Some(self.rows.clone());
+            return Ok(true);
+        }
         let rows = self.existing.insert(self.find(joined).await?);
         DB::await_writers(&mut joined.connection, &Vec::from_iter(&*rows), limit).await
     }

@@ -17,6 +17,7 @@ use crate::{
     hold::{Hold, Stop},
     path::LockPath,
     sync::{Mutex, wait_until},
+    token::Ensemble,
     transaction::{
         driver::{Conflict, Database, Options, ReadCounters},
         fence::Row,
@@ -48,13 +49,19 @@ pub(crate) struct Running<DB: Database> {
     /// ends, a query may have read outdated data.
     pub(crate) stale_since: OnceLock<ReadCounters>,
     pub(crate) deferred: Mutex<Deferred>,
-    /// The [`Hold::root_id`] of each lock that the call chain already held at BEGIN, or whose fence row a
-    /// `requires_new` call has written since.
-    earlier_locks: Mutex<Vec<u64>>,
+    /// The locks that the call chain already held at BEGIN, or whose fence rows a `requires_new` call has
+    /// written since.
+    earlier_locks: Mutex<Vec<EarlierLock>>,
     /// Whether the transaction has acquired its lock itself, as a transaction lock.
     holds_own_lock: bool,
     end: Mutex<End>,
     ended: Notify,
+}
+
+struct EarlierLock {
+    root_id: u64,
+    path: LockPath,
+    store: Ensemble,
 }
 
 /// The inner locks whose fence rows are checked just before COMMIT.
@@ -138,13 +145,20 @@ impl<DB: Database> Running<DB> {
     }
 
     pub(crate) fn note_earlier_lock(&self, part: &Hold) {
-        self.earlier_locks.lock().push(part.root_id());
+        let (path, store) = (part.path().clone(), part.token().ensemble());
+        self.earlier_locks.lock().push(EarlierLock { root_id: part.root_id(), path, store });
     }
 
     /// Returns whether `part` re-enters a lock that was already held at BEGIN. The snapshot is then newer than
     /// that lock, and the transaction of an enclosing call may have locked its fence row.
     pub(crate) fn began_under(&self, part: &Hold) -> bool {
-        self.earlier_locks.lock().contains(&part.root_id())
+        self.earlier_locks.lock().iter().any(|earlier| earlier.root_id == part.root_id())
+    }
+
+    /// Returns whether the path of `part` was already locked in another store at BEGIN.
+    pub(crate) fn began_under_another_store(&self, part: &Hold) -> bool {
+        let store = part.token().ensemble();
+        self.earlier_locks.lock().iter().any(|earlier| earlier.store != store && earlier.path == *part.path())
     }
 
     pub(crate) fn pool(&self) -> &Pool<DB> {

@@ -45,6 +45,8 @@ pub struct PoolState {
     pub(crate) has_tried_fence_table: AtomicBool,
     /// Whether an inner lock has found that it cannot write to `zklock_fence`.
     pub(crate) is_fence_forbidden: AtomicBool,
+    /// Whether an inner lock has warned that its fence row belongs to another lock store.
+    pub(crate) has_reported_foreign_row: AtomicBool,
     pub(crate) next_fence_sweep: Mutex<Option<Tick>>,
     pub(crate) last_once_sweep: Mutex<Option<Tick>>,
     pub(crate) shortage: Shortage,

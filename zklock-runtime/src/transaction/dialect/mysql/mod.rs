@@ -55,7 +55,7 @@ pub struct Identity {
     /// The assignments that release the `GET_LOCK` locks on which other calls wait for this
     /// transaction's paths, to be appended to `RESTORE`. See `own_lock`.
     release_gates: Mutex<String>,
-    /// Whether `snapshot::count_reads` has turned statement profiling on.
+    /// Whether `snapshot::start_counting` has turned statement profiling on.
     is_profiling: Mutex<bool>,
     /// The value of [`Limits::row_wait`].
     row_wait: Mutex<Option<Duration>>,
@@ -166,8 +166,12 @@ impl Driver for MySql {
     async fn count_reads(
         connection: &mut MySqlConnection,
         identity: &Identity,
-    ) -> sqlx::Result<Option<ReadCounters>> {
-        snapshot::count_reads(connection, identity).await.map(Some)
+        since: Option<ReadCounters>,
+    ) -> sqlx::Result<Option<(ReadCounters, bool)>> {
+        Ok(Some(match since {
+            Some(since) => snapshot::count_reads(connection, since).await?,
+            None => (snapshot::start_counting(connection, identity).await?, false),
+        }))
     }
 
     async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {

@@ -85,7 +85,7 @@ async fn existing_rows(
 }
 
 /// Returns the connection's [`LOCATION`], and whether its transaction locks gaps.
-async fn read_settings(connection: &mut MySqlConnection) -> sqlx::Result<(Vec<u8>, bool)> {
+pub(super) async fn read_settings(connection: &mut MySqlConnection) -> sqlx::Result<(Vec<u8>, bool)> {
     let read = |variable| {
         raw_sql(AssertSqlSafe(format!("SELECT /* zklock */ {LOCATION}, {} LIMIT 1", locks_gaps(variable))))
     };
@@ -138,7 +138,7 @@ async fn commit_missing(
 }
 
 /// Ends a transaction, whatever the session's `completion_type` is.
-const COMMIT: &str = "COMMIT AND NO CHAIN NO RELEASE";
+pub(super) const COMMIT: &str = "COMMIT AND NO CHAIN NO RELEASE";
 
 /// Returns those of `keys` that have a row, or `None` if the connection is not at `location`. The result
 /// includes uncommitted rows, because an INSERT would wait for their transactions.

@@ -3,22 +3,25 @@
 //! The limit applies to the whole statement. `innodb_lock_wait_timeout` counts only whole seconds, and
 //! with `innodb_rollback_on_timeout` it would roll back the caller's transaction.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 
 use super::{
-    Hex, Identity, has_no_table,
+    Hex, Identity, LOCATION, has_no_table,
     message::{self, NO_SNAPSHOT_CHECK, no_snapshot_check_within},
-    new_rows::{self, IS_PLACEHOLDER},
+    new_rows::{self, COMMIT, IS_PLACEHOLDER},
     snapshot::MARKER,
 };
 use crate::{
     error::code::my,
-    transaction::fence::{
-        Row,
-        list::ROWS_PER_MESSAGE,
-        row_wait::{BRIEF_WAIT, Creation, RowLocks},
+    transaction::{
+        fence::{
+            Row,
+            list::ROWS_PER_MESSAGE,
+            row_wait::{BRIEF_WAIT, Creation, RowLocks},
+        },
+        pool::second_connection::{self, IfPoolIsFull},
     },
 };
 
@@ -69,6 +72,21 @@ impl RowLocks for MySql {
         }
     }
 
+    async fn are_free_beside(
+        connection: &mut MySqlConnection,
+        pool: &MySqlPool,
+        rows: &[Row],
+        remaining: Option<Duration>,
+    ) -> sqlx::Result<bool> {
+        let (location, _) = new_rows::read_settings(connection).await?;
+        let job = Arc::new((location, rows.to_vec()));
+        let are_free = second_connection::run(pool, IfPoolIsFull::GiveUp, remaining, move |second| {
+            let job = job.clone();
+            Box::pin(async move { are_free_at(second, &job.0, &job.1).await })
+        });
+        Ok(are_free.await == Some(true))
+    }
+
     async fn without_gaps(
         connection: &mut MySqlConnection,
         pool: &MySqlPool,
@@ -114,6 +132,34 @@ impl RowLocks for MySql {
     fn is_wait_over(error: &sqlx::Error) -> bool {
         matches!(my::number(error), Some(my::STATEMENT_TIMEOUT | my::MAX_EXECUTION_TIME_EXCEEDED))
     }
+}
+
+/// Returns whether `connection` is at `location`, and can read all `rows` with a shared lock at once. The
+/// connection must have no open transaction, and keeps no lock.
+async fn are_free_at(connection: &mut MySqlConnection, location: &[u8], rows: &[Row]) -> sqlx::Result<bool> {
+    for rows in rows.chunks(ROWS_PER_MESSAGE) {
+        let try_row = |row: &Row| {
+            format!(
+                "SELECT 1 FROM zklock_fence WHERE path = {} LIMIT 1 \
+                 /*M! LOCK IN SHARE MODE */ /*!80001 FOR SHARE */ NOWAIT",
+                Hex(row.key.as_bytes())
+            )
+        };
+        // The first COMMIT ends the implicit transaction of a connection with `autocommit = 0`.
+        let text = format!(
+            "{COMMIT}; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
+             SELECT {LOCATION} LIMIT 1; {}; {COMMIT}",
+            rows.iter().map(try_row).collect::<Vec<_>>().join("; ")
+        );
+        let found = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
+            Err(sqlx::Error::Database(_)) => return raw_sql(COMMIT).execute(connection).await.map(|_| false),
+            found => found?,
+        };
+        if found.first().ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked::<Vec<u8>, _>(0)? != location {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// How [`lock_all`] locks a row.

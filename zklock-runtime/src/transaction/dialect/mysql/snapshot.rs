@@ -116,13 +116,13 @@ pub(super) fn writer(reply: &Reply) -> sqlx::Result<Vec<u8>> {
 
 /// Starts to count reads. Profiling then stays on until [`stop_counting`], even if a joined call ends its own
 /// check in the meantime. Without a profile, every locking read would count as a read from the snapshot.
-pub(super) async fn count_reads(
+pub(super) async fn start_counting(
     connection: &mut MySqlConnection,
     identity: &Identity,
 ) -> sqlx::Result<ReadCounters> {
     *identity.is_profiling.lock() = true;
     raw_sql("SET @zklock_counting = 1").execute(&mut *connection).await?;
-    Ok(ReadCounters { selects: counters(connection).await?.selects, last: watch(connection).await? })
+    Ok(ReadCounters { selects: count_selects(connection).await?, last: watch(connection).await? })
 }
 
 /// Turns on statement profiling, and returns the id of the most recent profiled statement. On a
@@ -138,13 +138,33 @@ async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
 }
 
 /// Returns whether a SELECT may have read from the transaction's snapshot since the counters in
-/// `since` were recorded. Also restores the session's `profiling` setting, unless [`count_reads`] needs it.
+/// `since` were recorded. Also restores the session's `profiling` setting, unless [`start_counting`] needs it.
 pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
-    let selects = counters(connection).await?.selects.saturating_sub(since.selects);
+    let (_, has_read) = count_reads(connection, since).await?;
+    restore_profiling(connection).await.map(|()| has_read)
+}
+
+/// Returns the current counters, and whether a SELECT may have read from the snapshot after `since`.
+pub(super) async fn count_reads(
+    connection: &mut MySqlConnection,
+    since: ReadCounters,
+) -> sqlx::Result<(ReadCounters, bool)> {
+    let selects = count_selects(connection).await?;
+    if selects == since.selects {
+        return Ok((since, false));
+    }
     let statements = statements(connection).await?;
-    restore_profiling(connection).await?;
-    let harmless = statements.iter().filter(|(number, text)| *number > since.last && is_locking(text));
-    Ok(selects > harmless.count() as u64)
+    let harmless = statements.iter().filter(|(number, text)| *number > since.last && is_harmless(text));
+    let has_read = selects.saturating_sub(since.selects) > harmless.count() as u64;
+    let last = statements.last().map_or(since.last, |(number, _)| *number);
+    Ok((ReadCounters { selects, last }, has_read))
+}
+
+/// Returns the number of SELECTs that the session has run. A filter with LIKE is much faster than one with WHERE.
+async fn count_selects(connection: &mut MySqlConnection) -> sqlx::Result<u64> {
+    let rows = raw_sql(unlimited("SHOW SESSION STATUS LIKE 'Com_select'")).fetch_all(connection).await?;
+    let count: String = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(1)?;
+    count.parse().map_err(|error| sqlx::Error::Decode(Box::new(error)))
 }
 
 pub(super) async fn stop_counting(connection: &mut MySqlConnection) -> sqlx::Result<()> {
@@ -172,9 +192,9 @@ async fn statements(connection: &mut MySqlConnection) -> sqlx::Result<Vec<(u32, 
     Ok(rows.iter().filter_map(|row| Some((row.try_get(0).ok()?, row.try_get(2).ok()?))).collect())
 }
 
-/// Returns whether `text` is certainly a locking SELECT or one of zklock's own. Returns `false` if
-/// in doubt.
-fn is_locking(text: &str) -> bool {
+/// Returns whether `text` is a SELECT that certainly ignores the snapshot: a locking read, a query of the
+/// last insert id, or one of zklock's own.
+fn is_harmless(text: &str) -> bool {
     if text.starts_with(OURS) || text.starts_with(MARKER) {
         return true;
     }
@@ -191,6 +211,9 @@ fn is_locking(text: &str) -> bool {
         return false;
     }
     let words = text.split_whitespace().map(str::to_ascii_uppercase).collect::<Vec<_>>().join(" ");
+    if words == "SELECT LAST_INSERT_ID()" {
+        return true;
+    }
     let words = words.trim_end_matches(" NOWAIT").trim_end_matches(" SKIP LOCKED");
     let locks =
         [" FOR UPDATE", " FOR SHARE", " LOCK IN SHARE MODE"].iter().any(|clause| words.ends_with(clause));
@@ -252,30 +275,32 @@ impl Identity {
 
 #[cfg(test)]
 mod tests {
-    use super::is_locking;
+    use super::is_harmless;
 
     #[test]
-    fn a_statement_counts_as_locking_only_if_that_is_certain() {
+    fn a_statement_counts_as_harmless_only_if_that_is_certain() {
         for text in [
             "SELECT b FROM t WHERE id = ? FOR UPDATE",
             "select b from t\n where id = ? for update;",
             "SELECT b FROM t WHERE state = 'new' LOCK IN SHARE MODE",
             "SELECT b FROM t FOR SHARE SKIP LOCKED",
+            "select last_insert_id();",
             "SELECT b FROM t FOR UPDATE; UPDATE t SET b = 1",
             "SELECT /* zklock */ writer FROM zklock_fence; UPDATE zklock_fence SET token = 1",
         ] {
-            assert!(is_locking(text), "{text}");
+            assert!(is_harmless(text), "{text}");
         }
         for text in [
             "SELECT b FROM t WHERE id = ?",
             "SELECT b FROM t WHERE note = 'for update'",
             "SELECT b FROM t -- for update",
+            "SELECT LAST_INSERT_ID(), b FROM t",
             "SELECT b FROM t WHERE id = (SELECT max(id) FROM t) FOR UPDATE",
             "SELECT b FROM t; SELECT b FROM t FOR UPDATE",
             "SELECT b FROM t WHERE note = ';' FOR UPDATE; UPDATE t SET b = 1",
             "UPDATE t SET b = 1",
         ] {
-            assert!(!is_locking(text), "{text}");
+            assert!(!is_harmless(text), "{text}");
         }
     }
 }

@@ -1,0 +1,100 @@
+//! Inner readers beside a writer in another transaction. SQLite has only one transaction that can write.
+
+use std::time::Duration;
+
+use zklock::{
+    Error, Locks,
+    sqlx::{MySqlConnection, MySqlPool, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_fixtures::{Outcome, Problem, patient, queued, soon, until};
+
+use super::{Called, mariadb_url, postgres_url};
+
+const HOUR: Duration = Duration::from_hours(1);
+
+macro_rules! reader_tests {
+    ($module:ident, $url:ident, $pool:ty, $connection:ty) => {
+        mod $module {
+            use super::*;
+
+            #[zk_lock(path = "/prices", locks = locks, read, wait = wait, timeout = "1h", at_least = period)]
+            async fn read(
+                locks: &Locks,
+                wait: Duration,
+                period: Option<Duration>,
+                tx: &mut $connection,
+            ) -> Called {
+                Ok(())
+            }
+
+            #[zk_lock(path = "/prices", locks = locks, read, transactional(pool = outer, unfenced))]
+            async fn miss(locks: &Locks, outer: &mut $connection, #[tx] _tx: &mut $connection) -> Called {
+                Err(Problem::Own("the price is missing"))
+            }
+
+            async fn open() -> Outcome<(Locks, $pool)> {
+                let pool = <$pool>::connect(&$url().await?).await?;
+                Ok((patient("memory:").pool(pool.clone()).await?, pool))
+            }
+
+            async fn is_free(locks: &Locks) -> Called<bool> {
+                Ok(tokio::spawn(locks.write("/prices").try_acquire()).await.unwrap()?.is_some())
+            }
+
+            #[tokio::test]
+            async fn g13_a_reader_gives_up_at_its_wait() -> Outcome {
+                let (locks, pool) = open().await?;
+                let mut writer = pool.begin().await?;
+                locks.write("/prices").until_commit(&mut writer).await?;
+                let wait = Duration::from_millis(50);
+                let body = async |tx: &mut $connection| read(&locks, wait, None, tx).await;
+                let result = soon("the reader's error", locks.mutex("/outer").transaction(body)).await;
+                assert!(matches!(result, Err(Problem::Lock(Error::Busy { .. }))), "{result:?}");
+                Ok(())
+            }
+
+            #[tokio::test]
+            async fn g04_a_reader_that_has_waited_keeps_its_lock_for_the_commit_and_its_period() -> Outcome {
+                for period in [None, Some(HOUR)] {
+                    let (locks, pool) = open().await?;
+                    let mut writer = pool.begin().await?;
+                    locks.write("/prices").until_commit(&mut writer).await?;
+                    let body = async |tx: &mut $connection| {
+                        read(&locks, HOUR, period, tx).await?;
+                        is_free(&locks).await
+                    };
+                    let commit = async {
+                        queued(&locks, "/prices (waiting)", 1).await?;
+                        locks.write("/prices").until_commit(&mut writer).await?;
+                        Outcome::Ok(writer.commit().await?)
+                    };
+                    let both = async { tokio::join!(locks.mutex("/outer").transaction(body), commit) };
+                    let (was_free, committed) = soon("both calls", Box::pin(both)).await;
+                    committed?;
+                    assert!(!was_free?, "the lock ended before the outer commit");
+                    assert_eq!(is_free(&locks).await?, period.is_none());
+                }
+                Ok(())
+            }
+
+            #[tokio::test]
+            async fn a_failed_reader_does_not_block_the_next_writer() -> Outcome {
+                let (locks, pool) = open().await?;
+                let write = || locks.write("/prices").transaction(async |_: &mut $connection| Called::Ok(()));
+                write().await?;
+                // The reader checks its row on a second connection, but waits only briefly for a new one.
+                drop(tokio::try_join!(pool.acquire(), pool.acquire(), pool.acquire())?);
+                until("idle connections", async || pool.num_idle() >= 3).await?;
+                let body = async |tx: &mut $connection| {
+                    assert!(matches!(miss(&locks, tx).await, Err(Problem::Own(_))));
+                    soon("the writer", tokio::spawn(write())).await.unwrap()
+                };
+                Ok(locks.mutex("/outer").transaction(body).await?)
+            }
+        }
+    };
+}
+
+reader_tests!(mariadb, mariadb_url, MySqlPool, MySqlConnection);
+reader_tests!(postgres, postgres_url, PgPool, PgConnection);

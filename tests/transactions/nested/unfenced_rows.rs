@@ -1,0 +1,134 @@
+//! The fence rows that the inner locks of an unfenced call write, so that the next holder can detect a stale read.
+
+use zklock::{
+    Locks,
+    sqlx::{self, MySqlConnection, MySqlPool, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_fixtures::{Outcome, log, patient};
+use zklock_testkit::MariaDb;
+
+use super::{Called, mariadb_url, postgres_url};
+
+macro_rules! store_tests {
+    ($module:ident, $url:ident, $pool:ty, $connection:ty) => {
+        mod $module {
+            use super::*;
+
+            #[zk_lock(path = "/{name}", locks = locks, transactional(unfenced, isolation = "repeatable read"))]
+            async fn outer(
+                locks: &Locks,
+                name: &str,
+                other: &Locks,
+                inner_name: &str,
+                #[tx] tx: &mut $connection,
+            ) -> Called {
+                inner(other, inner_name, tx).await
+            }
+
+            #[zk_lock(path = "/{name}", locks = locks, transactional(pool = outer, unfenced))]
+            async fn inner(locks: &Locks, name: &str, outer: &mut $connection, #[tx] _tx: &mut $connection) -> Called {
+                Ok(())
+            }
+
+            async fn fence(locks: &Locks, name: &str) -> Called {
+                locks.mutex(format!("/{name}")).transaction(async |_: &mut $connection| Ok(())).await
+            }
+
+            async fn two_stores() -> Outcome<(Locks, Locks)> {
+                let url = $url().await?;
+                let pool = <$pool>::connect(&url).await?;
+                let old = patient(&postgres_url().await?).pool(pool.clone()).await?;
+                fence(&old, "first").await?;
+                Ok((old, patient(&url).pool(pool).await?))
+            }
+
+            #[tokio::test]
+            async fn a_path_that_is_locked_in_two_stores_stays_open_to_the_old_one() -> Outcome {
+                let (old, new) = two_stores().await?;
+                outer(&old, "order", &new, "order").await?;
+                Ok(fence(&old, "order").await?)
+            }
+
+            #[tokio::test]
+            async fn the_row_of_another_store_causes_one_warning() -> Outcome {
+                log::start();
+                let ((old, new), name) = (two_stores().await?, concat!("foreign-", stringify!($module)));
+                fence(&old, name).await?;
+                outer(&new, "import", &new, name).await?;
+                outer(&new, "import", &new, name).await?;
+                assert_eq!(log::count(&[name, "zklock adopt"]), 1);
+                Ok(())
+            }
+        }
+    };
+}
+
+store_tests!(mariadb, mariadb_url, MySqlPool, MySqlConnection);
+store_tests!(postgres, postgres_url, PgPool, PgConnection);
+
+#[zk_lock(path = "/imports", locks = locks, permits = 2, transactional(unfenced))]
+async fn import(
+    locks: &Locks,
+    body: impl AsyncFnOnce(&mut MySqlConnection) -> Called,
+    #[tx] tx: &mut MySqlConnection,
+) -> Called {
+    body(tx).await
+}
+
+#[zk_lock(path = "/accounts/{id}", locks = locks, until_commit)]
+async fn run(locks: &Locks, id: u32, sql: &'static str, tx: &mut MySqlConnection) -> Called {
+    Ok(sqlx::query(sql).execute(tx).await.map(drop)?)
+}
+
+/// A split of a page turns the transaction's row locks into gap locks, which would block the inserts of the
+/// remaining rows on the second connection.
+#[tokio::test]
+async fn an_import_of_many_new_paths_does_not_wait_for_itself() -> Outcome {
+    let server = MariaDb::start().await?;
+    let pool = MySqlPool::connect(&server.create_database("import").await?).await?;
+    let locks = patient("memory:").pool(pool.clone()).await?;
+    let body = async |tx: &mut MySqlConnection| {
+        for id in 0..400 {
+            run(&locks, id, "DO 0", tx).await?;
+        }
+        Ok(())
+    };
+    import(&locks, body).await?;
+    let (_, waits): (String, String) =
+        sqlx::query_as("SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_waits'").fetch_one(&pool).await?;
+    assert_eq!(waits, "0");
+    let written = sqlx::raw_sql("SELECT 1 FROM zklock_fence WHERE attempt <> ''").fetch_all(&pool).await?;
+    assert_eq!(written.len(), 400);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_only_a_lock_that_precedes_a_read_of_a_table_can_be_stale() -> Outcome {
+    let pool = MySqlPool::connect(&mariadb_url().await?).await?;
+    sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
+    let locks = patient("memory:").pool(pool).await?;
+    let (read, no_read) = ("SELECT * FROM settings", "SELECT LAST_INSERT_ID()");
+    // Another holder of the second lock commits after the snapshot.
+    let cases = [
+        ([read, no_read, "DO 0", no_read], true),
+        ([no_read, read, "DO 0", no_read], false),
+        ([no_read, "DO 0", "DO 0", read], false),
+    ];
+    for (statements, commits) in cases {
+        let body = async |tx: &mut MySqlConnection| {
+            sqlx::query(read).execute(&mut *tx).await?;
+            let other =
+                locks.mutex("/accounts/1").transaction(async |_: &mut MySqlConnection| Called::Ok(()));
+            tokio::spawn(other).await.unwrap()?;
+            for (id, sql) in (0..).zip(statements) {
+                run(&locks, id, sql, tx).await?;
+            }
+            Ok(())
+        };
+        let result = import(&locks, body).await;
+        assert_eq!(result.is_ok(), commits, "{statements:?}: {result:?}");
+        assert!(commits || format!("{result:?}").contains("older than its lock"), "{result:?}");
+    }
+    Ok(())
+}
