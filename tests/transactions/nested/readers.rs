@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use zklock::{
     Error, Locks,
     sqlx::{MySqlConnection, MySqlPool, PgConnection, PgPool},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, patient, queued, soon, until};
+use zklock_fixtures::{Outcome, Problem, patient, queued, soon};
 
 use super::{Called, mariadb_url, postgres_url};
 
@@ -83,11 +84,12 @@ macro_rules! reader_tests {
                 let (locks, pool) = open().await?;
                 let write = || locks.write("/prices").transaction(async |_: &mut $connection| Called::Ok(()));
                 write().await?;
-                // The reader checks its row on a second connection, but waits only briefly for a new one.
-                drop(tokio::try_join!(pool.acquire(), pool.acquire(), pool.acquire())?);
-                until("idle connections", async || pool.num_idle() >= 3).await?;
                 let body = async |tx: &mut $connection| {
+                    // The reader must not depend on a free connection in the pool.
+                    let others = (1..pool.options().get_max_connections()).map(|_| pool.acquire());
+                    let others = try_join_all(others).await?;
                     assert!(matches!(miss(&locks, tx).await, Err(Problem::Own(_))));
+                    drop(others);
                     soon("the writer", tokio::spawn(write())).await.unwrap()
                 };
                 Ok(locks.mutex("/outer").transaction(body).await?)

@@ -94,12 +94,38 @@ async fn an_import_of_many_new_paths_does_not_wait_for_itself() -> Outcome {
         }
         Ok(())
     };
+    let lock_waits = async || -> sqlx::Result<(String, String)> {
+        sqlx::query_as("SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_waits'").fetch_one(&pool).await
+    };
+    let before = lock_waits().await?;
     import(&locks, body).await?;
-    let (_, waits): (String, String) =
-        sqlx::query_as("SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_waits'").fetch_one(&pool).await?;
-    assert_eq!(waits, "0");
+    assert_eq!(lock_waits().await?, before);
     let written = sqlx::raw_sql("SELECT 1 FROM zklock_fence WHERE attempt <> ''").fetch_all(&pool).await?;
     assert_eq!(written.len(), 400);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_semaphore_on_the_same_path_in_another_store_hides_no_stale_read() -> Outcome {
+    #[zk_lock(path = "/accounts/1", locks = throttle, permits = 2, transactional(unfenced))]
+    async fn throttled(
+        throttle: &Locks,
+        locks: &Locks,
+        meanwhile: impl Future<Output = ()>,
+        #[tx] tx: &mut MySqlConnection,
+    ) -> Called {
+        sqlx::query("SELECT * FROM settings").execute(&mut *tx).await?;
+        meanwhile.await;
+        run(locks, 1, "SELECT * FROM settings", tx).await
+    }
+    let url = mariadb_url().await?;
+    let pool = MySqlPool::connect(&url).await?;
+    sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
+    let (throttle, locks) = (patient("memory:").pool(pool.clone()).await?, patient(&url).pool(pool).await?);
+    let handles = (throttle.clone(), locks.clone());
+    let other = async move { throttled(&handles.0, &handles.1, async {}).await };
+    let result = throttled(&throttle, &locks, async { tokio::spawn(other).await.unwrap().unwrap() }).await;
+    assert!(format!("{result:?}").contains("older than its lock"), "{result:?}");
     Ok(())
 }
 

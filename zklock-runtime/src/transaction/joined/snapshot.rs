@@ -16,7 +16,6 @@ use crate::{
     boxed::outlined,
     error::{Error, code::is_outage},
     hold::{Certainty, Hold},
-    kind::Kind,
     observe::log,
     store::Store,
     transaction::{
@@ -50,8 +49,8 @@ impl<DB: Database> Check<'_, DB> {
     ) -> Result<(), Error> {
         if let Some((first, _)) = holds.first() {
             let connection = tx.connection().map_err(|error| after_the_body(first, error))?;
-            outlined(self.create_rows(connection, &Vec::from_iter(holds.iter().map(|(hold, _)| hold))))
-                .await?;
+            let locks: Vec<_> = holds.iter().map(|(hold, _)| hold).collect();
+            outlined(self.create_rows(connection, &locks)).await?;
         }
         for (hold, certainty) in holds {
             // Only MySQL can show that a guess was wrong.
@@ -147,7 +146,7 @@ impl<DB: Database> Check<'_, DB> {
         // A joined call that has failed has also released its lock.
         let holds: Vec<_> =
             deferred.locks.iter().map(|hold| hold.upgrade().filter(|hold| hold.check().is_ok())).collect();
-        outlined(self.create_rows(connection, &Vec::from_iter(holds.iter().flatten()))).await?;
+        outlined(self.create_rows(connection, &holds.iter().flatten().collect::<Vec<_>>())).await?;
         for (index, hold) in holds.into_iter().enumerate() {
             let Some(hold) = hold else { continue };
             let after_the_body = |error| after_the_body(&hold, error);
@@ -235,12 +234,12 @@ impl<DB: Database> Check<'_, DB> {
     }
 
     fn may_advance(&self, hold: &Arc<Hold>, state: &PoolState) -> bool {
-        (!hold.kind().is_shared() || hold.kind() == Kind::Permit(1))
+        hold.kind().admits_one_holder()
             && !DB::is_read_only(&self.outer.identity)
             && !state.is_fence_forbidden.load(Ordering::Relaxed)
             // While a service moves to a new store, it locks each path in both. A row with the id of the new
             // store would shut out the instances that know only the old one.
-            && !hold.parts().iter().any(|part| self.outer.began_under_another_store(part))
+            && !hold.parts().iter().all(|part| self.outer.began_under_another_store(part))
     }
 
     /// Creates the missing rows of all `holds` before the transaction locks the first one. When `InnoDB` splits

@@ -62,6 +62,7 @@ struct EarlierLock {
     root_id: u64,
     path: LockPath,
     store: Ensemble,
+    is_exclusive: bool,
 }
 
 /// The inner locks whose fence rows are checked just before COMMIT.
@@ -146,7 +147,8 @@ impl<DB: Database> Running<DB> {
 
     pub(crate) fn note_earlier_lock(&self, part: &Hold) {
         let (path, store) = (part.path().clone(), part.token().ensemble());
-        self.earlier_locks.lock().push(EarlierLock { root_id: part.root_id(), path, store });
+        let (root_id, is_exclusive) = (part.root_id(), part.kind().admits_one_holder());
+        self.earlier_locks.lock().push(EarlierLock { root_id, path, store, is_exclusive });
     }
 
     /// Returns whether `part` re-enters a lock that was already held at BEGIN. The snapshot is then newer than
@@ -155,10 +157,14 @@ impl<DB: Database> Running<DB> {
         self.earlier_locks.lock().iter().any(|earlier| earlier.root_id == part.root_id())
     }
 
-    /// Returns whether the path of `part` was already locked in another store at BEGIN.
+    /// Returns whether the path of `part` was already locked exclusively in another store at BEGIN. That lock
+    /// orders the transactions on the path by itself.
     pub(crate) fn began_under_another_store(&self, part: &Hold) -> bool {
         let store = part.token().ensemble();
-        self.earlier_locks.lock().iter().any(|earlier| earlier.store != store && earlier.path == *part.path())
+        self.earlier_locks
+            .lock()
+            .iter()
+            .any(|earlier| earlier.is_exclusive && earlier.store != store && earlier.path == *part.path())
     }
 
     pub(crate) fn pool(&self) -> &Pool<DB> {

@@ -80,7 +80,7 @@ impl RowLocks for MySql {
     ) -> sqlx::Result<bool> {
         let (location, _) = new_rows::read_settings(connection).await?;
         let job = Arc::new((location, rows.to_vec()));
-        let are_free = second_connection::run(pool, IfPoolIsFull::GiveUp, remaining, move |second| {
+        let are_free = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
             let job = job.clone();
             Box::pin(async move { are_free_at(second, &job.0, &job.1).await })
         });
