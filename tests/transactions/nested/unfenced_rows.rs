@@ -105,27 +105,34 @@ async fn an_import_of_many_new_paths_does_not_wait_for_itself() -> Outcome {
     Ok(())
 }
 
+/// Reads under an inner mutex, below a lock on the same path in another store. `meanwhile` follows the snapshot.
+#[zk_lock(path = "/accounts/1", locks = outer, permits = permits, transactional(unfenced))]
+async fn read_below(
+    outer: &Locks,
+    permits: u32,
+    inner: &Locks,
+    meanwhile: impl Future<Output = ()>,
+    #[tx] tx: &mut MySqlConnection,
+) -> Called {
+    sqlx::query("SELECT * FROM settings").execute(&mut *tx).await?;
+    meanwhile.await;
+    run(inner, 1, "SELECT * FROM settings", tx).await
+}
+
 #[tokio::test]
-async fn g02_a_semaphore_on_the_same_path_in_another_store_hides_no_stale_read() -> Outcome {
-    #[zk_lock(path = "/accounts/1", locks = throttle, permits = 2, transactional(unfenced))]
-    async fn throttled(
-        throttle: &Locks,
-        locks: &Locks,
-        meanwhile: impl Future<Output = ()>,
-        #[tx] tx: &mut MySqlConnection,
-    ) -> Called {
-        sqlx::query("SELECT * FROM settings").execute(&mut *tx).await?;
-        meanwhile.await;
-        run(locks, 1, "SELECT * FROM settings", tx).await
+async fn g02_a_lock_in_another_store_that_admits_others_hides_no_stale_read() -> Outcome {
+    for (store, permits) in [(postgres_url().await?, 2), ("memory:".to_owned(), 1)] {
+        let url = mariadb_url().await?;
+        let pool = MySqlPool::connect(&url).await?;
+        sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
+        let connect = async |store: &str| patient(store).pool(pool.clone()).await;
+        let (ours, theirs, inner) = (connect(&store).await?, connect(&store).await?, connect(&url).await?);
+        let shared = inner.clone();
+        let other = async move { read_below(&theirs, permits, &shared, async {}).await };
+        let result =
+            read_below(&ours, permits, &inner, async { tokio::spawn(other).await.unwrap().unwrap() }).await;
+        assert!(format!("{result:?}").contains("older than its lock"), "{store}: {result:?}");
     }
-    let url = mariadb_url().await?;
-    let pool = MySqlPool::connect(&url).await?;
-    sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
-    let (throttle, locks) = (patient("memory:").pool(pool.clone()).await?, patient(&url).pool(pool).await?);
-    let handles = (throttle.clone(), locks.clone());
-    let other = async move { throttled(&handles.0, &handles.1, async {}).await };
-    let result = throttled(&throttle, &locks, async { tokio::spawn(other).await.unwrap().unwrap() }).await;
-    assert!(format!("{result:?}").contains("older than its lock"), "{result:?}");
     Ok(())
 }
 

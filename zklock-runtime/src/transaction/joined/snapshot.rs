@@ -238,7 +238,8 @@ impl<DB: Database> Check<'_, DB> {
             && !DB::is_read_only(&self.outer.identity)
             && !state.is_fence_forbidden.load(Ordering::Relaxed)
             // While a service moves to a new store, it locks each path in both. A row with the id of the new
-            // store would shut out the instances that know only the old one.
+            // store would shut out the instances that know only the old one. A list with any other path
+            // still needs its rows.
             && !hold.parts().iter().all(|part| self.outer.began_under_another_store(part))
     }
 

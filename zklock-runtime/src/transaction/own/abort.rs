@@ -62,6 +62,7 @@ struct EarlierLock {
     root_id: u64,
     path: LockPath,
     store: Ensemble,
+    /// Whether the lock excludes all other holders, including those in other processes.
     is_exclusive: bool,
 }
 
@@ -147,8 +148,8 @@ impl<DB: Database> Running<DB> {
 
     pub(crate) fn note_earlier_lock(&self, part: &Hold) {
         let (path, store) = (part.path().clone(), part.token().ensemble());
-        let (root_id, is_exclusive) = (part.root_id(), part.kind().admits_one_holder());
-        self.earlier_locks.lock().push(EarlierLock { root_id, path, store, is_exclusive });
+        let is_exclusive = part.kind().admits_one_holder() && store != Ensemble::MEMORY;
+        self.earlier_locks.lock().push(EarlierLock { root_id: part.root_id(), path, store, is_exclusive });
     }
 
     /// Returns whether `part` re-enters a lock that was already held at BEGIN. The snapshot is then newer than
