@@ -17,3 +17,5 @@ mod pgbouncer;
 mod postgres;
 #[path = "cases/sqlite.rs"]
 mod sqlite;
+#[cfg(feature = "mysql")]
+mod statement_limit;

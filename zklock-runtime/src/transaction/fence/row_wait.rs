@@ -38,7 +38,7 @@ pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(250);
 
 /// The time that a lock had left before its call began to wait for fence rows or for a `once` key.
 pub(crate) struct TimeLeft {
-    remaining: Option<Duration>,
+    pub(crate) remaining: Option<Duration>,
     since: Tick,
 }
 

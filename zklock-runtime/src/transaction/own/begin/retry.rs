@@ -67,7 +67,7 @@ impl<DB: Database> Begin<DB> {
             let function = self.prepare(session, &running, may_call, &mut row_wait).await?;
             time_left.restore(&self.hold)?;
             let limits_set = Tick::now();
-            let limits = self.limits(function.is_some(), row_wait);
+            let limits = self.limits(function.is_some(), row_wait, &time_left);
             let began = DB::begin(session.connection()?, &running.identity, limits).await;
             if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(DB::is_wait_over) {
                 return Err(self.busy());
@@ -230,9 +230,11 @@ impl<DB: Database> Begin<DB> {
         restored.map_err(|error| failed(&self.hold, error))
     }
 
-    fn limits(&self, calls_function: bool, row_wait: Option<RowWait>) -> Limits {
+    fn limits(&self, calls_function: bool, row_wait: Option<RowWait>, time_left: &TimeLeft) -> Limits {
         Limits {
-            remaining: self.hold.remaining(),
+            // `time_left` may postpone the deadline after BEGIN. A lower limit could then stop a statement
+            // just before the lock times out, and the caller would not get `Error::Overrun`.
+            remaining: self.hold.remaining().max(time_left.remaining),
             grace: self.grace,
             isolation: self.spec.isolation,
             fenced: !self.spec.unfenced,
