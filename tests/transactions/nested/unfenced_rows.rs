@@ -99,10 +99,7 @@ async fn an_import_of_many_new_paths_does_not_wait_for_itself() -> Outcome {
     };
     let before = lock_waits().await?;
     import(&locks, body).await?;
-    // The counter is global, so it proves nothing on an external server that other tests use.
-    if server.port().is_some() {
-        assert_eq!(lock_waits().await?, before);
-    }
+    assert_eq!(lock_waits().await?, before);
     let written = sqlx::raw_sql("SELECT 1 FROM zklock_fence WHERE attempt <> ''").fetch_all(&pool).await?;
     assert_eq!(written.len(), 400);
     Ok(())
