@@ -1,6 +1,7 @@
 //! Limits the number and size of allocations for a call, a held lock and a waiter.
 //!
-//! The limits are slightly above the measured values. Lower them when the code improves.
+//! The limits are slightly above the measured values. Lower them when the code improves. They
+//! do not apply to macOS, where the standard library puts each mutex on the heap.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::{
@@ -36,6 +37,7 @@ async fn entered_again(locks: &Locks, id: u64) -> Result<u64, Error> {
 
 /// The three allocations are the path, the hold, and the hold's entry in the call chain.
 #[test]
+#[cfg_attr(target_vendor = "apple", ignore = "each mutex is a further allocation on macOS")]
 fn an_uncontended_call_allocates_three_times() {
     let _alone = alone();
     let locks = Locks::memory();
@@ -51,6 +53,7 @@ fn an_uncontended_call_allocates_three_times() {
 }
 
 #[test]
+#[cfg_attr(target_vendor = "apple", ignore = "each mutex is a further allocation on macOS")]
 fn reentering_allocates_three_more_times() {
     let _alone = alone();
     let locks = Locks::memory();
@@ -62,6 +65,7 @@ fn reentering_allocates_three_more_times() {
 }
 
 #[test]
+#[cfg_attr(target_vendor = "apple", ignore = "each mutex is a further allocation on macOS")]
 fn ten_thousand_held_locks_take_less_than_eight_megabytes() {
     let _alone = alone();
     let locks = Locks::memory();
@@ -85,6 +89,7 @@ fn ten_thousand_held_locks_take_less_than_eight_megabytes() {
 }
 
 #[test]
+#[cfg_attr(target_vendor = "apple", ignore = "each mutex is a further allocation on macOS")]
 fn ten_thousand_waiters_take_less_than_fifteen_megabytes() {
     let _alone = alone();
     let locks = Locks::memory();
@@ -109,6 +114,7 @@ fn ten_thousand_waiters_take_less_than_fifteen_megabytes() {
 }
 
 #[test]
+#[cfg_attr(target_vendor = "apple", ignore = "each mutex is a further allocation on macOS")]
 fn a_hundred_thousand_periods_of_at_least_take_little_memory_and_end() {
     let _alone = alone();
     let runtime =

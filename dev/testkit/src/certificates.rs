@@ -1,9 +1,9 @@
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use crate::error::Error;
 use crate::server::{Account, Folder, Launch, find_program};
+use crate::system;
 
 const MISSING: Error = Error::NotInstalled { what: "OpenSSL", how: "`apt-get install openssl`" };
 
@@ -54,7 +54,7 @@ impl Certificates {
                 &to,
                 [fs::read(self.file("server.key"))?, fs::read(self.file("server.pem"))?].concat(),
             )?;
-            fs::set_permissions(&to, fs::Permissions::from_mode(0o600))
+            system::set_mode(&to, 0o600)
         };
         write().map_err(Error::io("copying the server's certificate"))?;
         owner.map_or(Ok(()), |owner| owner.own(&to))?;

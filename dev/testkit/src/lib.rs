@@ -24,7 +24,9 @@
 //!
 //! # Requirements
 //!
-//! The crate runs on Linux only. The servers must be installed, but need not be running: `apt-get
+//! The crate compiles on Linux, macOS and Windows, and [`Folder`] works on all three.
+//!
+//! The servers run on Linux only. They must be installed, but need not be running: `apt-get
 //! install libzookeeper-java default-jre-headless postgresql pgbouncer pgpool2 mariadb-server
 //! redis-server`. For ZooKeeper, you can instead set `ZOOKEEPER_HOME` to an unpacked release.
 //!
@@ -80,6 +82,7 @@ mod secured;
 mod server;
 mod signal;
 mod sql;
+mod system;
 #[cfg(feature = "torture")]
 pub mod torture;
 mod wait;
@@ -93,7 +96,8 @@ pub use self::proxy::{Direction, Op, Proxy, Request, Rule};
 pub use self::redis::{Redis, RedisCluster, RedisSentinel};
 pub use self::secured::{SECURED_PASSWORD, SecuredPostgres, SecuredZooKeeper};
 pub use self::server::Folder;
-pub use self::signal::{Signal, send as send_signal};
+pub use self::signal::send as send_signal;
 pub use self::sql::{MariaDb, MariaDbBuilder, MySql, PgBouncer, Pgpool, Postgres, PostgresBuilder, Shutdown};
+pub use self::system::Signal;
 pub use self::wait::{until_answered, wait_until};
 pub use self::zookeeper::{Chroot, Mode, Node, ZooKeeper, ZooKeeperBuilder, expire_session};

@@ -1,25 +1,24 @@
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixListener};
+use std::net::{Ipv4Addr, UdpSocket};
 
 use tokio::net::TcpSocket;
 
 use crate::error::Error;
 use crate::random::random;
+use crate::system;
 
 /// A TCP port on 127.0.0.1 that stays reserved until this value is dropped, even while nothing
 /// listens on it.
 ///
 /// A killed server must restart on the same port, so nothing else may take the port in between. To
 /// keep outgoing connections off the port, it is chosen below the kernel's ephemeral range. To keep
-/// other test processes off it, this value binds an abstract Unix socket named after the port. The
+/// other test processes off it, this value binds the UDP port that has the same number. The
 /// kernel frees that socket when the process ends for any reason.
 #[derive(Debug)]
 pub(crate) struct Port {
     number: u16,
-    _claim: UnixListener,
+    _claim: UdpSocket,
 }
 
 impl Port {
@@ -49,7 +48,7 @@ impl Port {
 /// until it calls `exec`, and a listening socket would keep the port busy for that long.
 fn probe(number: u16) -> io::Result<()> {
     let socket = TcpSocket::new_v4()?;
-    socket.set_reuseaddr(true)?;
+    socket.set_reuseaddr(system::NEEDS_REUSEADDR)?;
     socket.bind((Ipv4Addr::LOCALHOST, number).into())
 }
 
@@ -59,11 +58,12 @@ fn draw(low: u16, high: u16) -> u16 {
     low + u16::from_le_bytes([first, second]) % (high - low)
 }
 
-fn claim(number: u16) -> io::Result<Option<UnixListener>> {
-    let name = SocketAddr::from_abstract_name(format!("zklock-testkit/port/{number}"))?;
-    match UnixListener::bind_addr(&name) {
+fn claim(number: u16) -> io::Result<Option<UdpSocket>> {
+    use io::ErrorKind::{AddrInUse, PermissionDenied};
+    match UdpSocket::bind((Ipv4Addr::LOCALHOST, number)) {
         Ok(claim) => Ok(Some(claim)),
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Ok(None),
+        // Windows denies access to the ports that it has reserved.
+        Err(error) if matches!(error.kind(), AddrInUse | PermissionDenied) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -1,19 +1,5 @@
-use rustix::io::Errno;
-use rustix::process::{Pid, kill_process};
-
 use crate::error::Error;
-
-/// A signal that a test can send to a process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Signal {
-    /// SIGSTOP suspends the process, which simulates heavy swapping or the migration of a virtual
-    /// machine.
-    Stop,
-    /// SIGCONT resumes a suspended process.
-    Continue,
-    /// SIGKILL ends the process without letting it clean up.
-    Kill,
-}
+use crate::system::{self, Signal};
 
 /// Sends a signal to a process, such as a lock holder that the test has started.
 ///
@@ -21,7 +7,7 @@ pub enum Signal {
 ///
 /// # Errors
 ///
-/// Returns [`Error::Io`] if this process is not permitted to signal the target.
+/// Returns [`Error::Io`] if this process is not permitted to signal the target, and always on Windows.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -36,19 +22,6 @@ pub enum Signal {
 /// # }
 /// ```
 pub fn send(process: u32, signal: Signal) -> Result<(), Error> {
-    let signal = match signal {
-        Signal::Stop => rustix::process::Signal::STOP,
-        Signal::Continue => rustix::process::Signal::CONT,
-        Signal::Kill => rustix::process::Signal::KILL,
-    };
-    send_any(process, signal)
-}
-
-/// Sends an arbitrary signal, such as one that selects a shutdown mode of PostgreSQL.
-pub(crate) fn send_any(process: u32, signal: rustix::process::Signal) -> Result<(), Error> {
-    let Some(id) = i32::try_from(process).ok().and_then(Pid::from_raw) else { return Ok(()) };
-    match kill_process(id, signal) {
-        Ok(()) | Err(Errno::SRCH) => Ok(()),
-        Err(error) => Err(Error::io(format!("sending {signal:?} to process {process}"))(error.into())),
-    }
+    system::send_signal(process, signal)
+        .map_err(Error::io(format!("sending {signal:?} to process {process}")))
 }

@@ -62,6 +62,7 @@ pub fn main() -> ExitCode {
 }
 
 fn run(args: Args) -> Result<ExitCode, crate::Error> {
+    crate::system::time_since_boot().map_err(crate::Error::io("reading the clock"))?;
     let start = |mut runtime: tokio::runtime::Builder| {
         runtime.enable_all().build().map_err(crate::Error::io("starting a runtime"))
     };

@@ -1,6 +1,8 @@
 use std::{
-    fs, process,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread,
     time::Duration,
 };
@@ -10,6 +12,7 @@ use zklock::sqlx::{
     sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions},
 };
 use zklock_fixtures::Outcome;
+use zklock_testkit::Folder;
 
 mod joining;
 mod order;
@@ -40,12 +43,8 @@ const WRITES_SIDE_BY_SIDE: bool = false;
 /// Returns the options for a new database file.
 async fn create() -> Outcome<Options> {
     static FILES: AtomicUsize = AtomicUsize::new(0);
-    let name = format!("timeouts-{}-{}.db", process::id(), FILES.fetch_add(1, Ordering::Relaxed));
-    let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    for suffix in ["", "-wal", "-shm", "-locks", "-locks-wal", "-locks-shm"] {
-        // An earlier test run with the same process id may have left these files.
-        let _ = fs::remove_file(format!("{}{suffix}", file.display()));
-    }
+    static FOLDER: LazyLock<Folder> = LazyLock::new(|| Folder::create("timeouts").expect("a folder"));
+    let file = FOLDER.path().join(format!("{}.db", FILES.fetch_add(1, Ordering::Relaxed)));
     let options = SqliteConnectOptions::new().filename(file).create_if_missing(true);
     // SQLite has no function that sleeps, and a statement that only computes would occupy a core.
     let options = options.collation("slow", |one, other| {

@@ -2,7 +2,6 @@
 //! hook.
 
 use std::{
-    os::unix::fs::symlink,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -88,11 +87,16 @@ async fn g05_the_lock_is_not_released_before_the_rollback() -> Outcome {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "an ordinary user of Windows may not create symlinks")]
 async fn a_nested_transaction_through_a_symlink_is_refused() -> Outcome {
+    #[cfg(unix)]
+    use std::os::unix::fs::symlink;
+    #[cfg(windows)]
+    use std::os::windows::fs::symlink_file as symlink;
+
     let options = create().await?;
     let shop = Shop::open_on(options.clone(), pool(options.clone(), 1)).await?;
     let link = options.get_filename().with_extension("link");
-    let _ = std::fs::remove_file(&link);
     symlink(options.get_filename(), &link)?;
     let result = soon("a refusal", inside(&shop, &pool(options.filename(link), 1))).await;
     assert!(matches!(result, Err(Problem::Lock(Error::NestedTransaction { .. }))), "{result:?}");
@@ -102,5 +106,6 @@ async fn a_nested_transaction_through_a_symlink_is_refused() -> Outcome {
 
 zklock_fixtures::also_with_locks_in_database! {
     g05_the_lock_is_not_released_before_the_rollback
+    #[cfg_attr(windows, ignore = "an ordinary user of Windows may not create symlinks")]
     a_nested_transaction_through_a_symlink_is_refused
 }

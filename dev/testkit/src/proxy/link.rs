@@ -1,6 +1,5 @@
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr};
-use std::os::fd::OwnedFd;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use super::connection;
 use super::conversation::Conversation;
 use super::faults::Faults;
 use super::rule::{Rule, Rules};
+use crate::system::OwnedSocket;
 
 /// The state that a `Proxy` shares with its listener task and its connection tasks.
 #[derive(Debug)]
@@ -184,23 +184,22 @@ impl Link {
 /// process that another thread is starting shares the socket until it calls `exec`.
 fn stop_listening(listener: TcpListener) -> io::Result<()> {
     // The standard library offers `shutdown` only on streams.
-    std::net::TcpStream::from(OwnedFd::from(listener.into_std()?)).shutdown(Shutdown::Both)
+    std::net::TcpStream::from(OwnedSocket::from(listener.into_std()?)).shutdown(Shutdown::Both)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsFd;
-
     use super::*;
     use crate::port::Port;
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "only Linux can shut a listening socket down")]
     async fn a_copy_of_the_socket_does_not_keep_the_port_open() {
         let port = Port::claim().unwrap();
         let address = (Ipv4Addr::LOCALHOST, port.number());
-        let listener = TcpListener::bind(address).await.unwrap();
-        let _copy = listener.as_fd().try_clone_to_owned().unwrap();
-        stop_listening(listener).unwrap();
+        let listener = TcpListener::bind(address).await.unwrap().into_std().unwrap();
+        let _copy = listener.try_clone().unwrap();
+        stop_listening(TcpListener::from_std(listener).unwrap()).unwrap();
         assert_eq!(TcpStream::connect(address).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         TcpListener::bind(address).await.unwrap();
     }

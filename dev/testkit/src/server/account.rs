@@ -1,8 +1,8 @@
 use std::fs;
-use std::os::unix::fs::chown;
 use std::path::Path;
 
 use crate::error::Error;
+use crate::system;
 
 /// An unprivileged user account on this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,7 +15,7 @@ impl Account {
     /// Returns the account under which to run a server that refuses to run as root. Returns `None`
     /// if this process is not running as root.
     pub(crate) fn unprivileged(preferred: &str) -> Result<Option<Self>, Error> {
-        if !rustix::process::geteuid().is_root() {
+        if !system::is_root() {
             return Ok(None);
         }
         let accounts = fs::read_to_string("/etc/passwd").map_err(Error::io("reading /etc/passwd"))?;
@@ -31,7 +31,7 @@ impl Account {
     /// Makes this account the owner of a file or folder.
     pub(crate) fn own(&self, path: &Path) -> Result<(), Error> {
         let doing = format!("changing the owner of {} to uid {}", path.display(), self.uid);
-        chown(path, Some(self.uid), Some(self.gid)).map_err(Error::io(doing))
+        system::set_owner(path, self.uid, self.gid).map_err(Error::io(doing))
     }
 
     fn find(accounts: &str, name: &str) -> Option<Self> {

@@ -1,14 +1,13 @@
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::Error;
 use crate::random::random;
+use crate::system;
 
 /// A temporary folder that is removed when dropped.
 ///
@@ -21,11 +20,13 @@ pub struct Folder {
 
 impl Folder {
     /// Creates a folder whose name starts with `name`.
+    ///
+    /// The first call also raises this process's limit on open files, which is low on macOS.
     pub fn create(name: &str) -> Result<Self, Error> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
 
         // A name with slashes could point outside the root folder that the watchdog removes.
-        let name = name.replace('/', "-");
+        let name = name.replace(std::path::is_separator, "-");
         let path = root()?.join(format!("{name}-{}", NEXT.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir(&path).map_err(Error::io(format!("creating {}", path.display())))?;
         Ok(Self { path })
@@ -61,43 +62,24 @@ fn root() -> Result<PathBuf, Error> {
     if let Some(root) = &*root {
         return Ok(root.path.clone());
     }
+    system::raise_open_file_limit();
     let path = create_root().map_err(Error::io("creating a temporary folder"))?;
-    let lifeline = start_watchdog(&path).map_err(Error::io("starting the watchdog with /bin/sh"))?;
+    let lifeline = start_watchdog(&path).map_err(Error::io("starting the watchdog"))?;
     Ok(root.insert(Root { path, _lifeline: lifeline }).path.clone())
 }
 
 fn create_root() -> io::Result<PathBuf> {
-    // The watchdog compares this path with paths from `/proc`, in which symlinks are resolved.
-    let parent = std::env::temp_dir().canonicalize()?;
     loop {
-        let path = parent.join(format!("zklock-testkit-{}-{:016x}", std::process::id(), random()));
-        match DirBuilder::new().mode(0o700).create(&path) {
-            Ok(()) => {
-                // If the tests run as root, PostgreSQL runs under another account. That account
-                // must be able to traverse this folder, but need not list it.
-                fs::set_permissions(&path, fs::Permissions::from_mode(0o711))?;
-                return Ok(path);
-            }
+        let name = format!("zklock-testkit-{}-{:016x}", std::process::id(), random());
+        match system::create_temporary_folder(&name) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error),
+            created => return created,
         }
     }
 }
 
 fn start_watchdog(root: &Path) -> io::Result<ChildStdin> {
-    // Run the script from a file, so that `ps` shows its name instead of its whole text.
-    let script = root.join("watchdog.sh");
-    fs::write(&script, include_str!("watchdog.sh"))?;
-    let mut watchdog = Command::new("/bin/sh")
-        .arg(script)
-        .arg(root)
-        .current_dir("/")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        // A separate process group keeps Ctrl-C from reaching the watchdog, which has to clean up
-        // after the interrupted tests.
-        .process_group(0)
-        .spawn()?;
+    let mut watchdog =
+        system::watchdog(root)?.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     watchdog.stdin.take().ok_or_else(|| io::ErrorKind::BrokenPipe.into())
 }

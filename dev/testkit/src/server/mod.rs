@@ -5,7 +5,7 @@
 //! unprivileged `account` if necessary. `listening` waits until the server's log reports that it is
 //! ready.
 //!
-//! The first `Folder` also starts `watchdog.sh`, which kills the remaining servers and removes
+//! The first `Folder` also starts a watchdog process, which kills the remaining servers and removes
 //! their files when the test process ends.
 
 mod account;

@@ -2,7 +2,6 @@ use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use super::account::Account;
 use crate::error::Error;
-use crate::signal::{self, Signal};
+use crate::signal;
+use crate::system::{self, Signal};
 use crate::wait::wait_until;
 
 /// The command line of a program, stored so that the program can be restarted.
@@ -46,7 +46,7 @@ impl Launch {
 
     /// Runs the program to completion and returns its exit status and combined output.
     pub(crate) fn output(&self) -> io::Result<(ExitStatus, String)> {
-        let output = self.command().output()?;
+        let output = self.command()?.output()?;
         let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
         text.push_str(&String::from_utf8_lossy(&output.stderr));
         Ok((output.status, text))
@@ -56,8 +56,9 @@ impl Launch {
         &self.program
     }
 
-    fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
+    fn command(&self) -> io::Result<Command> {
+        let account = self.account.as_ref().map(|account| (account.uid, account.gid));
+        let mut command = system::server_command(&self.program, account)?;
         command
             .args(&self.args)
             .current_dir(&self.folder)
@@ -66,14 +67,8 @@ impl Launch {
             // servers' files from a shared one when it starts.
             .env("TMPDIR", &self.folder)
             // The watchdog only kills processes whose standard input is `/dev/null`.
-            .stdin(Stdio::null())
-            // A separate process group keeps Ctrl-C from reaching the server, so that only this
-            // crate and its watchdog stop it.
-            .process_group(0);
-        if let Some(account) = &self.account {
-            command.uid(account.uid).gid(account.gid);
-        }
-        command
+            .stdin(Stdio::null());
+        Ok(command)
     }
 }
 
@@ -100,7 +95,7 @@ impl Process {
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let spawned = log.and_then(|log| {
             let errors = log.try_clone()?;
-            self.launch.command().stdout(log).stderr(errors).spawn()
+            self.launch.command()?.stdout(log).stderr(errors).spawn()
         });
         *child = Some(spawned.map_err(Error::io(format!("starting {}", self.launch.program.display())))?);
         Ok(())
@@ -158,9 +153,9 @@ impl Process {
     }
 
     /// Sends `signal` to the server and waits until the server has exited.
-    pub(crate) async fn end(&self, signal: rustix::process::Signal, deadline: Duration) -> Result<(), Error> {
+    pub(crate) async fn end(&self, signal: Signal, deadline: Duration) -> Result<(), Error> {
         let Some(id) = self.id() else { return Ok(()) };
-        signal::send_any(id, signal)?;
+        signal::send(id, signal)?;
         let what = format!("{} to exit", self.launch.program.display());
         wait_until(deadline, what, async || self.ended().is_some()).await?;
         *self.child() = None;

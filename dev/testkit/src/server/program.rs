@@ -1,6 +1,7 @@
 use std::env;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+
+use crate::system::is_executable;
 
 /// Finds an executable with one of the given names. Searches the folders in `first`, then `PATH`,
 /// and then the `sbin` folders, which are usually only in root's `PATH`.
@@ -11,9 +12,7 @@ pub(crate) fn find_program(names: &[&str], first: &[PathBuf]) -> Option<PathBuf>
         .cloned()
         .chain(env::split_paths(&path))
         .chain(["/usr/local/sbin", "/usr/sbin", "/sbin"].map(PathBuf::from));
-    folders.flat_map(|folder| names.iter().map(move |name| folder.join(name))).find(|file| runnable(file))
-}
-
-fn runnable(file: &Path) -> bool {
-    file.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
+    folders
+        .flat_map(|folder| names.iter().map(move |name| folder.join(name)))
+        .find(|file| is_executable(file))
 }

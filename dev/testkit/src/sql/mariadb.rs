@@ -2,7 +2,6 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::Signal;
 use tokio::sync::OnceCell;
 
 use super::client;
@@ -12,6 +11,7 @@ use crate::port::Port;
 use crate::random::random;
 use crate::server::{Folder, Launch, Process, find_program};
 use crate::server::{Server, port_was_taken};
+use crate::system::{self, Signal};
 
 /// The environment variable that holds the URL of an external server.
 pub(super) const EXTERNAL_SERVER: &str = "ZKLOCK_TEST_MARIADB";
@@ -252,7 +252,7 @@ impl MariaDb {
     /// accepts connections.
     pub async fn restart_after_shutdown(&self) -> Result<(), Error> {
         let server = self.ours()?;
-        server.process().end(Signal::TERM, Duration::from_mins(1)).await?;
+        server.process().end(Signal::Terminate, Duration::from_mins(1)).await?;
         server.start().await
     }
 
@@ -263,7 +263,7 @@ impl MariaDb {
 
 /// Returns `--user=root` if this process runs as root. MariaDB refuses to run as root without it.
 pub(super) fn as_root() -> Option<&'static str> {
-    rustix::process::geteuid().is_root().then_some("--user=root")
+    system::is_root().then_some("--user=root")
 }
 
 pub(super) fn option(name: &str, value: &Path) -> std::ffi::OsString {

@@ -2,12 +2,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use rustix::process::Signal;
-
 use super::postgres::{NOT_OURS, Postgres};
 use crate::error::Error;
 use crate::port::Port;
 use crate::server::{Folder, Launch, Process, Server, find_program, port_was_taken};
+use crate::system::Signal;
 
 const MISSING: Error = Error::NotInstalled { what: "Pgpool-II", how: "`apt-get install pgpool2`" };
 
@@ -41,7 +40,7 @@ impl Pgpool {
 
     /// Shuts Pgpool-II down and returns its log. Dropping it instead leaves its shared memory behind.
     pub async fn stop(self) -> Result<String, Error> {
-        self.server.process().end(Signal::INT, Duration::from_mins(1)).await?;
+        self.server.process().end(Signal::Interrupt, Duration::from_mins(1)).await?;
         Ok(self.server.process().log())
     }
 }

@@ -3,7 +3,6 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-use rustix::process::Signal;
 use tokio::sync::OnceCell;
 
 use super::client;
@@ -12,6 +11,7 @@ use crate::port::Port;
 use crate::random::random;
 use crate::server::{Account, Folder, Launch, Process, find_program};
 use crate::server::{Server, port_was_taken};
+use crate::system::Signal;
 
 /// The environment variable that holds the URL of an external server.
 const EXTERNAL_SERVER: &str = "ZKLOCK_TEST_POSTGRES";
@@ -306,8 +306,8 @@ impl Postgres {
 
         let server = self.ours()?;
         let signal = match shutdown {
-            Shutdown::Fast => Signal::INT,
-            Shutdown::Immediate => Signal::QUIT,
+            Shutdown::Fast => Signal::Interrupt,
+            Shutdown::Immediate => Signal::Quit,
         };
         server.process().end(signal, DEADLINE).await?;
         server.start().await.inspect(|()| mark_segment_for_removal(server))

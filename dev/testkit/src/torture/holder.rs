@@ -43,10 +43,7 @@ pub(super) const UNBLOCK: &str = "unblock";
 /// Runs operations until the supervisor sends [`DRAIN`]. When standard input is closed, closes the
 /// locks and returns.
 pub(super) async fn run(holding: HolderArgs) -> Result<(), Error> {
-    // Have the kernel kill this process when the supervisor dies. This works even while the process
-    // is suspended.
-    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-        .map_err(|error| Error::io("setting the parent death signal")(error.into()))?;
+    crate::system::die_with_parent().map_err(Error::io("setting the parent death signal"))?;
     let commands = Arc::new(Commands::default());
     listen(commands.clone());
     let runner = open(&holding).await?;

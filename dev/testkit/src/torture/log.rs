@@ -28,9 +28,8 @@ impl Log {
 
 /// Returns the current time in nanoseconds of `CLOCK_BOOTTIME`, the clock that all logs use.
 pub(super) fn now() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let nanos = |value: i64| u64::try_from(value).unwrap_or_default();
-    nanos(time.tv_sec) * 1_000_000_000 + nanos(time.tv_nsec)
+    let time = crate::system::time_since_boot().expect("the program has read this clock at its start");
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Reads events from log files that are still being written.

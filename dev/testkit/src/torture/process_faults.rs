@@ -11,8 +11,9 @@ use super::record::Record;
 use super::store::Store;
 use crate::error::Error;
 use crate::proxy::{Direction, Proxy, Request};
-use crate::signal::{self, Signal};
+use crate::signal;
 use crate::sql::{Postgres, Shutdown};
+use crate::system::Signal;
 use crate::wait::wait_until;
 
 /// The network delay towards the database between faults.

@@ -15,7 +15,8 @@ use super::holder::{BLOCK, BLOCKED, DRAIN, DRAINED, HELD, HOLD_MANY, UNBLOCK};
 use super::log::Follower;
 use super::record::Record;
 use crate::error::Error;
-use crate::signal::{Signal, send};
+use crate::signal::send;
+use crate::system::Signal;
 
 /// How long a holder may take to reply or exit. Its operations time out after a few seconds.
 const ENOUGH: Duration = Duration::from_secs(40);
