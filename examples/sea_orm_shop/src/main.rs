@@ -24,7 +24,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn run<DB: SeaOrmDatabase + LockDatabase>(db: DatabaseConnection) -> anyhow::Result<()> {
-    let shop = Arc::new(Shop::<DB>::start(db).await?);
+    let shop = Arc::new(Shop::<DB>::start(db.clone()).await?);
     shop.open_account(1, 1000).await?;
     println!("opened an account with 1000 cents");
 
@@ -42,5 +42,7 @@ async fn run<DB: SeaOrmDatabase + LockDatabase>(db: DatabaseConnection) -> anyho
     }
     println!("the balance is {}", shop.balance(1).await?);
     shop.locks.close().await;
+    // Windows cannot delete the temporary folder while the database is open.
+    db.close().await?;
     Ok(())
 }

@@ -87,15 +87,17 @@ impl Deployment<'_> {
     async fn start(&self, index: usize) -> Result<Child, String> {
         let (port, peer) = (self.ports[index], self.ports[1 - index]);
         let failed = |error: &dyn Display| format!("cannot start the process on port {port}: {error}");
-        let mut process = Command::new(env::current_exe().map_err(|error| failed(&error))?)
+        let mut command = Command::new(env::current_exe().map_err(|error| failed(&error))?);
+        // Ctrl-C must not reach the process, or the launcher might start it again.
+        #[cfg(unix)]
+        command.process_group(0);
+        let mut process = command
             .args(["--host", self.host, "--port", &port.to_string(), "--peer", &format!(":{peer}")])
             .args(["--url", &self.locks, "--database", &self.database])
             // The watchdog recognizes a process by this folder and by its empty input.
             .current_dir(self.folder.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            // Ctrl-C must not reach the process, or the launcher might start it again.
-            .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| failed(&error))?;

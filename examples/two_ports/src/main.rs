@@ -26,7 +26,7 @@ use clap::Parser;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use crate::{
-    database::without_password,
+    database::{Database, without_password},
     drive::{Drive, say},
     server::{About, Server},
     timeline::Timeline,
@@ -129,7 +129,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     };
     let timeline = Timeline::start();
     let metrics = monitoring::install_recorder()?;
-    let (locks, orders) = database::open(&database, args.url.as_deref()).await?;
+    let Database { locks, orders, close_pool } = database::open(&database, args.url.as_deref()).await?;
     locks.install();
     let routes = orders.merge(monitoring::routes(metrics, locks.clone()));
 
@@ -164,6 +164,11 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let _ = timeout(SHUTDOWN_TIMEOUT, async { while serving.join_next().await.is_some() {} }).await;
     locks.close().await;
     let _ = timeout(Duration::from_secs(1), serving.join_all()).await;
+    if folder.is_some() {
+        // Windows cannot delete the folder while the database is open. The wait has a limit, because
+        // a body that blocks its thread keeps its connection.
+        let _ = timeout(SHUTDOWN_TIMEOUT, close_pool).await;
+    }
     ended
 }
 

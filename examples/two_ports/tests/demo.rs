@@ -9,15 +9,18 @@ use std::{
 };
 
 use process::{Demo, demo, free_port, get, post, run_to_exit, send, until};
-use rustix::process::Signal;
 use tokio::{net::TcpListener, time::timeout};
 use zklock::sqlx::{self, Connection, SqliteConnection};
-use zklock_testkit::Folder;
+use zklock_testkit::{Folder, Signal};
 
 #[tokio::test]
 async fn the_scripted_demo_passes() {
-    let (code, stdout, stderr) = run_to_exit(demo(["--port", "0,0", "--drive"])).await;
+    let temporary = Folder::create("drive").unwrap();
+    let mut command = demo(["--port", "0,0", "--drive"]);
+    command.env("TMPDIR", temporary.path()).env("TMP", temporary.path());
+    let (code, stdout, stderr) = run_to_exit(command).await;
     assert_eq!((code, &*stderr), (Some(0), ""), "{stdout}");
+    assert_eq!(temporary.path().read_dir().unwrap().count(), 0, "the temporary folder was not removed");
     assert!(stdout.ends_with("All checks passed.\n"), "{stdout}");
     assert_eq!(stdout.matches("timed out after").count(), 2, "{stdout}");
     let releases = stdout.matches("releases the lock").count() + stdout.matches("released the lock").count();
@@ -116,6 +119,7 @@ async fn locked_new_database() -> (Folder, String, SqliteConnection) {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "Windows has no signals")]
 async fn the_page_loads_nothing_from_other_hosts() {
     let mut both = Demo::alone(2, ["--port", "0,0"]).await;
     let (status, page) = get(both.ports[0], "/").await;
@@ -126,10 +130,11 @@ async fn the_page_loads_nothing_from_other_hosts() {
     assert!(
         source.contains("#[zk_lock(path = \"/orders/{id}\", fair = true, timeout = \"5s\", transactional)]")
     );
-    assert_eq!(both.end(Signal::TERM).await, Some(0));
+    assert_eq!(both.end(Signal::Terminate).await, Some(0));
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "Windows has no signals")]
 async fn readiness_and_metrics_are_served() {
     let mut both = Demo::alone(2, ["--port", "0,0"]).await;
     let port = both.ports[0];
@@ -139,10 +144,11 @@ async fn readiness_and_metrics_are_served() {
     assert_eq!(status, 200);
     assert!(metrics.contains(r#"template="/orders/{id}",outcome="committed"} 1"#), "{metrics}");
     assert!(metrics.contains("zklock_wait_seconds_bucket") && !metrics.contains("/orders/42"), "{metrics}");
-    assert_eq!(both.end(Signal::TERM).await, Some(0));
+    assert_eq!(both.end(Signal::Terminate).await, Some(0));
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "Windows has no signals")]
 async fn an_order_can_be_paid_and_read_on_either_port() {
     let mut both = Demo::alone(2, ["--port", "0,0"]).await;
     let [left, right] = both.ports[..] else { panic!("two ports, not {:?}", both.ports) };
@@ -152,13 +158,14 @@ async fn an_order_can_be_paid_and_read_on_either_port() {
     let (status, answer) = post(right, "/orders/1/pay").await;
     assert_eq!(status, 404);
     assert!(answer.starts_with(r#"{"error":"no_such_order","message":"#), "{answer}");
-    assert_eq!(both.end(Signal::INT).await, Some(0));
+    assert_eq!(both.end(Signal::Interrupt).await, Some(0));
 }
 
 /// On shutdown, both the holder and the waiter finish their requests before the process exits.
 #[tokio::test]
+#[cfg_attr(windows, ignore = "Windows has no signals")]
 async fn a_shutdown_signal_lets_running_requests_finish() {
-    for signal in [Signal::INT, Signal::TERM] {
+    for signal in [Signal::Interrupt, Signal::Terminate] {
         let mut both = Demo::alone(2, ["--port", "0,0"]).await;
         let [left, right] = both.ports[..] else { panic!("two ports, not {:?}", both.ports) };
         let holder = tokio::spawn(post(left, "/orders/42/pay?ms=2500"));
@@ -173,11 +180,12 @@ async fn a_shutdown_signal_lets_running_requests_finish() {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "Windows has no signals")]
 async fn a_body_that_blocks_its_thread_does_not_keep_the_process() {
     let mut one = Demo::alone(1, ["--port", "0"]).await;
     let port = one.ports[0];
     let blocked = tokio::spawn(send("POST", port, "/orders/42/blocks?ms=600000"));
     until(port, "holds").await;
-    assert_eq!(one.end(Signal::TERM).await, Some(0));
+    assert_eq!(one.end(Signal::Terminate).await, Some(0));
     blocked.abort();
 }

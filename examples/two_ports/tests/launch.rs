@@ -9,13 +9,13 @@ use std::{
 };
 
 use process::{Demo, SOON, demo, post, run_to_exit};
-use rustix::process::Signal;
 use tokio::net::TcpListener;
-use zklock_testkit::{Folder, wait_until};
+use zklock_testkit::{Folder, Signal, wait_until};
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "the test servers need Linux")]
 async fn nothing_is_left_when_the_launcher_ends() {
-    for (signal, code) in [(Signal::INT, Some(0)), (Signal::KILL, None)] {
+    for (signal, code) in [(Signal::Interrupt, Some(0)), (Signal::Kill, None)] {
         let folder = Folder::create("launch").unwrap();
         let mut command = demo(["--launch", "--port", "0,0"]);
         command

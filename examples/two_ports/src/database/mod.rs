@@ -7,7 +7,7 @@ mod mysql;
 mod postgres;
 mod sqlite;
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, pin::Pin, time::Duration};
 
 use axum::Router;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,11 +26,18 @@ const SET_UP_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a cancelled body has to yield before zklock ends its transaction by force.
 const GRACE: Duration = Duration::from_millis(500);
 
+/// An open database of any type, with its lock store.
+pub(crate) struct Database {
+    pub(crate) locks: Locks,
+    /// The routes of `orders.rs` for this type of database.
+    pub(crate) orders: Router,
+    /// Closes the connections of the pool when it is awaited.
+    pub(crate) close_pool: Pin<Box<dyn Future<Output = ()>>>,
+}
+
 /// Connects to the database at `url` and to the lock store at `locks`. If `locks` is `None`, the
 /// database also stores the locks.
-///
-/// Returns the `Locks` and the routes of `orders.rs` for that type of database.
-pub(crate) async fn open(url: &str, locks: Option<&str>) -> Result<(Locks, Router), String> {
+pub(crate) async fn open(url: &str, locks: Option<&str>) -> Result<Database, String> {
     // The steps are the same for all three databases, but the types differ, so this is a macro.
     macro_rules! open {
         ($database:ident) => {{
@@ -73,7 +80,8 @@ pub(crate) async fn open(url: &str, locks: Option<&str>) -> Result<(Locks, Route
                 Ok::<_, Failure>(())
             });
             prepared.await.map_err(|error| error.to_string())?.map_err(|error| unusable(url, &error))?;
-            Ok((locks, $database::orders::routes(pool)))
+            let orders = $database::orders::routes(pool.clone());
+            Ok(Database { locks, orders, close_pool: Box::pin(async move { pool.close().await }) })
         }};
     }
 

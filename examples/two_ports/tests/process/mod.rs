@@ -7,13 +7,12 @@ use std::{path::Path, process::Stdio, time::Duration};
 use axum::{body::Body, http::Request};
 use futures_util::StreamExt;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
     time::timeout,
 };
-use zklock_testkit::Folder;
+use zklock_testkit::{Folder, Signal, send_signal};
 
 /// The time limit for each step, chosen to be generous even on a slow machine.
 pub(crate) const SOON: Duration = Duration::from_mins(1);
@@ -72,8 +71,7 @@ impl Demo {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        let pid = self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        kill_process(pid.expect("it runs"), signal).expect("it is ours");
+        send_signal(self.child.id().expect("it runs"), signal).expect("it is ours");
     }
 
     /// Sends `signal` to the demo, waits for it to exit, and returns the exit code.
