@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::{MAIN_SEPARATOR, Path, PathBuf},
 };
 
 use zklock::{
@@ -75,6 +75,77 @@ async fn concurrent_first_connections_all_succeed() -> Outcome {
     Ok(())
 }
 
+#[tokio::test]
+async fn g01_every_address_of_a_file_selects_its_locks() -> Outcome {
+    let data = Data::create()?;
+    let pool = data.pool().await?;
+    sqlx::query("CREATE TABLE paid (count integer)").execute(&pool).await?;
+    let locks = on_pool(pool).await?;
+    let _guard = locks.mutex("/a").timeout(None).acquire().await?;
+
+    let native = data.file.display().to_string();
+    // On Windows, this is `/C:/folder/shop.db`.
+    let rooted = format!("/{}", native.replace(MAIN_SEPARATOR, "/").trim_start_matches('/'));
+    let canonical = data.file.canonicalize()?.display().to_string().replace('?', "%3F");
+    for url in [
+        format!("sqlite://{native}"),
+        format!("sqlite:{rooted}"),
+        format!("sqlite://{rooted}?mode=rwc"),
+        format!("sqlite://{}", rooted.replace(':', "%3A")),
+        format!("sqlite:{canonical}"),
+        format!("sqlite:///{canonical}"),
+        format!("sqlite:file:{native}"),
+        format!("sqlite:file://{rooted}?mode=rwc"),
+        format!("sqlite:file://localhost{rooted}#fragment"),
+        // sqlx decodes the escapes of a URI once, and SQLite decodes the result again.
+        format!("sqlite:file:{}", rooted.replace("shop.db", "shop%252Edb")),
+    ] {
+        println!("{url}");
+        let pool = SqlitePool::connect(&url).await?;
+        // The table proves that sqlx has opened the same file.
+        sqlx::query("SELECT * FROM paid").execute(&pool).await?;
+        for other in [patient(&url).await?, on_pool(pool).await?] {
+            assert!(other.mutex("/a").try_until_answered().await?.is_none(), "{url}");
+            other.close().await;
+        }
+    }
+    Ok(())
+}
+
+/// SQLite removes the write-ahead log when it closes the last connection, on every system. Only
+/// Windows also refuses to delete an open file.
+#[tokio::test]
+async fn close_returns_after_the_lock_file_is_closed() -> Outcome {
+    let data = Data::create()?;
+    let log = data.file.with_extension("db-locks-wal");
+    for _ in 0..10 {
+        let locks = patient(&data.url()).await?;
+        locks.mutex("/a").acquire().await?.release().await?;
+        assert!(log.exists());
+        locks.close().await;
+        assert!(!log.exists(), "the lock file is open after `close`");
+        patient(&data.url()).admin()?.list("/", None, 1).await?;
+        assert!(!log.exists(), "the lock file is open after an admin request");
+        fs::remove_file(data.locks())?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn messages_show_the_path_of_a_file() -> Outcome {
+    let data = Data::create()?;
+    let missing = data.file.with_file_name("ann@example.com").join("shop.db").display().to_string();
+    let error = refused(patient(&format!("sqlite:{missing}")).await).to_string();
+    assert!(error.contains(&missing), "{error}");
+
+    let file = if cfg!(windows) { r"C:\data\shop.db" } else { "/data/shop.db" };
+    let address = format!("{:?}", format!("sqlite:{file}"));
+    let error = refused(patient(file).await).to_string();
+    assert!(error.contains(&format!("write {address}")), "{error}");
+    assert!(format!("{:?}", patient(&format!("sqlite:{file}"))).contains(&address));
+    Ok(())
+}
+
 struct Shop {
     locks: Locks,
 }
@@ -128,8 +199,8 @@ async fn g02_tokens_grow_after_the_lock_file_was_deleted() -> Outcome {
     Ok(())
 }
 
-#[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(windows, ignore = "Windows cannot delete a file that SQLite has open")]
 async fn g01_deleting_the_lock_file_ends_its_holds() -> Outcome {
     let data = Data::create()?;
     let locks = patient(&data.url()).connect().await?;

@@ -2,21 +2,25 @@
 //!
 //! `slip` recognizes common typing mistakes, and `percent` decodes escapes. Before a message repeats
 //! any input, `secrets` removes passwords and `length` shortens it. `reader` selects the advice that
-//! the reader of a message can follow.
+//! the reader of a message can follow. `sqlite_file` finds the file that an SQLite address names.
 
 mod length;
 mod percent;
 mod reader;
 mod secrets;
 mod slip;
+#[cfg(feature = "sqlite")]
+mod sqlite_file;
 
+#[cfg(feature = "sqlite")]
+pub use self::sqlite_file::sqlite_file;
 pub use self::{
     length::{bounded, excerpt},
     percent::{PERCENT_ADVICE, escaped_bytes, unescaped},
     reader::{auth_name, library_or_command, use_command_wording},
     secrets::{
-        has_ambiguous_login, has_password_option, is_password_key, shown, shown_argument, split_scheme,
-        without_secrets,
+        has_ambiguous_login, has_password_option, is_password_key, is_windows_path, shown, shown_argument,
+        split_scheme, without_secrets,
     },
     slip::{Slip, is_blank, is_quote},
 };

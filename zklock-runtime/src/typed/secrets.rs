@@ -34,7 +34,20 @@ pub fn shown_argument(text: &str) -> String {
 }
 
 fn looks_like_path(text: &str) -> bool {
-    text.trim_start_matches('.').starts_with('/') && !text.contains("://")
+    (text.trim_start_matches('.').starts_with('/') || is_windows_path(text)) && !text.contains("://")
+}
+
+/// Returns `true` on Windows if `text` starts with a drive. On other systems, such text is more
+/// likely a user and a password.
+pub fn is_windows_path(text: &str) -> bool {
+    cfg!(windows) && after_drive(text).is_some()
+}
+
+/// Returns the rest of a path that starts with a drive, as `C:\a`, `\\?\C:\a` and `file:///C:/a` do.
+fn after_drive(text: &str) -> Option<&str> {
+    let path = text.strip_prefix("file:").unwrap_or(text).trim_start_matches('/');
+    let path = path.strip_prefix(r"\\?\").unwrap_or(path);
+    path.strip_prefix(|c: char| c.is_ascii_alphabetic())?.strip_prefix(':')?.strip_prefix(['/', '\\'])
 }
 
 /// Returns `url` in a form that is safe to log.
@@ -43,10 +56,14 @@ fn looks_like_path(text: &str) -> bool {
 /// hosts with their ports, and the path. Everything else is replaced with `..`.
 pub fn without_secrets(url: &str) -> String {
     let (scheme, rest) = split_scheme(url);
-    if has_ambiguous_login(rest) {
-        return format!("{scheme}..");
-    }
-    let (login, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("..@", rest));
+    // The colon of a drive starts no password, and the folders after it may contain `@` and blanks.
+    let on_drive =
+        after_drive(rest).filter(|_| scheme.to_ascii_lowercase().contains("sqlite") || is_windows_path(url));
+    let (start, rest) = match on_drive {
+        Some(path) => rest.split_at(rest.len() - path.len()),
+        None if has_ambiguous_login(rest) => return format!("{scheme}.."),
+        None => rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("..@", rest)),
+    };
     let mut is_ipv6 = false;
     for (at, c) in rest.char_indices() {
         let (shown, after) = rest.split_at(at + c.len_utf8());
@@ -55,14 +72,15 @@ pub fn without_secrets(url: &str) -> String {
             '?' | '#' | '=' | '：' | '？' | '＝' => true,
             // The percent escapes of `?` and `=`.
             '%' => matches!(after.get(..2), Some("3F" | "3f" | "3D" | "3d")),
-            ':' => !is_ipv6 && !starts_with_port(after),
+            ' ' if on_drive.is_some() => false,
+            ':' => on_drive.is_some() || !is_ipv6 && !starts_with_port(after),
             _ => c.is_whitespace() && !shown.trim().is_empty() && !after.trim().is_empty(),
         };
         if may_precede_secret {
-            return excerpt(&format!("{scheme}{login}{shown}.."));
+            return excerpt(&format!("{scheme}{start}{shown}.."));
         }
     }
-    excerpt(&format!("{scheme}{login}{rest}"))
+    excerpt(&format!("{scheme}{start}{rest}"))
 }
 
 /// Splits `url` after its scheme. The first part is empty if the text has no scheme.
@@ -108,6 +126,20 @@ mod tests {
         for path in ["/jobs//bypass=1", "./backup:db@2.sh", "/mail/to:ann@example.com"] {
             assert_eq!([shown(path), shown_argument(path)], [path, path]);
         }
+    }
+
+    #[test]
+    fn a_drive_in_an_sqlite_address_is_not_taken_for_a_login() {
+        for start in ["sqlite:", "sqlite://", "sqlite:///", "sqlite:file:///"] {
+            for path in ["C:/data/shop.db", r"d:\Users\ann@example.com\My Files\shop.db"] {
+                let url = format!("{start}{path}");
+                assert_eq!([shown(&url), without_secrets(&url)], [&*url, &url]);
+                for secret in ["?password=Z@Z", ";Password=Z", " postgres://me:Z@db"] {
+                    assert!(!shown(&format!("{url}{secret}")).contains('Z'), "{url}{secret}");
+                }
+            }
+        }
+        assert_eq!(without_secrets("postgres://u:/Z@db"), "postgres://..@db");
     }
 
     #[test]

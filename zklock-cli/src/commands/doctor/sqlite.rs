@@ -6,7 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use zklock::sqlx::{ConnectOptions, Connection, sqlite::SqliteConnectOptions};
+use zklock::{
+    __private::typed::sqlite_file,
+    sqlx::{ConnectOptions, Connection, sqlite::SqliteConnectOptions},
+};
 
 use super::{
     report::{Level, Report},
@@ -18,7 +21,7 @@ const SHARE_THE_FOLDER: &str = "Each folder that contains the database gets a lo
 
 pub(super) async fn check(report: &mut Report, url: &str) {
     let data = match url.parse::<SqliteConnectOptions>() {
-        Ok(options) => options.get_filename().to_owned(),
+        Ok(options) => sqlite_file(&options).unwrap_or_else(|| options.get_filename().to_owned()),
         Err(error) => return report.unreachable(error),
     };
     // A service that uses only locks never creates the data file.

@@ -143,22 +143,24 @@ impl<S: Server> Driver<S> {
                 if let Some(mut connection) = current
                     && self.close(&mut connection, session.id).await.is_ok()
                 {
-                    return;
+                    return Some(connection);
                 }
-                if let Ok((mut connection, _)) =
-                    outlined(self.server.connect(connecting(Purpose::Background, session_timeout))).await
-                {
-                    let _ = self.close(&mut connection, session.id).await;
-                }
+                let connect = self.server.connect(connecting(Purpose::Background, session_timeout));
+                let (mut connection, _) = outlined(connect).await.ok()?;
+                let _ = self.close(&mut connection, session.id).await;
+                Some(connection)
             };
-            let _ = timeout(CLOSE_TIMEOUT, close).await;
+            timeout(CLOSE_TIMEOUT, close).await.ok().flatten()
         };
-        tokio::select! {
+        let last_connection = tokio::select! {
             biased;
-            () = watch_lease(&shared, session_timeout) => {}
-            () = drive => {}
-        }
+            () = watch_lease(&shared, session_timeout) => None,
+            connection = drive => connection,
+        };
         shared.end();
+        if let Some(connection) = last_connection {
+            S::disconnect(connection).await;
+        }
     }
 
     /// Sends batches and applies their replies until the store is closed or the session or

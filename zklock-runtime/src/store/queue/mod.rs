@@ -183,7 +183,9 @@ impl QueueStore {
 async fn in_use<S: Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
     let connecting = session::connecting(server::Purpose::Background, session_timeout);
     let (mut connection, ensemble) = crate::boxed::outlined(server.connect(connecting)).await.ok()?;
-    Some(super::InUse { ensemble, paths: server.paths(&mut connection).await?, tokens_from: None })
+    let paths = server.paths(&mut connection).await;
+    S::disconnect(connection).await;
+    Some(super::InUse { ensemble, paths: paths?, tokens_from: None })
 }
 
 impl Store for QueueStore {

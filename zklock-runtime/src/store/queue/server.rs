@@ -110,6 +110,11 @@ pub(crate) trait Server: Send + Sync + 'static {
         heartbeat: Option<i64>,
     ) -> impl TryFuture<bool, Self::Error>;
 
+    /// Closes a connection that is no longer needed. An implementation that waits must limit its wait.
+    fn disconnect(connection: Self::Connection) -> impl Future<Output = ()> + Send {
+        async { drop(connection) }
+    }
+
     /// Removes the entries in the queue of `path` whose session no longer exists. This is called
     /// when a reply names no holder for a path that is taken, which is the sign of such an entry.
     fn remove_orphans(

@@ -12,7 +12,7 @@ use sqlx::{ConnectOptions, Sqlite as Db, SqlitePool, sqlite::SqliteConnectOption
 use super::{Sqlite, TABLES};
 use crate::{
     store::sql::home::{Connect, Home},
-    typed::{library_or_command, shown},
+    typed::{library_or_command, shown, sqlite_file},
 };
 
 impl Home for Db {
@@ -78,13 +78,13 @@ impl Location {
         if is_in_memory {
             return Ok(Self::Memory(with_suffix(name)));
         }
-        if name.as_os_str().as_encoded_bytes().starts_with(b"file:") {
+        let Some(name) = sqlite_file(data) else {
             return Err(format!(
-                "{} is a URI; use the path of the database file instead",
+                "{} is a URI with a host, with options or without a file; use the path of the database file instead",
                 shown(&name.to_string_lossy())
             ));
-        }
-        let file = canonical(name).map_err(|error| {
+        };
+        let file = canonical(&name).map_err(|error| {
             format!("cannot resolve the path of the database {}: {error}", shown(&name.to_string_lossy()))
         })?;
         if file.is_dir() {
@@ -144,6 +144,7 @@ pub(super) fn identity(_: &Path) -> Option<(u64, u64)> {
 mod tests {
     use super::*;
 
+    #[cfg(unix)]
     fn beside(name: &Path) -> Result<PathBuf, String> {
         match Location::beside(&SqliteConnectOptions::new().filename(name))? {
             Location::File(file) => Ok(file),
@@ -151,6 +152,7 @@ mod tests {
         }
     }
 
+    /// An ordinary user of Windows may not create symlinks.
     #[cfg(unix)]
     #[test]
     fn g01_all_names_of_a_database_lead_to_the_same_locks() {

@@ -28,6 +28,10 @@ impl AdminServer for Sqlite {
         Connection::open(&location, &self.data, false).await.map_err(|error| self.convert(error))
     }
 
+    async fn close(connection: Connection) {
+        connection.close().await;
+    }
+
     async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
         let text = format!(
             "SELECT l.path, l.ticket, l.session, {KIND}, \

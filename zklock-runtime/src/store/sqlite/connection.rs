@@ -11,7 +11,7 @@ use sqlx::{
     AssertSqlSafe, ConnectOptions, Connection as _, Row, SqliteConnection, query, raw_sql,
     sqlite::{SqliteConnectOptions, SqliteRow},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::{
@@ -24,6 +24,7 @@ use crate::{
     boxed::outlined,
     error::code::sqlite,
     token::{Ensemble, FencingToken},
+    typed::sqlite_file,
 };
 
 pub(super) struct Connection {
@@ -49,6 +50,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before retrying an operation to which SQLite's busy timeout does not apply.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
+/// How long `close` waits for the disk. The last connection copies the write-ahead log into the file.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
 impl Connection {
     /// Opens the lock database that belongs to `data`. Creates a missing file if `may_create` is
     /// set.
@@ -71,7 +75,7 @@ impl Connection {
             .disable_statement_logging();
         let connection = outlined(options.connect()).await?;
         if let Some(file) = file.filter(|_| is_new)
-            && let Ok(data) = fs::metadata(data.get_filename())
+            && let Some(Ok(data)) = sqlite_file(data).map(fs::metadata)
             && !data.permissions().readonly()
         {
             copy_access(&data, file)?;
@@ -85,6 +89,14 @@ impl Connection {
             version: 0,
             changed: Tick::now(),
         })
+    }
+
+    /// Returns once the file is closed. After a drop, sqlx closes the file on another thread, and
+    /// Windows cannot delete or move the file until then.
+    pub(super) async fn close(self) {
+        if let Some(connection) = self.inner {
+            let _ = timeout(CLOSE_TIMEOUT, connection.close()).await;
+        }
     }
 
     /// Runs one transaction, and rolls it back if a statement fails.

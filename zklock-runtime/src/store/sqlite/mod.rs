@@ -144,6 +144,10 @@ impl Server for Sqlite {
         Ok((connection, ensemble))
     }
 
+    async fn disconnect(connection: Connection) {
+        connection.close().await;
+    }
+
     async fn open(&self, connection: &mut Connection, session: &SessionRow) -> sqlx::Result<()> {
         connection.run(|| statements::open(session)).await.map(drop)
     }

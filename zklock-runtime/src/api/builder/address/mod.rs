@@ -3,7 +3,7 @@
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod sql;
 
-use crate::typed::{Slip, is_blank, is_password_key, is_quote, without_secrets};
+use crate::typed::{Slip, is_blank, is_password_key, is_quote, is_windows_path, without_secrets};
 #[cfg(feature = "sqlx")]
 use crate::typed::{has_password_option, split_scheme};
 
@@ -145,7 +145,7 @@ pub(super) fn advice(url: &str) -> Option<String> {
         "write a URL instead of `key=value` pairs, such as \"postgres://user:password@host/database\" or \
          \"redis://:password@host:6379\""
             .to_owned()
-    } else if is_file && !url.contains(['@', ':']) {
+    } else if is_file && !url.contains(['@', ':']) || is_windows_path(url) {
         format!("for an SQLite database, write {:?}", format!("sqlite:{}", without_secrets(url)))
     } else {
         return None;

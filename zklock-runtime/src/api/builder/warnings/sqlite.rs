@@ -5,17 +5,14 @@ use std::path::{self, Path};
 
 use sqlx::sqlite::SqliteConnectOptions;
 
-use crate::typed::{Slip, shown};
+use crate::typed::{Slip, shown, sqlite_file};
 
 /// Describes the first mistake in `url`.
 pub(super) fn find_mistake(url: &str) -> Option<String> {
     let options: SqliteConnectOptions = url.parse().ok()?;
-    let file = options.get_filename();
-    let name = file.to_str()?;
-    if name.is_empty() || name.starts_with("file:") {
-        // The store refuses these names, which include that of `sqlite::memory:`.
-        return None;
-    }
+    // The store refuses a name that leads to no file, such as that of `sqlite::memory:`.
+    let file = sqlite_file(&options)?;
+    let name = file.to_str().filter(|name| !name.is_empty())?;
     let (location, query) =
         url.strip_prefix("sqlite:").map(|rest| rest.split_once('?').unwrap_or((rest, "")))?;
     let has_option = |wanted| query.split('&').any(|option| option == wanted);
@@ -24,7 +21,7 @@ pub(super) fn find_mistake(url: &str) -> Option<String> {
     let is_beside_database = |suffix| name.strip_suffix(suffix).is_some_and(|data| Path::new(data).is_file());
     if has_option("mode=memory") {
         Some("with `mode=memory`, its locks exclude no other process".to_owned())
-    } else if let Some(slip) = location.rsplit('/').next().and_then(Slip::in_name) {
+    } else if let Some(slip) = location.rsplit(path::is_separator).next().and_then(Slip::in_name) {
         Some(format!(
             "its file name has {slip}, so it has its own locks; if the name is right, percent-encode \
              those characters, as in %23 for `#`, which keeps the same locks"
