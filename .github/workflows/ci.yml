@@ -14,11 +14,17 @@ concurrency:
 
 jobs:
   checks:
+    name: Debian (${{ matrix.debian }})
+    strategy:
+      fail-fast: false
+      matrix:
+        # These are Debian 12 and 13, which have different releases of every server.
+        debian: [bookworm, trixie]
     runs-on: ubuntu-latest
     timeout-minutes: 180
     # The checks install their servers from Debian's packages, which needs root.
     container:
-      image: rust:1-bookworm
+      image: rust:1-${{ matrix.debian }}
       # The tests leave orphaned processes, which only an init process reaps. Their PostgreSQL
       # servers share /dev/shm, which has only 64 MB by default.
       options: --init --shm-size 2g
@@ -32,8 +38,33 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Install the Rust that rust-toolchain.toml selects
         run: rustup toolchain install --no-self-update
+      - name: Install the targets that scripts/check-targets compiles for
+        run: rustup target add aarch64-apple-darwin x86_64-pc-windows-msvc
       - name: Install micromamba, without which the MySQL tests are skipped
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.debian }}
+      - name: Remove the installations and sources of which the cache keeps only fragments
+        run: rm -rf target/mysql target/released target/rust-*/toolchain
       - run: .ci/run
+
+  readme:
+    name: The README's commands (${{ matrix.system }})
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install the Rust that rust-toolchain.toml selects
+        run: rustup toolchain install --no-self-update
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo run -p two_ports -- --drive
+      - run: cargo test

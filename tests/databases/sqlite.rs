@@ -21,8 +21,8 @@ async fn in_lock_file(data: &Path, text: &'static str) -> Result<()> {
     Ok(connection.close().await?)
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "zklock finds the other lock file in `/proc`")]
 async fn g01_a_second_lock_file_for_the_same_data_is_refused() -> Result<()> {
     let folders = [Folder::create("web")?, Folder::create("worker")?];
     let [web, worker] = folders.each_ref().map(|folder| folder.path().join("shop.db"));
@@ -36,8 +36,8 @@ async fn g01_a_second_lock_file_for_the_same_data_is_refused() -> Result<()> {
     Ok(())
 }
 
-#[cfg(unix)]
 #[tokio::test]
+#[cfg_attr(windows, ignore = "stable Rust cannot count the links of a file on Windows")]
 async fn a_hard_link_to_the_data_is_logged() -> Result<()> {
     log::start();
     let folder = Folder::create("linked")?;
@@ -49,6 +49,7 @@ async fn a_hard_link_to_the_data_is_logged() -> Result<()> {
     Ok(())
 }
 
+/// Only Unix has numeric owners.
 #[cfg(unix)]
 #[tokio::test]
 async fn a_new_lock_file_gets_the_owner_of_the_data() -> Result<()> {

@@ -9,7 +9,7 @@ use std::{
 
 use rustix::{
     fs::OFlags,
-    pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
+    pty::{grantpt, ptsname, unlockpt},
 };
 use tokio::{process::Child, sync::mpsc};
 
@@ -25,25 +25,25 @@ pub(crate) struct Terminal {
 impl Terminal {
     /// Starts `script`, in which `$ZKLOCK` is the path of the binary.
     pub(crate) fn start(site: &Site, script: &str) -> Self {
-        let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).custom_flags(OFlags::NOCTTY.bits().cast_signed());
+        // `posix_openpt` opens the same file, but cannot set close-on-exec on macOS.
+        let master = options.open("/dev/ptmx").unwrap();
         grantpt(&master).unwrap();
         unlockpt(&master).unwrap();
         let name = ptsname(&master, Vec::new()).unwrap().into_string().unwrap();
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).custom_flags(OFlags::NOCTTY.bits().cast_signed());
         let device = || options.open(&name).unwrap();
         let mut command = site.command("setsid");
         command.args(["--ctty", "sh", "-c", script]).env("ZKLOCK", BINARY);
         let shell = command.stdin(device()).stdout(device()).stderr(device()).spawn().unwrap();
 
-        let keyboard = File::from(master);
-        let mut screen = keyboard.try_clone().unwrap();
+        let mut screen = master.try_clone().unwrap();
         let (sender, output) = mpsc::unbounded_channel();
         thread::spawn(move || {
             let mut byte = [0];
             while screen.read_exact(&mut byte).is_ok() && sender.send(byte[0]).is_ok() {}
         });
-        Self { keyboard, output, _shell: shell }
+        Self { keyboard: master, output, _shell: shell }
     }
 
     pub(crate) fn press(&mut self, keys: &str) {
