@@ -311,15 +311,22 @@ mod mariadb {
         let network = Proxy::start(&url).await?;
         let pool = pool_with(&network.url(&url), "DO 0").await?;
         let locks = Locks::builder(&url).pool(pool.clone()).default_timeout(PATIENCE).await?;
-        let mut tx = pool.begin().await?;
-        place(&locks, &mut *tx, 1..2).await?;
-        let (all, locations) = (network.count("zklock_fence"), network.count("@@hostname"));
-        let everything = network.count(Request::Any);
-        place(&locks, &mut *tx, 1..2).await?;
-        // The requests lock the row and advance it. On a slow machine, the first may be repeated.
-        assert!(all.seen() >= 2 && everything.seen() - all.seen() <= 3, "{} requests", everything.seen());
-        assert_eq!(locations.seen(), 0);
-        Ok(())
+        // A busy server can time out on a free row. The call then behaves like a waiter and sends more
+        // requests, so the test tries again with another path.
+        let mut id = 0;
+        eventually(async || {
+            id += 1;
+            let (mut tx, ids) = (pool.begin().await?, id..id + 1);
+            place(&locks, &mut *tx, ids.clone()).await?;
+            let (fence, locations) = (network.count("zklock_fence"), network.count("@@hostname"));
+            let everything = network.count(Request::Any);
+            place(&locks, &mut *tx, ids).await?;
+            let is_cheap =
+                fence.seen() >= 2 && everything.seen() - fence.seen() <= 3 && locations.seen() == 0;
+            tx.rollback().await?;
+            Ok(is_cheap.then_some(()))
+        })
+        .await
     }
 
     #[tokio::test]

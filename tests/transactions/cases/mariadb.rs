@@ -25,6 +25,10 @@ const WAIT_LIMIT: &str = "SELECT CAST(@@innodb_lock_wait_timeout AS SIGNED)";
 /// A statement that fails at once if another transaction has updated `orders`.
 const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
 
+/// Counts the session's statements that have exceeded their time limit.
+const TIMEOUTS: &str = "SELECT CAST(variable_value AS SIGNED) FROM information_schema.session_status \
+                        WHERE variable_name = 'MAX_STATEMENT_TIME_EXCEEDED'";
+
 const IDLE_FOR_TWO_MINUTES: &str = "SET idle_transaction_timeout = 120";
 const BEGIN_READ_ONLY: &str = "START TRANSACTION READ ONLY";
 

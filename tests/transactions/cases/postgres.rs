@@ -24,6 +24,9 @@ const WAIT_LIMIT: &str = "SELECT setting::int8 FROM pg_settings WHERE name = 'lo
 /// A statement that fails at once if another transaction has updated `orders`.
 const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
 
+/// PostgreSQL limits only the wait for a lock, so the check of a free fence row cannot time out.
+const TIMEOUTS: &str = "SELECT 0::int8";
+
 const IDLE_FOR_TWO_MINUTES: &str = "SET idle_in_transaction_session_timeout = '2min'";
 const BEGIN_READ_ONLY: &str = "BEGIN READ ONLY";
 
