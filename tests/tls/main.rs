@@ -9,7 +9,7 @@ mod mysql;
 mod postgres;
 mod zookeeper;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use zklock::{Error, Locks, LocksBuilder};
 use zklock_fixtures::log;
@@ -33,7 +33,8 @@ fn builder(url: &str) -> LocksBuilder {
 /// of `connect`.
 async fn expect_mistake(url: &str, cause: &str) -> Error {
     let connecting = builder(url).await.unwrap_err();
-    let listing = builder(url).admin().unwrap().list("/", None, 1).await.unwrap_err();
+    let admin = builder(url).admin().unwrap();
+    let listing = despite_timeouts(async || admin.list("/", None, 1).await).await.unwrap_err();
     for error in [&connecting, &listing] {
         assert!(error.to_string().contains(cause) && !error.is_retryable(), "{url}: {error:?}");
         let shown = format!("{error} {error:?} {:?}", builder(url));
@@ -41,6 +42,24 @@ async fn expect_mistake(url: &str, cause: &str) -> Error {
     }
     assert_eq!(log::count(&[SECURED_PASSWORD]), 0);
     connecting
+}
+
+/// Repeats an admin request while it runs out of time. Such a request ignores `connect_timeout`, and
+/// a server on a busy machine can exceed its fixed limits.
+async fn despite_timeouts<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    /// The time limit of the probe that finds out why a connection has failed.
+    const SHORTEST_LIMIT: Duration = Duration::from_secs(4);
+
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        let started = Instant::now();
+        let result = request().await;
+        let has_timed_out =
+            started.elapsed() >= SHORTEST_LIMIT && result.as_ref().is_err_and(Error::is_retryable);
+        if !has_timed_out || Instant::now() >= deadline {
+            return result;
+        }
+    }
 }
 
 /// Returns `url` without its options `names`. The first option must stay.

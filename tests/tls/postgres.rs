@@ -6,7 +6,7 @@ use sqlx::{PgConnection, PgPool, postgres::PgPoolOptions};
 use zklock::{Error, Locks, zk_lock};
 use zklock_testkit::{Certificates, Postgres, SECURED_PASSWORD, SecuredPostgres, wait_until};
 
-use crate::{DEADLINE, builder, expect_mistake, without};
+use crate::{DEADLINE, builder, despite_timeouts, expect_mistake, without};
 
 /// The server lets `app` in only with TLS, so each of zklock's connections either has the pool's
 /// settings or fails.
@@ -24,7 +24,7 @@ async fn locks_work_and_mistakes_are_named() {
     postgres.server.restart().await.unwrap();
     let can_lock = async || locks.mutex("/a").acquire().await.is_ok();
     wait_until(DEADLINE, "a lock after the restart", can_lock).await.unwrap();
-    locks.admin().list("/", None, 1).await.unwrap();
+    despite_timeouts(async || locks.admin().list("/", None, 1).await).await.unwrap();
     locks.close().await;
 }
 

@@ -13,7 +13,7 @@ use zklock_testkit::{
     Certificates, SECURED_PASSWORD, SecuredZooKeeper, ZooKeeper, until_answered, wait_until,
 };
 
-use crate::{DEADLINE, builder, expect_mistake, without};
+use crate::{DEADLINE, builder, despite_timeouts, expect_mistake, without};
 
 #[tokio::test]
 async fn locks_work_and_mistakes_are_named() {
@@ -62,8 +62,9 @@ async fn services_exclude_each_other(zookeeper: &SecuredZooKeeper) {
         until_answered(|| other.mutex("/a").wait(std::time::Duration::ZERO).acquire()).await.unwrap_err();
     assert!(matches!(refused, Error::Busy { .. }), "{refused}");
     // Each request logs in again, and a busy server fails some of those attempts.
+    let admin = other.admin();
     for _ in 0..10 {
-        assert_eq!(other.admin().show("/a").await.unwrap().holders.len(), 1);
+        assert_eq!(despite_timeouts(async || admin.show("/a").await).await.unwrap().holders.len(), 1);
     }
     assert!(!format!("{one:?} {guard:?} {:?}", one.admin()).contains(SECURED_PASSWORD));
     drop(guard);
@@ -144,7 +145,12 @@ async fn the_creator_acl_admits_only_the_same_identity(zookeeper: &SecuredZooKee
     };
     // The first address shares only the SASL user with the owner, and the second only the certificate.
     for url in [plain("app"), url.replace("sasl_user=app", "sasl_user=other")] {
-        assert_eq!(builder(&url).admin().unwrap().show("/a").await.unwrap().holders.len(), 1, "{url}");
+        let admin = builder(&url).admin().unwrap();
+        assert_eq!(
+            despite_timeouts(async || admin.show("/a").await).await.unwrap().holders.len(),
+            1,
+            "{url}"
+        );
     }
     let locking = async { builder(&plain("other")).await?.mutex("/a").acquire().await };
     let error = locking.await.unwrap_err();
@@ -158,7 +164,8 @@ async fn one_mistaken_server_is_not_a_permanent_error(zookeeper: &SecuredZooKeep
     down.refuse();
     let url =
         zookeeper.url("/shop").replace("localhost", &format!("localhost:{},127.0.0.1", down.addr().port()));
-    let error = builder(&url).admin().unwrap().list("/", None, 1).await.unwrap_err();
+    let error =
+        despite_timeouts(async || builder(&url).admin().unwrap().list("/", None, 1).await).await.unwrap_err();
     assert!(error.to_string().contains("another host name") && error.is_retryable(), "{error}");
 }
 

@@ -22,6 +22,7 @@ mod paused;
 mod redis;
 mod redis_failover;
 mod run;
+mod slow_store;
 mod stopping;
 mod suspects;
 mod tables;

@@ -15,6 +15,8 @@ use tokio::{
 use zklock::Locks;
 use zklock_testkit::{Folder, MariaDb, Postgres, Redis, ZooKeeper, until_answered, wait_until};
 
+use crate::slow_store;
+
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_zklock");
 
 /// How long a test waits for an event before it fails.
@@ -147,7 +149,12 @@ impl From<Output> for Finished {
 }
 
 /// Runs `command` to its end.
+///
+/// A command that only reads is run again if the store did not reply in time.
 pub(crate) async fn finish(mut command: Command) -> Finished {
+    if slow_store::only_reads(&command) {
+        return slow_store::finish_answered(command).await;
+    }
     within_deadline(command.output()).await.unwrap().into()
 }
 
