@@ -23,6 +23,7 @@ async fn locks_work_and_mistakes_are_named() {
     the_creator_acl_admits_only_the_same_identity(&zookeeper).await;
     one_mistaken_server_is_not_a_permanent_error(&zookeeper).await;
     an_outage_on_a_unified_port_is_not_a_permanent_error(&zookeeper).await;
+    a_failed_login_is_repeated_on_a_slow_server(&zookeeper).await;
     a_lock_survives_a_restart(&zookeeper).await;
     a_lock_survives_new_certificates(&zookeeper).await;
     a_certificate_without_alternative_names_is_named(&zookeeper).await;
@@ -167,6 +168,29 @@ async fn one_mistaken_server_is_not_a_permanent_error(zookeeper: &SecuredZooKeep
     let error =
         despite_timeouts(async || builder(&url).admin().unwrap().list("/", None, 1).await).await.unwrap_err();
     assert!(error.to_string().contains("another host name") && error.is_retryable(), "{error}");
+}
+
+/// A busy server fails some logins, and is also slow to answer the probes that follow. A relay imitates
+/// that server by closing the first connection and delaying the others.
+async fn a_failed_login_is_repeated_on_a_slow_server(zookeeper: &SecuredZooKeeper) {
+    let (listener, port) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), zookeeper.port());
+    let relay_port = listener.local_addr().unwrap().port();
+    let url = zookeeper.url("/shop").replace(&format!(":{port}/"), &format!(":{relay_port}/"));
+    let relay = async {
+        drop(listener.accept().await.unwrap());
+        loop {
+            let mut client = listener.accept().await.unwrap().0;
+            tokio::spawn(async move {
+                tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
+                copy_bidirectional(&mut client, &mut TcpStream::connect(("127.0.0.1", port)).await?).await
+            });
+        }
+    };
+    let admin = builder(&url).admin().unwrap();
+    tokio::select! {
+        listed = despite_timeouts(async || admin.list("/", None, 1).await) => drop(listed.unwrap()),
+        never = relay => never,
+    }
 }
 
 async fn a_lock_survives_a_restart(zookeeper: &SecuredZooKeeper) {

@@ -51,6 +51,7 @@ pub(crate) async fn explain(config: &Config, started: Tick, error: Error) -> Err
     if is_outage || !matches!(error, Error::Unavailable { .. }) {
         return explain_outage(config, started, error).await;
     }
+    let probe_started = Tick::now();
     let Ok(probed) = on_each_server(&config.address, Transport::mistake).await else { return error };
     let is_permanent = probed.iter().all(|(_, mistake)| mistake.is_some());
     match probed.into_iter().find_map(|(_, mistake)| mistake) {
@@ -58,6 +59,9 @@ pub(crate) async fn explain(config: &Config, started: Tick, error: Error) -> Err
         Some(mistake) => {
             Error::unavailable(config.address.servers(), Duration::ZERO, Cause::new(mistake.to_string()))
         }
+        // No server was silent, so the next probe gets its full time. With `SHORT_LIMIT`, a slow server
+        // would be reported as down, and an admin request would not repeat its SASL login.
+        None if probe_started.elapsed() < TIME_LIMIT => explain_outage(config, Tick::now(), error).await,
         None => explain_outage(config, started, error).await,
     }
 }
