@@ -1,49 +1,64 @@
-//! Runs released tests of the API that 8911db0 added: closures, `after_commit`, axum's types and
-//! `until_commit`. Tests that the release runs on every database run here on one, to save build time.
+//! Runs the released tests of the API that the last two releases added. They share one binary to save
+//! build time.
 //!
 //! The tests of 345a5cc cover expressions in `keep`, optional keys, `is_retryable`, the stored results
-//! of `until_commit`, and the recipes for Spring users.
+//! of `until_commit`, and the recipes for Spring users. The tests of f9b4b86 cover `at_least` and the
+//! rewritten example of an idempotency key. Its example `first` is only compiled.
 
 #![allow(dead_code, reason = "the selected tests use only a part of their helpers")]
 
-// The released crate `zklock-fixtures` depends on the released zklock, and these tests must use today's.
-// This crate therefore supplies the two fixtures that they import, `empty` and `Outcome`.
-extern crate self as zklock_fixtures;
-
-#[path = "../../../target/released/8911db0/tests/until_commit/attribute.rs"]
-mod attribute;
 #[path = "../../../target/released/345a5cc/tests/service/axum_types.rs"]
 mod axum_types;
-#[path = "../../../target/released/8911db0/tests/routes/sqlite.rs"]
-mod closures;
-#[path = "../../../target/released/8911db0/tests/until_commit/concurrent.rs"]
-mod concurrent;
-#[path = "../../../target/released/345a5cc/zklock-fixtures/src/empty.rs"]
-mod empty;
 #[path = "../../../target/released/345a5cc/tests/transactions/nested/inner_commits.rs"]
 mod inner_commits;
-#[path = "../../../target/released/8911db0/tests/until_commit/joined.rs"]
-mod joined;
 #[path = "../../../target/released/345a5cc/tests/once/keep.rs"]
 mod keep;
-#[path = "../../../target/released/8911db0/tests/until_commit/libraries.rs"]
-mod libraries;
-#[path = "../../../target/released/8911db0/tests/until_commit/own_type.rs"]
-mod own_type;
 #[path = "../../../target/released/345a5cc/tests/until_commit/results.rs"]
 mod results;
 #[path = "../../../target/released/345a5cc/tests/until_commit/retrying.rs"]
 mod retrying;
 #[path = "../../../target/released/345a5cc/tests/service/spring/mod.rs"]
 mod spring;
-#[path = "../../../target/released/8911db0/tests/handlers/sqlite.rs"]
+
+#[path = "../../../target/released/f9b4b86/tests/conformance/at_least.rs"]
+mod at_least;
+#[path = "../../../target/released/f9b4b86/tests/attribute/at_least.rs"]
+mod at_least_in_transactions;
+#[path = "../../../target/released/f9b4b86/tests/service/testing/at_least.rs"]
+mod at_least_times;
+#[path = "../../../target/released/f9b4b86/tests/service/testing/clock.rs"]
+mod clock;
+#[path = "../../../target/released/f9b4b86/examples/first.rs"]
+mod first;
+#[path = "../../../target/released/f9b4b86/tests/once/idempotency_key.rs"]
+mod idempotency_key;
+
+// The tests above import these helpers.
+#[path = "../../../target/released/8911db0/tests/until_commit/libraries.rs"]
+mod libraries;
 mod sqlite;
-#[path = "../../../target/released/8911db0/tests/support/mod.rs"]
-mod support;
 #[path = "../../../target/released/8911db0/tests/until_commit/world.rs"]
 mod world;
 
-use support::Outcome;
+/// Runs cases of the released conformance suite on ZooKeeper.
+macro_rules! on_zookeeper {
+    ($module:ident: $($case:ident)*) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        async fn $case() -> zklock_fixtures::Outcome {
+            $module::$case(zklock_fixtures::World::zookeeper().await?).await
+        }
+    )*};
+}
 
-/// The deadline that the tests of `after_commit` import from the root of their crate.
-const PATIENCE: std::time::Duration = std::time::Duration::from_mins(1);
+on_zookeeper! {
+    at_least:
+    the_lock_stays_taken_however_the_body_ends
+    waiters_get_the_lock_one_period_apart
+    a_shared_lock_keeps_only_its_share
+    g10_reentered_paths_get_no_period
+    a_list_that_is_not_granted_gets_no_period
+    closing_or_dropping_the_handle_ends_the_period
+    a_shutdown_waits_for_bodies_but_not_for_periods
+    breaking_the_lock_ends_the_period
+    many_paths_stay_taken_together
+}

@@ -5,8 +5,7 @@ use zklock::sqlx::{
     SqlitePool,
     sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions},
 };
-
-use crate::support::{Outcome, SOON};
+use zklock_fixtures::{Outcome, SOON};
 
 /// Returns the URL of a new database.
 pub(crate) async fn create() -> Outcome<String> {

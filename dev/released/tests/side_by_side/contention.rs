@@ -11,12 +11,10 @@ use self::Call::{Deposit, Transfer};
 use crate::{
     child::{hear, say},
     counting::run_children,
+    releases::selected_versions,
     support::{Outcome, mariadb, postgres},
-    versions::{Refused, Service, new, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
+    versions::{Refused, Service, new},
 };
-
-/// The version of each child process.
-const VERSIONS: [&str; 7] = ["5800c38", "new", "16cb9a2", "16f22fa", "8911db0", "345a5cc", "new"];
 
 /// Returns how many times each task of a child repeats its call.
 fn rounds() -> usize {
@@ -69,13 +67,16 @@ async fn adds_up<Observer: Service>(database: &str, task: &str, per_round: [i64;
     observer.execute("CREATE TABLE accounts (id INT PRIMARY KEY, cents BIGINT NOT NULL)").await?;
     observer.execute("INSERT INTO accounts VALUES (1, 0), (2, 0)").await?;
 
-    run_children(database, database, &VERSIONS.map(|version| (version, task))).await?;
+    // A second child of today's version makes today's code contend with itself too.
+    let versions = selected_versions().into_iter().chain(["new"]);
+    let children: Vec<_> = versions.map(|version| (version, task)).collect();
+    run_children(database, database, &children).await?;
 
     let balances = [
         observer.number("SELECT cents FROM accounts WHERE id = 1").await?,
         observer.number("SELECT cents FROM accounts WHERE id = 2").await?,
     ];
-    let rounds = i64::try_from(rounds() * VERSIONS.len())?;
+    let rounds = i64::try_from(rounds() * children.len())?;
     assert_eq!(balances, per_round.map(|cents| cents * rounds));
     observer.close().await;
     Ok(())
@@ -150,7 +151,7 @@ macro_rules! bank {
                 add(tx, to, cents, pause).await
             }
 
-            impl Bank for $version::$name {
+            impl Bank for crate::versions::$version::$name {
                 async fn deposit(&self, to: u8, pause: Duration) -> Result<(), Refused> {
                     deposit(&self.locks, to, pause).await
                 }
@@ -163,15 +164,7 @@ macro_rules! bank {
     };
 }
 
-bank!(v5800c38, zklock_5800c38, OnPostgres, PgConnection);
-bank!(v5800c38, zklock_5800c38, OnMariaDb, MySqlConnection);
-bank!(v16cb9a2, zklock_16cb9a2, OnPostgres, PgConnection);
-bank!(v16cb9a2, zklock_16cb9a2, OnMariaDb, MySqlConnection);
-bank!(v16f22fa, zklock_16f22fa, OnPostgres, PgConnection);
-bank!(v16f22fa, zklock_16f22fa, OnMariaDb, MySqlConnection);
-bank!(v8911db0, zklock_8911db0, OnPostgres, PgConnection);
-bank!(v8911db0, zklock_8911db0, OnMariaDb, MySqlConnection);
-bank!(v345a5cc, zklock_345a5cc, OnPostgres, PgConnection);
-bank!(v345a5cc, zklock_345a5cc, OnMariaDb, MySqlConnection);
+selected_releases!(bank, OnPostgres, PgConnection);
+selected_releases!(bank, OnMariaDb, MySqlConnection);
 bank!(new, zklock, OnPostgres, PgConnection);
 bank!(new, zklock, OnMariaDb, MySqlConnection);

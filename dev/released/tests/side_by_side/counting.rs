@@ -1,15 +1,16 @@
 use crate::{
     child::Child,
+    releases::selected_versions,
     roles::{DATABASE, LOCKS, TASK, rounds},
     support::{Outcome, SOON, chroot, mariadb, postgres, soon, until},
-    versions::{CountUnder, Service, new, v6e8f078, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
+    versions::{self, CountUnder, Service, new},
 };
 
 /// Only the lock keeps the processes apart, because their transactions are unfenced.
 #[tokio::test]
 async fn g01_old_and_new_processes_count_exactly_without_a_fence() -> Outcome {
     for under in ["fair lock", "unfair lock"] {
-        let children = ["6e8f078", "new", "6e8f078", "new"].map(|version| (version, under));
+        let children = ["v6e8f078", "new", "v6e8f078", "new"].map(|version| (version, under));
         count::<new::OnPostgres>(&chroot().await?.url(), &postgres().await?, &children).await?;
     }
     Ok(())
@@ -18,8 +19,8 @@ async fn g01_old_and_new_processes_count_exactly_without_a_fence() -> Outcome {
 /// Only the fence row keeps the processes apart, because each has its own in-memory locks.
 #[tokio::test]
 async fn g02_old_and_new_processes_count_exactly_without_a_common_lock() -> Outcome {
-    let children = ["6e8f078", "5800c38", "16cb9a2", "16f22fa", "8911db0", "345a5cc", "new"]
-        .map(|version| (version, "fair lock and fence"));
+    let versions = selected_versions().into_iter().chain(["v6e8f078"]);
+    let children: Vec<_> = versions.map(|version| (version, "fair lock and fence")).collect();
     count::<new::OnPostgres>("memory:", &postgres().await?, &children).await?;
     count::<new::OnMariaDb>("memory:", &mariadb().await?, &children).await
 }
@@ -61,30 +62,16 @@ pub(crate) async fn run_children(locks: &str, database: &str, roles: &[(&str, &s
 
 #[tokio::test]
 async fn g02_old_and_new_transactions_fence_each_other() -> Outcome {
-    fences::<v6e8f078::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
-    fences::<new::OnPostgres, v6e8f078::OnPostgres>(&postgres().await?).await?;
-    fences::<v6e8f078::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
-    fences::<new::OnMariaDb, v6e8f078::OnMariaDb>(&mariadb().await?).await?;
-    fences::<v5800c38::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
-    fences::<new::OnPostgres, v5800c38::OnPostgres>(&postgres().await?).await?;
-    fences::<v5800c38::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
-    fences::<new::OnMariaDb, v5800c38::OnMariaDb>(&mariadb().await?).await?;
-    fences::<v16cb9a2::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
-    fences::<new::OnPostgres, v16cb9a2::OnPostgres>(&postgres().await?).await?;
-    fences::<v16cb9a2::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
-    fences::<new::OnMariaDb, v16cb9a2::OnMariaDb>(&mariadb().await?).await?;
-    fences::<v16f22fa::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
-    fences::<new::OnPostgres, v16f22fa::OnPostgres>(&postgres().await?).await?;
-    fences::<v16f22fa::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
-    fences::<new::OnMariaDb, v16f22fa::OnMariaDb>(&mariadb().await?).await?;
-    fences::<v8911db0::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
-    fences::<new::OnPostgres, v8911db0::OnPostgres>(&postgres().await?).await?;
-    fences::<v8911db0::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
-    fences::<new::OnMariaDb, v8911db0::OnMariaDb>(&mariadb().await?).await?;
-    fences::<v345a5cc::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
-    fences::<new::OnPostgres, v345a5cc::OnPostgres>(&postgres().await?).await?;
-    fences::<v345a5cc::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
-    fences::<new::OnMariaDb, v345a5cc::OnMariaDb>(&mariadb().await?).await?;
+    macro_rules! check {
+        ($version:ident, $zklock:ident) => {
+            fences::<versions::$version::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
+            fences::<new::OnPostgres, versions::$version::OnPostgres>(&postgres().await?).await?;
+            fences::<versions::$version::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
+            fences::<new::OnMariaDb, versions::$version::OnMariaDb>(&mariadb().await?).await?;
+        };
+    }
+    check!(v6e8f078, zklock_6e8f078);
+    every_release!(check);
     Ok(())
 }
 

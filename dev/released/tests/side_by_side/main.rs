@@ -7,23 +7,37 @@
 //!
 //! 6e8f078 supports only mutexes, on ZooKeeper and in memory. `contention`, `every_store` and
 //! `ttl` cover what the later releases added.
+//!
+//! The tests of stored formats always run with every release. The other tests run with the last two
+//! releases, unless the feature `all-releases` is enabled.
 
-#[path = "../../../fixtures/src/child.rs"]
+#![cfg_attr(not(feature = "all-releases"), allow(dead_code, reason = "some helpers serve older releases"))]
+// The released attributes cause this warning if the value of `crate` comes from another macro.
+#![allow(unused_imports)]
+
+#[macro_use]
+mod releases;
+
+#[path = "../../../../target/released/f9b4b86/dev/fixtures/src/child.rs"]
 #[allow(dead_code, reason = "these tests use only a part of the module")]
 mod child;
 mod contention;
 mod counting;
 mod every_store;
+#[cfg(feature = "all-releases")]
 mod exclusion;
+mod formats;
 mod function;
+#[cfg(feature = "all-releases")]
 mod kinds;
 mod roles;
-#[path = "../../../fixtures/src/size.rs"]
+#[path = "../../../../target/released/f9b4b86/dev/fixtures/src/size.rs"]
 mod size;
 mod slow_commits;
 mod stored;
 mod support;
 mod ttl;
+#[cfg(feature = "all-releases")]
 mod until_commit;
 mod versions;
 

@@ -4,7 +4,7 @@ use crate::{
     child::{ROLE, hear, say},
     contention::{self, Bank},
     support::Outcome,
-    versions::{CountUnder, Service, new, v6e8f078, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
+    versions::{self, CountUnder, Service},
 };
 
 // The environment variables that configure a child process.
@@ -23,25 +23,21 @@ fn child() -> Outcome {
     let role = env::var(ROLE)?;
     let is_postgres = env::var(DATABASE)?.starts_with("postgres");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(async {
-        match (role.as_str(), is_postgres) {
-            ("6e8f078", true) => count::<v6e8f078::OnPostgres>().await,
-            ("6e8f078", false) => count::<v6e8f078::OnMariaDb>().await,
-            ("5800c38", true) => work::<v5800c38::OnPostgres>().await,
-            ("5800c38", false) => work::<v5800c38::OnMariaDb>().await,
-            ("16cb9a2", true) => work::<v16cb9a2::OnPostgres>().await,
-            ("16cb9a2", false) => work::<v16cb9a2::OnMariaDb>().await,
-            ("16f22fa", true) => work::<v16f22fa::OnPostgres>().await,
-            ("16f22fa", false) => work::<v16f22fa::OnMariaDb>().await,
-            ("8911db0", true) => work::<v8911db0::OnPostgres>().await,
-            ("8911db0", false) => work::<v8911db0::OnMariaDb>().await,
-            ("345a5cc", true) => work::<v345a5cc::OnPostgres>().await,
-            ("345a5cc", false) => work::<v345a5cc::OnMariaDb>().await,
-            ("new", true) => work::<new::OnPostgres>().await,
-            ("new", false) => work::<new::OnMariaDb>().await,
-            _ => Err(format!("unknown version {role:?}").into()),
-        }
-    })
+    macro_rules! run_if_named {
+        ($version:ident, $zklock:ident, $task:ident) => {
+            if role == stringify!($version) {
+                return if is_postgres {
+                    runtime.block_on($task::<versions::$version::OnPostgres>())
+                } else {
+                    runtime.block_on($task::<versions::$version::OnMariaDb>())
+                };
+            }
+        };
+    }
+    run_if_named!(v6e8f078, zklock_6e8f078, count);
+    selected_releases!(run_if_named, work);
+    run_if_named!(new, zklock, work);
+    Err(format!("unknown version {role:?}").into())
 }
 
 /// Runs the child's task with a version that can lock a list of paths.

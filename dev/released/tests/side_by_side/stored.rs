@@ -7,10 +7,7 @@ use zklock_testkit::{Folder, ZooKeeper};
 use crate::{
     counting::counter,
     support::{Outcome, mariadb, postgres, soon},
-    versions::{
-        CountUnder::FairLockAndFence, Service, new, v6e8f078, v16cb9a2, v16f22fa, v345a5cc, v5800c38,
-        v8911db0,
-    },
+    versions::{CountUnder::FairLockAndFence, Service, new},
 };
 
 const ENSEMBLE: &str = "/_c_zklock_ensemble";
@@ -21,35 +18,21 @@ fn long() -> String {
     "x".repeat(128)
 }
 
-#[tokio::test]
-async fn what_6e8f078_has_stored_is_taken_over() -> Outcome {
-    all_is_taken_over::<v6e8f078::OnPostgres, v6e8f078::OnMariaDb, v6e8f078::OnSqlite>("fenced").await
+macro_rules! test {
+    ($version:ident, $zklock:ident, $refusal:literal) => {
+        mod $version {
+            use crate::versions::$version::{OnMariaDb, OnPostgres, OnSqlite};
+
+            #[tokio::test]
+            async fn what_the_release_has_stored_is_taken_over() -> super::Outcome {
+                super::all_is_taken_over::<OnPostgres, OnMariaDb, OnSqlite>($refusal).await
+            }
+        }
+    };
 }
 
-#[tokio::test]
-async fn what_5800c38_has_stored_is_taken_over() -> Outcome {
-    all_is_taken_over::<v5800c38::OnPostgres, v5800c38::OnMariaDb, v5800c38::OnSqlite>("foreign fence").await
-}
-
-#[tokio::test]
-async fn what_16cb9a2_has_stored_is_taken_over() -> Outcome {
-    all_is_taken_over::<v16cb9a2::OnPostgres, v16cb9a2::OnMariaDb, v16cb9a2::OnSqlite>("foreign fence").await
-}
-
-#[tokio::test]
-async fn what_16f22fa_has_stored_is_taken_over() -> Outcome {
-    all_is_taken_over::<v16f22fa::OnPostgres, v16f22fa::OnMariaDb, v16f22fa::OnSqlite>("foreign fence").await
-}
-
-#[tokio::test]
-async fn what_8911db0_has_stored_is_taken_over() -> Outcome {
-    all_is_taken_over::<v8911db0::OnPostgres, v8911db0::OnMariaDb, v8911db0::OnSqlite>("foreign fence").await
-}
-
-#[tokio::test]
-async fn what_345a5cc_has_stored_is_taken_over() -> Outcome {
-    all_is_taken_over::<v345a5cc::OnPostgres, v345a5cc::OnMariaDb, v345a5cc::OnSqlite>("foreign fence").await
-}
+test!(v6e8f078, zklock_6e8f078, "fenced");
+every_release!(test, "foreign fence");
 
 /// `refusal` is the kind of error with which the release reports a floor that an adoption has closed.
 async fn all_is_taken_over<OldPostgres: Service, OldMariaDb: Service, OldSqlite: Service>(

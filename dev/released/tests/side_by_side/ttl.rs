@@ -31,14 +31,12 @@ macro_rules! is_resumed {
 
 #[tokio::test]
 async fn a_detached_lock_is_resumed_by_the_other_version() -> Outcome {
-    is_resumed!(zklock_5800c38, zklock).await??;
-    is_resumed!(zklock, zklock_5800c38).await??;
-    is_resumed!(zklock_16cb9a2, zklock).await??;
-    is_resumed!(zklock, zklock_16cb9a2).await??;
-    is_resumed!(zklock_16f22fa, zklock).await??;
-    is_resumed!(zklock, zklock_16f22fa).await??;
-    is_resumed!(zklock_8911db0, zklock).await??;
-    is_resumed!(zklock, zklock_8911db0).await??;
-    is_resumed!(zklock_345a5cc, zklock).await??;
-    is_resumed!(zklock, zklock_345a5cc).await?
+    macro_rules! check {
+        ($version:ident, $zklock:ident) => {
+            is_resumed!($zklock, zklock).await??;
+            is_resumed!(zklock, $zklock).await??;
+        };
+    }
+    every_release!(check);
+    Ok(())
 }

@@ -235,9 +235,5 @@ macro_rules! increment {
 }
 
 version!(v6e8f078, zklock_6e8f078);
-version!(v5800c38, zklock_5800c38);
-version!(v16cb9a2, zklock_16cb9a2);
-version!(v16f22fa, zklock_16f22fa);
-version!(v8911db0, zklock_8911db0);
-version!(v345a5cc, zklock_345a5cc);
+every_release!(version);
 version!(new, zklock);

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     counting::count,
+    releases::selected_versions,
     support::{Outcome, postgres, until, until_answered},
     versions::{CountUnder::FairLockAndFence, Service},
 };
@@ -219,20 +220,8 @@ pub(super) async fn processes_count_exactly<Observer: Service>(site: &Site) -> O
     let database =
         if site.database.starts_with("sqlite:") { postgres().await? } else { site.database.clone() };
     let locks = site.locks.trim_end_matches("?mode=rwc");
-    let roles = [
-        ("5800c38", "fair lock"),
-        ("16cb9a2", "fair lock"),
-        ("16f22fa", "fair lock"),
-        ("8911db0", "fair lock"),
-        ("345a5cc", "fair lock"),
-        ("new", "fair lock"),
-        ("5800c38", "fair lock and fence"),
-        ("16cb9a2", "fair lock and fence"),
-        ("16f22fa", "fair lock and fence"),
-        ("8911db0", "fair lock and fence"),
-        ("345a5cc", "fair lock and fence"),
-        ("new", "fair lock and fence"),
-    ];
+    let both_tasks = |version| [(version, "fair lock"), (version, "fair lock and fence")];
+    let roles: Vec<_> = selected_versions().into_iter().flat_map(both_tasks).collect();
     count::<Observer>(locks, &database, &roles).await
 }
 

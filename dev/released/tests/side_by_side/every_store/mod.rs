@@ -95,9 +95,10 @@ macro_rules! cases {
     )*};
 }
 
-/// Defines the tests of one release on one store.
+/// Defines the tests of one release on one store. The test of stored data always exists, and the
+/// others exist if the `cfg` predicate `$selected` holds.
 macro_rules! release {
-    ($release:ident, $store:ident, $service:ident) => {
+    ($release:ident, $zklock:ident, $store:ident, $service:ident, [$($selected:tt)*]) => {
         mod $release {
             use tokio::time::timeout;
 
@@ -109,10 +110,14 @@ macro_rules! release {
 
             cases!(
                 $store, $service,
+                g14_stored_data_is_taken_over_by_the_other_version => stored_data_is_taken_over
+            );
+            #[cfg($($selected)*)]
+            cases!(
+                $store, $service,
                 g01_queue_locks_exclude_the_other_version => queue_locks_exclude,
                 g01_readers_and_permits_are_shared_with_the_other_version => shared_locks_are_shared,
-                g01_transactions_exclude_the_other_version => transactions_exclude,
-                g14_stored_data_is_taken_over_by_the_other_version => stored_data_is_taken_over
+                g01_transactions_exclude_the_other_version => transactions_exclude
             );
         }
     };
@@ -125,11 +130,8 @@ macro_rules! store {
             use super::{Site, cases};
             use crate::{support::Outcome, versions::new};
 
-            release!(v5800c38, $store, $service);
-            release!(v16cb9a2, $store, $service);
-            release!(v16f22fa, $store, $service);
-            release!(v8911db0, $store, $service);
-            release!(v345a5cc, $store, $service);
+            older_releases!(release, $store, $service, [feature = "all-releases"]);
+            recent_releases!(release, $store, $service, [true]);
 
             #[tokio::test]
             async fn g01_old_and_new_processes_count_exactly() -> Outcome {

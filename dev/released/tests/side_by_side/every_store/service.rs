@@ -5,7 +5,7 @@ use zklock::sqlx::{self, Connection as _};
 use super::Site;
 use crate::{
     support::Outcome,
-    versions::{Refused, Service, builder, new, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
+    versions::{Refused, Service, builder},
 };
 
 /// Extends [`Service`] with the features that 5800c38 added.
@@ -86,7 +86,7 @@ macro_rules! full_service {
                 }
             }
 
-            impl FullService for $version::$name {
+            impl FullService for crate::versions::$version::$name {
                 async fn create_tables(site: &Site) -> Outcome {
                     let mut statements = vec![
                         (site.database.clone(), $zklock::fence_table_sql::<sqlx::$database>()),
@@ -149,21 +149,9 @@ macro_rules! full_service {
     };
 }
 
-full_service!(v5800c38, zklock_5800c38, OnPostgres, Postgres, PgConnection);
-full_service!(v5800c38, zklock_5800c38, OnMariaDb, MySql, MySqlConnection);
-full_service!(v5800c38, zklock_5800c38, OnSqlite, Sqlite, SqliteConnection);
-full_service!(v16cb9a2, zklock_16cb9a2, OnPostgres, Postgres, PgConnection);
-full_service!(v16cb9a2, zklock_16cb9a2, OnMariaDb, MySql, MySqlConnection);
-full_service!(v16cb9a2, zklock_16cb9a2, OnSqlite, Sqlite, SqliteConnection);
-full_service!(v16f22fa, zklock_16f22fa, OnPostgres, Postgres, PgConnection);
-full_service!(v16f22fa, zklock_16f22fa, OnMariaDb, MySql, MySqlConnection);
-full_service!(v16f22fa, zklock_16f22fa, OnSqlite, Sqlite, SqliteConnection);
-full_service!(v8911db0, zklock_8911db0, OnPostgres, Postgres, PgConnection);
-full_service!(v8911db0, zklock_8911db0, OnMariaDb, MySql, MySqlConnection);
-full_service!(v8911db0, zklock_8911db0, OnSqlite, Sqlite, SqliteConnection);
-full_service!(v345a5cc, zklock_345a5cc, OnPostgres, Postgres, PgConnection);
-full_service!(v345a5cc, zklock_345a5cc, OnMariaDb, MySql, MySqlConnection);
-full_service!(v345a5cc, zklock_345a5cc, OnSqlite, Sqlite, SqliteConnection);
+every_release!(full_service, OnPostgres, Postgres, PgConnection);
+every_release!(full_service, OnMariaDb, MySql, MySqlConnection);
+every_release!(full_service, OnSqlite, Sqlite, SqliteConnection);
 full_service!(new, zklock, OnPostgres, Postgres, PgConnection);
 full_service!(new, zklock, OnMariaDb, MySql, MySqlConnection);
 full_service!(new, zklock, OnSqlite, Sqlite, SqliteConnection);

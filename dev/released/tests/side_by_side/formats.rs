@@ -1,0 +1,135 @@
+//! Each test opens one format that `stored`, `every_store` and `function` do not write. The release that
+//! introduced the format writes the data.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use zklock::{Error, Locks, LostReason, sqlx};
+use zklock_16cb9a2::EntryKind::Transaction;
+use zklock_testkit::Redis;
+
+use crate::{
+    counting::counter,
+    support::{Outcome, SOON, chroot, mariadb, postgres, soon, until_answered},
+    versions::{CountUnder::FairLockAndFence, Service, new, v8911db0, vf9b4b86},
+};
+
+#[tokio::test]
+async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
+    const UNUSED: &str =
+        "SELECT count(*) FROM zklock_fence WHERE path = '/counted/one' AND writer = 'unused'";
+
+    macro_rules! check {
+        ($first:ident, $second:ident) => {
+            let database = mariadb().await?;
+            let first = $first::OnMariaDb::open("memory:", &database, 2).await?;
+            // On a slow machine the second connection may be too late to create the row, so repeat the call.
+            loop {
+                let mut tx = first.pool.begin().await?;
+                first.locks.mutex("/counted/one").timeout(SOON).until_commit(&mut tx).await?;
+                tx.rollback().await?;
+                if first.number(UNUSED).await? == 1 {
+                    break;
+                }
+            }
+            first.close().await;
+
+            // This service has another lock store, so a row without the mark would refuse it.
+            let second = counter::<$second::OnMariaDb>(&database, &database).await?;
+            second.count(FairLockAndFence, "one").await?;
+            assert_eq!(second.number(UNUSED).await?, 0);
+            second.close().await;
+        };
+    }
+    timeout(SOON, async {
+        check!(vf9b4b86, new);
+        check!(new, vf9b4b86);
+        Ok(())
+    })
+    .await?
+}
+
+#[tokio::test]
+async fn a_lock_that_looks_like_a_waiting_room_is_listed_under_its_own_path() -> Outcome {
+    let chroot = chroot().await?;
+    let old = zklock_f9b4b86::Locks::builder(&chroot.url()).default_timeout(None).await?;
+    let _held = old.mutex("/a (waiting)").acquire().await?;
+
+    let new = Locks::builder(&chroot.url()).await?;
+    let page = new.admin().list("/", None, 10).await?;
+    let listed: Vec<_> = page.locks.iter().map(|lock| (lock.path.as_str(), lock.holders.len())).collect();
+    assert_eq!(listed, [("/a (waiting)", 1)]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn until_commit_works_with_the_released_function() -> Outcome {
+    let database = postgres().await?;
+    let old = v8911db0::OnPostgres::open(&database, &database, 2).await?;
+    let mut tx = old.pool.begin().await?;
+    old.locks.mutex("/a").timeout(SOON).until_commit(&mut tx).await?;
+    tx.commit().await?;
+    assert_eq!(old.number("SELECT count(*) FROM pg_proc WHERE proname = 'zklock_until_commit_v1'").await?, 1);
+
+    let new = Locks::database(old.pool.clone()).migrate(false).default_timeout(SOON).await?;
+    let mut tx = old.pool.begin().await?;
+    new.mutex("/a").until_commit(&mut tx).await?;
+    let mut other = old.pool.begin().await?;
+    let refused = old.locks.mutex("/a").wait(Duration::ZERO).until_commit(&mut other).await;
+    assert_eq!(refused.err().map(|error| error.kind()), Some("busy"));
+    Ok(tx.commit().await?)
+}
+
+#[tokio::test]
+async fn redis_keys_with_a_prefix_are_shared() -> Outcome {
+    let server = Redis::start(&[]).await?;
+    server.backdate_keys("0", "shop:zklock:")?;
+    let url = format!("{}/0?prefix=shop", server.url());
+    let old = zklock_16cb9a2::Locks::builder(&url).default_timeout(None).connect().await?;
+    let held = old.mutex("/a").acquire().await?;
+    let before = held.fencing_token().to_string();
+
+    let new = Locks::builder(&url).await?;
+    assert!(until_answered(|| new.mutex("/a").try_acquire()).await?.is_none());
+    held.release().await?;
+    assert!(before < soon("the grant", new.mutex("/a").acquire()).await?.fencing_token().to_string());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_break_note_tells_the_holder_why_its_connection_was_closed() -> Outcome {
+    macro_rules! check {
+        ($service:ident, $connection:ident, $database:expr) => {
+            let database = $database;
+            let new = new::$service::open(&database, &database, 2).await?;
+            let old = zklock_16cb9a2::Locks::builder(&database).connect().await?;
+            // Only a transaction lock gets a note. On a slow machine a call may fall back to a queue
+            // entry, so repeat it until it does not.
+            let error = loop {
+                let body = async |tx: &mut sqlx::$connection| {
+                    let holders = old.admin().show("/a").await?.holders;
+                    if let Some(holder) = holders.iter().find(|holder| holder.kind == Transaction) {
+                        assert!(old.admin().break_lock(holder).await?);
+                        loop {
+                            sqlx::raw_sql("SELECT 1").execute(&mut *tx).await?;
+                        }
+                    }
+                    Outcome::Ok(())
+                };
+                if let Err(error) = new.locks.mutex("/a").timeout(SOON).transaction(body).await {
+                    break error;
+                }
+            };
+            assert!(
+                matches!(error.downcast_ref(), Some(Error::Lost { reason: LostReason::NodeGone, .. })),
+                "{error:?}"
+            );
+        };
+    }
+    timeout(SOON, async {
+        check!(OnPostgres, PgConnection, postgres().await?);
+        check!(OnMariaDb, MySqlConnection, mariadb().await?);
+        Ok(())
+    })
+    .await?
+}
