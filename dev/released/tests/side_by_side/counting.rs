@@ -83,6 +83,10 @@ async fn fences<Late: Service, Next: Service>(database: &str) -> Outcome {
     let borrowed = late.borrow_connection().await?;
     let (refused, ()) = tokio::join!(late.count(CountUnder::FairLockAndFence, "one"), async {
         until("the grant", async || late.holds_and_waits() == (1, 0)).await.unwrap();
+        // Each store in memory derives its tokens from its own reading of the clock, and a busy machine can
+        // skew those readings. A later grant of `next` could otherwise have the lower token.
+        let granted = new_token(&late).await;
+        until("a higher token", async || new_token(&next).await > granted).await.unwrap();
         soon("the newer holder's commit", next.count(CountUnder::FairLockAndFence, "one")).await.unwrap();
         drop(borrowed);
     });
@@ -91,6 +95,14 @@ async fn fences<Late: Service, Next: Service>(database: &str) -> Outcome {
     late.close().await;
     next.close().await;
     Ok(())
+}
+
+/// Returns the token of a new grant on a path that no transaction uses.
+async fn new_token<S: Service>(service: &S) -> String {
+    let guard = service.acquire(true).await.unwrap();
+    let (_, token) = S::token(&guard);
+    S::release(guard).await.unwrap();
+    token
 }
 
 /// Opens a service and creates the `counter` table in its database.
