@@ -47,7 +47,7 @@ pub(crate) async fn closing_stops_bodies_and_waiters(world: World) -> Outcome {
 }
 
 /// Awaits `closing`, and returns how long that took.
-async fn timed(closing: impl Future<Output = ()>) -> Duration {
+pub(crate) async fn timed(closing: impl Future<Output = ()>) -> Duration {
     let start = Instant::now();
     soon("closing", closing).await;
     start.elapsed()

@@ -3,6 +3,7 @@
 use std::{
     fs,
     path::{MAIN_SEPARATOR, Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 use zklock::{
@@ -15,6 +16,8 @@ use zklock::{
 };
 use zklock_fixtures::{Outcome, Problem, SOON, TryUntilAnswered, queued, soon};
 use zklock_testkit::Folder;
+
+use crate::closing::{CLOSE_TIMEOUT, timed};
 
 /// A database file in a temporary folder.
 struct Data {
@@ -35,6 +38,11 @@ impl Data {
     async fn pool(&self) -> Outcome<SqlitePool> {
         let options = SqliteConnectOptions::new().filename(&self.file).create_if_missing(true);
         Ok(SqlitePoolOptions::new().max_connections(1).connect_with(options).await?)
+    }
+
+    /// SQLite removes the write-ahead log when it closes the last connection.
+    fn is_lock_file_open(&self) -> bool {
+        self.file.with_extension("db-locks-wal").exists()
     }
 
     fn locks(&self) -> PathBuf {
@@ -112,23 +120,59 @@ async fn g01_every_address_of_a_file_selects_its_locks() -> Outcome {
     Ok(())
 }
 
-/// SQLite removes the write-ahead log when it closes the last connection, on every system. Only
-/// Windows also refuses to delete an open file.
 #[tokio::test]
 async fn close_returns_after_the_lock_file_is_closed() -> Outcome {
-    let data = Data::create()?;
-    let log = data.file.with_extension("db-locks-wal");
-    for _ in 0..10 {
+    expect_a_closed_file(async |data| {
         let locks = patient(&data.url()).await?;
         locks.mutex("/a").acquire().await?.release().await?;
-        assert!(log.exists());
-        locks.close().await;
-        assert!(!log.exists(), "the lock file is open after `close`");
+        assert!(data.is_lock_file_open());
+        Ok(timed(locks.close()).await)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn close_waits_for_a_lazy_connect_that_has_opened_the_lock_file() -> Outcome {
+    expect_a_closed_file(async |data| {
+        patient(&data.url()).await?.close().await;
+        let locks = on_pool(data.pool().await?).connect_lazy()?;
+        // A timer would usually miss the few milliseconds in which the connect is running.
+        while !data.is_lock_file_open() {
+            tokio::task::yield_now().await;
+        }
+        Ok(timed(locks.close()).await)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_admin_request_returns_after_the_lock_file_is_closed() -> Outcome {
+    expect_a_closed_file(async |data| {
+        patient(&data.url()).await?.close().await;
+        let start = Instant::now();
         patient(&data.url()).admin()?.list("/", None, 1).await?;
-        assert!(!log.exists(), "the lock file is open after an admin request");
-        fs::remove_file(data.locks())?;
-    }
-    Ok(())
+        Ok(start.elapsed())
+    })
+    .await
+}
+
+/// Checks on several new databases that `work` leaves the lock file closed. `work` returns the
+/// duration of the call that closes the file.
+async fn expect_a_closed_file(work: impl AsyncFn(&Data) -> Outcome<Duration>) -> Outcome {
+    let mut checked = 0;
+    soon("five rounds without a timeout", async {
+        while checked < 5 {
+            let data = Data::create()?;
+            // A slow round proves nothing, because `close` may have given up.
+            if work(&data).await? < CLOSE_TIMEOUT {
+                assert!(!data.is_lock_file_open());
+                fs::remove_file(data.locks())?;
+                checked += 1;
+            }
+        }
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test]

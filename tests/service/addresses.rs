@@ -37,6 +37,8 @@ async fn an_existing_lock_file_with_a_line_break_in_its_name_stays_in_use() {
     let new = Locks::connect(&format!("sqlite:{}\n", file.display())).await.unwrap();
     assert_eq!(new.inspect("/a").await.unwrap().len(), 1);
     assert_eq!(log::count(&["old.db", "line break"]), 1);
+    let by_uri = Locks::connect(&format!("sqlite:file:{}\n", file.display())).await.unwrap();
+    assert_eq!(by_uri.inspect("/a").await.unwrap().len(), 1);
 }
 
 #[test]

@@ -217,7 +217,7 @@ impl Locks {
     /// with [`Error::Closed`]. Other processes can then acquire the locks immediately instead of
     /// waiting for the session timeout. If a body does not reach an await point, its lock is
     /// released after the grace period. Locks that [`at_least`](crate::Lock::at_least) keeps taken are
-    /// freed too. On SQLite, this also waits until the session's connection has closed the lock file.
+    /// freed too. On SQLite, this also waits for the lock file to close, for a few seconds at most.
     ///
     /// To let running calls finish first, use [`shutdown`](Self::shutdown) instead.
     ///

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, Notify, watch};
 
 use super::{BoxFuture, Deletes, QueueEntry, Request, Store};
 use crate::{
@@ -27,6 +27,8 @@ use crate::{
 const SINGLE_ATTEMPT: Duration = Duration::from_secs(1);
 /// How long a request without a deadline of its own, such as `inspect`, waits for the connection.
 const ADMIN_WAIT: Duration = Duration::from_secs(10);
+/// How long `close` waits for a connection attempt that has a file open.
+const CLOSE_WAIT: Duration = Duration::from_secs(2);
 
 /// A store whose first connection is made in the background.
 #[derive(Clone)]
@@ -39,6 +41,8 @@ struct Shared {
     progress: watch::Sender<Progress>,
     /// Tells the connecting task that a call has started to wait.
     called: Notify,
+    /// The connecting task holds this mutex during each attempt, and while it closes a late store.
+    attempt: Mutex<()>,
     timers: Arc<Timers>,
     settings: LazySettings,
     /// The time from which a missing connection counts as an outage.
@@ -58,6 +62,8 @@ pub(crate) struct LazySettings {
     /// The address for error messages. It contains no password.
     pub(crate) address: String,
     pub(crate) supports_ttl: bool,
+    /// Whether an attempt opens a file, which would stay open for a moment if the attempt were dropped.
+    pub(crate) opens_file: bool,
     pub(crate) session_timeout: Duration,
     pub(crate) outage_wait: Option<Duration>,
 }
@@ -77,6 +83,7 @@ impl Lazy {
             store: OnceLock::new(),
             progress: watch::Sender::default(),
             called: Notify::new(),
+            attempt: Mutex::default(),
             timers: background.timers().clone(),
             outage_from: Tick::now() + settings.session_timeout,
             settings,
@@ -84,11 +91,16 @@ impl Lazy {
         let lazy = Self(shared.clone());
         background.serve(async move {
             let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
-            let store = loop {
+            let (store, _attempt) = loop {
+                let attempt = shared.attempt.lock().await;
+                if shared.progress.borrow().is_closed {
+                    return;
+                }
                 match connect(shared.progress.receiver_count() == 0).await {
-                    Ok(store) => break store,
+                    Ok(store) => break (store, attempt),
                     Err(error) => shared.record_failure(error),
                 }
+                drop(attempt);
                 let awaits_call = shared.progress.borrow().awaits_call;
                 tokio::select! {
                     () = tokio::time::sleep(backoff.next_pause()) => {}
@@ -227,6 +239,10 @@ impl Store for Lazy {
         self.0.progress.send_modify(|progress| progress.is_closed = true);
         match self.0.store.get() {
             Some(store) => store.close(),
+            None if self.0.settings.opens_file => {
+                let shared = self.0.clone();
+                Box::pin(async move { drop(tokio::time::timeout(CLOSE_WAIT, shared.attempt.lock()).await) })
+            }
             None => Box::pin(async {}),
         }
     }

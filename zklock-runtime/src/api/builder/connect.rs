@@ -96,6 +96,7 @@ impl LocksBuilder {
         let settings = LazySettings {
             address: if self.url.is_empty() { "the database".to_owned() } else { without_secrets(&self.url) },
             supports_ttl: self.url.starts_with("zk://"),
+            opens_file: self.has_sqlite_pool || self.url.starts_with("sqlite:"),
             session_timeout,
             outage_wait,
         };

@@ -42,6 +42,8 @@ pub struct LocksBuilder {
     /// that database stores the locks and `url` is empty.
     #[cfg(feature = "sqlx")]
     database: Option<Box<dyn Fn() -> Connect + Send + Sync>>,
+    /// Whether `Locks::database` was given an SQLite pool.
+    has_sqlite_pool: bool,
     identity: String,
     defaults: Defaults,
     grace: Duration,
@@ -102,6 +104,7 @@ impl Locks {
             url: url.to_owned(),
             #[cfg(feature = "sqlx")]
             database: None,
+            has_sqlite_pool: false,
             identity: default_identity(),
             defaults: Defaults { timeout: Some(Duration::from_secs(5)), wait: Some(Duration::from_secs(30)) },
             grace: Duration::from_secs(1),
@@ -140,7 +143,11 @@ impl Locks {
     #[cfg(feature = "sqlx")]
     pub fn database<DB: LockDatabase>(pool: sqlx::Pool<DB>) -> LocksBuilder {
         let builder = Self::builder("").pool(pool.clone());
-        LocksBuilder { database: Some(Box::new(move || DB::connect(pool.clone()))), ..builder }
+        LocksBuilder {
+            database: Some(Box::new(move || DB::connect(pool.clone()))),
+            has_sqlite_pool: DB::URL_SCHEMES.contains(&"sqlite"),
+            ..builder
+        }
     }
 }
 

@@ -80,7 +80,7 @@ impl Location {
         }
         let Some(name) = sqlite_file(data) else {
             return Err(format!(
-                "{} is a URI with a host, with options or without a file; use the path of the database file instead",
+                "{} is a URI that may not name a local file; use the path of the database file instead",
                 shown(&name.to_string_lossy())
             ));
         };
@@ -152,7 +152,7 @@ mod tests {
         }
     }
 
-    /// An ordinary user of Windows may not create symlinks.
+    /// This test needs Unix, because an ordinary user of Windows may not create symlinks.
     #[cfg(unix)]
     #[test]
     fn g01_all_names_of_a_database_lead_to_the_same_locks() {

@@ -51,7 +51,8 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// How long `close` waits for the disk. The last connection copies the write-ahead log into the file.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// This wait must leave an admin request enough of its 10 seconds to return its result.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Connection {
     /// Opens the lock database that belongs to `data`. Creates a missing file if `may_create` is

@@ -59,11 +59,12 @@ pub(super) fn normalize(url: &str) -> String {
 #[cfg(feature = "sqlite")]
 fn is_existing_sqlite_file(url: &str) -> bool {
     let Ok(options) = url.parse::<sqlx::sqlite::SqliteConnectOptions>() else { return false };
-    let mut locks = options.get_filename().as_os_str().to_owned();
+    let Some(file) = crate::typed::sqlite_file(&options) else { return false };
+    let mut locks = file.as_os_str().to_owned();
     locks.push("-locks");
     url.starts_with("sqlite:")
         && !url.contains('?')
-        && (options.get_filename().exists() || std::path::Path::new(&locks).exists())
+        && (file.exists() || std::path::Path::new(&locks).exists())
 }
 
 /// Removes query options such as `sslpassword` and `Password`. The PostgreSQL driver ignores them,
