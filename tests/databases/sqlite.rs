@@ -49,7 +49,7 @@ async fn a_hard_link_to_the_data_is_logged() -> Result<()> {
     Ok(())
 }
 
-/// Only Unix has numeric owners.
+/// This test needs Unix, because Windows has no numeric owners.
 #[cfg(unix)]
 #[tokio::test]
 async fn a_new_lock_file_gets_the_owner_of_the_data() -> Result<()> {

@@ -44,22 +44,22 @@ async fn expect_mistake(url: &str, cause: &str) -> Error {
     connecting
 }
 
-/// Repeats an admin request while it runs out of time. Such a request ignores `connect_timeout`, and
-/// a server on a busy machine can exceed its fixed limits.
+/// Repeats an admin request up to twice if it runs out of time. Such a request ignores
+/// `connect_timeout`, and a server on a busy machine can exceed its fixed limits.
 async fn despite_timeouts<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
     /// The time limit of the probe that finds out why a connection has failed.
     const SHORTEST_LIMIT: Duration = Duration::from_secs(4);
 
-    let deadline = Instant::now() + DEADLINE;
-    loop {
+    for _ in 0..2 {
         let started = Instant::now();
-        let result = request().await;
-        let has_timed_out =
-            started.elapsed() >= SHORTEST_LIMIT && result.as_ref().is_err_and(Error::is_retryable);
-        if !has_timed_out || Instant::now() >= deadline {
-            return result;
+        match request().await {
+            Err(error) if error.is_retryable() && started.elapsed() >= SHORTEST_LIMIT => {
+                println!("repeating a request that timed out: {error}");
+            }
+            result => return result,
         }
     }
+    request().await
 }
 
 /// Returns `url` without its options `names`. The first option must stay.

@@ -41,15 +41,16 @@ async fn one_request_to_both_ports_is_paid_once() {
 async fn the_log_shows_a_release_for_each_grant() {
     let both = Demo::alone(2, ["--port", "0,0"]).await;
     let [left, right] = both.ports[..] else { panic!("two ports, not {:?}", both.ports) };
-    let writer = tokio::spawn(send("POST", left, "/orders/42/pay?ms=60000"));
-    // The second call must start after the first has become the writer, which no event reports.
-    let requeued = until(right, "requeued");
-    let payments = async {
+    // The second call must start after the first has become the writer, which no event reports. On a
+    // busy machine, the writer can also time out first. Both calls are therefore repeated.
+    let requeued = tokio::spawn(until(right, "requeued"));
+    while !requeued.is_finished() {
+        let writer = tokio::spawn(send("POST", left, "/orders/42/pay?ms=60000"));
         while !writer.is_finished() {
             assert_eq!(post(right, "/orders/7/pay-unfair").await.0, 200);
         }
-    };
-    let (events, ()) = tokio::join!(requeued, payments);
+    }
+    let events = requeued.await.unwrap();
     let steps = events.split(r#""step":""#).skip(1).filter_map(|rest| Some(rest.split_once('"')?.0));
     let steps: Vec<_> = steps.collect();
     assert!(steps.windows(2).all(|pair| pair != ["holds", "holds"]), "{steps:?}");

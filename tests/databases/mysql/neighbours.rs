@@ -321,6 +321,12 @@ mod mariadb {
             let (fence, locations) = (network.count("zklock_fence"), network.count("@@hostname"));
             let everything = network.count(Request::Any);
             place(&locks, &mut *tx, ids).await?;
+            println!(
+                "{} requests, {} on the fence table, {} for the host",
+                everything.seen(),
+                fence.seen(),
+                locations.seen()
+            );
             let is_cheap =
                 fence.seen() >= 2 && everything.seen() - fence.seen() <= 3 && locations.seen() == 0;
             tx.rollback().await?;

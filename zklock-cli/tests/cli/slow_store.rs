@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::process::Command;
 use zklock_testkit::{Op, Proxy};
 
-use crate::support::{BINARY, DEADLINE, Finished, Site, Store, finish, within_deadline};
+use crate::support::{BINARY, Finished, Site, Store, finish, within_deadline};
 
 /// The time that ZooKeeper gets for a handshake or a four-letter command. A command that fails sooner
 /// has not run out of time, even if its message is the same, as it is for a refused connection.
@@ -23,15 +23,16 @@ const TIMEOUTS: [&str; 5] = [
     "did not acknowledge a heartbeat in time",
 ];
 
-/// Runs `command` until it reports no timeout. After [`DEADLINE`], this returns the latest result.
+/// Runs `command` until it reports no timeout, but at most three times.
 pub(crate) async fn finish_answered(mut command: Command) -> Finished {
-    let deadline = Instant::now() + DEADLINE;
+    let mut attempts = 0;
     loop {
         let started = Instant::now();
         let finished = Finished::from(within_deadline(command.output()).await.unwrap());
         let reports = |text: &&str| finished.stdout.contains(text) || finished.stderr.contains(text);
         let has_timed_out = started.elapsed() >= SHORTEST_LIMIT && TIMEOUTS.iter().any(reports);
-        if !has_timed_out || Instant::now() >= deadline {
+        attempts += 1;
+        if !has_timed_out || attempts == 3 {
             return finished;
         }
         println!("repeating a command that timed out: {finished:?}");

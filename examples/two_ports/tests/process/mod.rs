@@ -10,7 +10,7 @@ use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
-    time::timeout,
+    time::{Instant, timeout, timeout_at},
 };
 use zklock_testkit::{Folder, Signal, send_signal};
 
@@ -88,10 +88,11 @@ pub(crate) async fn until(port: u16, step: &str) -> String {
     let response = Client::builder(TokioExecutor::new()).build_http::<Body>();
     let response = response.get(format!("http://127.0.0.1:{port}/events").parse().expect("a URL"));
     let mut events = Body::new(response.await.expect("it answers").into_body()).into_data_stream();
-    let mut text = String::new();
+    let (mut text, deadline) = (String::new(), Instant::now() + SOON);
     while !text.contains(&wanted) {
-        let piece =
-            timeout(SOON, events.next()).await.unwrap_or_else(|_| panic!("{step} does not come: {text}"));
+        let piece = timeout_at(deadline, events.next())
+            .await
+            .unwrap_or_else(|_| panic!("{step} does not come: {text}"));
         text += &String::from_utf8_lossy(&piece.expect("it goes on").expect("it goes on"));
     }
     text
