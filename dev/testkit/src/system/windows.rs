@@ -9,7 +9,7 @@ use super::{Signal, needs_linux};
 
 pub(crate) type OwnedSocket = std::os::windows::io::OwnedSocket;
 
-/// On Windows, that option would even allow binding a port on which another program listens.
+/// On Windows, `SO_REUSEADDR` would even allow binding a port on which another program listens.
 pub(crate) const NEEDS_REUSEADDR: bool = false;
 
 pub(crate) fn create_temporary_folder(name: &str) -> io::Result<PathBuf> {
