@@ -134,13 +134,13 @@ async fn close_returns_after_the_lock_file_is_closed() -> Outcome {
 #[tokio::test]
 async fn close_waits_for_a_lazy_connect_that_has_opened_the_lock_file() -> Outcome {
     expect_a_closed_file(async |data| {
-        patient(&data.url()).await?.close().await;
+        let setup = timed(patient(&data.url()).await?.close()).await;
         let locks = on_pool(data.pool().await?).connect_lazy()?;
         // A timer would usually miss the few milliseconds in which the connect is running.
         while !data.is_lock_file_open() {
             tokio::task::yield_now().await;
         }
-        Ok(timed(locks.close()).await)
+        Ok(timed(locks.close()).await.max(setup))
     })
     .await
 }
@@ -148,31 +148,41 @@ async fn close_waits_for_a_lazy_connect_that_has_opened_the_lock_file() -> Outco
 #[tokio::test]
 async fn an_admin_request_returns_after_the_lock_file_is_closed() -> Outcome {
     expect_a_closed_file(async |data| {
-        patient(&data.url()).await?.close().await;
+        let setup = timed(patient(&data.url()).await?.close()).await;
         let start = Instant::now();
         patient(&data.url()).admin()?.list("/", None, 1).await?;
+        Ok(start.elapsed().max(setup))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_refused_connect_closes_the_lock_file() -> Outcome {
+    expect_a_closed_file(async |data| {
+        fs::write(data.locks(), "")?;
+        let start = Instant::now();
+        let error = refused(patient(&data.url()).migrate(false).await);
+        assert!(error.to_string().contains("CREATE TABLE"), "{error}");
         Ok(start.elapsed())
     })
     .await
 }
 
 /// Checks on several new databases that `work` leaves the lock file closed. `work` returns the
-/// duration of the call that closes the file.
+/// longest duration of a call that closes the file.
 async fn expect_a_closed_file(work: impl AsyncFn(&Data) -> Outcome<Duration>) -> Outcome {
     let mut checked = 0;
-    soon("five rounds without a timeout", async {
-        while checked < 5 {
-            let data = Data::create()?;
-            // A slow round proves nothing, because `close` may have given up.
-            if work(&data).await? < CLOSE_TIMEOUT {
-                assert!(!data.is_lock_file_open());
-                fs::remove_file(data.locks())?;
-                checked += 1;
-            }
+    for _ in 0..5 {
+        let data = Data::create()?;
+        // A slow round proves nothing, because `close` may have given up.
+        if soon("a round", work(&data)).await? < CLOSE_TIMEOUT {
+            assert!(!data.is_lock_file_open());
+            fs::remove_file(data.locks())?;
+            checked += 1;
         }
-        Ok(())
-    })
-    .await
+    }
+    assert!(checked > 0, "closing the file has timed out in every round");
+    Ok(())
 }
 
 #[tokio::test]

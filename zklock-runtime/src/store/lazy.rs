@@ -41,7 +41,8 @@ struct Shared {
     progress: watch::Sender<Progress>,
     /// Tells the connecting task that a call has started to wait.
     called: Notify,
-    /// The connecting task holds this mutex during each attempt, and while it closes a late store.
+    /// The connecting task holds this mutex during each attempt, and while it closes a store that has
+    /// connected after `close`. It guards no data: `close` locks it only to wait for that work.
     attempt: Mutex<()>,
     timers: Arc<Timers>,
     settings: LazySettings,

@@ -124,24 +124,32 @@ impl Server for Sqlite {
             }
             connection => connection.map_err(failed)?,
         };
-        let has_wal = connection.enable_wal().await.map_err(failed)?;
-        if !has_wal {
-            return Err(Error::config(format!(
-                "{location} is on a file system that does not support SQLite's WAL mode, such as a network \
+        let prepare = async {
+            let has_wal = connection.enable_wal().await.map_err(failed)?;
+            if !has_wal {
+                return Err(Error::config(format!(
+                    "{location} is on a file system that does not support SQLite's WAL mode, such as a network \
                  share; put the database on a local disk"
-            )));
-        }
-        let trigger = "SELECT count(*) FROM sqlite_master WHERE name = 'zklock_session_ends'";
-        if !self.migrate && connection.count(trigger).await.map_err(failed)? == 0 {
-            return Err(missing(&location));
-        }
-        let objects = "SELECT count(*) FROM sqlite_master WHERE name IN \
+                )));
+            }
+            let trigger = "SELECT count(*) FROM sqlite_master WHERE name = 'zklock_session_ends'";
+            if !self.migrate && connection.count(trigger).await.map_err(failed)? == 0 {
+                return Err(missing(&location));
+            }
+            let objects = "SELECT count(*) FROM sqlite_master WHERE name IN \
                        ('zklock_server', 'zklock_session', 'zklock_line', 'zklock_permits', 'zklock_session_ends')";
-        if self.migrate && connection.count(objects).await.map_err(failed)? < 5 {
-            connection.create(TABLES).await.map_err(failed)?;
+            if self.migrate && connection.count(objects).await.map_err(failed)? < 5 {
+                connection.create(TABLES).await.map_err(failed)?;
+            }
+            connection.begin_run(&self.data, &self.highest_run).await.map_err(failed)
+        };
+        match prepare.await {
+            Ok(ensemble) => Ok((connection, ensemble)),
+            Err(error) => {
+                connection.close().await;
+                Err(error)
+            }
         }
-        let ensemble = connection.begin_run(&self.data, &self.highest_run).await.map_err(failed)?;
-        Ok((connection, ensemble))
     }
 
     async fn disconnect(connection: Connection) {
