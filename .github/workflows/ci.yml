@@ -40,15 +40,11 @@ jobs:
         run: rustup toolchain install --no-self-update
       - name: Install the targets that scripts/check-targets compiles for
         run: rustup target add aarch64-apple-darwin x86_64-pc-windows-msvc
-      - name: Install micromamba, without which the MySQL tests are skipped
-        uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.debian }}
-      - name: Remove the installations and sources of which the cache keeps only fragments
-        run: rm -rf target/mysql target/released target/rust-*/toolchain
+      - name: Remove the released sources, of which the cache keeps only fragments
+        run: rm -rf target/released
       - run: .ci/run
 
   readme:

@@ -20,8 +20,8 @@ async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
         "SELECT count(*) FROM zklock_fence WHERE path = '/counted/one' AND writer = 'unused'";
 
     macro_rules! check {
-        ($first:ident, $second:ident) => {
-            let database = mariadb().await?;
+        ($first:ident, $second:ident, $database:expr) => {
+            let database = $database;
             let first = $first::OnMariaDb::open("memory:", &database, 2).await?;
             // On a slow machine the second connection may be too late to create the row, so repeat the call.
             loop {
@@ -41,9 +41,10 @@ async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
             second.close().await;
         };
     }
+    let (one, other) = (mariadb().await?, mariadb().await?);
     timeout(SOON, async {
-        check!(vf9b4b86, new);
-        check!(new, vf9b4b86);
+        check!(vf9b4b86, new, one);
+        check!(new, vf9b4b86, other);
         Ok(())
     })
     .await?
@@ -126,9 +127,10 @@ async fn a_break_note_tells_the_holder_why_its_connection_was_closed() -> Outcom
             );
         };
     }
+    let (postgres, mariadb) = (postgres().await?, mariadb().await?);
     timeout(SOON, async {
-        check!(OnPostgres, PgConnection, postgres().await?);
-        check!(OnMariaDb, MySqlConnection, mariadb().await?);
+        check!(OnPostgres, PgConnection, postgres);
+        check!(OnMariaDb, MySqlConnection, mariadb);
         Ok(())
     })
     .await?

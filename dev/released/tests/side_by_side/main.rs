@@ -37,7 +37,6 @@ mod slow_commits;
 mod stored;
 mod support;
 mod ttl;
-#[cfg(feature = "all-releases")]
 mod until_commit;
 mod versions;
 
