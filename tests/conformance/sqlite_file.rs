@@ -174,14 +174,16 @@ async fn expect_a_closed_file(work: impl AsyncFn(&Data) -> Outcome<Duration>) ->
     let mut checked = 0;
     for _ in 0..5 {
         let data = Data::create()?;
-        // A slow round proves nothing, because `close` may have given up.
-        if soon("a round", work(&data)).await? < CLOSE_TIMEOUT {
-            assert!(!data.is_lock_file_open());
+        let took = soon("a round", work(&data)).await?;
+        if data.is_lock_file_open() {
+            // Only a slow call may have given up.
+            assert!(took >= CLOSE_TIMEOUT, "the lock file is open after {took:?}");
+        } else {
             fs::remove_file(data.locks())?;
             checked += 1;
         }
     }
-    assert!(checked > 0, "closing the file has timed out in every round");
+    assert!(checked > 0, "the lock file stayed open in every round");
     Ok(())
 }
 

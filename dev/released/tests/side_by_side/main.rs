@@ -9,7 +9,7 @@
 //! `ttl` cover what the later releases added.
 //!
 //! The tests of stored formats always run with every release. The other tests run with the last two
-//! releases, unless the feature `all-releases` is enabled.
+//! releases, unless the feature `all-releases` is enabled. `until_commit` always runs with 16f22fa.
 
 #![cfg_attr(not(feature = "all-releases"), allow(dead_code, reason = "some helpers serve older releases"))]
 // The released attributes cause this warning if the value of `crate` comes from another macro.

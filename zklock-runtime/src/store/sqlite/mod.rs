@@ -129,7 +129,7 @@ impl Server for Sqlite {
             if !has_wal {
                 return Err(Error::config(format!(
                     "{location} is on a file system that does not support SQLite's WAL mode, such as a network \
-                 share; put the database on a local disk"
+                     share; put the database on a local disk"
                 )));
             }
             let trigger = "SELECT count(*) FROM sqlite_master WHERE name = 'zklock_session_ends'";
@@ -137,7 +137,7 @@ impl Server for Sqlite {
                 return Err(missing(&location));
             }
             let objects = "SELECT count(*) FROM sqlite_master WHERE name IN \
-                       ('zklock_server', 'zklock_session', 'zklock_line', 'zklock_permits', 'zklock_session_ends')";
+                           ('zklock_server', 'zklock_session', 'zklock_line', 'zklock_permits', 'zklock_session_ends')";
             if self.migrate && connection.count(objects).await.map_err(failed)? < 5 {
                 connection.create(TABLES).await.map_err(failed)?;
             }
