@@ -29,3 +29,35 @@ async fn only_the_conflicts_of_a_library_are_retryable() {
         }
     }
 }
+
+#[derive(Debug, thiserror::Error)]
+enum AppError {
+    #[error(transparent)]
+    Database(#[from] diesel::result::Error),
+    #[error("{0}")]
+    Refused(String),
+}
+
+#[tokio::test]
+async fn a_conflict_of_diesel_is_found_behind_a_transparent_wrapper() {
+    use diesel_async::{AsyncConnection as _, AsyncPgConnection, SimpleAsyncConnection as _};
+
+    let world = World::unused(Store::Postgres, Library::Sqlx).await;
+    let mut connection = AsyncPgConnection::establish(&world.url).await.unwrap();
+    for (code, message, expected) in [
+        ("40001", "konnte Zugriff nicht serialisieren", true),
+        ("40P01", "deadlock detected", true),
+        ("55P03", "could not obtain lock on row in relation \"orders\"", true),
+        ("23505", "deadlock detected", false),
+        ("42501", "permission denied for table orders", false),
+    ] {
+        let fail = format!("DO $$ BEGIN RAISE SQLSTATE '{code}' USING MESSAGE = '{message}'; END $$");
+        let error = AppError::from(connection.batch_execute(&fail).await.unwrap_err());
+        assert_eq!(is_retryable(&error), expected, "{error:?}");
+        // A customer's text must not turn an error of the application into a conflict.
+        for text in [message.to_owned(), format!("{error:?}")] {
+            assert!(!is_retryable(&AppError::Refused(text)));
+        }
+        assert_eq!(is_retryable(&*anyhow::Error::from(error).context("while paying")), expected);
+    }
+}

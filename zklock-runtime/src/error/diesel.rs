@@ -25,6 +25,18 @@ pub(crate) fn sqlstate(error: &Error) -> Option<String> {
     infer(*kind, reply.message()).map(str::to_owned)
 }
 
+/// Does the same for an error of diesel behind a wrapper that hides its type, such as thiserror's `transparent`.
+///
+/// diesel's error has no source, so only the wrapper's text can reveal it. The `Debug` output must contain
+/// diesel's variant around the whole message. A customer's text cannot imitate that from inside a message.
+pub(super) fn hidden_sqlstate(wrapper: &dyn std::error::Error) -> Option<&'static str> {
+    let (message, debug) = (wrapper.to_string(), format!("{wrapper:?}"));
+    let kinds = [DatabaseErrorKind::SerializationFailure, DatabaseErrorKind::Unknown];
+    let kind =
+        kinds.into_iter().find(|kind| debug.contains(&format!("DatabaseError({kind:?}, {message:?})")))?;
+    infer(kind, &message)
+}
+
 /// diesel-async 0.9 drops the code of an error, and keeps only its kind and its message.
 fn infer(kind: DatabaseErrorKind, message: &str) -> Option<&'static str> {
     match kind {

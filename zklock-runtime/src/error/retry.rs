@@ -12,6 +12,10 @@ use super::Error;
 /// transaction: a serialization failure, a deadlock, or a row or file that stayed locked. No other
 /// error is retryable, not even a broken connection, whose last statement may have taken effect.
 ///
+/// Prefer the attribute's option `retry`, which also knows what the body has committed. In a loop of your own,
+/// repeat exactly one transaction, and stop at an error that [may have committed](Error::may_have_committed),
+/// because the error of a later attempt would hide that outcome.
+///
 /// Retry the outermost transaction. Once a nested call has committed a transaction of its own, as with
 /// `requires_new`, zklock's errors from the rest of the outer call are therefore not retryable. For the
 /// body's own errors, the answer assumes that all of its writes were rolled back. That is not true for
@@ -48,6 +52,10 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
     #[cfg(feature = "diesel-async-0_9")]
     if let Some(code) = error.downcast_ref().and_then(super::diesel::sqlstate) {
         return is_postgres_conflict(&code);
+    }
+    #[cfg(feature = "diesel-async-0_9")]
+    if source.is_none() {
+        return super::diesel::hidden_sqlstate(error).is_some_and(is_postgres_conflict);
     }
     source.is_some_and(is_retryable)
 }
