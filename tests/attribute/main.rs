@@ -13,5 +13,7 @@ mod lists_and_keys;
 mod options;
 mod order;
 mod recorder;
+#[forbid(unused_imports)]
+mod retry;
 mod shapes;
 mod sqlite;

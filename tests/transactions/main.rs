@@ -12,6 +12,7 @@ mod nested;
 #[path = "cases/postgres.rs"]
 mod postgres;
 mod restart;
+mod retry_loop;
 mod route_changes;
 #[path = "cases/sqlite.rs"]
 mod sqlite;

@@ -16,11 +16,12 @@ use crate::{
     kind::KindArg,
     once::OnceArgs,
     path::PathArg,
+    retry::RetryArgs,
     until_commit::UntilCommit,
     values::{Limit, equals, flag, function, limit, string, timeout, ungrouped, value},
 };
 
-const OPTIONS: [&str; 18] = [
+const OPTIONS: [&str; 20] = [
     "path",
     "fair",
     "read",
@@ -31,6 +32,8 @@ const OPTIONS: [&str; 18] = [
     "wait",
     "at_least",
     "transactional",
+    "retry",
+    "retry_if",
     "until_commit",
     "once",
     "same",
@@ -55,6 +58,7 @@ pub(crate) struct Args {
     pub(crate) wait: Limit,
     pub(crate) at_least: Option<AtLeast>,
     pub(crate) transactional: Option<Transactional>,
+    pub(crate) retry: RetryArgs,
     pub(crate) until_commit: Option<UntilCommit>,
     pub(crate) once: OnceArgs,
     pub(crate) locks: Option<Expr>,
@@ -108,6 +112,7 @@ impl Args {
             "wait" => self.wait = limit(key, input)?,
             "at_least" => self.at_least = Some(AtLeast::parse(key, input)?),
             "transactional" => self.transactional.insert(Transactional::new(key)).parse(input, errors)?,
+            "retry" | "retry_if" => self.retry.option(key, input)?,
             "until_commit" => self.until_commit = Some(UntilCommit::parse(key, input)?),
             "once" | "same" | "keep" | "name" => self.once.option(key, input)?,
             "locks" => self.locks = Some(value(key, input, "the `Locks` to use, such as `self.locks`")?),
@@ -189,6 +194,11 @@ impl Transactional {
             "unfenced" => self.unfenced = flag(key, input)?,
             "requires_new" => self.requires_new = flag(key, input)?.then(|| key.clone()),
             "commit_if" => self.commit_if = Some(function(key, input)?),
+            "retry" | "retry_if" => {
+                let message =
+                    format!("`{key}` is not an option of `transactional`; write `{key} = .., transactional`");
+                return Err(syn::Error::new(key.span(), message));
+            }
             unknown => {
                 let message = format!(
                     "unknown option `{unknown}` of `transactional`{}",

@@ -76,6 +76,19 @@ fn once() {
 }
 
 #[test]
+fn retry() {
+    golden(
+        "retry",
+        &quote!(path = "/orders/{id}", locks = self.locks, retry = 3, transactional),
+        &quote! {
+            async fn pay(&mut self, id: u64, note: String, #[tx] tx: &mut PgConnection) -> Result<(), AppError> {
+                self.charge(note, tx).await
+            }
+        },
+    );
+}
+
+#[test]
 fn several() {
     golden(
         "several",

@@ -2,7 +2,7 @@
 //!
 //! The macro works in three steps:
 //!
-//! 1. **Parse.** `args` parses the options, with help from `path`, `values`, `duration`, `kind` and `once`.
+//! 1. **Parse.** `args` parses the options, with help from `path`, `values`, `duration`, `kind`, `once` and `retry`.
 //!    `function` parses the signature and leaves the body as tokens. `injected` removes the `#[tx]`
 //!    and `#[guard]` parameters from the signature. `java` explains what replaces Java's options.
 //! 2. **Plan.** `plan` checks the options against each other and against the function. It uses
@@ -31,6 +31,7 @@ mod manual;
 mod once;
 mod path;
 mod plan;
+mod retry;
 mod template;
 mod unmarked;
 mod until_commit;
@@ -76,6 +77,7 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// | `wait`, `timeout` | Limit the wait for the lock, and the time for which it is held. |
 /// | `at_least` | Keeps the lock taken for a minimum time, even after the function has returned. |
 /// | `transactional` | Runs the body in a transaction, which the `#[tx]` parameter receives. |
+/// | `retry`, `retry_if` | Repeat a `transactional` call after a conflict, if that is safe. |
 /// | `once`, `same`, `keep`, `name` | Commit the body at most once per idempotency key. |
 /// | `read`, `write`, `permits`, `fair`, `ttl` | Select the kind of lock. |
 /// | `locks`, `on_error`, `crate` | Select the `Locks`, convert errors, and name the zklock crate. |

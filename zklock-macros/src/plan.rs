@@ -14,6 +14,7 @@ use crate::{
     kind::KindArg,
     once::Once,
     path::{PathArg, Repeat},
+    retry::Retry,
     template::Template,
     unmarked,
     until_commit::UntilCommit,
@@ -35,6 +36,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) on_error: Option<ExprPath>,
     pub(crate) guard: Option<&'a Param>,
     pub(crate) transaction: Option<Transaction<'a>>,
+    pub(crate) retry: Option<Retry>,
     pub(crate) until_commit: Option<UntilCommit>,
     pub(crate) once: Option<Once>,
     pub(crate) shape: Shape,
@@ -131,6 +133,7 @@ impl<'a> Plan<'a> {
             wait,
             at_least,
             transactional,
+            retry,
             mut until_commit,
             once,
             locks,
@@ -158,39 +161,11 @@ impl<'a> Plan<'a> {
             kind.check(fair, fenced.map(|transactional| transactional.span), errors);
         }
         let shape = shape(function, on_error.is_some(), errors);
-        if let Some(transactional) = transactional.as_ref()
-            && !cfg!(any(test, feature = "transactional"))
-        {
-            errors.on(
-                transactional.span,
-                "`transactional` needs a database driver; enable the `postgres`, `mysql` or \
-                 `sqlite` feature of zklock",
-            );
-        }
-        let transaction = match (transactional, &injected.tx) {
-            (Some(transactional), Some(param)) => transaction(transactional, param, &function.sig, errors),
-            (Some(transactional), None) => {
-                errors.on(
-                    transactional.span,
-                    "`transactional` needs a parameter that receives the transaction; add \
-                     `#[tx] tx: &mut PgConnection` with your database's connection type \
-                     (callers do not pass it)",
-                );
-                None
-            }
-            (None, Some(param)) => {
-                errors.at(
-                    &param.marker,
-                    "`#[tx]` needs the `transactional` option; write `#[zk_lock(.., \
-                     transactional)]`",
-                );
-                None
-            }
-            (None, None) => None,
-        };
+        let transaction = plan_transaction(transactional, injected, &function.sig, errors);
         if let Some(until_commit) = &until_commit {
             until_commit.check(transaction.as_ref(), errors);
         }
+        let retry = retry.plan(has_transaction, transaction.as_ref(), until_commit.as_ref(), errors);
         let mut warnings = Vec::new();
         if let Some(path) = &mut path {
             path.take_warnings(&mut warnings);
@@ -214,6 +189,7 @@ impl<'a> Plan<'a> {
             on_error,
             guard: injected.guard.as_ref(),
             transaction,
+            retry,
             until_commit,
             once,
             shape: shape?,
@@ -333,6 +309,45 @@ fn shape(function: &Function, has_on_error: bool, errors: &mut Errors) -> Option
             );
             None
         }
+    }
+}
+
+/// Checks that the option `transactional` and the `#[tx]` parameter appear together.
+fn plan_transaction<'a>(
+    transactional: Option<Transactional>,
+    injected: &'a Injected,
+    sig: &Signature,
+    errors: &mut Errors,
+) -> Option<Transaction<'a>> {
+    if let Some(transactional) = transactional.as_ref()
+        && !cfg!(any(test, feature = "transactional"))
+    {
+        errors.on(
+            transactional.span,
+            "`transactional` needs a database driver; enable the `postgres`, `mysql` or \
+             `sqlite` feature of zklock",
+        );
+    }
+    match (transactional, &injected.tx) {
+        (Some(transactional), Some(param)) => transaction(transactional, param, sig, errors),
+        (Some(transactional), None) => {
+            errors.on(
+                transactional.span,
+                "`transactional` needs a parameter that receives the transaction; add \
+                 `#[tx] tx: &mut PgConnection` with your database's connection type \
+                 (callers do not pass it)",
+            );
+            None
+        }
+        (None, Some(param)) => {
+            errors.at(
+                &param.marker,
+                "`#[tx]` needs the `transactional` option; write `#[zk_lock(.., \
+                 transactional)]`",
+            );
+            None
+        }
+        (None, None) => None,
     }
 }
 

@@ -4,10 +4,14 @@ use zklock_fixtures::{Outcome, Problem, empty::mariadb as database};
 use self::site::{Site, paths};
 
 mod after_commit;
+mod bank;
 mod forms;
 mod idle_limit;
 mod inner_arguments;
 mod long_lists;
+mod retry;
+mod retry_lost_replies;
+mod retry_nested;
 mod retrying;
 mod round_trips;
 mod routes;

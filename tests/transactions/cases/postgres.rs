@@ -3,10 +3,14 @@ use zklock_fixtures::empty::postgres as database;
 use zklock_testkit::{Proxy, Request};
 
 mod after_commit;
+mod bank;
 mod forms;
 mod idle_limit;
 mod inner_arguments;
 mod long_lists;
+mod retry;
+mod retry_lost_replies;
+mod retry_nested;
 mod retrying;
 mod round_trips;
 mod routes;

@@ -2,9 +2,11 @@ use zklock::sqlx;
 use zklock_fixtures::empty::sqlite as database;
 
 mod after_commit;
+mod bank;
 mod forms;
 mod inner_arguments;
 mod long_lists;
+mod retry;
 mod retrying;
 mod sharing;
 mod site;

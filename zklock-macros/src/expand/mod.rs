@@ -3,20 +3,23 @@
 //! This module generates the outline of a call: acquire the lock, run the user's body, release the
 //! lock and convert errors. `options` generates the path, the idempotency key and the time limits.
 //! `transaction` generates the steps from BEGIN to COMMIT, and `arguments` the handling of a
-//! transaction that the caller passes in. The files in `golden/` show the output.
+//! transaction that the caller passes in. `retry` puts a loop around the call, and `copies` gives each
+//! of its attempts the arguments. The files in `golden/` show the output.
 //!
 //! The generated code uses hygienic names, so it cannot collide with the user's code. Calls that
 //! can cause a type error get the span of the user's tokens, so the error points at its cause.
 
 mod arguments;
+mod copies;
 mod options;
+mod retry;
 mod transaction;
 mod until_commit;
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::{
-    Token, Type, TypeInfer,
+    Signature, Token, Type, TypeInfer,
     ext::IdentExt,
     spanned::Spanned,
     token::Brace,
@@ -55,7 +58,8 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> Token
         None => {}
     }
     let name = function.sig.ident.unraw().to_string();
-    let expansion = Expansion { plan, name, candidates, rt: runtime(plan.krate.as_ref()) };
+    let expansion =
+        Expansion { plan, sig: &function.sig, name, candidates, rt: runtime(plan.krate.as_ref()) };
     let body = match &plan.shape {
         Shape::Async { .. } => expansion.locked(body.brace, &body.tokens),
         Shape::Boxed(boxed) => {
@@ -85,6 +89,7 @@ pub(crate) fn without_lock(
 
 struct Expansion<'a> {
     plan: &'a Plan<'a>,
+    sig: &'a Signature,
     /// The name of the annotated function, without an `r#` prefix.
     name: String,
     /// The parameters that may lead to a database connection with an open transaction.
@@ -159,17 +164,16 @@ impl Expansion<'_> {
         };
         let (bind_spec, spec) = self.spec();
         let arguments = quote!(#spec, #given_locks, #path_of);
-        let (bind_outer, enter) =
-            self.enter_joining(&arguments).unwrap_or_else(|| (TokenStream::new(), self.enter(&arguments)));
-        let bind_via = plan.transaction.as_ref().map(|transaction| self.bind_via(transaction, &given_locks));
-        let mutable = plan.transaction.as_ref().map(|_| quote!(mut));
-        let replay_if_busy = self.replay_if_busy(&given_locks);
-        let (bind_refusal, enter) = if replay_if_busy.is_some() {
-            let refusal = local("refusal");
-            let bind = quote!(let mut #refusal = <#rt::Refusal as #rt::core::default::Default>::default(););
-            (bind, quote!(#refusal.defer(#enter)))
+        let attempts = if let (Some(retry), Some(transaction)) = (&plan.retry, &plan.transaction) {
+            self.retrying(retry, transaction, &arguments, &held)
         } else {
-            (TokenStream::new(), enter)
+            let (bind_outer, enter) = self
+                .enter_joining(&arguments)
+                .unwrap_or_else(|| (TokenStream::new(), self.enter(&arguments)));
+            let bind = |transaction| (self.bind_kind(), self.bind_via(transaction, &given_locks));
+            let (bind_kind, bind_via) = plan.transaction.as_ref().map(bind).unzip();
+            let attempt = self.attempt(enter, &given_locks, &held);
+            quote!(#bind_kind #bind_via #bind_outer #attempt)
         };
         quote! {
             #warnings
@@ -179,8 +183,30 @@ impl Expansion<'_> {
             #bind_locks
             #bind_spec
             #bind_period
-            #bind_via
-            #bind_outer
+            #attempts
+            match #out {
+                #ok(#out) => #out,
+                #err(#error) => return #fail,
+            }
+        }
+    }
+
+    /// Generates the statements that await `enter`, run `held` under the lock, and bind the result to `out`.
+    /// `locks` is the optional `Locks`.
+    fn attempt(&self, enter: TokenStream, locks: &TokenStream, held: &TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        let [call, error, out] = ["call", "error", "out"].map(local);
+        let (ok, err) = (quote!(#rt::core::result::Result::Ok), quote!(#rt::core::result::Result::Err));
+        let mutable = plan.transaction.as_ref().map(|_| quote!(mut));
+        let replay_if_busy = self.replay_if_busy(locks);
+        let (bind_refusal, enter) = if replay_if_busy.is_some() {
+            let refusal = local("refusal");
+            let bind = quote!(let mut #refusal = <#rt::Refusal as #rt::core::default::Default>::default(););
+            (bind, quote!(#refusal.defer(#enter)))
+        } else {
+            (TokenStream::new(), enter)
+        };
+        quote! {
             #bind_refusal
             let #out = match #enter.await {
                 #ok(#mutable #call) => {
@@ -189,10 +215,6 @@ impl Expansion<'_> {
                 #replay_if_busy
                 #err(#error) => #err(#error),
             };
-            match #out {
-                #ok(#out) => #out,
-                #err(#error) => return #fail,
-            }
         }
     }
 

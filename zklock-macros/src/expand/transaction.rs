@@ -49,10 +49,18 @@ impl Expansion<'_> {
             Some(span) => respan(&begin, span),
             None => on_type(begin),
         };
-        let open = on_type(quote!(#rt::open::<#connection>(&mut #tx).await));
         let close = on_type(quote!(#rt::close::<#connection, _>(&#call, #slot, #out, #commits).await));
         let bind_tx = bind(param, &on_type(quote!(#rt::param::<#connection>(#lent))));
-        let body = self.body(brace, &quote!(#bind_tx #binds), body);
+        let binds = quote!(#bind_tx #binds);
+        let (open, body) = if self.plan.retry.is_some() {
+            let (attempts, (copies, body)) =
+                (local("attempts"), self.copy_arguments(&transaction.source, body));
+            let body = self.body(brace, &binds, &body);
+            (quote!(#attempts.open::<#connection>(&#call, &mut #tx).await), quote!({ #copies #body }))
+        } else {
+            (quote!(#rt::open::<#connection>(&mut #tx).await), self.body(brace, &binds, body))
+        };
+        let open = on_type(open);
         let run = quote! {
             match #open {
                 #ok(mut #slot) => {
@@ -110,16 +118,22 @@ impl Expansion<'_> {
         }
     }
 
-    /// Generates the statements that ask the runtime how to acquire the lock. `locks` is the optional
-    /// `Locks`.
-    pub(super) fn bind_via(&self, transaction: &Transaction<'_>, locks: &TokenStream) -> TokenStream {
-        let Self { plan, rt, .. } = self;
-        let [kind, via, once] = ["kind", "via", "once"].map(local);
+    /// Generates the statement that evaluates the kind of the lock.
+    pub(super) fn bind_kind(&self) -> TokenStream {
+        let (Self { plan, rt, .. }, kind) = (self, local("kind"));
         let given_kind = match &plan.kind {
             Some(kind) => kind.expand(rt),
             None if plan.fair => quote!(#rt::Kind::Fair),
             None => quote!(#rt::Kind::Unfair),
         };
+        quote!(let #kind = #given_kind;)
+    }
+
+    /// Generates the statements that ask the runtime how to acquire the lock. `locks` is the optional
+    /// `Locks`.
+    pub(super) fn bind_via(&self, transaction: &Transaction<'_>, locks: &TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        let [kind, via, once] = ["kind", "via", "once"].map(local);
         let once = if plan.once.is_some() {
             quote!(#once.as_ref().ok())
         } else {
@@ -139,7 +153,7 @@ impl Expansion<'_> {
         let own_locks = local("own_locks");
         let bind_own_locks = (plan.once.is_some() && transaction.source.joins())
             .then(|| quote!(let #own_locks = #rt::own_locks(#locks);));
-        quote!(let #kind = #given_kind; let #via = #chosen; #bind_own_locks)
+        quote!(let #via = #chosen; #bind_own_locks)
     }
 
     /// Generates the statements and the call that acquire the lock, if the transaction to join can be

@@ -9,7 +9,8 @@
 //! `transactional` and `until_commit` add the steps of a call that has a transaction. Both follow the
 //! choices of `route`, and wait for their fence rows in `admission`. `granted` has the state that the steps
 //! pass on. `joining` acquires the lock of a call that is given an open transaction, `closure` runs the
-//! steps around a closure, and `sea_orm` wraps the transaction for a body that uses SeaORM.
+//! steps around a closure, and `sea_orm` wraps the transaction for a body that uses SeaORM. `retry` decides
+//! whether a failed `transactional` call takes all these steps again.
 //!
 //! `chain` connects the steps. That module records which locks and transactions the running future is
 //! nested in, and imports none of the steps. `docs/internals/architecture.md` has the order of all parts.
@@ -25,6 +26,8 @@ pub(crate) mod install;
 #[cfg(feature = "sqlx")]
 pub(crate) mod joining;
 pub(crate) mod nested_wait;
+#[cfg(feature = "sqlx")]
+pub(crate) mod retry;
 #[cfg(feature = "sqlx")]
 pub(crate) mod route;
 pub(crate) mod run_body;

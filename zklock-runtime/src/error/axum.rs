@@ -90,7 +90,7 @@ impl Error {
             Self::KeyReused { .. } => "The idempotency key was already used for a different request.",
             _ if self.is_invalid_list() => "A list in the request is empty or too long.",
             _ if self.is_invalid_identifier() => "An identifier in the request is not valid.",
-            _ => match (self.may_client_retry(), self.may_have_committed() || self.follows_commit()) {
+            _ => match (self.may_client_retry(), self.may_have_committed()) {
                 (true, false) => "The request could not be completed. It is safe to send it again.",
                 (true, true) => {
                     "The request may have taken effect. It is safe to send it again with the same idempotency key."

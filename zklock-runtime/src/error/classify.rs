@@ -128,8 +128,29 @@ impl Error {
         self
     }
 
-    /// Returns `true` if the failed call may have committed writes.
-    pub(crate) fn may_have_committed(&self) -> bool {
+    /// Returns `true` if the failed call may have committed some or all of its writes. Do not tell a
+    /// customer that a payment has failed in that case, but that its result is not known yet.
+    ///
+    /// This is independent of [`is_retryable`](Self::is_retryable). With `once`, a call whose COMMIT got no
+    /// reply may have committed, and is still safe to repeat with the same key.
+    ///
+    /// For the error of a nested call, the result also covers the separate transactions that an enclosing
+    /// `transactional` call has committed so far, as with `requires_new`. It does not cover earlier calls, such
+    /// as the finished steps of a function without a transaction.
+    ///
+    /// ```
+    /// # use zklock_runtime as zklock;
+    /// fn status(error: &zklock::Error) -> &'static str {
+    ///     if error.may_have_committed() { "pending" } else { "failed" }
+    /// }
+    /// assert_eq!(status(&zklock::Error::Closed), "failed");
+    /// ```
+    pub fn may_have_committed(&self) -> bool {
+        self.has_unknown_outcome() || self.follows_commit()
+    }
+
+    /// Does the same as [`may_have_committed`](Self::may_have_committed), but ignores the enclosing calls.
+    pub(crate) fn has_unknown_outcome(&self) -> bool {
         match self {
             Self::Overrun { rolled_back, .. }
             | Self::Lost { rolled_back, .. }

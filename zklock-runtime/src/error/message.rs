@@ -151,7 +151,7 @@ impl Error {
 impl Error {
     /// Returns the advice on retrying a call whose body has run. It follows `is_retryable`.
     fn advice(&self) -> &'static str {
-        match (self.is_retryable(), self.may_have_committed()) {
+        match (self.is_retryable(), self.has_unknown_outcome()) {
             (true, false) if matches!(self, Self::NotCommitted { source, .. } if source.is_idempotent) => {
                 "it is safe to retry the call with the same idempotency key"
             }

@@ -21,6 +21,8 @@ mod handed;
 #[cfg(feature = "sqlx")]
 mod once;
 #[cfg(feature = "sqlx")]
+pub mod retry;
+#[cfg(feature = "sqlx")]
 mod transaction;
 #[cfg(feature = "sqlx")]
 pub mod until_commit;

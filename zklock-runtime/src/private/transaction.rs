@@ -63,7 +63,7 @@ pub fn enter_transaction(
 /// The locks that a call wants. It borrows nothing, because the expressions for `locks` and `pool` may
 /// borrow the same argument.
 #[derive(Debug)]
-pub struct Request(Result<LockRequest, Error>);
+pub struct Request(pub(super) Result<LockRequest, Error>);
 
 /// Builds the argument of [`enter_joining`].
 pub fn request(

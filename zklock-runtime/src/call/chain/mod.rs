@@ -14,6 +14,7 @@
 //! - `open_transaction` has the transaction that a call has begun, and `borrowers` the nested calls that
 //!   use it without a savepoint.
 //! - `inner_commits` records that a nested call may have committed a transaction of its own.
+//! - `rollback` records whether the writes of a failed body were undone.
 //! - `work_list` has the work that must start after the commit.
 
 #[cfg(feature = "sqlx")]
@@ -22,6 +23,8 @@ mod holds;
 mod inner_commits;
 mod open_transaction;
 mod polling;
+#[cfg(feature = "sqlx")]
+mod rollback;
 #[cfg(feature = "sqlx")]
 pub(crate) mod work_list;
 
@@ -34,13 +37,15 @@ use std::{
 };
 
 #[cfg(feature = "sqlx")]
-use self::work_list::WorkList;
+pub(crate) use self::rollback::Rollback;
 pub(crate) use self::{
     holds::Chain,
     inner_commits::note_inner_commits,
     open_transaction::OpenTransaction,
     polling::{Entered, current, scoped_locks},
 };
+#[cfg(feature = "sqlx")]
+use self::{rollback::RollbackCell, work_list::WorkList};
 #[cfg(feature = "sqlx")]
 use super::transaction_turn::TransactionTurn;
 use crate::{handle::locks::Locks, hold::Hold, sync::Mutex};
@@ -82,6 +87,8 @@ struct Body {
     /// Set if the call has `until_commit = false`, so that no outer transaction keeps its lock.
     #[cfg(feature = "sqlx")]
     releases_on_return: AtomicBool,
+    #[cfg(feature = "sqlx")]
+    rollback: RollbackCell,
     /// Makes concurrent `until_commit` calls wait for this call, if they all use one transaction
     /// through shared references.
     #[cfg(feature = "sqlx")]
@@ -189,6 +196,8 @@ impl Body {
             is_transactional: AtomicBool::new(false),
             #[cfg(feature = "sqlx")]
             releases_on_return: AtomicBool::new(false),
+            #[cfg(feature = "sqlx")]
+            rollback: RollbackCell::default(),
             #[cfg(feature = "sqlx")]
             turn: Mutex::new(None),
             transaction: Mutex::new(None),

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use super::{after_commit, once::set_replayed, step::Step, verdict::End};
 use crate::{
     boxed::boxed,
-    call::{chain::OpenTransaction, granted::Call, snapshot::snapshot_check},
+    call::{
+        chain::{OpenTransaction, Rollback},
+        granted::Call,
+        snapshot::snapshot_check,
+    },
     error::{Cause, Error},
     handle::guard::Guard,
     hold::Certainty,
@@ -76,6 +80,12 @@ async fn roll_back<DB: Database>(
     {
         open.inside.undone();
     }
+    let has_conflicted = conflict.is_some_and(Conflict::is_confirmed);
+    call.frame.set_rollback(if is_undone || has_conflicted {
+        Rollback::Certain
+    } else {
+        Rollback::Unconfirmed
+    });
     let error = match (value, status) {
         // Callers expect an error of zklock for a stale snapshot, even if the server has noticed it first.
         (Ok(()), Ok(())) if is_stale && conflict == Some(Conflict::RowChanged) => {
@@ -84,7 +94,7 @@ async fn roll_back<DB: Database>(
             return failed(call, error, false);
         }
         (Ok(()), Ok(())) => {
-            observe_rollback(&call, end, is_undone, conflict.is_some_and(Conflict::is_confirmed));
+            observe_rollback(&call, end, is_undone, has_conflicted);
             return Step::Done;
         }
         // Report the lost lock instead of the body's error, which may only be a symptom of the loss.

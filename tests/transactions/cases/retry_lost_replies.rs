@@ -1,0 +1,157 @@
+//! The option `retry` after a COMMIT without a reply. zklock cannot look up the outcome of an `unfenced`
+//! call, so such a call gives an unknown outcome although its database stays reachable.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use zklock::{
+    Error,
+    sqlx::{self, Pool},
+    zk_lock,
+};
+use zklock_testkit::{Proxy, Request};
+
+use super::{
+    Connection, Database,
+    bank::{Bank, STORES, Store, kind},
+};
+
+/// What happens in one run of a body, after it has written its charge.
+#[derive(Clone, Copy)]
+enum Fault {
+    /// The database commits, and its reply is lost.
+    LostReply,
+    /// The same happens, and the database then stays unreachable.
+    LostReplyAndOutage,
+    /// The COMMIT does not reach the database.
+    LostRequest,
+    Declined,
+    CommittedByBody,
+}
+
+/// A bank whose transactions pass through a proxy.
+struct Remote {
+    bank: Bank,
+    proxy: Proxy,
+    pool: Pool<Database>,
+    /// Each body changes this, which must not give the next attempt another idempotency key.
+    key: u32,
+}
+
+impl Remote {
+    async fn open(store: Store) -> Result<Self> {
+        let bank = Bank::open(store).await?;
+        let proxy = Proxy::start(&bank.url).await?;
+        let pool = Pool::connect(&proxy.url(&bank.url)).await?;
+        Ok(Self { bank, proxy, pool, key: 0 })
+    }
+
+    async fn body(&mut self, faults: &[Fault], tx: &mut Connection) -> Result<u32> {
+        self.key += 1;
+        let run = self.bank.charge(tx).await?;
+        match faults.get(run as usize - 1) {
+            Some(Fault::LostReply) => drop(self.proxy.swallow_reply(Request::Commit, 1)),
+            Some(Fault::LostReplyAndOutage) => {
+                drop(self.proxy.swallow_reply(Request::Commit, 1));
+                self.proxy.refuse();
+                // This call marks the pool as closed, so the next attempt fails without waiting.
+                drop(self.pool.close());
+            }
+            Some(Fault::LostRequest) => drop(self.proxy.drop_request(Request::Commit, 1)),
+            Some(Fault::Declined) => bail!("insufficient funds"),
+            Some(Fault::CommittedByBody) => {
+                sqlx::raw_sql("COMMIT").execute(tx).await?;
+                bail!("too late");
+            }
+            None => {}
+        }
+        Ok(run)
+    }
+
+    #[zk_lock(path = "/orders/1", locks = self.bank.locks, retry = 3, transactional(pool = self.pool))]
+    async fn fenced(&mut self, faults: &[Fault], #[tx] tx: &mut Connection) -> Result<u32> {
+        self.body(faults, tx).await
+    }
+
+    #[zk_lock(path = "/orders/1", locks = self.bank.locks, once, retry = 3, transactional(pool = self.pool))]
+    async fn fenced_once(&mut self, faults: &[Fault], #[tx] tx: &mut Connection) -> Result<u32> {
+        self.body(faults, tx).await
+    }
+
+    #[zk_lock(path = "/orders/1", locks = self.bank.locks, retry = 3, transactional(pool = self.pool, unfenced))]
+    async fn unfenced(&mut self, faults: &[Fault], #[tx] tx: &mut Connection) -> Result<u32> {
+        self.body(faults, tx).await
+    }
+
+    #[zk_lock(
+        path = "/orders/1", locks = self.bank.locks, once = "{self.key}", keep = keep, retry = 3,
+        transactional(pool = self.pool, unfenced)
+    )]
+    async fn unfenced_once(
+        &mut self,
+        keep: Option<Duration>,
+        faults: &[Fault],
+        #[tx] tx: &mut Connection,
+    ) -> Result<u32> {
+        self.body(faults, tx).await
+    }
+}
+
+#[tokio::test]
+async fn g12_a_commit_without_a_reply_is_repeated_only_if_it_has_failed() -> Result<()> {
+    for store in STORES {
+        let mut remote = Remote::open(store).await?;
+        for (fault, runs, first_charges) in [(Fault::LostReply, 1, 1), (Fault::LostRequest, 2, 0)] {
+            match (remote.fenced(&[fault]).await, remote.bank.runs_and_charges().await?) {
+                (Ok(_), counts) => assert_eq!(counts, (runs, 1), "{store:?}"),
+                // On a slow machine, the lookup of the outcome can time out.
+                (Err(error), counts) => {
+                    assert_eq!((kind(&error), counts), ("commit unknown", (1, first_charges)))
+                }
+            }
+            assert_eq!(kind(&remote.unfenced(&[fault]).await.unwrap_err()), "commit unknown");
+            assert_eq!(remote.bank.runs_and_charges().await?, (1, first_charges), "{store:?}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_once_settles_an_unknown_outcome() -> Result<()> {
+    for store in STORES {
+        let mut remote = Remote::open(store).await?;
+        for (fault, runs) in [(Fault::LostReply, 1), (Fault::LostRequest, 2)] {
+            assert_eq!(remote.unfenced_once(None, &[fault]).await?, runs);
+            assert_eq!(remote.bank.runs_and_charges().await?, (runs, 1), "{store:?}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_later_failure_does_not_hide_an_unknown_outcome() -> Result<()> {
+    for store in STORES {
+        let mut remote = Remote::open(store).await?;
+        for (second, is_retryable, charges) in
+            [(Fault::Declined, true, 0), (Fault::CommittedByBody, false, 1)]
+        {
+            let error: Error =
+                remote.unfenced_once(None, &[Fault::LostRequest, second]).await.unwrap_err().downcast()?;
+            assert!(error.may_have_committed() && error.is_retryable() == is_retryable, "{error}");
+            assert_eq!(remote.bank.runs_and_charges().await?, (2, charges), "{store:?}");
+        }
+        let error: Error = remote.fenced_once(&[Fault::LostReplyAndOutage]).await.unwrap_err().downcast()?;
+        assert!(error.may_have_committed() && error.kind() == "commit unknown", "{error}");
+        assert_eq!(remote.bank.runs_and_charges().await?, (1, 1), "{store:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_no_body_runs_again_once_the_record_of_an_unknown_outcome_may_have_expired() -> Result<()> {
+    let mut remote = Remote::open(Store::Database).await?;
+    let error =
+        remote.unfenced_once(Some(Duration::from_millis(1)), &[Fault::LostRequest]).await.unwrap_err();
+    assert_eq!((kind(&error), remote.bank.runs_and_charges().await?), ("commit unknown", (1, 0)));
+    Ok(())
+}

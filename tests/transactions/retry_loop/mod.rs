@@ -1,0 +1,53 @@
+//! The manual's loop for closures, under the failures that it must survive or report.
+
+mod recipe;
+
+use anyhow::Result;
+use zklock::{
+    Error,
+    sqlx::{self, PgConnection, PgPool},
+};
+use zklock_fixtures::{empty, patient};
+use zklock_testkit::{Proxy, Request};
+
+/// Fails with a serialization failure in its first six runs.
+async fn charge(tx: &mut PgConnection) -> Result<()> {
+    let charge = "INSERT INTO charges VALUES (100); \
+        DO $$ BEGIN IF nextval('runs') <= 6 THEN RAISE serialization_failure; END IF; END $$";
+    sqlx::raw_sql(charge).execute(tx).await?;
+    Ok(())
+}
+
+#[test]
+fn the_manual_shows_the_tested_loop() {
+    let (_, recipe) = include_str!("recipe.rs").split_once("of this file.\n").unwrap();
+    assert!(include_str!("../../../docs/guides/retries.md").contains(&recipe.replace("pub(crate) ", "")));
+}
+
+#[tokio::test]
+async fn the_loop_repeats_conflicts_but_no_unknown_outcome() -> Result<()> {
+    let (url, _database) = empty::postgres().await?;
+    let (pool, proxy) = (PgPool::connect(&url).await?, Proxy::start(&url).await?);
+    sqlx::raw_sql("CREATE TABLE charges (cents int); CREATE SEQUENCE runs").execute(&pool).await?;
+    let counts = "SELECT last_value, (SELECT count(*) FROM charges) FROM runs";
+    let runs_and_charges = async || sqlx::query_as::<_, (i64, i64)>(counts).fetch_one(&pool).await;
+    let remote = PgPool::connect(&proxy.url(&url)).await?;
+    let locks = patient("memory:").pool(remote).await?;
+
+    assert!(recipe::pay(&locks).await.unwrap_err().is::<sqlx::Error>());
+    assert_eq!(runs_and_charges().await?, (4, 0));
+    recipe::pay(&locks).await?;
+    assert_eq!(runs_and_charges().await?, (7, 1));
+
+    let commit = proxy.hold_reply(Request::Commit, 1);
+    let outage = async {
+        let is_committed = async || runs_and_charges().await.is_ok_and(|counts| counts.1 == 2);
+        zklock_fixtures::until("the commit", is_committed).await.unwrap();
+        proxy.refuse();
+        proxy.cut();
+    };
+    let error: Error = tokio::join!(recipe::pay(&locks), outage).0.unwrap_err().downcast()?;
+    assert!(commit.has_fired() && error.may_have_committed(), "{error}");
+    assert_eq!(runs_and_charges().await?, (8, 2));
+    Ok(())
+}

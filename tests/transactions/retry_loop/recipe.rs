@@ -1,0 +1,23 @@
+use super::charge;
+
+// The manual has the rest of this file.
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+use zklock::{Error, Locks, sqlx::PgConnection};
+
+pub(crate) async fn pay(locks: &Locks) -> anyhow::Result<()> {
+    let mut pauses = [20, 40, 80].into_iter();
+    loop {
+        let body = async |tx: &mut PgConnection| charge(tx).await;
+        let result = locks.mutex("/orders/42").transaction(body).await;
+        let (Err(error), Some(longest)) = (&result, pauses.next()) else { return result };
+        let is_final = error.chain().filter_map(|cause| cause.downcast_ref()).any(|error: &Error| {
+            error.may_have_committed() || matches!(error, Error::Busy { .. } | Error::Unavailable { .. })
+        });
+        if is_final || !zklock::is_retryable(&**error) {
+            return result;
+        }
+        // A random pause keeps the calls that failed together from meeting again.
+        tokio::time::sleep(Duration::from_millis(RandomState::new().hash_one(()) % longest)).await;
+    }
+}

@@ -1,0 +1,38 @@
+//! Records how the transaction of a failed body has ended. `retry` needs this fact, because the body's own
+//! error does not say whether its writes were undone.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::Frame;
+
+/// The result of rolling back a call's transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rollback {
+    Certain,
+    /// Some of the transaction's writes may have been committed.
+    Unconfirmed,
+}
+
+/// An `Option<Rollback>` that is small enough not to enlarge a frame. Only the call's own task uses it.
+#[derive(Default)]
+pub(super) struct RollbackCell {
+    is_set: AtomicBool,
+    is_certain: AtomicBool,
+}
+
+impl Frame {
+    pub(in crate::call) fn set_rollback(&self, rollback: Rollback) {
+        if let Some(body) = self.as_body() {
+            body.rollback.is_certain.store(rollback == Rollback::Certain, Ordering::Relaxed);
+            body.rollback.is_set.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns `None` unless the call has rolled back without trying to commit.
+    pub(in crate::call) fn rollback(&self) -> Option<Rollback> {
+        let cell = &self.as_body()?.rollback;
+        let rollback =
+            if cell.is_certain.load(Ordering::Relaxed) { Rollback::Certain } else { Rollback::Unconfirmed };
+        cell.is_set.load(Ordering::Relaxed).then_some(rollback)
+    }
+}

@@ -1,0 +1,221 @@
+//! Decides whether a `transactional` call with the option `retry` makes another attempt.
+//!
+//! Each attempt is a complete call, from the request for the lock to its release. Two rules keep G12 and
+//! G14 across the attempts:
+//!
+//! - An attempt is repeated only if it has committed nothing, or if its `once` key covers everything that it
+//!   may have committed.
+//! - An unknown outcome remains the result of the call until a later attempt succeeds.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    acquire::{LockRequest, Via},
+    chain::{Frame, Rollback},
+    granted::Call,
+};
+use crate::{
+    background::clock::Tick,
+    backoff::{Backoff, jitter},
+    error::{Cause, Error},
+    hold::Hold,
+    observe::log,
+    transaction::BoxFuture,
+};
+
+/// The upper bounds of the random pauses between the attempts.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(1280));
+
+/// If less than this is left of `wait`, the next attempt tries once instead of waiting. Such a short wait
+/// could end before the store has granted a free lock, whereas a single try waits for the store's reply.
+const SHORTEST_WAIT: Duration = Duration::from_millis(100);
+
+/// The state of a call across its attempts.
+#[derive(Debug)]
+pub(crate) struct Retry {
+    /// The request of the next attempt. Its `wait` is what the earlier attempts have left.
+    request: LockRequest,
+    /// The number of attempts that may follow the first one.
+    limit: u32,
+    /// The number of attempts that have followed the first one.
+    repeats: u32,
+    pauses: Backoff,
+    /// The time at which the current attempt asked for its lock.
+    asked: Tick,
+    /// The body of the current attempt, if it has started.
+    body: Option<Body>,
+    /// The error of the latest attempt that may have committed.
+    unknown: Option<Error>,
+    /// The time at which the first such attempt asked for its lock.
+    unknown_since: Option<Tick>,
+}
+
+#[derive(Debug)]
+struct Body {
+    frame: Arc<Frame>,
+    hold: Arc<Hold>,
+    started: Tick,
+}
+
+impl Retry {
+    pub(crate) fn new(request: LockRequest, limit: u32) -> Self {
+        let asked = request.locks.clock().now();
+        Self {
+            request,
+            limit,
+            repeats: 0,
+            pauses: PAUSES,
+            asked,
+            body: None,
+            unknown: None,
+            unknown_since: None,
+        }
+    }
+
+    /// Starts an attempt, and returns its request.
+    pub(crate) fn start_attempt(&mut self, via: &Via) -> LockRequest {
+        // A joined call would fail again on the same snapshot. Only its caller can begin a new transaction.
+        if matches!(via, Via::Join) {
+            self.limit = 0;
+        }
+        self.asked = self.request.locks.clock().now();
+        self.request.clone()
+    }
+
+    /// Records that the body of `call` is about to run. `keep` is the lifetime of its `once` key.
+    ///
+    /// After an unknown outcome, a missing record proves that nothing was committed only if the record cannot
+    /// have expired. Half of `keep` leaves room for the rounding and the drift of the database's clock.
+    pub(crate) fn start_body(&mut self, call: &Call, keep: Option<Duration>) -> Result<(), Error> {
+        let started = self.request.locks.clock().now();
+        if self.unknown_since.zip(keep).is_some_and(|(since, keep)| started.since(since) >= keep / 2) {
+            return Err(Error::config(
+                "the `once` record of an earlier attempt may have expired, so the body was not run again; \
+                 choose a longer `keep`",
+            ));
+        }
+        self.body = Some(Body { frame: Arc::clone(&call.frame), hold: call.guard.hold().clone(), started });
+        Ok(())
+    }
+
+    /// Returns whether the body has returned an error of its own, and all of its writes were rolled back.
+    pub(crate) fn is_body_undone(&self) -> bool {
+        self.body.as_ref().is_some_and(Body::is_undone)
+    }
+
+    /// Ends an attempt whose result is a value: a success, a stored result or the body's own error. `cause`
+    /// describes that error if it is retryable. Returns the [`pause`](Self::pause) if there is one.
+    pub(crate) fn after_value(&mut self, cause: Option<String>) -> Option<BoxFuture<'static, bool>> {
+        let Some(body) = self.body.take().filter(|body| body.frame.rollback().is_some()) else {
+            self.unknown = None;
+            return None;
+        };
+        if !body.is_undone() {
+            self.forbid_repeat_by_caller();
+            return None;
+        }
+        self.spend_wait(body.started);
+        self.pause(cause?, Some(body.hold))
+    }
+
+    /// Ends an attempt that has failed with an `error` of zklock. Returns the [`pause`](Self::pause) if there
+    /// is one.
+    pub(crate) fn after_error(&mut self, error: &Error) -> Option<BoxFuture<'static, bool>> {
+        let body = self.body.take();
+        self.spend_wait(body.as_ref().map_or_else(|| self.request.locks.clock().now(), |body| body.started));
+        if error.has_unknown_outcome() {
+            self.unknown = Some(error.clone());
+            self.unknown_since.get_or_insert(self.asked);
+        } else if self.unknown.is_some() {
+            log!(warn: path = %self.request.paths.first(), %error, "a repeat has failed, so the outcome of \
+                an earlier attempt is still unknown");
+        }
+        let may_repeat = match body {
+            // Waiting for a connection counts as waiting too, so an exhausted pool cannot multiply `wait`.
+            None => !self.request.is_try(),
+            // Such an error is retryable only if a `once` key covers all that may have been committed.
+            Some(_) if error.has_unknown_outcome() => true,
+            Some(body) if body.is_undone() || error.is_rolled_back() && !body.frame.may_have_committed() => {
+                true
+            }
+            Some(_) => {
+                self.forbid_repeat_by_caller();
+                false
+            }
+        };
+        // `wait` already covers a busy lock and an outage. A deadlock lasts until the caller releases its own
+        // locks, and an overrun has used up the time that the caller was willing to spend.
+        let is_final = matches!(
+            error,
+            Error::Busy { .. } | Error::Unavailable { .. } | Error::Deadlock { .. } | Error::Overrun { .. }
+        );
+        if !may_repeat || is_final || !error.is_retryable() {
+            return None;
+        }
+        // A failed call has already waited for the release of its lock.
+        self.pause(error.to_string(), None)
+    }
+
+    /// Returns the error that replaces the result of the last attempt, if an outcome is still unknown.
+    pub(crate) fn take_unknown(&mut self) -> Option<Error> {
+        self.unknown.take()
+    }
+
+    /// The error of an earlier unknown outcome invites the caller to repeat the call with the same key. This
+    /// method withdraws that advice, because the last attempt may have left writes that no key covers.
+    fn forbid_repeat_by_caller(&mut self) {
+        if let Some(unknown) = &mut self.unknown {
+            let reason = "one attempt may have committed, and a later one failed without a complete rollback";
+            let path = self.request.paths.first().clone();
+            *unknown = Error::TransactionEnded { path, source: Cause::hiding_state(reason) };
+        }
+    }
+
+    /// Subtracts the time from the current attempt's request to `until` from `wait`.
+    fn spend_wait(&mut self, until: Tick) {
+        if let Some(wait) = &mut self.request.options.wait {
+            let left = wait.saturating_sub(until.since(self.asked));
+            *wait = if left < SHORTEST_WAIT { Duration::ZERO } else { left };
+        }
+    }
+
+    /// Returns `None` if no attempt is left. Otherwise the future pauses, and yields `false` if a shutdown has
+    /// begun. It first waits for the release of `releasing`, or the next attempt could find its own lock busy.
+    fn pause(&mut self, cause: String, releasing: Option<Arc<Hold>>) -> Option<BoxFuture<'static, bool>> {
+        if self.repeats >= self.limit {
+            return None;
+        }
+        self.repeats += 1;
+        let LockRequest { locks, paths, options, .. } = self.request.clone();
+        let (retry, limit, function) = (self.repeats, self.limit, options.function);
+        let (until, is_unknown) =
+            (locks.clock().now() + jitter(self.pauses.next_pause()), self.unknown.is_some());
+        Some(Box::pin(async move {
+            let paused = async {
+                if let Some(hold) = releasing {
+                    locks.wait_for_release(&hold).await;
+                }
+                locks.background().sleep_until(until).await;
+            };
+            tokio::select! {
+                biased;
+                () = locks.stopping() => return false,
+                () = paused => {}
+            }
+            let path = paths.first();
+            if is_unknown {
+                log!(warn: %path, function, retry, limit, cause, "retrying a call whose outcome is unknown; if \
+                    it has committed, it returns its stored result, and its `after_commit` work does not run");
+            } else {
+                log!(info: %path, function, retry, limit, cause, "retrying a call that has committed nothing");
+            }
+            true
+        }))
+    }
+}
+
+impl Body {
+    fn is_undone(&self) -> bool {
+        self.frame.rollback() == Some(Rollback::Certain) && !self.frame.may_have_committed()
+    }
+}

@@ -1,0 +1,142 @@
+//! Adapts `call::retry` to the loop that the macro generates for the option `retry`.
+
+mod body_error;
+
+use std::{future::ready, mem};
+
+pub use self::body_error::{Described, Returned, is_retryable, methods};
+use super::{
+    Boxed, Call, Locks, Via,
+    transaction::{Connections, Request, Tx, TxParam},
+};
+use crate::{
+    call::{joining::acquire_in_any, retry::Retry},
+    error::Error,
+    transaction::{Database, Origin},
+};
+
+/// The attempts of one call. An invalid request makes the first attempt fail, and is not repeated.
+#[derive(Debug)]
+pub struct Attempts(Box<Result<Retry, Error>>);
+
+impl Attempts {
+    /// Allows `limit` attempts after the first one. Also returns the `Locks` that all attempts use.
+    pub fn new(request: Request, limit: u32) -> (Self, Option<Locks>) {
+        let locks = request.0.as_ref().ok().map(|request| request.locks.clone());
+        (Self(Box::new(request.0.map(|request| Retry::new(request, limit)))), locks)
+    }
+
+    /// Starts an attempt, and returns the argument of `enter_joining`.
+    pub fn request(&mut self, via: &Via) -> Request {
+        Request(match &mut *self.0 {
+            Ok(retry) => Ok(retry.start_attempt(via)),
+            Err(error) => Err(error.clone()),
+        })
+    }
+
+    /// Starts an attempt, and replaces `enter_transaction`.
+    pub fn enter(&mut self, via: Via) -> Boxed<'static, Result<Call, Error>> {
+        match self.request(&via).0 {
+            Ok(request) => acquire_in_any(request, via, None),
+            Err(error) => Box::pin(ready(Err(error))),
+        }
+    }
+
+    /// Records that the body is about to run, and replaces `open`.
+    pub fn open<'t, T: TxParam>(
+        &mut self,
+        call: &Call,
+        tx: &'t mut Tx<'_, T::Database>,
+    ) -> Boxed<'t, Result<T::Slot<'t>, Error>> {
+        let keep = tx.claim().and_then(|claim| claim.once.keep);
+        if let Ok(retry) = &mut *self.0
+            && let Err(error) = retry.start_body(call, keep)
+        {
+            return Box::pin(async move { Err(error) });
+        }
+        T::open(tx)
+    }
+
+    /// Ends an attempt. Another one follows if this returns a future, and that future yields `true`.
+    ///
+    /// `cause` describes the body's error if that is retryable. It is asked only if a repeat is safe, so no
+    /// predicate of the user can cause an unsafe one.
+    pub fn pause<R>(
+        &mut self,
+        result: &Result<R, Error>,
+        cause: impl FnOnce(&R) -> Option<String>,
+    ) -> Option<Boxed<'static, bool>> {
+        let retry = (*self.0).as_mut().ok()?;
+        match result {
+            Ok(value) => retry.after_value(if retry.is_body_undone() { cause(value) } else { None }),
+            Err(error) => retry.after_error(error),
+        }
+    }
+
+    /// Returns the result of the call, given that of its last attempt.
+    pub fn finish<R>(&mut self, last: Result<R, Error>) -> Result<R, Error> {
+        (*self.0).as_mut().ok().and_then(Retry::take_unknown).map_or(last, Err)
+    }
+}
+
+/// An argument of which each attempt gets its own copy.
+#[diagnostic::on_unimplemented(
+    message = "`retry` gives each attempt a clone of this argument, but `{Self}` does not implement `Clone`",
+    label = "cannot be cloned",
+    note = "add `#[derive(Clone)]` or a `Clone` bound, or pass the argument as `&` or `&mut`"
+)]
+pub trait RepeatableArgument {
+    /// Clones the argument.
+    #[must_use]
+    fn for_attempt(&self) -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Clone> RepeatableArgument for T {
+    fn for_attempt(&self) -> Self {
+        self.clone()
+    }
+}
+
+/// A generic `pool` argument. It cannot be cloned, because it may be a transaction.
+pub struct AnySource<'a, DB: Database>(Origin<'a, DB>);
+
+/// Converts a generic `pool` argument for the database of the `#[tx]` type `T`.
+pub fn any_source<'a, T: TxParam, S: Connections<'a, T::Database>>(source: S) -> AnySource<'a, T::Database> {
+    AnySource(source.origin())
+}
+
+impl<DB: Database> AnySource<'_, DB> {
+    /// Returns the source for one attempt. A call that is given a transaction makes only one.
+    #[must_use]
+    pub fn for_attempt(&mut self) -> Self {
+        let next = match &self.0 {
+            Origin::Installed => Origin::Installed,
+            Origin::Pool(pool) => Origin::Pool(pool.clone()),
+            Origin::Outer(_) | Origin::Pending(_) => Origin::Pending(Box::pin(ready(Err(Error::Closed)))),
+        };
+        Self(mem::replace(&mut self.0, next))
+    }
+}
+
+#[doc(hidden)]
+#[diagnostic::do_not_recommend]
+impl<'a, DB: Database> Connections<'a, DB> for AnySource<'a, DB> {
+    fn origin(self) -> Origin<'a, DB> {
+        self.0
+    }
+
+    fn own_pool(&self, installed: Option<sqlx::Pool<DB>>) -> Option<sqlx::Pool<DB>> {
+        match &self.0 {
+            Origin::Installed => installed,
+            Origin::Pool(pool) => Some(pool.clone()),
+            Origin::Outer(_) | Origin::Pending(_) => None,
+        }
+    }
+
+    fn outer_connection(&mut self) -> Option<&mut DB::Connection> {
+        if let Origin::Outer(connection) = &mut self.0 { Some(connection) } else { None }
+    }
+}
+
+impl_debug!([DB: Database] AnySource<'_, DB>);
