@@ -79,8 +79,10 @@ macro_rules! instance {
 
             async fn pay(self, contestant: Contestant, payment: Payment) -> anyhow::Result<()> {
                 match (contestant, payment.style) {
+                    (Contestant::Zklock, Style::Plain | Style::Slow(_))
+                    | (Contestant::Baseline, Style::Retry) => self.fair(payment).await,
                     (Contestant::Baseline, _) => self.by_hand(payment).await,
-                    (Contestant::Zklock, Style::Plain | Style::Slow(_)) => self.fair(payment).await,
+                    (Contestant::Zklock, Style::Retry) => self.retried(payment).await,
                     (Contestant::Zklock, Style::UntilCommit) => self.until_commit(payment).await,
                     (Contestant::Zklock, Style::Guard) => self.guarded(payment).await,
                     (Contestant::Zklock, Style::Nested) => self.outer(payment).await,
@@ -111,6 +113,11 @@ macro_rules! instance {
 
             #[zk_lock(path = "/accounts/{payment.key}", locks = self.locks, transactional)]
             async fn fair(&self, payment: Payment, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
+                Self::body(tx, Self::READ, payment).await
+            }
+
+            #[zk_lock(path = "/accounts/{payment.key}", retry = 3, locks = self.locks, transactional)]
+            async fn retried(&self, payment: Payment, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
                 Self::body(tx, Self::READ, payment).await
             }
 

@@ -38,6 +38,8 @@ pub(super) enum Style {
     Transfer,
     Once,
     Unfair,
+    /// The function has `retry`, and the baseline is the same function without that option.
+    Retry,
     /// The caller begins the transaction, and locks the account with `until_commit`.
     UntilCommit,
     /// A locked function begins and commits a bare transaction, as Java code does under Curator.
@@ -112,6 +114,7 @@ impl FromStr for Workload {
             ('t', Style::Transfer),
             ('o', Style::Once),
             ('u', Style::Unfair),
+            ('r', Style::Retry),
             ('c', Style::UntilCommit),
             ('g', Style::Guard),
             ('n', Style::Nested),
@@ -160,6 +163,7 @@ impl fmt::Display for Load {
             Style::Guard => ", a bare transaction",
             Style::Nested => ", nested calls",
             Style::Transfer => ", transfers",
+            Style::Retry => ", `retry` against zklock without it",
             Style::Once => ", `once`",
             Style::Unfair => ", `fair = false`",
         })
