@@ -28,6 +28,11 @@ use crate::{
 /// them, but [`Locks::shutdown`](crate::Locks::shutdown) does, and they can still take locks meanwhile.
 /// [`Locks::close`](crate::Locks::close) does not wait, and logs a warning if any are unfinished.
 ///
+/// **The work runs on the Tokio runtime of the call, and is lost if that runtime ends first,** as a
+/// worker of actix-web does. `docs/guides/servers.md` in the repository shows how to avoid that.
+/// zklock logs such a loss as an error with the lock's path, and `shutdown` then returns `false`. The
+/// same applies to work that an unknown outcome has skipped.
+///
 /// ```
 /// # use zklock_runtime as zklock;
 /// # async fn forget_cached_order(_: i64) -> std::io::Result<()> { Ok(()) }

@@ -10,6 +10,8 @@ use std::{
 
 use tokio::sync::{Notify, futures::Notified};
 
+#[cfg(feature = "sqlx")]
+use crate::transaction::own::commit_work::WorkLedger;
 use crate::{
     background::{clock::Clock, thread::Background},
     error::Error,
@@ -75,6 +77,8 @@ pub(crate) struct Inner {
     databases: crate::transaction::Databases,
     #[cfg(feature = "sqlx")]
     waiting_rooms: crate::sync::Mutex<super::waiting_room::WaitingRooms>,
+    #[cfg(feature = "sqlx")]
+    work_ledger: Arc<WorkLedger>,
 }
 
 /// The `timeout` and `wait` for calls that do not specify their own.
@@ -137,6 +141,8 @@ impl Locks {
             databases: parts.databases,
             #[cfg(feature = "sqlx")]
             waiting_rooms: crate::sync::Mutex::new(super::waiting_room::WaitingRooms::new()),
+            #[cfg(feature = "sqlx")]
+            work_ledger: Arc::default(),
         }));
         locks.start_reporting();
         locks
@@ -247,7 +253,7 @@ impl Locks {
         });
         inner.background.ended().await;
         #[cfg(feature = "sqlx")]
-        inner.databases.warn_of_unfinished_work();
+        inner.work_ledger.warn_of_unfinished_work();
     }
 
     /// Returns `true` if [`close`](Self::close) has been called.
@@ -326,6 +332,11 @@ impl Locks {
     #[cfg(feature = "sqlx")]
     pub(crate) fn databases(&self) -> &crate::transaction::Databases {
         &self.0.databases
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn work_ledger(&self) -> &Arc<WorkLedger> {
+        &self.0.work_ledger
     }
 
     #[cfg(feature = "sqlx")]

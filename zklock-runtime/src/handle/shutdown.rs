@@ -26,12 +26,15 @@ impl Locks {
     /// Returns `true` if all calls finished in time. Otherwise `close` stops and rolls back the
     /// remaining calls, which can take a few seconds more than `limit`.
     ///
+    /// The result is also `false` if this `Locks` has ever lost `after_commit` work, because the work's
+    /// runtime ended or the outcome of its COMMIT stayed unknown. The log names the path of each loss.
+    ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
     /// # use zklock_runtime as zklock;
     /// # let locks = zklock::Locks::memory();
     /// if !locks.shutdown(std::time::Duration::from_secs(20)).await {
-    ///     eprintln!("some calls were stopped and rolled back");
+    ///     eprintln!("some work did not finish; see the log");
     /// }
     /// assert!(locks.is_closed());
     /// # });
@@ -56,6 +59,10 @@ impl Locks {
                 they are stopped; allow a longer shutdown if such calls must finish");
         }
         self.close().await;
+        #[cfg(feature = "sqlx")]
+        if self.work_ledger().has_lost_work() {
+            return false;
+        }
         remaining == 0
     }
 

@@ -5,7 +5,13 @@
 //! work to its caller's list when its savepoint is released, and the outermost call starts the work.
 //! If a call ends in any other way, its list is simply dropped.
 
-use std::{mem, sync::Arc};
+use std::{
+    future::poll_fn,
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    task::Poll,
+};
 
 use sqlx_core::transaction::TransactionManager;
 
@@ -114,11 +120,11 @@ pub(super) fn commit<'a, DB: Database>(
         return Box::pin(release(tx, work, outer));
     }
     let (path, locks) = (call.guard.path().clone(), call.guard.locks());
-    let unfinished = (locks.delay_shutdown(), locks.databases().track_commit_work());
+    let tracked = locks.work_ledger().track(path.clone(), locks.delay_shutdown());
     let kept = open.into_iter().flat_map(|open| &open.joined);
     let holds: Vec<_> = kept.chain([&call.guard]).map(Guard::hold).cloned().collect();
     let (background, limit) = (locks.background().clone(), locks.grace().saturating_mul(2));
-    Box::pin(tx.commit_and_spawn(async move {
+    Box::pin(tx.commit_and_spawn(tracked, async move {
         let released = async {
             for hold in holds {
                 hold.released().await;
@@ -130,13 +136,26 @@ pub(super) fn commit<'a, DB: Database>(
             () = background.sleep_until(background.clock().now() + limit) => {}
         }
         for work in work {
-            // Each future gets its own task, so that a panic does not affect the others.
-            if let Some(error) = tokio::spawn(work).await.unwrap_or_else(|error| Some(error.to_string())) {
+            if let Some(error) = run(work).await {
                 log!(warn: %path, error, "a transaction was committed, but its `after_commit` work failed");
             }
         }
-        drop(unfinished);
     }))
+}
+
+/// Runs `work`, and returns a message if it fails or panics. The work gets no task of its own, because
+/// the runtime could end between that task's last poll and the record that the work has finished.
+async fn run(mut work: Work) -> Option<String> {
+    poll_fn(|context| {
+        catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))).unwrap_or_else(|panic| {
+            let message = panic.downcast_ref::<String>().map(String::as_str);
+            Poll::Ready(Some(match message.or_else(|| panic.downcast_ref::<&str>().copied()) {
+                Some(message) => format!("the work panicked with message {message:?}"),
+                None => "the work panicked".to_owned(),
+            }))
+        })
+    })
+    .await
 }
 
 /// Releases the savepoint of a joined call, and moves its `work` to the `outer` list.

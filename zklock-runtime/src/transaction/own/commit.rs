@@ -17,6 +17,7 @@ use sqlx_core::transaction::TransactionManager;
 use tokio::sync::oneshot;
 
 use super::{
+    commit_work::{Commit, TrackedWork},
     lost_commit, rollback,
     savepoint::{SavepointState, is_stale_reply, probe_savepoint},
     transaction::{OwnTransaction, Phase},
@@ -88,24 +89,38 @@ impl<DB: Database> Tx<'_, DB> {
     /// stands in for the commit.
     pub(crate) async fn commit_and_spawn(
         mut self,
+        tracked: TrackedWork,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
+        let tracked = Arc::new(tracked);
         let Inner::Own(session) = &mut *self.inner else {
             self.commit().await?;
-            tokio::spawn(boxed(work));
+            spawn_work(tracked, work);
             return Ok(());
         };
-        let session = session.take().ok_or(Error::Closed)?;
+        let mut session = session.take().ok_or(Error::Closed)?;
+        session.work = Arc::downgrade(&tracked);
         let (hold, runtime) = (session.hold().clone(), session.handle().clone());
         let response = RunToCompletion::new(runtime, |reply| async move {
             let committed = commit(session).await;
-            if committed.is_ok() {
-                tokio::spawn(boxed(work));
+            match &committed {
+                Ok(()) => spawn_work(tracked, work),
+                // If COMMIT was sent, this reports the work as lost.
+                Err(Error::CommitUnknown { .. }) => drop(tracked),
+                Err(_) => tracked.settle(),
             }
             let _ = reply.send(committed);
         });
         response.await.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
     }
+}
+
+fn spawn_work(tracked: Arc<TrackedWork>, work: impl Future<Output = ()> + Send + 'static) {
+    tracked.owe(Commit::Confirmed);
+    tokio::spawn(boxed(async move {
+        work.await;
+        tracked.settle();
+    }));
 }
 
 async fn run<DB: Database>(mut session: Box<OwnTransaction<DB>>, reply: oneshot::Sender<Result<(), Error>>) {
@@ -146,12 +161,22 @@ async fn send_commit<DB: Database>(
     lapse: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
     let (hold, grace) = (session.hold().clone(), session.grace());
+    let work = session.work.upgrade();
     let connection = session.connection().map_err(Failed::Known)?;
+    if let Some(work) = &work {
+        work.owe(Commit::Sent);
+    }
     tokio::select! {
         biased;
         response = DB::TransactionManager::commit(connection) => match response {
             Ok(()) => Ok(()),
-            Err(error) if DB::is_refusal(&error) => Err(Failed::Known(not_committed(&hold, error))),
+            Err(error) if DB::is_refusal(&error) => {
+                // Settle now, because the runtime may end during the rollback that follows.
+                if let Some(work) = &work {
+                    work.settle();
+                }
+                Err(Failed::Known(not_committed(&hold, error)))
+            }
             Err(error) => Err(Failed::Cut(error.into())),
         },
         () = async { lapse.await; tokio::time::sleep(grace).await } => Err(Failed::Cut(TOO_LATE.into())),

@@ -1,12 +1,18 @@
 //! The connection and state of a call's own transaction.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use sqlx::pool::PoolConnection;
 use sqlx_core::transaction::TransactionManager;
 use tokio::runtime::Handle;
 
-use super::abort::{Running, Stopper};
+use super::{
+    abort::{Running, Stopper},
+    commit_work::TrackedWork,
+};
 use crate::{
     backoff::Backoff,
     boxed::boxed,
@@ -39,6 +45,8 @@ pub(crate) struct OwnTransaction<DB: Database> {
     /// Lets this transaction write while the pool's other transactions wait. Only SQLite uses it,
     /// because SQLite allows one writer at a time.
     pub(crate) turn: Option<WriterPermit>,
+    /// The `after_commit` work that depends on the COMMIT, if there is any.
+    pub(super) work: Weak<TrackedWork>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +81,7 @@ impl<DB: Database> OwnTransaction<DB> {
             grace,
             claim: None,
             turn: None,
+            work: Weak::new(),
         }
     }
 

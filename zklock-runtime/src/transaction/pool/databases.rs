@@ -11,7 +11,6 @@ use tokio::sync::Semaphore;
 
 use super::caveats::Caveats;
 use crate::{
-    observe::log,
     store::Store,
     transaction::{Database, PoolStates, WeakTestTransaction, pool_id},
 };
@@ -31,8 +30,6 @@ pub(crate) struct Databases {
     /// The registered test transactions. Each is a [`WeakTestTransaction`].
     test_transaction: Vec<Arc<dyn Any + Send + Sync>>,
     pool_states: Arc<PoolStates>,
-    /// Each transaction whose `after_commit` work is unfinished has a clone of this `Arc`.
-    commit_work: Arc<()>,
     caveats: Arc<Caveats>,
     #[cfg(feature = "postgres")]
     until_commit: Arc<crate::transaction::until_commit::Context>,
@@ -47,7 +44,6 @@ impl Default for Databases {
             allows_transaction_locks: true,
             test_transaction: Vec::new(),
             pool_states: Arc::new(PoolStates::new(true)),
-            commit_work: Arc::default(),
             caveats: Arc::default(),
             #[cfg(feature = "postgres")]
             until_commit: Arc::default(),
@@ -140,20 +136,6 @@ impl Databases {
 
     pub(crate) fn caveats(&self) -> &Caveats {
         &self.caveats
-    }
-
-    /// Counts the `after_commit` work of one transaction as unfinished, until the result is dropped.
-    pub(crate) fn track_commit_work(&self) -> Arc<()> {
-        self.commit_work.clone()
-    }
-
-    /// Logs a warning if the process would lose `after_commit` work by exiting now.
-    pub(crate) fn warn_of_unfinished_work(&self) {
-        let transactions = Arc::strong_count(&self.commit_work) - 1;
-        if transactions > 0 {
-            log!(warn: transactions, "the `Locks` was closed before all `after_commit` work had finished, and \
-                that work is lost if the process exits now; call `shutdown` with enough time to wait for it");
-        }
     }
 
     pub(crate) fn pool_states(&self) -> &PoolStates {
