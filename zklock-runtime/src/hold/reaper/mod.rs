@@ -265,8 +265,9 @@ impl Reaper {
              zklock is aborting the transaction and releasing the lock, so the function's COMMIT will be \
              refused; check the function for blocking calls"
         } else if transaction.is_some() {
-            "the database has not confirmed the end of a transaction, although the body has stopped. \
-             zklock is aborting the transaction and releasing the lock; check that the database responds"
+            "a transaction has not ended, although its body has stopped. Either the Tokio runtime of the call is \
+             not running its tasks (it is blocked, or is single-threaded and outside `block_on`), or the \
+             database is slow to respond. zklock is aborting the transaction and releasing the lock"
         } else {
             "a `Guard` was kept after its lock had ended. zklock is releasing the lock, so the code that \
              owns the guard keeps running without protection; run such code in `Guard::run` to stop the \
