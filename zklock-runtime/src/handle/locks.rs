@@ -121,6 +121,12 @@ impl Locks {
         static IDS: AtomicU64 = AtomicU64::new(1);
         let reaper = Reaper::start(&background, parts.grace);
         store.overseen_by(reaper.clone());
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        let parts = {
+            let mut parts = parts;
+            parts.databases.background = Some(background.handle().clone());
+            parts
+        };
         let locks = Self(Arc::new(Inner {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             reaper,

@@ -30,6 +30,9 @@ pub(crate) struct Databases {
     /// The registered test transactions. Each is a [`WeakTestTransaction`].
     test_transaction: Vec<Arc<dyn Any + Send + Sync>>,
     pool_states: Arc<PoolStates>,
+    /// The runtime of zklock's background thread, or `None` while the builder owns this value.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) background: Option<tokio::runtime::Handle>,
     caveats: Arc<Caveats>,
     #[cfg(feature = "postgres")]
     until_commit: Arc<crate::transaction::until_commit::Context>,
@@ -44,6 +47,8 @@ impl Default for Databases {
             allows_transaction_locks: true,
             test_transaction: Vec::new(),
             pool_states: Arc::new(PoolStates::new(true)),
+            #[cfg(any(feature = "postgres", feature = "mysql"))]
+            background: None,
             caveats: Arc::default(),
             #[cfg(feature = "postgres")]
             until_commit: Arc::default(),

@@ -16,6 +16,7 @@ pub(super) mod second_connection;
 pub(super) mod state;
 pub(super) mod tables;
 pub(super) mod test_transaction;
+pub(super) mod watched_task;
 pub(super) mod writer_queue;
 
 pub(crate) use self::acquire::{NEGLIGIBLE_WAIT, Shortage, acquire, has_room};

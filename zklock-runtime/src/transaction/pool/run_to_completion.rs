@@ -11,6 +11,8 @@ use tokio::{
     sync::oneshot::{self, Receiver, Sender, error::TryRecvError},
 };
 
+use super::watched_task::spawn_watched;
+
 /// A future whose work runs to completion even if the future is dropped.
 ///
 /// The caller polls the work inline until the work sends its reply. When this future is dropped,
@@ -22,6 +24,8 @@ pub(crate) struct RunToCompletion<T> {
     reply: Receiver<T>,
     /// The runtime that the work runs in, regardless of which thread polls this future.
     runtime: Handle,
+    /// The runtime that limits how long the work continues without its caller.
+    watcher: Option<Handle>,
 }
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -38,7 +42,14 @@ impl<T> RunToCompletion<T> {
         F: Future<Output = ()> + Send + 'static,
     {
         let (sender, reply) = oneshot::channel();
-        Self { work: Some(Box::pin(work(sender))), reply, runtime }
+        Self { work: Some(Box::pin(work(sender))), reply, runtime, watcher: None }
+    }
+
+    /// Makes a drop of this future continue the work with [`spawn_watched`].
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn watched_by(mut self, background: Handle) -> Self {
+        self.watcher = Some(background);
+        self
     }
 }
 
@@ -78,7 +89,10 @@ impl<T> Drop for RunToCompletion<T> {
             // Close the channel before the work continues, so that the work sees that the caller is
             // gone.
             self.reply.close();
-            drop(self.runtime.spawn(work));
+            match &self.watcher {
+                Some(background) => spawn_watched(&self.runtime, background, work),
+                None => drop(self.runtime.spawn(work)),
+            }
         }
     }
 }

@@ -129,8 +129,11 @@ impl<DB: OwnLock> Contest<DB> {
         let (id, writer) = (Uuid::new_v4(), Uuid::new_v4());
         // Only SQLite uses the `may_run` callback, and SQLite has no transaction locks.
         let identity = DB::identity(writer, Arc::new(|| true), state);
-        let mut open =
-            Open::new(Begun::<DB> { connection, writer, identity, is_claimed: false }, &self.runtime);
+        let mut open = Open::new(
+            Begun::<DB> { connection, writer, identity, is_claimed: false },
+            &self.runtime,
+            &self.background,
+        );
         let Begun { connection, identity, is_claimed, .. } = open.begun.as_mut().ok_or(Missed::Failed)?;
         let needs = Needs { fence: true, once: self.once.is_some() };
         let names = state.tables.locate::<DB>(&mut **connection, needs).await.map_err(|_| Missed::Failed)?;

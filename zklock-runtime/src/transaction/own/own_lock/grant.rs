@@ -10,7 +10,7 @@ use crate::{
     boxed::boxed,
     hold::{Contender, Done, Grant, Hold},
     store::{Expected, Reservation},
-    transaction::own::begin::Begun,
+    transaction::{own::begin::Begun, pool::watched_task::spawn_watched},
 };
 
 /// The longest time that may pass between requesting a lock and reading the database's reply. After
@@ -26,11 +26,12 @@ pub(super) const MAX_GRANT_AGE: Duration = Duration::from_millis(500);
 pub(super) struct Open<DB: OwnLock> {
     pub(super) begun: Option<Begun<DB>>,
     runtime: Handle,
+    background: Handle,
 }
 
 impl<DB: OwnLock> Open<DB> {
-    pub(super) fn new(begun: Begun<DB>, runtime: &Handle) -> Self {
-        Self { begun: Some(begun), runtime: runtime.clone() }
+    pub(super) fn new(begun: Begun<DB>, runtime: &Handle, background: &Handle) -> Self {
+        Self { begun: Some(begun), runtime: runtime.clone(), background: background.clone() }
     }
 
     /// Returns the hold of all `grants`, whose first part owns this transaction. Rolls back instead if
@@ -44,7 +45,11 @@ impl<DB: OwnLock> Open<DB> {
     ) -> Option<Arc<Hold>> {
         debug_assert!(self.begun.is_some() && grants.len() == reservation.paths.iter().count());
         let part = |grant| {
-            let open = Self { begun: self.begun.take(), runtime: self.runtime.clone() };
+            let open = Self {
+                begun: self.begun.take(),
+                runtime: self.runtime.clone(),
+                background: self.background.clone(),
+            };
             Hold::new(grant, Box::new(TransactionLock { open, reservation: reservation.clone() }))
         };
         let parts: Vec<_> = grants.into_iter().map(part).collect();
@@ -69,23 +74,26 @@ impl<DB: OwnLock> Open<DB> {
         }
     }
 
-    /// Rolls back, and then closes the connection by dropping `self`. Closing alone would release
+    /// Rolls back, and then closes the connection. Closing alone would release
     /// the lock only when the server notices. A call with a `wait` of zero could then find the lock
     /// still held by its own failed attempt.
     pub(super) async fn close(mut self) {
         if let Some(begun) = &mut self.begun {
             let _ = DB::roll_back(&mut begun.connection).await;
+            begun.connection.close_on_drop();
+            let _context = self.runtime.enter();
+            self.begun = None;
         }
     }
 }
 
 impl<DB: OwnLock> Drop for Open<DB> {
     fn drop(&mut self) {
-        if let Some(mut begun) = self.begun.take() {
+        if let Some(begun) = self.begun.take() {
             // Dropping a pool connection spawns a task, and this thread may not be inside a runtime.
             let _context = self.runtime.enter();
-            begun.connection.close_on_drop();
-            drop(begun);
+            // Close the socket now. `close_on_drop` would leave that to a task, which may never be polled.
+            drop(begun.connection.detach());
         }
     }
 }
@@ -107,10 +115,12 @@ impl<DB: OwnLock> Contender for TransactionLock<DB> {
         // If the call never continued the transaction that acquired the lock, roll it back now to
         // release the lock. Otherwise the transaction has already ended, which released the lock.
         if open.begun.is_some() {
-            open.runtime.clone().spawn(boxed(async move {
+            let (runtime, background) = (open.runtime.clone(), open.background.clone());
+            let rollback = async move {
                 open.roll_back().await;
                 drop((reservation, done));
-            }));
+            };
+            spawn_watched(&runtime, &background, boxed(rollback));
         }
     }
 }

@@ -104,6 +104,7 @@ impl Wanted {
     ) -> Option<Granting> {
         let Self { paths, options, once, isolation, grace } = self;
         let (pool, runtime) = (databases.pool::<DB>()?, Handle::try_current().ok()?);
+        let background = databases.background.clone()?;
         let state = databases.pool_states().of(&pool);
         if state.lacks_function() || paths.iter().count() > MAX_PATHS {
             return None;
@@ -119,15 +120,26 @@ impl Wanted {
         let brief = if options.kind == Kind::Unfair { UNFAIR_WAIT } else { FAIR_WAIT }.min(wait / 2);
         let until = if waiters.is_some() { now + brief } else { now };
         let may_give_way = options.timeout.is_some_and(|timeout| wait > timeout.max(USUAL_TIMEOUT));
-        let contest =
-            Contest { pool, state, waiters, reservation, options, once, isolation, grace, until, runtime };
+        let contest = Contest {
+            pool,
+            state,
+            waiters,
+            reservation,
+            options,
+            once,
+            isolation,
+            grace,
+            until,
+            runtime,
+            background: background.clone(),
+        };
         Some(Box::pin(async move {
             // An attempt runs to its end even if the caller is dropped. Otherwise each cancelled call
             // would cost a connection, and leave a waiting backend behind on the server.
             let granted = RunToCompletion::new(contest.runtime.clone(), |reply| {
                 contest.run(time_limit, may_give_way, reply)
             });
-            match granted.await {
+            match granted.watched_by(background).await {
                 Some(hold) => Ok(hold),
                 None => queued.await,
             }
@@ -155,6 +167,7 @@ struct Contest<DB: OwnLock> {
     /// The time at which the call stops its attempts and joins the store's queue.
     until: Tick,
     runtime: Handle,
+    background: Handle,
 }
 
 impl<DB: OwnLock> Contest<DB> {
