@@ -18,3 +18,4 @@ mod spans;
 mod spring;
 mod support;
 mod testing;
+mod workers;
