@@ -1,0 +1,125 @@
+//! A payment service on actix-web that stops without losing a payment or a receipt.
+//!
+//! docs/guides/servers.md explains this program. A test checks that the page shows the same code.
+//!
+//! ```sh
+//! DATABASE_URL=postgres://localhost/shop cargo run -p actix_service
+//! curl -X PUT --json 250 localhost:8080/accounts/7/payments/first
+//! ```
+
+use std::{env, time::Duration};
+
+use actix_web::{App, HttpResponse, HttpServer, http::StatusCode, web};
+use tokio::runtime::Handle;
+use tracing::Instrument as _;
+use zklock::{
+    Locks,
+    sqlx::{self, PgConnection, PgPool, postgres::PgPoolOptions},
+    zk_lock,
+};
+
+const TABLES: &str = "
+    CREATE TABLE IF NOT EXISTS payments (id bigserial PRIMARY KEY, account bigint, cents bigint);
+    CREATE TABLE IF NOT EXISTS customers (account bigint PRIMARY KEY, email text NOT NULL)";
+
+// `#[actix_web::main]` would give the main runtime only one thread for all calls.
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().init();
+    let pool = PgPoolOptions::new().max_connections(32).connect(&env::var("DATABASE_URL")?).await?;
+    sqlx::raw_sql(TABLES).execute(&pool).await?;
+    let locks = Locks::database(pool.clone()).await?;
+    locks.install();
+
+    // Take the handle here, because the closure of `HttpServer::new` runs on each worker.
+    let runtime = web::Data::new(MainRuntime { handle: Handle::current(), pool: pool.clone() });
+    let server = HttpServer::new(move || {
+        App::new()
+            .app_data(runtime.clone())
+            .route("/accounts/{account}/payments/{key}", web::put().to(put_payment))
+    });
+    let address = env::var("ADDRESS").unwrap_or_else(|_| "127.0.0.1:8080".to_owned());
+    let server = server.workers(4).shutdown_timeout(15).bind(address)?;
+    tracing::info!("serving http://{}", server.addrs()[0]);
+    let outcome = server.run().await;
+
+    tracing::info!("the server has stopped");
+    let is_clean = locks.shutdown(Duration::from_secs(10)).await;
+    anyhow::ensure!(is_clean, "some calls or receipts did not finish; see the log");
+    pool.close().await;
+    Ok(outcome?)
+}
+
+/// Runs work on the runtime of `main`, which outlives all workers.
+struct MainRuntime {
+    handle: Handle,
+    pool: PgPool,
+}
+
+impl MainRuntime {
+    /// Runs the future of `work` to its end, even if the handler is dropped. A panic becomes an error.
+    async fn run<T, F>(&self, work: impl FnOnce(PgPool) -> F) -> anyhow::Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = anyhow::Result<T>> + Send + 'static,
+    {
+        self.handle.spawn(work(self.pool.clone()).in_current_span()).await?
+    }
+}
+
+async fn put_payment(
+    runtime: web::Data<MainRuntime>,
+    path: web::Path<(i64, String)>,
+    web::Json(cents): web::Json<u32>,
+) -> HttpResponse {
+    let (account, key) = path.into_inner();
+    match runtime.run(|pool| pay(pool, account, key, cents.into())).await {
+        Ok(payment) => HttpResponse::Ok().json(payment),
+        Err(error) => error_response(&error),
+    }
+}
+
+#[zk_lock(
+    path = "/accounts/{account}",
+    once = "{account} {key}",
+    same = "{cents}",
+    timeout = "15s",
+    transactional
+)]
+async fn pay(
+    pool: PgPool,
+    account: i64,
+    key: String,
+    cents: i64,
+    #[tx] tx: &mut PgConnection,
+) -> anyhow::Result<i64> {
+    let insert = "INSERT INTO payments (account, cents) VALUES ($1, $2) RETURNING id";
+    let payment = sqlx::query_scalar(insert).bind(account).bind(cents).fetch_one(&mut *tx).await?;
+    zklock::after_commit(tx, send_receipt(pool, account, payment)).await?;
+    Ok(payment)
+}
+
+async fn send_receipt(pool: PgPool, account: i64, payment: i64) -> sqlx::Result<()> {
+    let select = "SELECT email FROM customers WHERE account = $1";
+    let email: Option<String> = sqlx::query_scalar(select).bind(account).fetch_optional(&pool).await?;
+    // A real service would call its mail provider here.
+    tracing::info!(email, "sent the receipt for payment {payment}");
+    Ok(())
+}
+
+/// Logs `error`, whose message can name hosts and other accounts, and gives the client only its kind.
+fn error_response(error: &anyhow::Error) -> HttpResponse {
+    tracing::warn!("a request failed: {error:#}");
+    let is_retryable = zklock::is_retryable(&**error);
+    let (status, kind) = match error.downcast_ref::<zklock::Error>() {
+        Some(error) => (error.http_status(), error.kind()),
+        None if is_retryable => (503, "conflict"),
+        None => (500, "internal"),
+    };
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = HttpResponse::build(status);
+    if is_retryable {
+        response.insert_header(("Retry-After", "1"));
+    }
+    response.body(kind)
+}
