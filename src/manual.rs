@@ -39,6 +39,7 @@ pub mod guides {
     pages! {
         transactions: "guides/transactions.md",
         once: "guides/once.md",
+        retries: "guides/retries.md",
         servers: "guides/servers.md",
         jobs: "guides/jobs.md",
         leaders: "guides/leaders.md",

@@ -84,6 +84,7 @@ async fn put_payment(
     once = "{account} {key}",
     same = "{cents}",
     timeout = "15s",
+    retry = 3,
     transactional
 )]
 async fn pay(

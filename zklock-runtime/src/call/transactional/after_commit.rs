@@ -163,7 +163,7 @@ async fn release<DB: Database>(tx: Tx<'_, DB>, work: Vec<Work>, outer: Arc<WorkL
     let was_uncertain = mem::replace(&mut outer.state.lock().is_uncertain, true);
     let released = tx.commit().await;
     let mut outer = outer.state.lock();
-    outer.is_uncertain = was_uncertain || released.as_ref().is_err_and(Error::may_have_committed);
+    outer.is_uncertain = was_uncertain || released.as_ref().is_err_and(Error::has_unknown_outcome);
     if released.is_ok() {
         outer.work.extend(work);
     }
