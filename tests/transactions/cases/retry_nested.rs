@@ -1,5 +1,7 @@
 //! The option `retry` after deadlocks and nested calls, which need a database with several writers.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use tokio::sync::Barrier;
@@ -9,9 +11,11 @@ use zklock::{
     zk_lock,
 };
 
+use zklock_testkit::{Direction, Proxy};
+
 use super::{
     Connection, Database,
-    bank::{Bank, STORES, count, kind},
+    bank::{Bank, STORES, Store, count, kind},
 };
 
 fn always<E>(_: &E) -> bool {
@@ -100,16 +104,38 @@ impl Bank {
     }
 }
 
+/// The first calls create zklock's tables, and could wait for each other before their bodies meet.
+async fn create_tables(bank: &Bank) -> Result<()> {
+    let first = bank.locks.mutex("/first").once("first", "key");
+    first.run(&bank.pool, async |_: &mut Connection| Ok(())).await
+}
+
 #[tokio::test]
 async fn the_victim_of_a_deadlock_is_retried() -> Result<()> {
     for store in STORES {
         let (bank, both) = (Bank::open(store).await?, &Barrier::new(2));
+        create_tables(&bank).await?;
         try_join_all([1, 2, 1, 2].map(|first| bank.cross_on_connection(first, both))).await?;
         assert!(matches!(bank.runs_and_charges().await?, (5.., 4)), "{store:?}");
         try_join_all([1, 2].map(|first| bank.cross_in_transaction(first, both))).await?;
         assert!(matches!(bank.runs_and_charges().await?, (3.., 2)), "{store:?}");
         assert_eq!(bank.total().await?, 6);
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_deadlock_is_retried_on_a_distant_database() -> Result<()> {
+    let (mut bank, both) = (Bank::open(Store::Database).await?, &Barrier::new(2));
+    let proxy = Proxy::start(&bank.url).await?;
+    let distant = sqlx::Pool::<Database>::connect(&proxy.url(&bank.url)).await?;
+    bank.locks = zklock_fixtures::patient("memory:").pool(distant).await?;
+    create_tables(&bank).await?;
+    proxy.delay(Duration::from_millis(20), Direction::Both);
+    try_join_all([1, 2].map(|first| bank.cross_on_connection(first, both))).await?;
+    assert!(matches!(bank.runs_and_charges().await?, (3.., 2)));
+    try_join_all([1, 2].map(|first| bank.cross_in_transaction(first, both))).await?;
+    assert!(matches!(bank.runs_and_charges().await?, (3.., 2)));
     Ok(())
 }
 

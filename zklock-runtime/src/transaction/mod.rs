@@ -260,6 +260,17 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
+    /// Gives a rollback the time to confirm a conflict, on which the option `retry` depends.
+    pub(crate) fn prepare_for_retry(&mut self) {
+        if let Inner::Own(Some(session)) = &mut *self.inner {
+            session.has_retry = true;
+        }
+    }
+
+    fn has_retry(&self) -> bool {
+        matches!(&*self.inner, Inner::Own(Some(session)) if session.has_retry)
+    }
+
     /// Returns the claim on the idempotency key, if the call has `once`.
     pub(crate) fn claim(&mut self) -> Option<&mut Claim> {
         match &mut *self.inner {

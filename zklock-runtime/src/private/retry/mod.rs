@@ -54,6 +54,7 @@ impl Attempts {
         {
             return Box::pin(async move { Err(error) });
         }
+        tx.prepare_for_retry();
         T::open(tx)
     }
 

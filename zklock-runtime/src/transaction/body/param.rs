@@ -75,6 +75,7 @@ pub struct Nested<'t, DB: Database> {
     /// Whether the connection belongs to an outer transaction, which keeps using it if this call is
     /// dropped.
     is_joined: bool,
+    has_retry: bool,
 }
 
 #[diagnostic::do_not_recommend]
@@ -90,7 +91,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
             return Box::pin(std::future::ready(Err(Error::Closed)));
         };
         Box::pin(async move {
-            let (savepoint, is_joined) = (tx.savepoint(), tx.is_joined());
+            let (savepoint, is_joined, has_retry) = (tx.savepoint(), tx.is_joined(), tx.has_retry());
             let transaction = if DB::IN_PROCESS {
                 // On SQLite, do not cancel the nested BEGIN when the lock is lost. The statement
                 // never waits for another transaction, and cancelling it would make sqlx roll back
@@ -104,7 +105,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                 }
             };
             match transaction {
-                Ok(transaction) => Ok(Nested { transaction, hold, savepoint, is_joined }),
+                Ok(transaction) => Ok(Nested { transaction, hold, savepoint, is_joined, has_retry }),
                 Err(error) => Err(Error::Database { path: hold.path().clone(), source: Cause::new(error) }),
             }
         })
@@ -126,9 +127,9 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                     // After a conflict, the rollback below fails, and its error would hide the conflict.
                     let innermost = innermost_savepoint::<DB>(&slot.transaction);
                     let check = conflict::roll_back_or_replace::<DB>(&mut slot.transaction, &innermost);
-                    // A call's own transaction must soon cancel a statement that the body has left running.
-                    let limit = if slot.is_joined {
-                        conflict::time_limit::<DB>(&slot.hold)
+                    // Any other call must soon cancel a statement that the body has left running.
+                    let limit = if slot.is_joined || slot.has_retry {
+                        rollback::limit_for_conflicts::<DB>(&slot.hold)
                     } else {
                         rollback::TIMEOUT
                     };
@@ -139,7 +140,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                 // next.
                 return Ok(());
             }
-            let Nested { mut transaction, hold, savepoint, is_joined } = slot;
+            let Nested { mut transaction, hold, savepoint, is_joined, .. } = slot;
             let committed = if is_joined {
                 release::<DB>(&mut transaction).await
             } else {

@@ -4,7 +4,7 @@
 //! one. A call that finds its savepoint gone therefore begins a read-only transaction in place of the lost
 //! one. That transaction rejects further writes, and records the conflict for the enclosing calls (G12).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
@@ -13,10 +13,7 @@ use crate::{
     transaction::{
         driver::{CommitOutcome, Conflict, Database},
         fence::Row,
-        own::{
-            rollback,
-            savepoint::{SavepointState, probe_savepoint_with_retries},
-        },
+        own::savepoint::{SavepointState, probe_savepoint_with_retries},
     },
 };
 
@@ -29,16 +26,6 @@ pub(crate) async fn roll_back_or_replace<DB: Database>(connection: &mut DB::Conn
         // After an error, the rollback that follows finds no conflict, and the outcome is unknown.
         let _ = DB::replace_transaction(connection, conflict, None).await;
     }
-}
-
-/// Returns how long a joined call under `hold` waits for the rollback to its savepoint. If the reply can
-/// reveal a conflict, the limit allows for a slow server, but leaves the lock time to end normally.
-pub(crate) fn time_limit<DB: Database>(hold: &Arc<Hold>) -> Duration {
-    const LONGEST: Duration = Duration::from_secs(1);
-    if !DB::ENDS_ON_CONFLICT || hold.check().is_err() {
-        return rollback::TIMEOUT;
-    }
-    hold.remaining().map_or(LONGEST, |left| (left / 4).clamp(rollback::TIMEOUT, LONGEST))
 }
 
 /// Lets the caller of a joined call roll back after a conflict has removed the call's `savepoint`. Returns that

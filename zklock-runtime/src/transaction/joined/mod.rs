@@ -30,6 +30,7 @@ use super::{
     own::{
         begin::{not_ready, refused},
         commit::{IgnoredFailure, ended, interrupted, undone},
+        rollback,
         savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
     },
     pool::{
@@ -384,7 +385,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// that has rolled back the outer transaction, if there was one.
     pub(super) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
         let (is_undone, state) =
-            self.undo_within(self.time_limit.max(conflict::time_limit::<DB>(&self.hold))).await;
+            self.undo_within(self.time_limit.max(rollback::limit_for_conflicts::<DB>(&self.hold))).await;
         if !DB::ENDS_ON_CONFLICT || state != SavepointState::Gone {
             return (is_undone, None);
         }

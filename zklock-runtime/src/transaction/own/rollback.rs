@@ -9,7 +9,7 @@
 //!   report no surviving writes.
 //! - An abort found the transaction still open, and saw it rolled back (`Driver::is_undone`).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::{
     abort::Running,
@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     boxed::boxed,
+    hold::Hold,
     transaction::driver::{CommitOutcome, Conflict, Database, GUARD, unwind},
 };
 
@@ -30,6 +31,17 @@ pub(crate) const TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) const TIMEOUT_AFTER_CANCEL: Duration = Duration::from_millis(500);
 /// How long a rollback waits on SQLite, where another connection cannot end the transaction.
 const TIMEOUT_IN_PROCESS: Duration = Duration::from_secs(5);
+
+/// Replaces [`TIMEOUT`] for a call under `hold` that must learn whether a conflict has ended its transaction.
+/// An interrupted rollback loses that fact, so this limit allows for a slow server. It still leaves the lock
+/// time to end normally.
+pub(crate) fn limit_for_conflicts<DB: Database>(hold: &Arc<Hold>) -> Duration {
+    const LONGEST: Duration = Duration::from_secs(1);
+    if !DB::ENDS_ON_CONFLICT || hold.check().is_err() {
+        return TIMEOUT;
+    }
+    hold.remaining().map_or(LONGEST, |left| (left / 4).clamp(TIMEOUT, LONGEST))
+}
 
 /// Rolls back in a spawned task, so that dropping the caller does not cancel the rollback. Returns
 /// whether all of the transaction's writes are known to be undone.
@@ -78,7 +90,13 @@ impl<DB: Database> OwnTransaction<DB> {
             self.running.mark_partial();
         }
         DB::interrupt(&self.running.identity);
-        let time_limit = if DB::IN_PROCESS { TIMEOUT_IN_PROCESS } else { TIMEOUT };
+        let time_limit = if DB::IN_PROCESS {
+            TIMEOUT_IN_PROCESS
+        } else if verify && self.has_retry {
+            limit_for_conflicts::<DB>(self.hold())
+        } else {
+            TIMEOUT
+        };
         let mut undone = self.undo(time_limit, verify).await;
         if matches!(undone, Undone::Late) && verify && !DB::IN_PROCESS {
             // The rollback timed out because a statement is still running. Cancel only that

@@ -47,6 +47,8 @@ pub(crate) struct OwnTransaction<DB: Database> {
     pub(crate) turn: Option<WriterPermit>,
     /// The `after_commit` work that depends on the COMMIT, if there is any.
     pub(super) work: Weak<TrackedWork>,
+    /// Whether the call has the option `retry`, which repeats it only after a confirmed rollback.
+    pub(crate) has_retry: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +84,7 @@ impl<DB: Database> OwnTransaction<DB> {
             claim: None,
             turn: None,
             work: Weak::new(),
+            has_retry: false,
         }
     }
 
