@@ -16,6 +16,9 @@ impl Locks {
     /// [`Guard`](crate::Guard). If the platform then freezes the process, as AWS Lambda does after each
     /// response, the lock stays taken for `session_timeout`. Call this method before you respond.
     ///
+    /// This method does not wait for the period of [`at_least`](crate::Lock::at_least), which a frozen
+    /// process cannot end. It logs a warning the first time that it leaves such a lock taken.
+    ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
     /// # use zklock_runtime as zklock;
@@ -29,6 +32,12 @@ impl Locks {
     ///
     /// This method is cancel safe. The releases continue if the future is dropped.
     pub async fn flush(&self, limit: Duration) -> bool {
+        let is_flushed = self.wait_for_releases(limit).await;
+        self.0.minimum_periods.warn_if_pending();
+        is_flushed
+    }
+
+    async fn wait_for_releases(&self, limit: Duration) -> bool {
         let deadline = self.clock().now() + limit;
         while self.has_pending_release() {
             if self.clock().now() >= deadline {

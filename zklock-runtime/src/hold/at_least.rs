@@ -6,7 +6,10 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -18,6 +21,7 @@ use crate::{
     background::{clock::Tick, thread::Background},
     boxed::boxed,
     error::{Error, LostReason},
+    observe::log,
 };
 
 /// Starts and ends the minimum periods of one `Locks`.
@@ -25,6 +29,7 @@ use crate::{
 pub(crate) struct MinimumPeriods {
     /// Each `DelayedEntry` has a receiver until it has asked the store to remove its queue entry.
     is_stopping: watch::Sender<bool>,
+    has_warned: Arc<AtomicBool>,
 }
 
 impl MinimumPeriods {
@@ -47,6 +52,16 @@ impl MinimumPeriods {
                 is_stopping: self.is_stopping.subscribe(),
                 background: background.clone(),
             })));
+        }
+    }
+
+    /// Warns, once for each `Locks`, if a lock with a period is still taken when `flush` returns.
+    pub(crate) fn warn_if_pending(&self) {
+        let is_pending = self.is_stopping.receiver_count() > 0 && !*self.is_stopping.borrow();
+        if is_pending && !self.has_warned.swap(true, Ordering::Relaxed) {
+            log!(warn: "a lock with `at_least` is still taken, and `flush` does not wait for its period. If \
+                this process is frozen or exits now, the job's next run may be skipped, or this run may be \
+                repeated; in such a process, use `once` or `zklock run --at-least` instead");
         }
     }
 
