@@ -40,3 +40,21 @@ impl AtLeast {
         self.period
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use syn::parse::Parser;
+
+    use super::*;
+
+    #[test]
+    fn no_message_offers_none_as_an_unlimited_period() {
+        for value in ["= \"99999999999999999999h\"", "= none"] {
+            for key in ["at_least", "wait"] {
+                let parse = |input: ParseStream<'_>| limit(&Ident::new(key, Span::call_site()), input);
+                let message = parse.parse_str(value).map(drop).unwrap_err().to_string();
+                assert_eq!(message.ends_with("for no limit"), key == "wait", "{message}");
+            }
+        }
+    }
+}

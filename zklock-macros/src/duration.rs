@@ -11,6 +11,9 @@ const UNITS: [(&str, Duration); 5] = [
 ];
 const NAMES: &str = "`ms`, `s`, `m`, `h` or `d`";
 
+/// The end of the message for a duration that overflows. The caller adds the advice that fits its option.
+pub(crate) const TOO_LONG: &str = "is too long for a duration";
+
 /// Parses a duration such as `5s`, `250ms`, `0.5s` or `1m 30s`. The error is a message for the
 /// user.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
@@ -40,7 +43,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
             .ok()
             .and_then(|count| one.checked_mul(count))
             .and_then(|part| total.checked_add(part)?.checked_add(fraction_of(*one, fraction)))
-            .ok_or_else(|| format!("`{text}` is too long for a duration; write `\"none\"` for no limit"))?;
+            .ok_or_else(|| format!("`{text}` {TOO_LONG}"))?;
         rest = after.trim_start();
     }
     Ok(total)

@@ -23,7 +23,10 @@ pub(crate) fn advice(option: &str) -> Option<&'static str> {
         "leasetime" | "lockatmostfor" => {
             "; limit how long the lock is held with `timeout = \"30s\"`, which also stops the body"
         }
-        "lockatleastfor" => "; keep the lock taken after the function has returned with `at_least = \"30s\"`",
+        "lockatleastfor" => {
+            "; keep the lock taken after the function has returned with `at_least = \"30s\"`, and add \
+             `wait = \"0s\"` so that the other instances skip the job"
+        }
         "waittime" => "; limit the wait for the lock with `wait = \"2s\"`",
         "isorder" => "; waiters are served in order unless you write `fair = false`",
         "propagation" => {

@@ -76,6 +76,11 @@ pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
     );
     let span = equals(key, input, &what)?;
     let expr: Expr = input.parse().map_err(|_| syn::Error::new(span, &what))?;
+    let (none_means, if_too_long) = if key == "at_least" {
+        ("no minimum", "write a time below the interval between the job's runs")
+    } else {
+        ("no limit", "write `\"none\"` for no limit")
+    };
     let text = match ungrouped(&expr) {
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) if text.value() == "none" => return Ok(Limit::None),
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => text.value(),
@@ -94,7 +99,7 @@ pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
         Expr::Path(path) if path.path.is_ident("none") => {
             return Err(syn::Error::new(
                 span,
-                format!("`none` needs quotes; write `{key} = \"none\"` for no limit"),
+                format!("`none` needs quotes; write `{key} = \"none\"` for {none_means}"),
             ));
         }
         Expr::Lit(_) | Expr::Unary(ExprUnary { op: UnOp::Neg(_), .. }) => {
@@ -102,7 +107,10 @@ pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
         }
         _ => return Ok(Limit::Expression(Box::new(expr))),
     };
-    duration::parse(&text).map(Limit::Some).map_err(|message| syn::Error::new(span, message))
+    duration::parse(&text).map(Limit::Some).map_err(|message| {
+        let is_too_long = message.ends_with(duration::TOO_LONG);
+        syn::Error::new(span, if is_too_long { format!("{message}; {if_too_long}") } else { message })
+    })
 }
 
 pub(crate) fn function(key: &Ident, input: ParseStream<'_>) -> syn::Result<ExprPath> {

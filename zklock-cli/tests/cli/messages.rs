@@ -54,6 +54,8 @@ async fn errors_name_flags_instead_of_rust_methods() {
     holder.line().await;
     for (options, code, advice) in [
         ("-n --permits 1", 75, "wait longer with --wait"),
+        ("-n --permits 1 --at-least 1h", 75, "keeps the lock for its --at-least period"),
+        ("-n --permits 1 --at-least 0s", 75, "wait longer with --wait"),
         ("-n --permits 2", 125, "pass that number to --permits"),
         ("--session-timeout 10ms", 125, "--session-timeout of 10ms is too short"),
         ("--url nonsense", 125, "or \"zk://host:port,host:port/chroot\"\n"),

@@ -183,6 +183,12 @@ impl Expansion<'_> {
         Some((quote!(let #period = #value;), quote!(#rt::keep_at_least(&#call, #period);)))
     }
 
+    /// Wraps `enter`, the future that acquires the lock, if the function has `at_least`.
+    pub(super) fn with_period(&self, enter: TokenStream) -> TokenStream {
+        let (rt, period) = (&self.rt, local("period"));
+        if self.plan.at_least.is_some() { quote!(#rt::enter_with_period(#enter, #period)) } else { enter }
+    }
+
     /// Generates a constant slice that describes the text and the placeholders of `parts` to the
     /// runtime.
     fn parts(&self, parts: &[Part]) -> TokenStream {

@@ -1,9 +1,9 @@
 //! Locking without the attribute: `Lock`, and the methods of `Locks` that create one.
 
-use std::time::Duration;
+use std::{panic::Location, time::Duration};
 
 use crate::{
-    call::acquire::{Acquiring, LockRequest, Via, Written},
+    call::acquire::{Acquiring, LockRequest, Period, Via, Written},
     error::Error,
     handle::{guard::Guard, locks::Locks},
     kind::Kind,
@@ -21,7 +21,7 @@ pub struct Lock {
     pub(super) locks: Locks,
     pub(super) paths: Result<Paths, Error>,
     options: LockOptions,
-    at_least: Option<Duration>,
+    at_least: Option<Period>,
     wait_is_default: bool,
     timeout_is_default: bool,
 }
@@ -190,7 +190,15 @@ impl Lock {
             timeout_is_default: self.timeout_is_default,
             template: None,
         };
-        Ok(LockRequest { locks: self.locks, paths: self.paths?, options: self.options, written })
+        let request = LockRequest { locks: self.locks, paths: self.paths?, options: self.options, written };
+        if let Some(period) = self.at_least {
+            period.check_wait(&request);
+        }
+        Ok(request)
+    }
+
+    fn period(&self) -> Option<Duration> {
+        self.at_least.map(|period| period.length)
     }
 
     fn refuse(&mut self, reason: String) {
@@ -226,6 +234,9 @@ impl Lock {
     /// released earlier, or exceeds its [`timeout`](Self::timeout). The next call waits or gets
     /// [`Error::Busy`], also in this process. The default is `None`, which like zero means no minimum.
     ///
+    /// A call that waits repeats the work after the period, so a scheduled job needs
+    /// [`try_acquire`](Self::try_acquire). zklock logs one warning if no [`wait`](Self::wait) was set.
+    ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
     /// # use zklock_runtime as zklock;
@@ -247,8 +258,10 @@ impl Lock {
     /// - If an enclosing transaction keeps the lock, later calls in that transaction get `Busy` instead
     ///   of re-entering the lock.
     /// - `transaction`, `once` and `until_commit` refuse this option with [`Error::Config`].
+    #[track_caller]
     pub fn at_least(mut self, period: impl Into<Option<Duration>>) -> Self {
-        self.at_least = period.into();
+        let written_at = Location::caller();
+        self.at_least = period.into().map(|length| Period { length, written_at });
         self
     }
 
@@ -284,13 +297,15 @@ impl Lock {
     /// This method is cancel safe. Dropping the future removes the request from the queue, and
     /// releases the lock if it was granted at that moment.
     pub async fn acquire(self) -> Result<Guard, Error> {
-        let at_least = self.at_least;
-        let start_period = move |guard: &Guard| guard.keep_at_least(at_least);
+        let period = self.period();
+        let finish = move |result: Result<Guard, Error>| {
+            result.inspect(|guard| guard.keep_at_least(period)).map_err(|error| error.with_period(period))
+        };
         let waits = match self.request()?.start(Via::Queue) {
-            Acquiring::Ready(result) => return result.inspect(start_period),
+            Acquiring::Ready(result) => return finish(result),
             Acquiring::Pending(waits) => waits,
         };
-        waits.await.inspect(start_period)
+        finish(waits.await)
     }
 
     /// Acquires the lock if it is free, and returns `None` otherwise. The request does not wait in
@@ -313,4 +328,4 @@ impl Lock {
     }
 }
 
-impl_debug!(Lock, |lock| paths: lock.paths, options: lock.options, at_least: lock.at_least);
+impl_debug!(Lock, |lock| paths: lock.paths, options: lock.options, at_least: lock.period());

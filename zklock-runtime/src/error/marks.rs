@@ -3,6 +3,8 @@
 //! A public variant cannot gain a field, so such a fact is a bit in a private part of the error's path.
 //! Clones of the error keep the marks. A call that locks the path of an error starts without them.
 
+use std::time::Duration;
+
 use super::{Cause, Error};
 use crate::path::LockPath;
 
@@ -16,6 +18,8 @@ pub(super) enum Mark {
     AfterCommit,
     /// The transaction of the caller is read-only.
     ReadOnly,
+    /// The call has `at_least`, so the holder of its lock may have finished.
+    Period,
 }
 
 impl Mark {
@@ -76,6 +80,16 @@ impl Error {
     pub(crate) fn read_only_transaction(mut path: LockPath, source: Cause) -> Self {
         Mark::ReadOnly.put_on(&mut path);
         Self::Database { path, source }
+    }
+
+    /// Makes the message of `Busy` explain the minimum period, if the call has one.
+    pub(crate) fn with_period(mut self, period: Option<Duration>) -> Self {
+        if period.is_some_and(|period| !period.is_zero())
+            && let Self::Busy { path, .. } = &mut self
+        {
+            Mark::Period.put_on(path);
+        }
+        self
     }
 
     /// Makes the message name `until_commit = false`, if the lock at fault is kept on a guess.

@@ -174,6 +174,14 @@ fn busy(f: &mut fmt::Formatter<'_>, path: &LockPath, waited: Duration, holder: O
     if let Some(holder) = holder {
         write!(f, " (held by {})", excerpt(holder))?;
     }
+    if Mark::Period.is_on(path) {
+        let option = library_or_command("`at_least`", "--at-least");
+        return write!(
+            f,
+            "; the holder is still running, or has ended and keeps the lock for its {option} period. Skip this \
+             run, unless the work should be repeated after that period"
+        );
+    }
     let advice = library_or_command("allow the call to wait longer", "wait longer with --wait");
     write!(f, "; try again later, or {advice}")
 }

@@ -8,7 +8,9 @@
 
 use std::{
     fmt::Display,
+    future::poll_fn,
     mem,
+    panic::Location,
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
@@ -67,7 +69,7 @@ pub use crate::{
 };
 use crate::{
     call::{
-        acquire::{Acquiring, LockRequest, Written},
+        acquire::{Acquiring, LockRequest, Period, Written},
         granted::end,
     },
     error::Error,
@@ -110,7 +112,7 @@ pub enum Limit {
     message = "`{Self}` cannot be used as a `timeout`, `wait`, `keep` or `at_least`",
     label = "neither a `Duration` nor an `Option<Duration>`",
     note = "write a duration as a literal, such as `\"5s\"`, or use an expression: `Duration::from_secs(seconds)`",
-    note = "`None` means no limit"
+    note = "`None` means no limit, or for `at_least` no minimum"
 )]
 pub trait IntoLimit {
     /// Converts the expression's value into a `Limit`.
@@ -262,6 +264,24 @@ impl Spec {
         };
         Ok(LockRequest { locks, paths, options, written })
     }
+}
+
+/// Adds the warning and the error message of the option `at_least` to a call that has not started.
+#[track_caller]
+pub fn enter_with_period(mut enter: Enter<'_>, period: Limit) -> impl Future<Output = Result<Call, Error>> {
+    let period = period.or(None);
+    if let (Some(length), Entering::Unstarted { kind, spec, locks, paths }) = (period, &enter.0)
+        && matches!(spec.wait, Limit::Default)
+        && let Ok(request) = spec.request(*kind, *locks, paths.clone())
+    {
+        Period { length, written_at: Location::caller() }.check_wait(&request);
+    }
+    poll_fn(move |context| Pin::new(&mut enter).poll(context).map_err(|error| error.with_period(period)))
+}
+
+/// Makes `Error::Busy` explain the period of `zklock run --at-least`, which the command keeps itself.
+pub fn explain_period(error: Error, period: Option<Duration>) -> Error {
+    error.with_period(period)
 }
 
 /// Applies the option `at_least` to a call that has just acquired its lock.

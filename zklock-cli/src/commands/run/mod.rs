@@ -195,6 +195,7 @@ async fn run_under_lock(
     let guard = match acquired {
         Ok(guard) => guard,
         Err(error @ Error::Busy { .. }) => {
+            let error = zklock::__private::explain_period(error, args.at_least);
             let outcome = args.busy_exit_code.map(Outcome::Exited);
             return outcome.ok_or_else(|| Failure::from(error).with_code(code::BUSY));
         }

@@ -4,7 +4,8 @@
 //! if an enclosing call already holds it (G10), and asks the store for an immediate grant. Otherwise
 //! it registers the call for deadlock detection (`waiter`) and returns a future that waits for the
 //! store until a deadline (G13). `many` repeats these steps for a call that locks several paths, and
-//! `turns` re-enters a lock that an earlier inner call has left to the enclosing transaction.
+//! `turns` re-enters a lock that an earlier inner call has left to the enclosing transaction. `period`
+//! warns about `at_least` without a `wait`.
 //!
 //! Every granted lock is registered with the reaper, the background task that enforces `timeout`
 //! (G6). The lock is then wrapped in a `Guard`, which releases it (G5).
@@ -12,6 +13,7 @@
 #[cfg(feature = "sqlx")]
 pub(super) mod busy;
 mod many;
+mod period;
 mod turns;
 mod waiter;
 
@@ -37,11 +39,11 @@ use crate::{
     store::{self, BoxFuture, Granting, Request},
 };
 
-pub(crate) use self::many::start_all;
 #[cfg(feature = "postgres")]
 pub(super) use self::many::{Acquired, acquire_all};
 #[cfg(feature = "sqlx")]
 pub(crate) use self::waiter::with_connection;
+pub(crate) use self::{many::start_all, period::Period};
 
 /// The locks that a call wants, with the defaults of its `Locks` filled in.
 #[derive(Clone, Debug)]
