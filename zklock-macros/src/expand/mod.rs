@@ -172,7 +172,7 @@ impl Expansion<'_> {
                 .unwrap_or_else(|| (TokenStream::new(), self.enter(&arguments)));
             let bind = |transaction| (self.bind_kind(), self.bind_via(transaction, &given_locks));
             let (bind_kind, bind_via) = plan.transaction.as_ref().map(bind).unzip();
-            let attempt = self.attempt(enter, &given_locks, &held);
+            let attempt = self.attempt(self.with_period(enter), &given_locks, &held);
             quote!(#bind_kind #bind_via #bind_outer #attempt)
         };
         quote! {
