@@ -2,7 +2,7 @@
 
 use std::{error::Error as StdError, fmt, sync::Arc};
 
-use super::Error;
+use super::{Error, client_fault::ClientFault};
 use crate::typed::bounded;
 
 #[cfg(feature = "sqlx")]
@@ -40,6 +40,9 @@ pub(super) enum Reply {
     Mistake,
     /// The settings were wrong at the last attempt, but zklock keeps reconnecting.
     MistakeWhileReconnecting,
+    /// The process has connected, and is watching the heartbeats of sessions that look dead.
+    #[cfg(any(feature = "sqlx", feature = "redis"))]
+    Watching,
     Other,
 }
 
@@ -150,6 +153,21 @@ impl Cause {
         self.reply == Some(Reply::Empty)
     }
 
+    /// Returns the cause for a call that gives up while `connect_lazy` is freeing the locks of dead processes.
+    #[cfg(any(feature = "sqlx", feature = "redis"))]
+    pub(crate) fn watching_sessions() -> Self {
+        let reason = "another process seems to have ended without releasing its locks, and zklock watches it \
+                      for its `session_timeout` before freeing them";
+        Self { reply: Some(Reply::Watching), ..Self::new(reason) }
+    }
+
+    /// Returns the fault of this process or its host that has kept it from reaching a server, if any.
+    pub(super) fn client_fault(&self) -> Option<ClientFault> {
+        // A wrapped `Config` or `Refused` may be about a local file that could not be opened.
+        let has_reply = self.reply().is_some() && !self.error.is::<Error>();
+        if has_reply { None } else { ClientFault::find(&self.error.to_string()) }
+    }
+
     /// Returns how the server declined the request, or `None` if it is not known to have responded.
     pub(super) fn reply(&self) -> Option<Reply> {
         if self.reply.is_some() {
@@ -167,7 +185,8 @@ impl Cause {
         match self.error.downcast_ref()? {
             Error::Unavailable { source, .. } => source.as_ref()?.reply(),
             Error::Backend { source, .. } => source.reply().or(Some(Reply::Other)),
-            Error::Refused { .. } | Error::Config { .. } => Some(Reply::Other),
+            Error::Refused { .. } => Some(Reply::Other),
+            Error::Config { .. } => Some(Reply::MistakeWhileReconnecting),
             _ => None,
         }
     }

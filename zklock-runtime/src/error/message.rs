@@ -4,7 +4,7 @@
 
 use std::{fmt, time::Duration};
 
-use super::{Cause, Error, LostReason, cause::Reply, marks::Mark};
+use super::{Cause, Error, LostReason, cause::Reply, client_fault::ClientFault, marks::Mark};
 use crate::{
     path::LockPath,
     typed::{bounded, excerpt, library_or_command, shown, shown_argument},
@@ -42,6 +42,11 @@ impl fmt::Display for Error {
             && !sqlx_core::net::tls::available()
         {
             write!(f, "; {TLS_ADVICE}")?;
+        }
+        if let Self::Database { source, .. } = self
+            && let Some(fault) = source.client_fault()
+        {
+            write!(f, "; {}", fault.advice())?;
         }
         if self.path().is_some_and(|path| Mark::Guessed.is_on(path)) {
             f.write_str(GUESS_ADVICE)?;
@@ -303,7 +308,9 @@ fn unavailable(
     waited: Duration,
     source: Option<&Cause>,
 ) -> fmt::Result {
+    let fault = source.and_then(Cause::client_fault);
     if let Some(source) = source
+        && fault.is_none()
         && let Some(reply) = source.reply()
     {
         let advice = match reply {
@@ -312,6 +319,15 @@ fn unavailable(
             }
             Reply::Mistake | Reply::MistakeWhileReconnecting => {
                 return write!(f, "cannot connect to {servers}: {source}");
+            }
+            #[cfg(any(feature = "sqlx", feature = "redis"))]
+            Reply::Watching => {
+                return write!(
+                    f,
+                    "{servers} responded, but zklock is still connecting ({source}); try again in this process. A \
+                     program that exits after one attempt never frees those locks, so it must use `connect` \
+                     instead of `connect_lazy`"
+                );
             }
             Reply::Empty | Reply::Other => "correct the cause, or try again later if it is temporary",
         };
@@ -324,7 +340,18 @@ fn unavailable(
     if let Some(source) = source {
         write!(f, " ({source})")?;
     }
-    f.write_str("; check that a server runs there and can be reached")
+    write!(
+        f,
+        "; {}",
+        fault.map_or("check that a server runs there and can be reached", ClientFault::advice)
+    )?;
+    // The cause lists the failure of each server, and only some of their names may be unknown.
+    let is_mixed =
+        |source: &Cause| source.to_string().split("; ").any(|part| ClientFault::find(part).is_none());
+    if fault == Some(ClientFault::Lookup) && source.is_some_and(is_mixed) {
+        f.write_str(", and check that the other servers can be reached")?;
+    }
+    Ok(())
 }
 
 impl fmt::Display for LostReason {

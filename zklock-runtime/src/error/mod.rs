@@ -9,6 +9,7 @@
 mod axum;
 mod cause;
 mod classify;
+pub(crate) mod client_fault;
 #[cfg(feature = "sqlx")]
 pub(crate) mod code;
 #[cfg(feature = "diesel-async-0_9")]

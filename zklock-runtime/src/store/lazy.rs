@@ -12,7 +12,7 @@ use std::{
 
 use tokio::sync::{Mutex, Notify, watch};
 
-use super::{BoxFuture, Deletes, QueueEntry, Request, Store};
+use super::{BoxFuture, Deletes, QueueEntry, Request, Store, last_cause::LastCause};
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
     backoff::Backoff,
@@ -67,6 +67,8 @@ pub(crate) struct LazySettings {
     pub(crate) opens_file: bool,
     pub(crate) session_timeout: Duration,
     pub(crate) outage_wait: Option<Duration>,
+    /// What delays the attempt that is in progress.
+    pub(crate) last_cause: LastCause,
 }
 
 impl Lazy {
@@ -149,6 +151,7 @@ impl Lazy {
 impl Shared {
     /// Stores the error for waiting calls. It is logged unless the last error was of the same kind.
     fn record_failure(&self, error: Error) {
+        self.settings.last_cause.set(None);
         if awaits_call(&error) {
             return self
                 .progress
@@ -170,7 +173,9 @@ impl Shared {
             () = self.timers.sleep_until(deadline) => {}
         }
         let (progress, waited) = (changes.borrow(), started.elapsed());
-        match (self.store.get(), progress.last_error.clone()) {
+        let delayed = |cause| Error::unavailable(self.settings.address.clone(), waited, cause);
+        let error = self.settings.last_cause.get().map(delayed).or_else(|| progress.last_error.clone());
+        match (self.store.get(), error) {
             _ if progress.is_closed => Err(Error::Closed),
             (Some(store), _) => Ok(&**store),
             (None, Some(Error::Unavailable { servers, source, .. })) => {

@@ -5,7 +5,8 @@
 //!   only connects to its server and translates the engine's requests. `sql` has the code that the
 //!   three databases share.
 //! - `zookeeper` has its own queues and sessions.
-//! - `lazy` stands in for one of these stores until it has connected.
+//! - `lazy` stands in for one of these stores until it has connected, and `last_cause` records
+//!   what delays a connection.
 //!
 //! Every store keeps the same promises: one holder at a time (G1), no orphaned queue entries (G8),
 //! FIFO order for fair locks (G9) and bounded waits (G13). A store also issues the fencing tokens
@@ -34,6 +35,7 @@ mod attempt;
     all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql"))
 ))]
 mod crypto;
+pub(crate) mod last_cause;
 pub(crate) mod lazy;
 pub(crate) mod memory;
 #[cfg(feature = "mysql")]

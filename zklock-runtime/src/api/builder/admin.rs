@@ -50,6 +50,7 @@ impl LocksBuilder {
                 self.server.session_timeout,
                 self.server.connect_timeout,
                 Arc::default(),
+                self.server.last_cause.clone(),
             );
             return Ok(Some(store.map_err(|reason| Error::Config { reason })?.admin()));
         }

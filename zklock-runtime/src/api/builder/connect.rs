@@ -69,6 +69,9 @@ impl LocksBuilder {
     /// [`Error::Unavailable`], whose source is the last error. A wrong password is therefore not
     /// reported here, and shows as a service that never becomes ready.
     ///
+    /// A program that tries a lock once and exits should await the builder instead. Connecting frees the
+    /// locks of dead processes, such as the program's previous run, which can take their `session_timeout`.
+    ///
     /// Missing lock tables are left to the first call, so that a dump can still be loaded into an
     /// empty database. The state is already [`Ready`](crate::Health::Ready) if zklock may create them.
     ///
@@ -99,6 +102,7 @@ impl LocksBuilder {
             opens_file: self.has_sqlite_pool || self.url.starts_with("sqlite:"),
             session_timeout,
             outage_wait,
+            last_cause: self.server.last_cause.clone(),
         };
         let background = start_background()?;
         let thread = background.clone();
@@ -197,6 +201,7 @@ impl LocksBuilder {
             share: Limit::default(),
             outage_wait: server.outage_wait,
             known: Known::default(),
+            last_cause: server.last_cause.clone(),
         };
         config.check_features()?;
         Ok(config)
@@ -225,6 +230,7 @@ impl LocksBuilder {
             identity,
             migrate: self.migrate,
             is_idle: false,
+            last_cause: self.server.last_cause.clone(),
             watched_path: self.server.watched_path.clone(),
         };
         Ok(Box::new(move |background, is_idle| store.run(background, Settings { is_idle, ..settings })))
@@ -256,7 +262,9 @@ impl LocksBuilder {
         let ServerOptions { session_timeout, connect_timeout, .. } = self.server;
         let (lease, has_warned) =
             (checked_session_timeout(session_timeout)?, self.has_warned_of_sentinels.clone());
-        let store = redis::at_address(&self.url, lease, connect_timeout, has_warned).map_err(|reason| {
+        let store =
+            redis::at_address(&self.url, lease, connect_timeout, has_warned, self.server.last_cause.clone());
+        let store = store.map_err(|reason| {
             let url = without_secrets(&self.url);
             Error::config(format!(
                 "{url:?} is not a Redis address, such as \"redis://user:password@host:6379/0\": {reason}"

@@ -25,6 +25,7 @@ use crate::{
     error::Error,
     handle::locks::{Defaults, Locks},
     observe::Observer,
+    store::last_cause::LastCause,
     typed::without_secrets,
 };
 
@@ -365,6 +366,7 @@ struct ServerOptions {
     session_timeout: Duration,
     connect_timeout: Duration,
     outage_wait: Option<Duration>,
+    last_cause: LastCause,
     #[cfg(any(feature = "sqlx", feature = "redis"))]
     watched_path: Option<crate::LockPath>,
     #[cfg(feature = "zookeeper")]
@@ -379,6 +381,7 @@ impl Default for ServerOptions {
             session_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(10),
             outage_wait: None,
+            last_cause: LastCause::default(),
             #[cfg(any(feature = "sqlx", feature = "redis"))]
             watched_path: None,
             #[cfg(feature = "zookeeper")]

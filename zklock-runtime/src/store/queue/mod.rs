@@ -51,7 +51,9 @@ use self::{
     shared::{AdminCommand, REPLY_TIMEOUT, Shared},
     waiters::Waiting,
 };
-use super::{BoxFuture, Deletes, Granting, QueueEntry, Request, Store, admin::AdminStore};
+use super::{
+    BoxFuture, Deletes, Granting, QueueEntry, Request, Store, admin::AdminStore, last_cause::LastCause,
+};
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
     boxed::boxed,
@@ -165,13 +167,11 @@ impl QueueStore {
 
     fn ask(&self, command: AdminCommand) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
         let (reply, timers) = (self.shared.ask(command), self.timers.clone());
-        let servers = self.shared.server.clone();
+        let shared = self.shared.clone();
         Box::pin(async move {
             tokio::select! {
                 queue = reply => queue.unwrap_or(Err(Error::Closed)),
-                () = timers.sleep_until(Tick::now() + ADMIN_TIMEOUT) => {
-                    Err(Error::Unavailable { servers, waited: ADMIN_TIMEOUT, source: None })
-                }
+                () = timers.sleep_until(Tick::now() + ADMIN_TIMEOUT) => Err(shared.unavailable(ADMIN_TIMEOUT)),
             }
         })
     }
@@ -307,6 +307,7 @@ pub(crate) struct Settings {
     pub(crate) is_idle: bool,
     /// The path whose dead holders are watched while connecting, however long that takes.
     pub(crate) watched_path: Option<LockPath>,
+    pub(crate) last_cause: LastCause,
 }
 
 impl Connect {

@@ -15,7 +15,7 @@ use super::{
     expiry::Liveness,
     server::{Failure, Heartbeat, Inspected, MAX_WATCHED, Server, Survey, Surveyed},
 };
-use crate::{background::clock::Tick, observe::log, typed::library_or_command};
+use crate::{background::clock::Tick, error::Cause, observe::log, typed::library_or_command};
 
 /// How often the suspected sessions are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,6 +37,7 @@ pub(super) async fn expire_dead<S: Server>(
     if suspects.values().any(|suspect| !suspect.lease.is_zero()) {
         log!(info: sessions = suspects.len(), "zklock is watching the heartbeats of processes that may be \
             dead, and frees their locks if no heartbeat arrives; no action is needed");
+        settings.last_cause.set(Some(Cause::watching_sessions()));
     }
     let (mut liveness, mut asked, limit) = (Liveness::default(), Tick::now(), time_limit(&survey, settings));
     let stop_removing = asked + limit + limit / 2;

@@ -37,6 +37,7 @@ pub use self::probe::RedisProbe;
 use self::{address::Address, connection::Connection};
 use super::{
     QueueEntry,
+    last_cause::LastCause,
     queue::{
         Connect,
         server::{
@@ -69,10 +70,11 @@ pub(crate) fn at_address(
     lease: Duration,
     connect_timeout: Duration,
     has_warned: Arc<AtomicBool>,
+    last_cause: LastCause,
 ) -> Result<Connect, String> {
     let address = Arc::new(Address { has_warned, ..address::parse(url)? });
     let connect_until = Tick::now() + connect_timeout;
-    Ok(Connect::to(move |_| Redis { address, lease, connect_until }))
+    Ok(Connect::to(move |_| Redis { address, lease, connect_until, last_cause }))
 }
 
 #[derive(Debug)]
@@ -81,6 +83,7 @@ struct Redis {
     lease: Duration,
     /// The deadline for the first connection.
     connect_until: Tick,
+    last_cause: LastCause,
 }
 
 /// The result of `batch.lua`. It has the last ticket (queue number) that was issued, the statuses
@@ -339,6 +342,7 @@ impl Redis {
                 return Err(self.address.unavailable(Cause::answered(reason)));
             }
             tracing::info!(target: "zklock", "waiting for {}: {reason}", self.address());
+            self.last_cause.set(Some(Cause::answered(reason)));
             let until = Tick::now() + left;
             while Tick::now() < until {
                 tokio::time::sleep(until.remaining().min(KEEPALIVE_INTERVAL)).await;
@@ -396,7 +400,7 @@ mod tests {
         let mut connection = Connection::open(&address, lease).await.unwrap();
         let page: Vec<String> = connection.run_admin(Uuid::nil(), ("paths", "/0")).await.unwrap();
         assert_eq!(page.len(), 1000);
-        let store = Redis { address, lease, connect_until: Tick::NEVER };
+        let store = Redis { address, lease, connect_until: Tick::NEVER, last_cause: LastCause::default() };
         expected.sort();
         assert_eq!(store.paths(&mut connection).await, Some(expected));
     }

@@ -41,7 +41,7 @@ pub(super) use self::address::connect;
 use self::{address::Location, connection::Connection, process::has_ended};
 use crate::{
     background::clock::Tick,
-    error::{Cause, Error, code::sqlite},
+    error::{Cause, Error, client_fault::ClientFault, code::sqlite},
     kind::Kind,
     path::LockPath,
     store::{
@@ -111,6 +111,7 @@ impl Server for Sqlite {
         }
         let failed = |error: sqlx::Error| match sqlite::primary(&error) {
             Some(sqlite::PERM | sqlite::READONLY | sqlite::CANTOPEN | sqlite::AUTH | sqlite::NOTADB) => {
+                let error = lack_of_descriptors().unwrap_or_else(|| error.to_string());
                 Error::Refused {
                     path: None,
                     reason: format!("cannot access the lock file {location}: {error}"),
@@ -310,4 +311,11 @@ fn status(row: &SqliteRow, batch: &Batch) -> sqlx::Result<Status> {
     let entry = row.try_get(1)?;
     let turn = kinds::disagreement(batch, entry, row.try_get(6)?).unwrap_or(turn);
     Ok(Status { entry, ticket, turn })
+}
+
+/// Returns the system's message if this process cannot open any file, which SQLite does not distinguish from
+/// a missing permission. The check must not open the lock file, because closing it would drop SQLite's locks.
+fn lack_of_descriptors() -> Option<String> {
+    let message = std::fs::read_dir(".").err()?.to_string();
+    (ClientFault::find(&message) == Some(ClientFault::Descriptors)).then_some(message)
 }

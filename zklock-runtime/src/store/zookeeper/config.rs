@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use zookeeper_client as zk;
 
 use super::{address::Address, mutex::unfair::time_slice::Limit, session::known_servers::Known};
-use crate::error::{Cause, Error};
+use crate::{
+    error::{Cause, Error},
+    store::last_cause::LastCause,
+};
 
 /// The settings for connecting to an ensemble.
 #[derive(Clone)]
@@ -24,6 +27,8 @@ pub(crate) struct Config {
     /// wait time.
     pub(crate) outage_wait: Option<Duration>,
     pub(crate) known: Known,
+    /// Why the last attempt to connect has failed. An answered heartbeat clears it.
+    pub(crate) last_cause: LastCause,
 }
 
 /// The access control list of the nodes that a `Locks` creates on ZooKeeper.
@@ -61,6 +66,23 @@ impl Config {
     /// Returns the servers that the address stands for at this moment.
     pub(crate) async fn servers(&self) -> Vec<String> {
         self.known.resolver.servers(&self.address).await
+    }
+
+    /// Records the error of an attempt to connect, for [`unanswered`](Self::unanswered).
+    pub(crate) fn record_failure(&self, error: &Error) {
+        self.last_cause.set(match error {
+            Error::Unavailable { source, .. } => source.clone(),
+            error => Some(Cause::new(error.clone())),
+        });
+    }
+
+    /// Returns the error for a request that has given up waiting for a session or a reply.
+    pub(crate) fn unanswered(&self) -> Error {
+        Error::Unavailable {
+            servers: self.address.servers(),
+            waited: Duration::ZERO,
+            source: self.last_cause.get(),
+        }
     }
 
     pub(crate) fn unavailable(&self, error: Option<zk::Error>) -> Error {

@@ -100,7 +100,7 @@ impl More {
             common = open => common,
             // Another call may be opening the session, with a later deadline than ours. Do not wait
             // for that call beyond our own deadline.
-            () = self.background.sleep_until(until) => Err(after(started, self.config.unavailable(None))),
+            () = self.background.sleep_until(until) => Err(after(started, self.config.unanswered())),
         }
     }
 

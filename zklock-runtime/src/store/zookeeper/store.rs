@@ -91,7 +91,7 @@ impl ZooKeeper {
             on_background(&background, move |gone| async move {
                 tokio::select! {
                     done = common.on_any_session(|session| task(session, path.clone())) => done,
-                    () = tokio::time::sleep(common.config.session_timeout) => Err(after(started, common.config.unavailable(None))),
+                    () = tokio::time::sleep(common.config.session_timeout) => Err(after(started, common.config.unanswered())),
                     () = gone => Err(Error::Closed),
                 }
             })
@@ -110,7 +110,7 @@ impl ZooKeeper {
         Box::pin(async move {
             tokio::select! {
                 session = super::call::common::live(&common.current, None) => Ok(session?.id_node.ensemble),
-                () = common.background.sleep_until(wait_until) => Err(after(started, common.config.unavailable(None))),
+                () = common.background.sleep_until(wait_until) => Err(after(started, common.config.unanswered())),
             }
         })
     }
@@ -179,7 +179,10 @@ async fn open(config: &Arc<Config>, io: &Io, last: &mut Option<Error>) -> Result
         // The deadline may pass during the probe, so keep an error before it begins.
         last.get_or_insert_with(|| error.clone());
         match outlined(probe::explain(config, started, error)).await {
-            error @ Error::Unavailable { .. } if error.is_retryable() => *last = Some(error),
+            error @ Error::Unavailable { .. } if error.is_retryable() => {
+                config.record_failure(&error);
+                *last = Some(error);
+            }
             error => return Err(error),
         }
         backoff.pause().await;

@@ -161,6 +161,7 @@ impl Simulation {
             migrate: true,
             is_idle: false,
             watched_path: None,
+            last_cause: crate::store::last_cause::LastCause::default(),
         };
         let (session, connection) = loop {
             match OwnSession::start(&*server, &settings).await {

@@ -131,7 +131,8 @@ impl Call {
             Current::Live(session) if session.last_confirmed() > self.started => {
                 Some(Cause::new("the server answers heartbeats, but the request takes too long"))
             }
-            Current::Live(_) | Current::Closed => None,
+            Current::Live(_) | Current::None(None) => self.common.config.last_cause.get(),
+            Current::Closed => None,
             Current::None(Some(Error::Unavailable { source, .. })) => source.clone(),
             Current::None(error) => error.clone().map(Cause::new),
         };

@@ -7,15 +7,23 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::{task::JoinSet, time::sleep};
 use zookeeper_client as zk;
 
-use super::{Session, connect, connection::Connection, heartbeats::Heartbeat, race};
+use super::{Session, connect, connection::Connection, heartbeats::Heartbeat, probe, race};
 use crate::{
-    background::clock::Tick, backoff::Backoff, boxed::outlined, observe::log,
+    background::clock::Tick,
+    backoff::Backoff,
+    boxed::{boxed, outlined},
+    error::Error,
+    observe::log,
     store::zookeeper::errors::is_caused_by,
 };
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), race::RETRY_PAUSE);
+
+/// The shortest time between two probes for the cause of an outage.
+const PROBE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Connects to any server that is part of a quorum, and returns the connection with the write that
 /// proved the quorum. Retries until it is dropped, and returns `None` if the session cannot continue.
@@ -27,7 +35,7 @@ pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Hear
     let mut suspect = session.connection_handle().server;
     let (mut head_start, mut backoff) = (first_head_start(&session), BACKOFF);
     loop {
-        let connection = resume(&session, &suspect, head_start).await?;
+        let connection = resume(&session, &suspect, head_start, cause_recorder(&session)).await?;
         if connection.session_timeout() < session.timeout {
             log!(warn: server = %connection.handle.server, timeout = ?connection.session_timeout(),
                 "a server has shortened the session, so zklock gives up its locks and opens a new session; \
@@ -56,6 +64,21 @@ pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Hear
     }
 }
 
+/// Returns a function that finds out why an attempt has failed, and records that for the waiting calls. Its
+/// probe runs in a separate task, so that it cannot delay the next attempt. Dropping the function stops it.
+fn cause_recorder(session: &Session) -> impl FnMut(Error) {
+    let mut probing = JoinSet::new();
+    move |error| {
+        if probing.is_empty() || probing.try_join_next().is_some() {
+            let config = session.config.clone();
+            probing.spawn(boxed(async move {
+                config.record_failure(&probe::explain_outage(&config, Tick::now(), error).await);
+                sleep(PROBE_PAUSE).await;
+            }));
+        }
+    }
+}
+
 /// Waits until the servers have closed a session that has ended in this process, which frees its
 /// locks. Reconnects if necessary, and retries until it is dropped.
 pub(super) async fn close(session: &Arc<Session>) {
@@ -65,7 +88,7 @@ pub(super) async fn close(session: &Arc<Session>) {
         if handle.has_session_ended() {
             return;
         }
-        let Some(connection) = resume(session, &handle.server, first_head_start(session)).await else {
+        let Some(connection) = resume(session, &handle.server, first_head_start(session), drop).await else {
             return;
         };
         // Dropping the connection sends the request to close the session.
@@ -81,7 +104,12 @@ fn first_head_start(session: &Session) -> Duration {
 
 /// Retries until a server accepts the session. Returns `None` if the session has expired, or if the
 /// server has put the connection into another session.
-async fn resume(session: &Arc<Session>, suspect: &str, head_start: Duration) -> Option<Connection> {
+async fn resume(
+    session: &Arc<Session>,
+    suspect: &str,
+    head_start: Duration,
+    mut on_failure: impl FnMut(Error),
+) -> Option<Connection> {
     let attempt = |server| {
         let session = session.clone();
         async move {
@@ -103,6 +131,7 @@ async fn resume(session: &Arc<Session>, suspect: &str, head_start: Duration) -> 
             }
             Err(error) if !is_caused_by(&error, &zk::Error::SessionExpired) => {
                 log!(debug: %error, "no server has accepted the session yet; zklock keeps retrying");
+                on_failure(error);
                 backoff.pause().await;
             }
             Ok(_) | Err(_) => return None,

@@ -139,6 +139,7 @@ async fn reopen(
         };
         log!(warn: %error, "cannot open a new session with ZooKeeper; zklock keeps retrying, and calls \
             cannot acquire locks until it succeeds");
+        config.record_failure(&error);
         current.send_replace(Current::None(Some(error)));
     }
 }
@@ -277,6 +278,7 @@ impl<'a> Monitor<'a> {
     fn confirmed(&mut self, heartbeat: Heartbeat, is_write: bool) {
         self.last_chance = None;
         self.failures = 0;
+        self.session.config.last_cause.set(None);
         self.heartbeats.answered(heartbeat);
         self.session.confirm(heartbeat.sent, &self.heartbeats, is_write);
         self.next_heartbeat =

@@ -176,6 +176,7 @@ pub(super) fn config(url: &str, identity: &str) -> Config {
         share: Limit::default(),
         outage_wait: None,
         known: Known::default(),
+        last_cause: crate::store::last_cause::LastCause::default(),
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) async fn resume(common: Arc<Common>, request: Request, uuid: Uuid) ->
             .on_any_session(|session| async move { attempt_resume(common, &session, request, uuid).await });
         let tried = timeout(request.wait_until.remaining().max(ONE_TRY), tried).await;
         let path = request.path.clone();
-        match tried.map_err(|_| after(started, common.config.unavailable(None)))?? {
+        match tried.map_err(|_| after(started, common.config.unanswered()))?? {
             Tried::Granted(hold) => {
                 request.granted(&hold);
                 return Ok(hold);
