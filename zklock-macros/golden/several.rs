@@ -1,7 +1,7 @@
 impl Service {
     async fn pay(audit: &LockPath, to: &[u64], key: &str) -> Result<(), AppError> {
-        let path = ::zklock::__private::paths({
-            let mut list = ::std::vec::Vec::new();
+        let path = {
+            let mut list = ::zklock::__private::path_list();
             for id in to {
                 list.push(
                     ::zklock::__private::path(
@@ -14,10 +14,13 @@ impl Service {
                         &[&id],
                     ),
                 );
+                if list.is_refused() {
+                    break;
+                }
             }
             list.push(::zklock::__private::ready_path(audit));
-            list
-        });
+            list.finish()
+        };
         let once = ::zklock::__private::once_all(
             const {
                 &::zklock::__private::OnceSpec {

@@ -34,8 +34,11 @@ impl Expansion<'_> {
         let pushes = paths.iter().map(|(path, repeat)| {
             let path = self.path(path);
             let Some(Repeat { pat, items }) = repeat else { return quote!(#list.push(#path);) };
-            quote!(for #pat in #items { #list.push(#path); })
+            quote!(for #pat in #items { #list.push(#path); if #list.is_refused() { break; } })
         });
+        if paths.iter().any(|(_, repeat)| repeat.is_some()) {
+            return quote!({ let mut #list = #rt::path_list(); #(#pushes)* #list.finish() });
+        }
         quote!(#rt::paths({ let mut #list = ::std::vec::Vec::new(); #(#pushes)* #list }))
     }
 

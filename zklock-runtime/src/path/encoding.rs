@@ -8,8 +8,8 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-use super::{LockPath, find_reserved};
-use crate::error::Error;
+use super::{LockPath, MAX_PATH, find_reserved};
+use crate::{error::Error, typed::collect};
 
 /// One part of a segment in a path template.
 #[derive(Debug)]
@@ -103,10 +103,10 @@ impl Encoder {
     ) -> Result<(), Error> {
         let text = &mut self.text;
         let start = text.len();
-        let written = write!(text, "{value}");
+        let written = collect::append(text, value);
         let raw = &text[start..];
-        let reason = if written.is_err() {
-            "its `Display` implementation returned an error"
+        let reason = if let Err(reason) = &written {
+            reason
         } else if raw.is_empty() {
             "it is empty, so all callers without a value would share one lock; pass a non-empty value"
         } else if raw.chars().all(char::is_whitespace) {
@@ -177,6 +177,15 @@ impl Encoder {
                 value.end += 2;
             }
         }
+    }
+
+    /// Fails if the path is too long even without its remaining segments, which may never end.
+    pub(super) fn check_length(&self) -> Result<(), Error> {
+        if self.text.len() <= MAX_PATH {
+            return Ok(());
+        }
+        let reason = format!("it is more than {} bytes long, but the limit is {MAX_PATH}", self.text.len());
+        Err(Error::InvalidPath { path: self.text.clone(), argument: None, reason })
     }
 
     pub(super) fn finish(self) -> Result<LockPath, Error> {

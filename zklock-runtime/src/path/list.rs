@@ -17,6 +17,7 @@ pub struct Paths {
 }
 
 const EMPTY: &str = "there is no path in the list; pass at least one path to lock";
+const THE_FIRST: &str = "the first ";
 const TOO_MANY: &str = " paths are too many for one call";
 
 impl Paths {
@@ -27,25 +28,19 @@ impl Paths {
     /// Sorts the paths and removes duplicates. Fails if a path is invalid, or if the list is empty
     /// or too long.
     pub(crate) fn new(paths: impl IntoIterator<Item = Result<LockPath, Error>>) -> Result<Self, Error> {
-        let mut paths =
-            paths.into_iter().map(|path| path.map(LockPath::unmarked)).collect::<Result<Vec<_>, _>>()?;
-        paths.sort_unstable();
-        paths.dedup();
-        if paths.len() > Self::MAX_PATHS {
-            return Err(Error::config(format!(
-                "{}{TOO_MANY}, which can lock at most {}; lock a single path that represents all of them",
-                paths.len(),
-                Self::MAX_PATHS
-            )));
+        let (mut list, mut paths) = (PathList::new(), paths.into_iter());
+        while !list.is_refused()
+            && let Some(path) = paths.next()
+        {
+            list.push(path);
         }
-        let mut paths = paths.into_iter();
-        let first = paths.next().ok_or_else(|| Error::config(EMPTY))?;
-        Ok(Self { first, others: paths.collect() })
+        list.finish()
     }
 
     /// Returns whether `reason` is a message with which `new` refuses the length of a list.
     pub(crate) fn is_refusal(reason: &str) -> bool {
-        reason == EMPTY || reason.trim_start_matches(char::is_numeric).starts_with(TOO_MANY)
+        reason == EMPTY
+            || reason.trim_start_matches(THE_FIRST).trim_start_matches(char::is_numeric).starts_with(TOO_MANY)
     }
 
     pub(crate) fn first(&self) -> &LockPath {
@@ -89,6 +84,64 @@ impl fmt::Display for Paths {
             more => write!(f, " and {more} more"),
         }
     }
+}
+
+/// Collects [`Paths`] in bounded memory from a source that may never end.
+#[derive(Debug)]
+pub struct PathList(Result<Vec<LockPath>, Error>);
+
+impl PathList {
+    /// The length at which duplicates are removed and the limit is checked. A shorter list is read to its
+    /// end, so that its error names an invalid path or the exact number of paths.
+    const CAPACITY: usize = 1 << 16;
+
+    pub(crate) fn new() -> Self {
+        Self(Ok(Vec::new()))
+    }
+
+    /// Adds a path, or records the first error.
+    pub fn push(&mut self, path: Result<LockPath, Error>) {
+        let Ok(paths) = &mut self.0 else { return };
+        let pushed = path.and_then(|path| {
+            paths.push(path.unmarked());
+            if paths.len() < Self::CAPACITY { Ok(()) } else { compact(paths, THE_FIRST) }
+        });
+        if let Err(error) = pushed {
+            self.0 = Err(error);
+        }
+    }
+
+    /// Returns `true` if `finish` will fail, so that the caller can stop reading its source.
+    pub fn is_refused(&self) -> bool {
+        self.0.is_err()
+    }
+
+    /// Returns the sorted paths.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a path was invalid, or if the list is empty or too long.
+    pub fn finish(self) -> Result<Paths, Error> {
+        let mut paths = self.0?;
+        compact(&mut paths, "")?;
+        let mut paths = paths.into_iter();
+        let first = paths.next().ok_or_else(|| Error::config(EMPTY))?;
+        Ok(Paths { first, others: paths.collect() })
+    }
+}
+
+/// Sorts `paths` and removes duplicates. If too many remain, the error's message begins with `prefix`.
+fn compact(paths: &mut Vec<LockPath>, prefix: &str) -> Result<(), Error> {
+    paths.sort_unstable();
+    paths.dedup();
+    if paths.len() <= Paths::MAX_PATHS {
+        return Ok(());
+    }
+    Err(Error::config(format!(
+        "{prefix}{}{TOO_MANY}, which can lock at most {}; lock a single path that represents all of them",
+        paths.len(),
+        Paths::MAX_PATHS
+    )))
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ pub(crate) use self::encoding::fill;
 ///
 /// With one template, different lists of values therefore never produce the same path. A value that
 /// is empty or only whitespace is an error, because all callers that forgot to supply the value
-/// would share one lock.
+/// would share one lock. So is a value of more than 1 GiB.
 ///
 /// # ZooKeeper
 ///
@@ -142,6 +142,7 @@ impl LockPath {
     pub fn from_segments<S: Display>(segments: impl IntoIterator<Item = S>) -> Result<Self, Error> {
         let mut path = Encoder::default();
         for (index, segment) in segments.into_iter().enumerate() {
+            path.check_length()?;
             path.begin_segment();
             path.value(&segment, &[], || format!("segment {}", index + 1))?;
             path.end_segment();

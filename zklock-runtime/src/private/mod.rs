@@ -65,7 +65,10 @@ pub use crate::{
     },
     handle::locks::Locks,
     kind::Kind,
-    path::{IntoLockPath, Part, list::Paths},
+    path::{
+        IntoLockPath, Part,
+        list::{PathList, Paths},
+    },
 };
 use crate::{
     call::{
@@ -152,6 +155,11 @@ pub fn ready_path(path: impl IntoLockPath) -> Result<LockPath, Error> {
 /// Sorts and deduplicates the paths for one call if the attribute lists several.
 pub fn paths(paths: impl IntoIterator<Item = Result<LockPath, Error>>) -> Result<Paths, Error> {
     Paths::new(paths)
+}
+
+/// Starts the paths for one call if the attribute's list has a `for`.
+pub fn path_list() -> PathList {
+    PathList::new()
 }
 
 /// A placeholder for an injected parameter if the attribute has an error. It lets the rest of the

@@ -12,6 +12,7 @@ use super::Same;
 use crate::{
     error::Error,
     transaction::{digest, digest_of_option},
+    typed::collect::same_text,
 };
 
 macro_rules! compare {
@@ -38,7 +39,7 @@ macro_rules! compare {
 }
 
 compare!(ZklockDisplay, "Compares a value by its `Display` text.",
-    [T: Display + ?Sized] &&&&Same<'_, T> => |value| Ok(value.to_string()));
+    [T: Display + ?Sized] &&&&Same<'_, T> => |value| same_text(&value));
 compare!(ZklockOption, "Compares an `Option` by the `Display` text of its value.",
     [T: Display] &&&Same<'_, Option<T>>, &&&Same<'_, &Option<T>> => |value| digest_of_option(value.as_ref()));
 compare!(ZklockSerialize, "Compares a value by its JSON.",

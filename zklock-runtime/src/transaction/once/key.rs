@@ -7,6 +7,7 @@ use sha2::{Digest, Sha256};
 use crate::{
     error::Error,
     path::{LockPath, Part, list::Paths},
+    typed::collect,
 };
 
 /// The idempotency key of one call. Of all calls with the same `template` and `key`, at most one
@@ -65,11 +66,11 @@ impl Once {
         // the actual path, such as `/orders/7`, in place of the template.
         let template =
             spec.template.filter(|_| !spec.key.is_empty()).map_or_else(|| paths.name(), str::to_owned);
-        let key = fill(spec.key, key);
+        let key = fill(spec.key, key)?;
         if let Some((argument, key)) = key.blank {
             return Err(blank(key, argument));
         }
-        let same = (!spec.same.is_empty()).then(|| fill(spec.same, same).text);
+        let same = (!spec.same.is_empty()).then(|| fill(spec.same, same)).transpose()?.map(|same| same.text);
         Ok(Self::assemble(
             paths,
             &template,
@@ -183,7 +184,7 @@ struct Filled {
 /// Fills `values` into a key template. If the template has several values, each character of a
 /// value that also occurs in a separator is escaped. Otherwise `{a}-{b}` would give the same key
 /// for `("x-y", "z")` and `("x", "y-z")`.
-fn fill(parts: &[Part], values: &[&dyn Display]) -> Filled {
+fn fill(parts: &[Part], values: &[&dyn Display]) -> Result<Filled, Error> {
     let is_value = |part: &Part| matches!(part, Part::Value(_));
     let first = parts.iter().position(is_value).unwrap_or(0);
     let last = parts.iter().rposition(is_value).unwrap_or(0);
@@ -204,7 +205,12 @@ fn fill(parts: &[Part], values: &[&dyn Display]) -> Filled {
             }
             Part::Value(name) => name,
         };
-        let value = values.next().map(ToString::to_string).unwrap_or_default();
+        let mut value = String::new();
+        if let Some(next) = values.next()
+            && let Err(reason) = collect::append(&mut value, next)
+        {
+            return Err(Error::InvalidKey { key: value, argument: Some((*name).to_owned()), reason });
+        }
         if value.trim().is_empty() && filled.blank.is_none() {
             filled.blank = Some((name, value.clone()));
         }
@@ -219,7 +225,7 @@ fn fill(parts: &[Part], values: &[&dyn Display]) -> Filled {
             filled.text.push(c);
         }
     }
-    filled
+    Ok(filled)
 }
 
 /// The escape character for values in a key. The macro rejects it in the literal text between
@@ -247,7 +253,7 @@ mod tests {
     const TWO: &[Part] = &[Part::Value("a"), Part::Text("-"), Part::Value("b")];
 
     fn two(a: &str, b: &str) -> String {
-        fill(TWO, &[&a, &b]).text
+        fill(TWO, &[&a, &b]).unwrap().text
     }
 
     #[test]
@@ -267,7 +273,7 @@ mod tests {
     #[test]
     fn g14_a_single_value_is_used_as_the_key_unchanged() {
         for value in ["a", "A", "a ", " a", "a\\b", "ä", "😀"] {
-            assert_eq!(stored(&fill(&[Part::Value("key")], &[&value]).text), value);
+            assert_eq!(stored(&fill(&[Part::Value("key")], &[&value]).unwrap().text), value);
         }
     }
 

@@ -6,6 +6,7 @@ use super::{
     Record,
     round_trip::{self, NotStorable},
 };
+use crate::typed::collect;
 
 /// A return type that a `once` call can store, so that a repeated call gets the first call's
 /// result.
@@ -109,14 +110,14 @@ pub(crate) fn keep<R: Replay>(answer: &R) -> Result<String, NotStorable> {
 
 /// Does the same as [`keep`] for the value that is stored.
 pub(crate) fn serialize<T: Serialize + DeserializeOwned>(kept: &T) -> Result<String, NotStorable> {
-    let text = serde_json::to_string(kept)?;
+    let text = collect::json(kept).map_err(NotStorable)?;
     round_trip::check(kept, || serde_json::from_str::<T>(&text))?;
     Ok(text)
 }
 
 /// Returns the JSON of `value`, if the copy that is restored from that JSON equals `value`.
 pub(crate) fn json_if_equal<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
-    let text = serde_json::to_string(value).ok()?;
+    let text = collect::json(value).ok()?;
     (serde_json::from_str::<T>(&text).ok()? == *value).then_some(text)
 }
 

@@ -2,7 +2,6 @@
 
 use std::{
     fmt::Display,
-    fs,
     io::{self, Read, Write},
     sync::Arc,
 };
@@ -201,8 +200,8 @@ impl Pem {
             file.path = "..".into();
             return Err(file.unusable("the option takes the path of a file, not its content"));
         }
-        file.text =
-            String::from_utf8_lossy(&fs::read(path).map_err(|error| file.unusable(error))?).into_owned();
+        let content = crate::typed::collect::tls_file(path).map_err(|error| file.unusable(error))?;
+        file.text = String::from_utf8_lossy(&content).into_owned();
         Ok(file)
     }
 
