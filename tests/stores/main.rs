@@ -1,6 +1,8 @@
 //! Tests of what is particular to a lock store. The tests that all stores have in common are in
 //! `tests/conformance`.
 
+mod causes;
+mod jobs;
 mod queue;
 mod redis;
 mod roles;

@@ -10,6 +10,6 @@ mod outage;
 mod redis;
 mod restore;
 mod scale;
-mod store;
+pub(crate) mod store;
 mod stuck;
 mod timeouts;

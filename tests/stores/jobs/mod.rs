@@ -1,0 +1,5 @@
+//! A scheduled job runs once per tick, or an error or a warning says why it did not.
+#![allow(clippy::unwrap_used)]
+
+mod messages;
+mod recipe;
