@@ -105,7 +105,7 @@ async fn json(same: [Text; 1], #[tx] _tx: &mut SqliteConnection) -> Result<Text,
 }
 
 #[tokio::test]
-#[ignore = "an unoptimized build takes long to write two gibibytes of JSON"]
+#[ignore = "writes two gibibytes of JSON; run scripts/test-before-release repetitions"]
 async fn endless_json_is_refused() -> Outcome {
     let locks = patient("memory:").pool(SqlitePool::connect("sqlite::memory:").await?).await?;
     for (same, subject) in [(ENDLESS, "`same`"), (Text(0), "result")] {

@@ -36,10 +36,11 @@ pub(crate) fn advice(option: &str) -> Option<&'static str> {
         "rollbackfor" | "norollbackfor" => {
             "; every `Err` rolls back unless you write `transactional(commit_if = function)`"
         }
-        "retry" | "retries" => {
-            "; `wait = \"10s\"` keeps trying to get the lock. To run a failed body again, call the function \
-             in a loop and test its error with `zklock::is_retryable`"
+        "retries" | "retryable" | "maxretries" | "attempts" | "maxattempts" => {
+            "; `retry = 3` runs a `transactional` function up to three more times after a conflict, and \
+             `wait = \"10s\"` keeps trying to get the lock"
         }
+        "retryfor" | "noretryfor" => "; choose the errors to retry with `retry = 3, retry_if = function`",
         _ => return None,
     })
 }

@@ -1,24 +1,12 @@
-use std::time::Duration;
-
 use zklock::{
     sqlx::{self, MySqlConnection},
     zk_lock,
 };
 
-#[zk_lock(path = "/stock/{item}", wait = "1s", transactional)]
+#[zk_lock(path = "/stock/{item}", wait = "1s", retry = 3, transactional)]
 async fn reserve(item: i64, #[tx] tx: &mut MySqlConnection) -> anyhow::Result<()> {
     sqlx::query("UPDATE stock SET reserved = reserved + 1 WHERE item = ?").bind(item).execute(tx).await?;
     Ok(())
-}
-
-async fn reserve_with_retries(item: i64) -> anyhow::Result<()> {
-    for pause in [10, 50, 250].map(Duration::from_millis) {
-        match reserve(item).await {
-            Err(error) if zklock::is_retryable(&*error) => tokio::time::sleep(pause).await,
-            result => return result,
-        }
-    }
-    reserve(item).await
 }
 
 /// The trigger fails the first two attempts with a deadlock. A sequence counts them, because a rollback
@@ -33,7 +21,7 @@ async fn a_retryable_error_is_retried_and_commits_once() -> anyhow::Result<()> {
          SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF",
     )
     .await?;
-    service.instances[0].scope(reserve_with_retries(1)).await?;
+    service.instances[0].scope(reserve(1)).await?;
     assert_eq!(service.number("SELECT reserved FROM stock").await?, 1);
     assert_eq!(service.number("SELECT NEXTVAL(attempts)").await?, 4);
     Ok(())
@@ -42,7 +30,7 @@ async fn a_retryable_error_is_retried_and_commits_once() -> anyhow::Result<()> {
 #[tokio::test]
 async fn a_permanent_error_is_returned() -> anyhow::Result<()> {
     let service = super::Service::start("CREATE TABLE stock (item bigint PRIMARY KEY)").await?;
-    let error = service.instances[0].scope(reserve_with_retries(1)).await.unwrap_err();
+    let error = service.instances[0].scope(reserve(1)).await.unwrap_err();
     assert!(error.to_string().contains("Unknown column") && !zklock::is_retryable(&*error), "{error}");
     Ok(())
 }

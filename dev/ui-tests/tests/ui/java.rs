@@ -1,6 +1,6 @@
 use zklock::{sqlx::SqliteConnection, *};
 
-#[zk_lock(key = "/a", lease_time = 30, waitTime = 2, isOrder = true, retry = 3)]
+#[zk_lock(key = "/a", lease_time = 30, waitTime = 2, isOrder = true, retries = 3)]
 async fn options() -> Result<(), Error> {
     Ok(())
 }
