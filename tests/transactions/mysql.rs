@@ -6,7 +6,9 @@ use zklock_testkit::MySql;
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     // The other cases run only on MariaDB, and some of them use its settings.
-    for cases in ["forms", "retry", "retry_nested", "routes", "sharing", "two_writers", "waiting"] {
+    for cases in
+        ["forms", "retry", "retry_innodb", "retry_nested", "routes", "sharing", "two_writers", "waiting"]
+    {
         MySql::repeat(&format!("mariadb::{cases}::"), &[]).await?;
     }
     for test in ["a_locking_read_after_a_fenced_call", "a_connection_returns_to_its_pool"] {

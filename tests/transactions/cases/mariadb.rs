@@ -10,6 +10,7 @@ mod idle_limit;
 mod inner_arguments;
 mod long_lists;
 mod retry;
+mod retry_innodb;
 mod retry_lost_replies;
 mod retry_nested;
 mod retrying;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use zklock::{
     Error,
-    sqlx::{self, Pool},
+    sqlx::{self, Pool, Transaction},
     zk_lock,
 };
 use zklock_testkit::{Proxy, Request};
@@ -153,5 +153,19 @@ async fn g14_no_body_runs_again_once_the_record_of_an_unknown_outcome_may_have_e
     let error =
         remote.unfenced_once(Some(Duration::from_millis(1)), &[Fault::LostRequest]).await.unwrap_err();
     assert_eq!((kind(&error), remote.bank.runs_and_charges().await?), ("commit unknown", (1, 0)));
+    Ok(())
+}
+
+#[zk_lock(path = "/orders/1", locks = remote.bank.locks, retry = 3, transactional(pool = remote.pool))]
+async fn in_savepoint(remote: &Remote, #[tx] tx: &mut Transaction<'_, Database>) -> Result<u32> {
+    remote.bank.charge(tx).await
+}
+
+#[tokio::test]
+async fn a_connection_that_breaks_just_before_the_body_is_retried() -> Result<()> {
+    let remote = Remote::open(Store::Database).await?;
+    let fault = remote.proxy.drop_request("_sqlx_savepoint_1", 1);
+    in_savepoint(&remote).await?;
+    assert_eq!((fault.has_fired(), remote.bank.runs_and_charges().await?), (true, (1, 1)));
     Ok(())
 }

@@ -51,3 +51,18 @@ async fn a_later_error_is_retryable_only_if_nothing_was_committed() -> Result<()
     assert!(is_retryable(&error));
     Ok(())
 }
+
+#[tokio::test]
+async fn a_permanent_error_also_reports_an_inner_commit() -> Result<()> {
+    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
+    let locks = &Locks::builder("memory:").pool(pool).default_timeout(None).await?;
+    for is_charged in [false, true] {
+        let body = async |_: &mut PgConnection| {
+            assert_eq!(charge(locks, is_charged).await.is_ok(), is_charged);
+            locks.mutex("/stock").transaction(async |_: &mut PgConnection| Ok::<_, Error>(())).await
+        };
+        let error = locks.mutex("/orders").transaction(body).await.unwrap_err();
+        assert_eq!((error.kind(), error.may_have_committed()), ("nested transaction", is_charged));
+    }
+    Ok(())
+}

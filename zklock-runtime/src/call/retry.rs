@@ -111,6 +111,8 @@ impl Retry {
             return None;
         };
         if !body.is_undone() {
+            log!(info: path = %self.request.paths.first(), function = self.request.options.function,
+                "the body has failed, and is not retried, because it or an inner call may have committed writes");
             self.forbid_repeat_by_caller();
             return None;
         }
@@ -121,7 +123,8 @@ impl Retry {
     /// Ends an attempt that has failed with an `error` of zklock. Returns the [`pause`](Self::pause) if there
     /// is one.
     pub(crate) fn after_error(&mut self, error: &Error) -> Option<BoxFuture<'static, bool>> {
-        let body = self.body.take();
+        // `Database` comes from the last steps before the body, which follow `start_body`.
+        let body = self.body.take().filter(|_| !matches!(error, Error::Database { .. }));
         self.spend_wait(body.as_ref().map_or_else(|| self.request.locks.clock().now(), |body| body.started));
         if error.has_unknown_outcome() {
             self.unknown = Some(error.clone());

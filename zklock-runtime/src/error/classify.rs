@@ -134,9 +134,10 @@ impl Error {
     /// This is independent of [`is_retryable`](Self::is_retryable). With `once`, a call whose COMMIT got no
     /// reply may have committed, and is still safe to repeat with the same key.
     ///
-    /// For the error of a nested call, the result also covers the separate transactions that an enclosing
-    /// `transactional` call has committed so far, as with `requires_new`. It does not cover earlier calls, such
-    /// as the finished steps of a function without a transaction.
+    /// The result describes the call that has produced the error. **If a body passes on the error of a nested
+    /// call, `false` does not prove that the body's earlier steps have committed nothing.** zklock includes an
+    /// earlier `requires_new` commit where it can, but errors such as `InvalidPath` and `Config` cannot carry
+    /// that fact. The finished steps of a function without a transaction never count.
     ///
     /// ```
     /// # use zklock_runtime as zklock;

@@ -44,12 +44,18 @@ impl Error {
             | Self::CommitUnknown { path, .. }
             | Self::TransactionEnded { path, .. }
             | Self::Deadlock { path, .. }
+            | Self::ForeignFence { path, .. }
+            | Self::KeyReused { path, .. }
+            | Self::WrongKind { path, .. }
+            | Self::NestedTransaction { path, .. }
+            | Self::Refused { path: Some(path), .. }
+            | Self::Backend { path: Some(path), .. }
             | Self::Database { path, .. } => Mark::AfterCommit.put_on(path),
             Self::Unavailable { source, .. } => {
                 let explanation = || Cause::new("an earlier nested call has committed its own transaction");
                 source.get_or_insert_with(explanation).follows_commit = true;
             }
-            // The other errors are never retryable.
+            // The other errors have no room for a mark, and are never retryable.
             _ => {}
         }
         self

@@ -280,6 +280,15 @@ pub trait Driver: sqlx::Database {
         async { Ok(true) }
     }
 
+    /// Keeps statements from committing one by one after a conflict has ended the open transaction, until
+    /// [`restore`](Self::restore).
+    fn suspend_autocommit(
+        _connection: &mut Self::Connection,
+        _identity: &Self::Identity,
+    ) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
     /// Returns the conflict that has ended the transaction, if the connection's last error shows one.
     /// Call this only after `return_to` has found a savepoint gone.
     fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Conflict>> {

@@ -260,10 +260,18 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// Gives a rollback the time to confirm a conflict, on which the option `retry` depends.
-    pub(crate) fn prepare_for_retry(&mut self) {
-        if let Inner::Own(Some(session)) = &mut *self.inner {
-            session.has_retry = true;
+    /// Makes a rollback after a conflict certain, on which the option `retry` depends. The rollback gets the time
+    /// to confirm the conflict, and also covers the writes of a body that has ignored an earlier one.
+    pub(crate) async fn prepare_for_retry(&mut self) -> Result<(), Error> {
+        let Inner::Own(Some(session)) = &mut *self.inner else { return Ok(()) };
+        session.has_retry = true;
+        let (running, hold) = (session.running().clone(), session.hold().clone());
+        tokio::select! {
+            biased;
+            set = DB::suspend_autocommit(session.connection()?, &running.identity) => {
+                set.map_err(|error| failed(&hold, error))
+            }
+            reason = limits::over(&hold) => Err(hold.error(reason)),
         }
     }
 

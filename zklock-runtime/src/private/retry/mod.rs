@@ -10,7 +10,7 @@ use super::{
     transaction::{Connections, Request, Tx, TxParam},
 };
 use crate::{
-    call::{joining::acquire_in_any, retry::Retry},
+    call::{joining::acquire_in_any, retry::Retry, transactional::engine::engine},
     error::Error,
     transaction::{Database, Origin},
 };
@@ -49,13 +49,12 @@ impl Attempts {
         tx: &'t mut Tx<'_, T::Database>,
     ) -> Boxed<'t, Result<T::Slot<'t>, Error>> {
         let keep = tx.claim().and_then(|claim| claim.once.keep);
-        if let Ok(retry) = &mut *self.0
-            && let Err(error) = retry.start_body(call, keep)
-        {
-            return Box::pin(async move { Err(error) });
-        }
-        tx.prepare_for_retry();
-        T::open(tx)
+        let started = (*self.0).as_mut().map_or(Ok(()), |retry| retry.start_body(call, keep));
+        Box::pin(async move {
+            started?;
+            engine().prepare_for_retry(tx).await?;
+            T::open(tx).await
+        })
     }
 
     /// Ends an attempt. Another one follows if this returns a future, and that future yields `true`.

@@ -19,7 +19,7 @@ use uuid::Uuid;
 pub(crate) use self::once::release_and_store;
 use self::{
     message::NO_SNAPSHOT_CHECK,
-    settings::{RESTORE, set_limits},
+    settings::{RESTORE, RESTORE_AUTOCOMMIT, SUSPEND_AUTOCOMMIT, set_limits},
 };
 use crate::{
     background::clock::Tick,
@@ -57,6 +57,8 @@ pub struct Identity {
     release_gates: Mutex<String>,
     /// Whether `snapshot::start_counting` has turned statement profiling on.
     is_profiling: Mutex<bool>,
+    /// Whether `suspend_autocommit` may have changed that setting.
+    has_suspended_autocommit: Mutex<bool>,
     /// The value of [`Limits::row_wait`].
     row_wait: Mutex<Option<Duration>>,
 }
@@ -106,6 +108,7 @@ impl Driver for MySql {
             delete_label: Mutex::new(None),
             release_gates: Mutex::default(),
             is_profiling: Mutex::default(),
+            has_suspended_autocommit: Mutex::default(),
             row_wait: Mutex::new(None),
         }
     }
@@ -229,6 +232,11 @@ impl Driver for MySql {
         Ok(true)
     }
 
+    async fn suspend_autocommit(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
+        *identity.has_suspended_autocommit.lock() = true;
+        raw_sql(SUSPEND_AUTOCOMMIT).execute(connection).await.map(drop)
+    }
+
     async fn last_conflict(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
         conflict::last(connection).await
     }
@@ -246,7 +254,8 @@ impl Driver for MySql {
     }
 
     async fn restore(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
-        let text = format!("{RESTORE}{}", identity.release_gates.lock());
+        let autocommit = if *identity.has_suspended_autocommit.lock() { RESTORE_AUTOCOMMIT } else { "" };
+        let text = format!("{RESTORE}{autocommit}{}", identity.release_gates.lock());
         raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
         if *identity.is_profiling.lock() { snapshot::stop_counting(connection).await } else { Ok(()) }
     }

@@ -22,6 +22,12 @@ pub(super) const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock
                        SESSION max_statement_time = @zklock_statement */\
                        /*!50708 , SESSION max_execution_time = @zklock_statement */";
 
+/// Turns `autocommit` off. Unlike turning it on, this does not end the open transaction.
+pub(super) const SUSPEND_AUTOCOMMIT: &str = "SET @zklock_autocommit = @@autocommit, SESSION autocommit = 0";
+
+/// The assignments for [`RESTORE`] that undo [`SUSPEND_AUTOCOMMIT`], even if that statement was never sent.
+pub(super) const RESTORE_AUTOCOMMIT: &str = ", SESSION autocommit = IF(COALESCE(@zklock_autocommit, @@autocommit), 'ON', 'OFF'), @zklock_autocommit = NULL";
+
 /// Returns an expression that is true if the open transaction's isolation level locks gaps. `variable` is
 /// MariaDB's name for the session's level. No variable shows the level of a single transaction, so
 /// [`set_limits`] records the one that zklock chooses.
