@@ -184,7 +184,8 @@ fn busy(f: &mut fmt::Formatter<'_>, path: &LockPath, waited: Duration, holder: O
         return write!(
             f,
             "; the holder is still running, or has ended and keeps the lock for its {option} period. Skip this \
-             run, unless the work should be repeated after that period"
+             run, unless the work should be repeated after that period. A holder that was killed keeps the lock \
+             until its session expires"
         );
     }
     let advice = library_or_command("allow the call to wait longer", "wait longer with --wait");

@@ -267,7 +267,7 @@ impl Reaper {
         } else if transaction.is_some() {
             "a transaction has not ended, although its body has stopped. Either the Tokio runtime of the call is \
              not running its tasks (it is blocked, or is single-threaded and outside `block_on`), or the \
-             database is slow to respond. zklock is aborting the transaction and releasing the lock"
+             database is down or slow. zklock is aborting the transaction and releasing the lock"
         } else {
             "a `Guard` was kept after its lock had ended. zklock is releasing the lock, so the code that \
              owns the guard keeps running without protection; run such code in `Guard::run` to stop the \

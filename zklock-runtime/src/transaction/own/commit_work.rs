@@ -78,7 +78,7 @@ impl Drop for TrackedWork {
             Commit::Sent => {
                 "a transaction may have been committed, but its `after_commit` work was dropped, because \
                  zklock did not learn the outcome of the COMMIT; check the data, and do the work if the \
-                 transaction was committed"
+                 transaction was committed, unless a repeat of the call has done it"
             }
             Commit::Confirmed => {
                 "a transaction was committed, but its `after_commit` work was dropped unfinished, because the \
