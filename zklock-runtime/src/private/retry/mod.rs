@@ -10,7 +10,11 @@ use super::{
     transaction::{Connections, Request, Tx, TxParam},
 };
 use crate::{
-    call::{joining::acquire_in_any, retry::Retry, transactional::engine::engine},
+    call::{
+        joining::acquire_in_any,
+        retry::Retry,
+        transactional::{engine::engine, errors::before_the_body},
+    },
     error::Error,
     transaction::{Database, Origin},
 };
@@ -52,7 +56,7 @@ impl Attempts {
         let started = (*self.0).as_mut().map_or(Ok(()), |retry| retry.start_body(call, keep));
         Box::pin(async move {
             started?;
-            engine().prepare_for_retry(tx).await?;
+            engine().prepare_for_retry(tx).await.map_err(before_the_body)?;
             T::open(tx).await
         })
     }

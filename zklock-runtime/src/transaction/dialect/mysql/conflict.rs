@@ -24,8 +24,11 @@ const CODES: [(Conflict, u16); 3] = [
 pub(super) async fn last(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
     // MariaDB can list the error twice, or add error 1028 for a sort that it has aborted. Any other condition
     // could be the warning that writes to a non-transactional table have survived.
-    let saved =
-        "IF(@zklock_conditions IN (1, 2) AND @zklock_last IN (@zklock_first, 1028), @zklock_first, NULL)";
+    //
+    // Error 1028 is accepted only in a call with `retry`, which sets `@zklock_autocommit`. In a transaction of
+    // the application, the replacement after a confirmed conflict would let a failing COMMIT succeed.
+    let saved = "IF(@zklock_conditions IN (1, 2) AND (@zklock_last = @zklock_first \
+                 OR @zklock_last = 1028 AND @zklock_autocommit IS NOT NULL), @zklock_first, NULL)";
     let saved = select(connection, "", saved).await?;
     if saved.is_some_and(Conflict::is_confirmed) {
         return Ok(saved);

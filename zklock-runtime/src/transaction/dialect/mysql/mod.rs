@@ -377,7 +377,7 @@ impl Identity {
     /// lock's holder, and then release the savepoint that was set after BEGIN.
     ///
     /// The release fails if the user's function has already committed. The delete comes first so
-    /// that it runs in that case too.
+    /// that it runs in that case too. Without `autocommit`, the row then stays until the next cleanup.
     fn closing_statements(&self) -> Vec<String> {
         let delete_label = self.delete_label.lock().clone();
         delete_label.into_iter().chain([format!("RELEASE SAVEPOINT {GUARD}")]).collect()
