@@ -76,7 +76,7 @@ pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
     );
     let span = equals(key, input, &what)?;
     let expr: Expr = input.parse().map_err(|_| syn::Error::new(span, &what))?;
-    let (none_means, if_too_long) = if key == "at_least" {
+    let (none_means, advice) = if key == "at_least" {
         ("no minimum", "write a time below the interval between the job's runs")
     } else {
         ("no limit", "write `\"none\"` for no limit")
@@ -109,7 +109,7 @@ pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
     };
     duration::parse(&text).map(Limit::Some).map_err(|message| {
         let is_too_long = message.ends_with(duration::TOO_LONG);
-        syn::Error::new(span, if is_too_long { format!("{message}; {if_too_long}") } else { message })
+        syn::Error::new(span, if is_too_long { format!("{message}; {advice}") } else { message })
     })
 }
 

@@ -106,7 +106,7 @@ async fn g12_a_commit_without_a_reply_is_repeated_only_if_it_has_failed() -> Res
                 (Ok(_), counts) => assert_eq!(counts, (runs, 1), "{store:?}"),
                 // On a slow machine, the lookup of the outcome can time out.
                 (Err(error), counts) => {
-                    assert_eq!((kind(&error), counts), ("commit unknown", (1, first_charges)))
+                    assert_eq!((kind(&error), counts), ("commit unknown", (1, first_charges)));
                 }
             }
             assert_eq!(kind(&remote.unfenced(&[fault]).await.unwrap_err()), "commit unknown");

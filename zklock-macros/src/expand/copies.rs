@@ -127,7 +127,7 @@ fn rename_self(tokens: TokenStream) -> TokenStream {
         let starts_path = matches!(next, Some(TokenTree::Punct(colon)) if colon.as_char() == ':' && colon.spacing() == Spacing::Joint);
         match &token {
             TokenTree::Ident(word) if word == "self" && !starts_path => {
-                renamed.push(self_copy(word.span()).into())
+                renamed.push(self_copy(word.span()).into());
             }
             TokenTree::Ident(word)
                 if word == "use" || word == "fn" && matches!(next, Some(TokenTree::Ident(_))) =>
