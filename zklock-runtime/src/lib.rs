@@ -35,6 +35,7 @@ mod background;
 mod backoff;
 mod boxed;
 mod call;
+mod collect;
 mod error;
 mod handle;
 mod hold;

@@ -9,7 +9,7 @@ use std::{
 use sha2::{Digest, Sha256};
 
 use super::{LockPath, MAX_PATH, find_reserved};
-use crate::{error::Error, typed::collect};
+use crate::{collect, error::Error};
 
 /// One part of a segment in a path template.
 #[derive(Debug)]

@@ -3,9 +3,7 @@
 //! `slip` recognizes common typing mistakes, and `percent` decodes escapes. Before a message repeats
 //! any input, `secrets` removes passwords and `length` shortens it. `reader` selects the advice that
 //! the reader of a message can follow. `sqlite_file` finds the file that an SQLite address names.
-//! `collect` stops input that would not fit into memory.
 
-pub(crate) mod collect;
 mod length;
 mod percent;
 mod reader;

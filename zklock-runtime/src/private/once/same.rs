@@ -10,9 +10,9 @@ use serde::Serialize;
 
 use super::Same;
 use crate::{
+    collect::same_text,
     error::Error,
     transaction::{digest, digest_of_option},
-    typed::collect::same_text,
 };
 
 macro_rules! compare {

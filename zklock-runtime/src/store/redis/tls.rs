@@ -96,7 +96,7 @@ fn read(option: &str, file: &Path) -> Result<Vec<u8>, Error> {
         let reason = format!("the option `{option}` takes the path of a file, not its content");
         return Err(Error::Config { reason });
     }
-    crate::typed::collect::tls_file(file).map_err(|error| unusable(option, file, error))
+    crate::collect::tls_file(file).map_err(|error| unusable(option, file, error))
 }
 
 fn unusable(option: &str, file: &Path, reason: impl std::fmt::Display) -> Error {

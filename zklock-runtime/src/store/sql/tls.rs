@@ -92,7 +92,7 @@ fn unreadable_file(options: &dyn Any, error: &io::Error) -> Option<String> {
     }
     url?.query_pairs().find_map(|(option, value)| {
         let path = value.strip_prefix("file: ").filter(|_| option.starts_with("ssl"))?;
-        let is_cause = crate::typed::collect::tls_file(path).is_err_and(|own| own.kind() == error.kind());
+        let is_cause = crate::collect::tls_file(path).is_err_and(|own| own.kind() == error.kind());
         is_cause.then(|| {
             if path.contains("-----BEGIN") {
                 // Do not show the value, because it may be a private key.

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use crate::{error::Error, typed::collect};
+use crate::{collect, error::Error};
 
 /// Returns a hash of the JSON of `value`, because a request body may be large or confidential. The
 /// keys of objects are sorted, because two equal `HashMap`s iterate in different orders.

@@ -5,9 +5,9 @@ use std::{fmt::Display, time::Duration};
 use sha2::{Digest, Sha256};
 
 use crate::{
+    collect,
     error::Error,
     path::{LockPath, Part, list::Paths},
-    typed::collect,
 };
 
 /// The idempotency key of one call. Of all calls with the same `template` and `key`, at most one

@@ -6,7 +6,7 @@ use super::{
     Record,
     round_trip::{self, NotStorable},
 };
-use crate::typed::collect;
+use crate::collect;
 
 /// A return type that a `once` call can store, so that a repeated call gets the first call's
 /// result.

@@ -200,7 +200,7 @@ impl Pem {
             file.path = "..".into();
             return Err(file.unusable("the option takes the path of a file, not its content"));
         }
-        let content = crate::typed::collect::tls_file(path).map_err(|error| file.unusable(error))?;
+        let content = crate::collect::tls_file(path).map_err(|error| file.unusable(error))?;
         file.text = String::from_utf8_lossy(&content).into_owned();
         Ok(file)
     }
