@@ -21,7 +21,7 @@ const UNKNOWN: &str = "may have been committed, but its `after_commit` work was 
 
 #[test]
 fn reports_work_that_was_never_polled() -> Outcome {
-    let shop = Shop::open("/work/unpolled")?;
+    let shop = Shop::open("/mail/unpolled")?;
     worker()?.block_on(shop.order(async |tx| Ok(after_commit(tx, ready(())).await?)))?;
     shop.assert_loss(COMMITTED);
     Ok(())
@@ -29,7 +29,7 @@ fn reports_work_that_was_never_polled() -> Outcome {
 
 #[test]
 fn reports_work_that_was_waiting_for_the_release() -> Outcome {
-    let (shop, worker) = (Shop::open("/work/unreleased")?, worker()?);
+    let (shop, worker) = (Shop::open("/mail/unreleased")?, worker()?);
     worker.block_on(shop.order(async |tx| {
         shop.store.black_hole(Direction::Both);
         Ok(after_commit(tx, ready(())).await?)
@@ -43,7 +43,7 @@ fn reports_work_that_was_waiting_for_the_release() -> Outcome {
 
 #[test]
 fn reports_work_that_was_in_the_first_of_two_pieces() -> Outcome {
-    for (path, runtime) in [("/work/begun/single", worker()?), ("/work/begun/threaded", threaded()?)] {
+    for (path, runtime) in [("/mail/begun/single", worker()?), ("/mail/begun/threaded", threaded()?)] {
         let (shop, (start, started)) = (Shop::open(path)?, oneshot::channel());
         runtime.block_on(shop.order(async |tx| {
             let endless = async move {
@@ -62,7 +62,7 @@ fn reports_work_that_was_in_the_first_of_two_pieces() -> Outcome {
 
 #[test]
 fn reports_work_whose_commit_was_in_flight() -> Outcome {
-    let shop = Shop::open("/work/in-flight")?;
+    let shop = Shop::open("/mail/in-flight")?;
     shop.end_worker_at(|database| database.hold_reply(Request::Commit, 1))?;
     shop.assert_loss(UNKNOWN);
     Ok(())
@@ -70,7 +70,7 @@ fn reports_work_whose_commit_was_in_flight() -> Outcome {
 
 #[test]
 fn reports_work_whose_commit_has_an_unknown_outcome() -> Outcome {
-    let (shop, mut fault) = (Shop::open_with_grace("/work/unknown", Duration::from_secs(1))?, None);
+    let (shop, mut fault) = (Shop::open_with_grace("/mail/unknown", Duration::from_secs(1))?, None);
     let result = shop.main.block_on(shop.order(async |tx| {
         fault = Some(shop.database.swallow_reply(Request::Commit, 1));
         shop.database.refuse();
@@ -84,7 +84,7 @@ fn reports_work_whose_commit_has_an_unknown_outcome() -> Outcome {
 
 #[test]
 fn reports_work_that_is_pending_at_the_limit_of_a_shutdown() -> Outcome {
-    let shop = Shop::open("/work/late")?;
+    let shop = Shop::open("/mail/late")?;
     shop.main.block_on(shop.order(async |tx| Ok(after_commit(tx, pending::<()>()).await?)))?;
     assert!(!shop.main.block_on(shop.locks.shutdown(Duration::ZERO)));
     assert_eq!(log::count(&[shop.path, "closed before all `after_commit` work"]), 1);
@@ -93,7 +93,7 @@ fn reports_work_that_is_pending_at_the_limit_of_a_shutdown() -> Outcome {
 
 #[test]
 fn reports_work_that_is_pending_at_close() -> Outcome {
-    let (shop, worker) = (Shop::open("/work/closed")?, worker()?);
+    let (shop, worker) = (Shop::open("/mail/closed")?, worker()?);
     worker.block_on(shop.order(async |tx| Ok(after_commit(tx, pending::<()>()).await?)))?;
     shop.main.block_on(shop.locks.close());
     assert_eq!(log::count(&[shop.path, "closed before all `after_commit` work"]), 1);
@@ -104,7 +104,7 @@ fn reports_work_that_is_pending_at_close() -> Outcome {
 
 #[test]
 fn a_runtime_that_ends_just_before_commit_loses_no_work() -> Outcome {
-    let shop = Shop::open("/work/uncommitted")?;
+    let shop = Shop::open("/mail/uncommitted")?;
     shop.end_worker_at(|database| database.hold_reply("RELEASE", 1))?;
     shop.assert_no_loss();
     Ok(())
@@ -112,7 +112,7 @@ fn a_runtime_that_ends_just_before_commit_loses_no_work() -> Outcome {
 
 #[test]
 fn a_failed_body_or_a_refused_commit_loses_no_work() -> Outcome {
-    let shop = Shop::open("/work/rolled-back")?;
+    let shop = Shop::open("/mail/rolled-back")?;
     let fails_at_commit = "CREATE TABLE t (id int UNIQUE INITIALLY DEFERRED); INSERT INTO t VALUES (1), (1)";
     for statement in ["SELECT 1 / 0", fails_at_commit] {
         let call = shop.order(async |tx| {
@@ -128,7 +128,7 @@ fn a_failed_body_or_a_refused_commit_loses_no_work() -> Outcome {
 
 #[test]
 fn work_that_fails_or_finishes_just_before_its_runtime_ends_is_not_lost() -> Outcome {
-    let (shop, (finish, finished)) = (Shop::open("/work/finished")?, oneshot::channel());
+    let (shop, (finish, finished)) = (Shop::open("/mail/finished")?, oneshot::channel());
     // With this interval, `block_on` returns before the runtime polls another task.
     let worker = tokio::runtime::Builder::new_current_thread().event_interval(1).enable_all().build()?;
     worker.block_on(shop.order(async |tx| {
