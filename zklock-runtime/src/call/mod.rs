@@ -22,6 +22,8 @@ pub(crate) mod chain;
 #[cfg(feature = "sqlx")]
 pub(crate) mod closure;
 pub(crate) mod granted;
+#[cfg(feature = "mysql")]
+pub(crate) mod idle_connection;
 pub(crate) mod install;
 #[cfg(feature = "sqlx")]
 pub(crate) mod joining;
@@ -33,8 +35,6 @@ pub(crate) mod route;
 pub(crate) mod run_body;
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
 pub(crate) mod sea_orm;
-#[cfg(feature = "sqlx")]
-pub(crate) mod snapshot;
 #[cfg(feature = "sqlx")]
 mod transaction_turn;
 #[cfg(feature = "sqlx")]

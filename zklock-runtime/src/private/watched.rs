@@ -36,7 +36,7 @@ mod mysql {
 
     use super::Returning;
     use crate::{
-        call::snapshot::{Moment, watch_requests},
+        call::idle_connection::{Moment, watch_requests},
         store::BoxFuture,
     };
 

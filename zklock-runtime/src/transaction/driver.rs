@@ -15,6 +15,7 @@ use super::{
     },
     once::Records,
     pool::{state::PoolState, tables::Found},
+    stale_reads::{Snapshots, Visibility},
 };
 
 /// The connect options of a `DB` pool.
@@ -58,10 +59,10 @@ impl<T, F: Future<Output = sqlx::Result<T>> + Send> SqlFuture<T> for F {}
     note = "name `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, and turn on zklock's feature of that name",
     note = "in a generic function, add the bound `{Self}: zklock::Database`"
 )]
-pub trait Database: Driver + Abort + FenceTable + Records + RowLocks {}
+pub trait Database: Driver + Abort + FenceTable + Records + RowLocks + Snapshots {}
 
 #[diagnostic::do_not_recommend]
-impl<DB: Driver + Abort + FenceTable + Records + RowLocks> Database for DB {}
+impl<DB: Driver + Abort + FenceTable + Records + RowLocks + Snapshots> Database for DB {}
 
 /// The transaction operations that differ between databases. Methods return plain sqlx errors,
 /// which the shared code classifies with the `is_*` methods.
@@ -92,9 +93,6 @@ pub trait Driver: sqlx::Database {
 
     /// Whether a conflict with another transaction rolls back the whole transaction, with its savepoints.
     const ENDS_ON_CONFLICT: bool = false;
-
-    /// Whether a transaction can overwrite a row that has changed since its snapshot.
-    const OVERWRITES_NEWER_ROWS: bool = false;
 
     /// Whether the server's time limits can cover a whole transaction, and not only each statement and pause.
     const LIMITS_TOTAL_TIME: bool = false;
@@ -204,35 +202,6 @@ pub trait Driver: sqlx::Database {
         _may_insert: bool,
     ) -> impl SqlFuture<Option<Visibility>> {
         async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
-    }
-
-    /// Returns whether the transaction may read from an old snapshot, and commit a result that no serial order
-    /// of the transactions could give.
-    fn may_read_stale_data(_identity: &Self::Identity) -> bool {
-        false
-    }
-
-    /// Returns whether the snapshot includes the commits of all transactions that have written `rows`. This
-    /// writes nothing. `InnoDB` waits for an open writer, whereas PostgreSQL soon reports an outdated snapshot.
-    fn compare_snapshot(_connection: &mut Self::Connection, _rows: &[&Row]) -> impl SqlFuture<Visibility> {
-        async { Ok(Visibility::Current) }
-    }
-
-    /// Returns the read counters, and whether the transaction may have read from its snapshot after `since`, the
-    /// previous result. This takes no snapshot. Returns `None` if the database compares its snapshot before a
-    /// body instead.
-    fn count_reads(
-        _connection: &mut Self::Connection,
-        _identity: &Self::Identity,
-        _since: Option<ReadCounters>,
-    ) -> impl SqlFuture<Option<(ReadCounters, bool)>> {
-        async { Ok(None) }
-    }
-
-    /// Returns whether the transaction may have read from its snapshot since the read counters in
-    /// `since` were recorded.
-    fn has_read(_connection: &mut Self::Connection, _since: ReadCounters) -> impl SqlFuture<bool> {
-        async { Ok(false) }
     }
 
     /// Looks up the data that another connection needs in order to abort this transaction, and
@@ -444,26 +413,6 @@ impl Limits {
 
 fn rounded_up(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
-}
-
-/// Whether a transaction's snapshot includes what the previous holder of a lock committed. This
-/// matters when a nested call acquires the lock after the transaction has begun.
-#[derive(Clone, Copy, Debug)]
-pub enum Visibility {
-    /// The snapshot includes everything committed under the lock, or the database itself rejects
-    /// writes based on older data.
-    Current,
-    /// The snapshot was taken before the previous holder committed.
-    Stale(ReadCounters),
-}
-
-/// A connection's read counters at one moment, used to detect later reads from a stale snapshot.
-#[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL needs all fields"))]
-pub struct ReadCounters {
-    pub(crate) selects: u64,
-    /// The id of the most recent statement in `SHOW PROFILES`.
-    pub(crate) last: u32,
 }
 
 /// The outcome of a transaction whose COMMIT got no reply.

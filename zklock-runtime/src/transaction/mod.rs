@@ -4,6 +4,7 @@
 //!
 //! - `dialect` has the SQL and the error codes of each database.
 //! - `body` lends the connection to the body.
+//! - `stale_reads` detects reads from a snapshot that is older than an inner lock.
 //! - `joined` runs a call in a savepoint of a transaction that its caller has begun.
 //! - `own` takes a call's own transaction from BEGIN to its outcome.
 //! - `once` claims idempotency keys, and `fence` writes the holder's token to the path's row.
@@ -22,12 +23,11 @@ use std::{
 use sqlx::Transaction;
 
 use self::{
-    joined::{Joined, conflict, stale_read},
+    joined::Joined,
     own::{commit, rollback, transaction::OwnTransaction},
 };
 pub(crate) use crate::boxed::BoxFuture;
 use crate::{
-    boxed::boxed,
     error::{Cause, Error},
     hold::Hold,
 };
@@ -41,6 +41,7 @@ mod limits;
 mod once;
 pub(crate) mod own;
 pub(crate) mod pool;
+mod stale_reads;
 #[cfg(test)]
 mod tests;
 
@@ -53,7 +54,7 @@ pub(crate) use self::{
     driver::Conflict,
     fence::{adopt, clean_up, row_wait::RowWait},
     joined::{
-        JoinStart, OuterOwner, snapshot,
+        JoinStart, OuterOwner,
         sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     },
     once::{
@@ -71,6 +72,7 @@ pub(crate) use self::{
         state::{PoolStates, pool_id},
         test_transaction::{OuterConnection, WeakTestTransaction},
     },
+    stale_reads::Detector,
 };
 pub use self::{
     body::{
@@ -225,39 +227,6 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
         let running = self.running().cloned();
         (self.rollback().await, running.and_then(|running| running.conflict()))
-    }
-
-    /// Undoes the writes of a failed body, and then returns the [`stale_read_error`](Self::stale_read_error).
-    /// In the opposite order, that check would overwrite the connection's last error, which may be a conflict.
-    pub(crate) async fn undo_and_check_reads(&mut self) -> Option<Error> {
-        let (savepoint, hold) = (self.savepoint(), self.hold()?.clone());
-        tokio::select! {
-            biased;
-            () = conflict::roll_back_or_replace::<DB>(self.connection().ok()?, &savepoint) => {}
-            reason = limits::over(&hold) => return Some(hold.error(reason)),
-        }
-        self.stale_read_error().await
-    }
-
-    /// Returns the error that replaces the body's result if the body read from a snapshot older
-    /// than its lock. For a joined transaction, `commit` makes this check itself.
-    pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
-        match &mut *self.inner {
-            Inner::Own(session) => {
-                let session = session.as_mut()?;
-                let (since, hold) = (*session.running().stale_since.get()?, session.hold().clone());
-                boxed(stale_read::stale_read_error::<DB>(session.connection().ok()?, &hold, since)).await
-            }
-            Inner::Joined(joined) => joined.stale_read_error().await,
-        }
-    }
-
-    /// Returns whether the transaction's snapshot lacks the commit of a lock's previous holder.
-    pub(crate) fn has_stale_snapshot(&self) -> bool {
-        match &*self.inner {
-            Inner::Own(_) => self.running().is_some_and(|running| running.stale_since.get().is_some()),
-            Inner::Joined(joined) => joined.stale_since.is_some(),
-        }
     }
 
     /// Makes a rollback after a conflict certain, on which the option `retry` depends. The rollback gets the time

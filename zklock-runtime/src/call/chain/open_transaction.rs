@@ -70,6 +70,11 @@ impl Frame {
             .find_map(|body| body.transaction.lock().as_ref().and_then(|open| visit(&body.hold, open)))
     }
 
+    /// Returns the transaction that this call or an enclosing call has begun on `connection`.
+    pub(crate) fn transaction_on<DB: Database>(&self, connection: usize) -> Option<Arc<Running<DB>>> {
+        self.with_transaction_on(connection, |_, open| open.running.clone())?.downcast().ok()
+    }
+
     /// Returns the pool from which this call or an enclosing call has taken `connection` for its own
     /// transaction.
     pub(crate) fn pool_of<DB: Database>(&self, connection: usize) -> Option<sqlx::Pool<DB>> {

@@ -11,13 +11,13 @@ use crate::{
     call::{
         acquire::LockRequest,
         admission::FirstGrant,
-        chain::{self, borrowers::SnapshotCheck},
+        chain::{self, Frame, borrowers::SnapshotCheck},
         granted::Call,
-        snapshot::{snapshot_check, transaction_on, watch_snapshot},
     },
     error::Error,
+    handle::locks::Locks,
     hold::Certainty,
-    transaction::{Database, connection_id},
+    transaction::{Database, Detector, Running, connection_id},
 };
 
 /// Returns whether a call without `transactional` may need the admission loop in [`borrow`].
@@ -34,27 +34,60 @@ pub(super) async fn borrow<DB: Database>(
 ) -> Result<(), Error> {
     let id = connection_id::<DB>(connection);
     // On SQLite, the enclosing transaction is the only writer.
-    let outer = transaction_on::<DB>(&call.frame, id).filter(|_| !DB::ONE_WRITER);
+    let outer = call.frame.transaction_on::<DB>(id).filter(|_| !DB::ONE_WRITER);
     let Some((outer, mut admission)) = outer.and_then(|outer| Some((outer, call.admission.take()?))) else {
         return watch_snapshot::<DB>(connection, &call.frame).await;
     };
     // Only a `transactional` call may wait beyond its `wait` (G13).
     admission.deadline.extension = Some(Duration::ZERO);
     let (locks, first) = (call.guard.locks().clone(), call.guard.hold().clone());
-    let check = snapshot_check(&outer, &locks);
-    let mut start = boxed(check.start_reader(connection, &first)).await?;
+    let detector = detector(&outer, &locks);
+    let mut start = boxed(detector.start_reader(connection, &first)).await?;
     let attempts = &mut JoinAttempts { call, start: &mut start };
     if let Err(error) = admission.run(FirstGrant::Granted(first), attempts).await {
         start.give_up(&error).await;
         return Err(error);
     }
-    boxed(check.finish_reader(start)).await?;
+    boxed(detector.finish_reader(start)).await?;
 
     // The transaction must keep the last grant, so this step follows the wait.
     call.frame.borrow_transaction(id, Certainty::Known);
     if let Some(kept) = call.frame.with_borrower(id, |own| own.kept.clone()) {
-        boxed(check.defer(connection, &kept)).await?;
+        boxed(detector.defer(connection, &kept)).await?;
         call.frame.with_borrower(id, |own| own.snapshot = SnapshotCheck::Settled);
     }
     Ok(())
+}
+
+/// Prepares to detect outdated reads by the call `frame`, which is about to use `connection`. Does
+/// nothing unless an enclosing call has a transaction on that connection.
+///
+/// If the transaction's snapshot is older than the call's lock, the transaction checks its read
+/// counters before it ends. The nested call cannot make that check, because it hands the connection
+/// to the user's function.
+pub(super) async fn watch_snapshot<DB: Database>(
+    connection: &mut DB::Connection,
+    frame: &Frame,
+) -> Result<(), Error> {
+    let id = connection_id::<DB>(connection);
+    let (Some(outer), Some((hold, locks))) = (frame.transaction_on::<DB>(id), frame.own_lock()) else {
+        return Ok(());
+    };
+    // A shared lock waits for a writer's open transaction at every isolation level.
+    if !outer.may_read_stale_data() && (DB::ONE_WRITER || !hold.kind().is_shared()) {
+        return Ok(());
+    }
+    frame.borrow_transaction(id, Certainty::Known);
+    if let Some(Some(kept)) =
+        frame.with_borrower(id, |own| (own.snapshot != SnapshotCheck::Settled).then(|| own.kept.clone()))
+    {
+        frame.clear_just_granted();
+        boxed(detector(&outer, locks).before_body(connection, hold, &kept)).await?;
+        frame.with_borrower(id, |own| own.snapshot = SnapshotCheck::Settled);
+    }
+    Ok(())
+}
+
+pub(super) fn detector<'a, DB: Database>(outer: &'a Running<DB>, locks: &'a Locks) -> Detector<'a, DB> {
+    Detector { outer, states: locks.databases().pool_states(), store: locks.store() }
 }

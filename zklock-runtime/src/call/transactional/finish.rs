@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{after_commit, once::set_replayed, step::Step, verdict::End};
+use super::{after_commit, borrow::detector, once::set_replayed, step::Step, verdict::End};
 use crate::{
     boxed::boxed,
     call::{
         chain::{OpenTransaction, Rollback},
         granted::Call,
-        snapshot::snapshot_check,
     },
     error::{Cause, Error},
     handle::guard::Guard,
@@ -174,13 +173,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let open = call.frame.take_transaction();
     let joined = open.iter().flat_map(|open| &open.joined).map(Guard::hold);
     let hold = call.guard.hold();
-    let refused = if let Err(error) = check_snapshot(&call, &mut tx, open.as_ref()).await {
-        Some(error)
-    } else if tx.has_stale_snapshot()
-        && let Some(error) = boxed(tx.stale_read_error()).await
-    {
-        Some(error)
-    } else if let Err(error) = check_deferred_locks(&call, &mut tx).await {
+    let refused = if let Err(error) = check_inner_locks(&call, &mut tx, open.as_ref()).await {
         Some(error)
     } else if hold.is_disconnected() || joined.clone().any(|hold| hold.is_disconnected()) {
         boxed(transaction::reconnected(hold, call.guard.locks().background())).await.err()
@@ -218,30 +211,18 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     failed(call, error, is_repeatable)
 }
 
-/// Checks before COMMIT that the transaction's snapshot is not older than the lock of an inner
-/// call which may have received the connection inside an argument.
-async fn check_snapshot<DB: Database>(
+/// Returns an error if the transaction may have read from a snapshot that is older than an inner lock.
+async fn check_inner_locks<DB: Database>(
     call: &Call,
     tx: &mut Tx<'_, DB>,
     open: Option<&OpenTransaction>,
 ) -> Result<(), Error> {
-    if let Some(open) = open.filter(|open| !open.borrowers.is_empty())
-        && let Some(running) = tx.running().filter(|running| running.may_read_stale_data()).cloned()
-    {
-        let check = snapshot_check(&running, call.guard.locks());
-        boxed(check.before_commit(tx, open.unchecked_locks())).await?;
+    let (Some(running), Some(open)) = (tx.running().cloned(), open) else { return Ok(()) };
+    if open.borrowers.is_empty() && !running.inner_locks.has_pending_checks() {
+        return Ok(());
     }
-    Ok(())
-}
-
-async fn check_deferred_locks<DB: Database>(call: &Call, tx: &mut Tx<'_, DB>) -> Result<(), Error> {
-    if let Some(running) = tx.running().filter(|running| !running.deferred.lock().locks.is_empty()).cloned() {
-        Box::pin(
-            snapshot_check(&running, call.guard.locks()).finish_deferred(tx.connection()?, call.guard.hold()),
-        )
-        .await?;
-    }
-    Ok(())
+    let detector = detector(&running, call.guard.locks());
+    boxed(detector.before_commit(tx, call.guard.hold(), open.unchecked_locks())).await
 }
 
 /// Makes the call's writes part of its caller's transaction. Success proves only that the call's

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
+    borrow::detector,
     errors::before_the_body,
     nesting::{UNSEEN, check_joining},
     once::note_repeat,
@@ -13,7 +14,6 @@ use crate::{
     call::{
         admission::{Attempted, Attempts, FirstGrant, Reply},
         granted::Call,
-        snapshot::{snapshot_check, transaction_on},
     },
     error::Error,
     handle::waiting_room::Caller,
@@ -43,7 +43,7 @@ pub(super) async fn join<'a, DB: Database>(
     };
     let states = call.guard.locks().databases().pool_states();
     let running =
-        transaction_on::<DB>(&call.frame, transaction::connection_id::<DB>(outer)).filter(|_| spec.unfenced);
+        call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer)).filter(|_| spec.unfenced);
     // On SQLite, zklock's own transactions have the write lock from the start.
     let waits_for_rows = !spec.unfenced || running.is_some() && call.guard.hold().kind().is_shared();
     let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || matches!(owner, OuterOwner::Manual(_)));
@@ -64,8 +64,8 @@ pub(super) async fn join<'a, DB: Database>(
     }
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
     if let Some(running) = running {
-        let check = snapshot_check(&running, call.guard.locks());
-        boxed(check.defer(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
+        let detector = detector(&running, call.guard.locks());
+        boxed(detector.defer(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
     }
     if let Some(pool) = &pool {
         let state = call.guard.locks().databases().pool_states().of(pool);

@@ -57,11 +57,11 @@ pub(super) async fn begin_own<'a, DB: Database>(
             // An enclosing transaction that has the same lock must not take this commit for another holder's.
             call.frame.find_transaction(|_, open| {
                 let outer = open.running.downcast_ref::<crate::transaction::Running<DB>>()?;
-                call.guard.hold().parts().iter().for_each(|part| outer.note_earlier_lock(part));
+                call.guard.hold().parts().iter().for_each(|part| outer.inner_locks.note_earlier_lock(part));
                 None::<()>
             });
         }
-        call.frame.each_hold(|hold| running.note_earlier_lock(hold));
+        call.frame.each_hold(|hold| running.inner_locks.note_earlier_lock(hold));
         call.frame.set_transaction(running, connection);
     }
     Ok(tx)

@@ -1,14 +1,12 @@
 //! Runs a call in a savepoint of the caller's transaction.
 //!
 //! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
-//! `unfenced` only reads them. `snapshot` detects outdated reads by calls that use the outer connection without a savepoint.
+//! `unfenced` only reads them.
 //! `conflict` recognizes a transaction that the database has already rolled back, and `sql_transaction` adapts the
 //! transactions of other libraries for `until_commit`.
 
 pub(crate) mod conflict;
-pub(crate) mod snapshot;
 pub(super) mod sql_transaction;
-pub(super) mod stale_read;
 mod start;
 mod unfenced;
 
@@ -18,11 +16,11 @@ use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use self::stale_read::stale_read_error;
 pub(crate) use self::start::JoinStart;
+pub(super) use self::start::create_ahead;
 use super::{
     TxSpec,
-    driver::{Conflict, Database, ReadCounters, Visibility, unwind},
+    driver::{Conflict, Database, unwind},
     failed,
     fence::{self, CreateIn, Row},
     limits,
@@ -38,6 +36,7 @@ use super::{
         state::{PoolState, PoolStates},
         test_transaction::OuterConnection,
     },
+    stale_reads::{ReadCounters, Visibility, stale_read_error},
 };
 use crate::{
     boxed::boxed,

@@ -372,7 +372,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
 /// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows
 /// belong to one lock store. Returns whether all of them are expected to exist now.
-pub(super) async fn create_ahead<DB: Database>(
+pub(crate) async fn create_ahead<DB: Database>(
     connection: &mut DB::Connection,
     pool: &Pool<DB>,
     state: &PoolState,

@@ -11,11 +11,7 @@ use super::Joined;
 use crate::{
     error::Error,
     hold::Hold,
-    transaction::{
-        Running,
-        driver::{Database, Visibility},
-        fence::Row,
-    },
+    transaction::{Running, driver::Database, fence::Row, stale_reads::Visibility},
 };
 
 /// The fence rows that an unfenced call reads.
@@ -36,7 +32,7 @@ impl UnfencedRows {
         table: &Arc<str>,
         is_before_commit: bool,
     ) -> Self {
-        let parts = hold.parts().iter().filter(|part| !outer.began_under(part));
+        let parts = hold.parts().iter().filter(|part| !outer.inner_locks.began_under(part));
         let rows = parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
         let compares = outer.may_read_stale_data() && (is_before_commit || !DB::OVERWRITES_NEWER_ROWS);
         Self { rows, existing: None, compares }

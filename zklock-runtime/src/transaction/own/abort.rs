@@ -17,11 +17,11 @@ use crate::{
     hold::{Hold, Stop},
     path::LockPath,
     sync::{Mutex, wait_until},
-    token::Ensemble,
     transaction::{
-        driver::{Conflict, Database, Options, ReadCounters},
+        driver::{Conflict, Database, Options},
         fence::Row,
         pool::state::PoolState,
+        stale_reads::InnerLocks,
     },
 };
 
@@ -44,36 +44,11 @@ pub(crate) struct Running<DB: Database> {
     /// Replaces all of [`Self::rows`] if a stored row has the lock store's second id (`Row::alias`).
     /// This field is set before the body runs.
     pub(crate) rows_with_stored_ids: OnceLock<Vec<Row>>,
-    /// Set when a nested call acquires a lock and finds this transaction's snapshot outdated. The
-    /// value is the connection's read counters at that moment. If they grow before the transaction
-    /// ends, a query may have read outdated data.
-    pub(crate) stale_since: OnceLock<ReadCounters>,
-    pub(crate) deferred: Mutex<Deferred>,
-    /// The locks that the call chain already held at BEGIN, or whose fence rows a `requires_new` call has
-    /// written since.
-    earlier_locks: Mutex<Vec<EarlierLock>>,
+    pub(crate) inner_locks: InnerLocks,
     /// Whether the transaction has acquired its lock itself, as a transaction lock.
     holds_own_lock: bool,
     end: Mutex<End>,
     ended: Notify,
-}
-
-struct EarlierLock {
-    root_id: u64,
-    path: LockPath,
-    store: Ensemble,
-    /// Whether the lock excludes all other holders, including those in other processes.
-    is_exclusive: bool,
-}
-
-/// The inner locks whose fence rows are checked just before COMMIT.
-#[derive(Default)]
-pub(crate) struct Deferred {
-    pub(crate) locks: Vec<std::sync::Weak<Hold>>,
-    /// How many of `locks` were granted before the transaction's last read from its snapshot.
-    pub(crate) before_last_read: usize,
-    /// The connection's read counters at the latest grant.
-    pub(crate) since: Option<ReadCounters>,
 }
 
 #[derive(Default)]
@@ -125,9 +100,7 @@ impl<DB: Database> Running<DB> {
             row: rows.next(),
             others: rows.collect(),
             rows_with_stored_ids: OnceLock::new(),
-            stale_since: OnceLock::new(),
-            deferred: Mutex::default(),
-            earlier_locks: Mutex::default(),
+            inner_locks: InnerLocks::default(),
             holds_own_lock,
             end: Mutex::default(),
             ended: Notify::new(),
@@ -144,28 +117,6 @@ impl<DB: Database> Running<DB> {
 
     pub(crate) fn may_read_stale_data(&self) -> bool {
         DB::may_read_stale_data(&self.identity)
-    }
-
-    pub(crate) fn note_earlier_lock(&self, part: &Hold) {
-        let (path, store) = (part.path().clone(), part.token().ensemble());
-        let is_exclusive = part.kind().admits_one_holder() && store != Ensemble::MEMORY;
-        self.earlier_locks.lock().push(EarlierLock { root_id: part.root_id(), path, store, is_exclusive });
-    }
-
-    /// Returns whether `part` re-enters a lock that was already held at BEGIN. The snapshot is then newer than
-    /// that lock, and the transaction of an enclosing call may have locked its fence row.
-    pub(crate) fn began_under(&self, part: &Hold) -> bool {
-        self.earlier_locks.lock().iter().any(|earlier| earlier.root_id == part.root_id())
-    }
-
-    /// Returns whether the path of `part` was already locked exclusively in another store at BEGIN. That lock
-    /// orders the transactions on the path by itself.
-    pub(crate) fn began_under_another_store(&self, part: &Hold) -> bool {
-        let store = part.token().ensemble();
-        self.earlier_locks
-            .lock()
-            .iter()
-            .any(|earlier| earlier.is_exclusive && earlier.store != store && earlier.path == *part.path())
     }
 
     pub(crate) fn pool(&self) -> &Pool<DB> {

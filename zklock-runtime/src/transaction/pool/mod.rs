@@ -12,7 +12,7 @@ pub(super) mod databases;
 pub(crate) mod idle_limit;
 pub(super) mod maintenance;
 pub(super) mod run_to_completion;
-pub(super) mod second_connection;
+pub(crate) mod second_connection;
 pub(super) mod state;
 pub(super) mod tables;
 pub(super) mod test_transaction;

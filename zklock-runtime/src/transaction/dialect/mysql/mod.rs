@@ -27,9 +27,10 @@ use crate::{
     store::mysql::Hex,
     sync::Mutex,
     transaction::{
-        driver::{Conflict, Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named},
+        driver::{Conflict, Driver, GUARD, Limits, MayRun, is_named},
         fence::Row,
         pool::state::PoolState,
+        stale_reads::Visibility,
     },
 };
 
@@ -94,7 +95,6 @@ impl Driver for MySql {
     updated_at timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP
 ) ENGINE = InnoDB";
 
-    const OVERWRITES_NEWER_ROWS: bool = true;
     const UNDOES_ALL: bool = false;
     const ENDS_ON_CONFLICT: bool = true;
 
@@ -156,29 +156,6 @@ impl Driver for MySql {
         _: bool,
     ) -> sqlx::Result<Option<Visibility>> {
         snapshot::advance(connection, row, &format!("{NO_SNAPSHOT_CHECK}{}", update(row))).await
-    }
-
-    fn may_read_stale_data(_: &Identity) -> bool {
-        true
-    }
-
-    async fn compare_snapshot(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
-        snapshot::compare(connection, rows).await
-    }
-
-    async fn count_reads(
-        connection: &mut MySqlConnection,
-        identity: &Identity,
-        since: Option<ReadCounters>,
-    ) -> sqlx::Result<Option<(ReadCounters, bool)>> {
-        Ok(Some(match since {
-            Some(since) => snapshot::count_reads(connection, since).await?,
-            None => (snapshot::start_counting(connection, identity).await?, false),
-        }))
-    }
-
-    async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
-        snapshot::has_read(connection, since).await
     }
 
     async fn identify(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {

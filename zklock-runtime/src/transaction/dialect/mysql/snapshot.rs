@@ -13,15 +13,15 @@
 
 use std::fmt::Write;
 
-use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, raw_sql};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, raw_sql};
 
 use super::{
     Hex, Identity, has_no_table,
     message::{NO_SNAPSHOT_CHECK, Reply, replies},
 };
 use crate::transaction::{
-    driver::{ReadCounters, Visibility},
     fence::{Row, list::ROWS_PER_MESSAGE},
+    stale_reads::{ReadCounters, Snapshots, Visibility},
 };
 
 /// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.
@@ -30,6 +30,33 @@ const OURS: &str = "SELECT /* zklock */ ";
 /// Serves the same purpose in front of a SELECT that has another prefix. No other kind of statement may
 /// have this marker, because it would hide one of the body's SELECTs.
 pub(super) const MARKER: &str = "/* zklock */ ";
+
+impl Snapshots for MySql {
+    const OVERWRITES_NEWER_ROWS: bool = true;
+
+    fn may_read_stale_data(_: &Identity) -> bool {
+        true
+    }
+
+    async fn compare_snapshot(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+        compare(connection, rows).await
+    }
+
+    async fn count_reads(
+        connection: &mut MySqlConnection,
+        identity: &Identity,
+        since: Option<ReadCounters>,
+    ) -> sqlx::Result<Option<(ReadCounters, bool)>> {
+        Ok(Some(match since {
+            Some(since) => count_reads(connection, since).await?,
+            None => (start_counting(connection, identity).await?, false),
+        }))
+    }
+
+    async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
+        has_read(connection, since).await
+    }
+}
 
 /// Runs the statement `update`, which writes this holder's token to the fence row. Returns `None`
 /// if the row is missing or rejects the token. Otherwise returns whether the transaction's snapshot

@@ -56,12 +56,13 @@ use crate::{
     sync::Mutex,
     transaction::{
         Isolation,
-        driver::{Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named, roll_back_all, unwind},
+        driver::{Driver, GUARD, Limits, MayRun, is_named, roll_back_all, unwind},
         fence::{
             Row,
             function::{Arguments, Called, Version},
         },
         pool::{state::PoolState, tables::Found},
+        stale_reads::Visibility,
     },
 };
 
@@ -234,18 +235,6 @@ impl Driver for Postgres {
         Ok(join::advance(connection, row, remaining, pool, &state.postgres, may_insert)
             .await?
             .then_some(Visibility::Current))
-    }
-
-    fn may_read_stale_data(identity: &Identity) -> bool {
-        identity.is_repeatable_read.load(Ordering::Relaxed)
-    }
-
-    async fn compare_snapshot(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
-        snapshot::compare(connection, rows).await
-    }
-
-    async fn has_read(connection: &mut PgConnection, since: ReadCounters) -> sqlx::Result<bool> {
-        snapshot::has_read(connection, since).await
     }
 
     async fn identify(connection: &mut PgConnection, identity: &Identity) -> sqlx::Result<()> {

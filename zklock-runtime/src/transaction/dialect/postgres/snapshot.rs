@@ -4,15 +4,34 @@
 //! are based on that row. The fence row shows whether another holder has committed since the snapshot. If one
 //! has, the transaction's statistics show whether it has searched a table afterwards.
 
-use sqlx::{PgConnection, Row as _, raw_sql};
+use std::sync::atomic::Ordering;
 
-use super::row_wait::{self, RowState};
+use sqlx::{PgConnection, Postgres, Row as _, raw_sql};
+
+use super::{
+    Identity,
+    row_wait::{self, RowState},
+};
 use crate::transaction::{
-    driver::{ReadCounters, Visibility},
     fence::{Row, row_wait::BRIEF_WAIT},
+    stale_reads::{ReadCounters, Snapshots, Visibility},
 };
 
-pub(super) async fn compare(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+impl Snapshots for Postgres {
+    fn may_read_stale_data(identity: &Identity) -> bool {
+        identity.is_repeatable_read.load(Ordering::Relaxed)
+    }
+
+    async fn compare_snapshot(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+        compare(connection, rows).await
+    }
+
+    async fn has_read(connection: &mut PgConnection, since: ReadCounters) -> sqlx::Result<bool> {
+        has_read(connection, since).await
+    }
+}
+
+async fn compare(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
     // A longer wait is useless, because the snapshot would not include the commit of an open writer either.
     if row_wait::wait(connection, rows, BRIEF_WAIT).await? == RowState::Free {
         return Ok(Visibility::Current);
@@ -20,7 +39,7 @@ pub(super) async fn compare(connection: &mut PgConnection, rows: &[&Row]) -> sql
     Ok(Visibility::Stale(ReadCounters { selects: count_reads(connection).await?.unwrap_or(0), last: 0 }))
 }
 
-pub(super) async fn has_read(connection: &mut PgConnection, since: ReadCounters) -> sqlx::Result<bool> {
+async fn has_read(connection: &mut PgConnection, since: ReadCounters) -> sqlx::Result<bool> {
     Ok(count_reads(connection).await? != Some(since.selects))
 }
 

@@ -49,6 +49,7 @@ use crate::{
         driver::{Driver, GUARD, Limits, MayRun, Options, is_named},
         fence::Row,
         pool::state::PoolState,
+        stale_reads::Snapshots,
     },
 };
 
@@ -60,6 +61,8 @@ pub struct Identity {
     /// The connection's original `busy_timeout`, which is restored after the transaction.
     time_limit: Mutex<Option<i64>>,
 }
+
+impl Snapshots for Sqlite {}
 
 impl Driver for Sqlite {
     type Identity = Identity;

@@ -1,11 +1,11 @@
 //! Proves that a call has sent no statement on the MySQL connection that zklock has guessed it to use.
+//! Such a call cannot have read from an outdated snapshot, so its lock needs no check before COMMIT.
 
-use super::transaction_on;
 use crate::{
     call::chain::{self, Frame, borrowers::SnapshotCheck},
-    hold::Certainty,
+    hold::{Certainty, Hold},
     store::BoxFuture,
-    transaction::snapshot,
+    transaction::{Running, pool::second_connection},
 };
 
 /// Returns a future that reads the request counters of the MySQL connections which the running call
@@ -16,7 +16,7 @@ pub(crate) fn watch_requests(moment: Moment) -> Option<BoxFuture<()>> {
     let watched: Vec<_> = frame
         .outer_connections()
         .into_iter()
-        .filter_map(|id| Some((id, transaction_on::<sqlx::MySql>(&frame, id)?)))
+        .filter_map(|id| Some((id, frame.transaction_on::<sqlx::MySql>(id)?)))
         .filter(|(id, _)| is_worth_watching(&frame, *id, moment))
         .collect();
     if watched.is_empty() {
@@ -25,7 +25,7 @@ pub(crate) fn watch_requests(moment: Moment) -> Option<BoxFuture<()>> {
     let hold = frame.own_lock()?.0.clone();
     Some(Box::pin(async move {
         for (id, outer) in watched {
-            let counter = snapshot::request_counter(&outer, &hold).await;
+            let counter = request_counter(&outer, &hold).await;
             frame.with_borrower(id, |own| {
                 own.snapshot = match counter.map(SnapshotCheck::DueUnlessIdle) {
                     Some(first) if moment == Moment::BeforeBody => first,
@@ -56,4 +56,13 @@ fn is_worth_watching(frame: &Frame, connection: usize, moment: Moment) -> bool {
         earlier.any(|other| other.snapshot == SnapshotCheck::DueAfterWatching)
     });
     has_failed == Some(false)
+}
+
+/// Returns a number that changes with every statement on the connection of `outer`, or `None` if the
+/// server does not reveal it well before the lock `hold` times out.
+async fn request_counter(outer: &Running<sqlx::MySql>, hold: &Hold) -> Option<u64> {
+    let rows =
+        second_connection::fetch(outer.pool(), outer.identity.request_counter_query()?, hold.remaining())
+            .await?;
+    sqlx::Row::try_get_unchecked(rows.first()?, 0).ok()
 }

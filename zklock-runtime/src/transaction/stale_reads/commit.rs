@@ -1,0 +1,106 @@
+//! The checks just before the COMMIT of a transaction that has inner locks.
+
+use std::sync::Arc;
+
+use super::{
+    Detector, Visibility,
+    rows::Access,
+    verdict::{HIDDEN_READ, STALE_READ, WRONG_GUESS, after_the_body},
+};
+use crate::{
+    boxed::outlined,
+    error::Error,
+    hold::{Certainty, Hold},
+    observe::log,
+    transaction::{Database, Tx, own::commit::not_committed},
+};
+
+impl<DB: Database> Detector<'_, DB> {
+    /// Returns an error if `tx`, whose own lock is `owner`, must not commit. `hidden` are the locks of the inner
+    /// calls for which [`before_body`](Self::before_body) could not run.
+    pub(crate) async fn before_commit(
+        &self,
+        tx: &mut Tx<'_, DB>,
+        owner: &Arc<Hold>,
+        hidden: Vec<(Arc<Hold>, Certainty)>,
+    ) -> Result<(), Error> {
+        if self.outer.may_read_stale_data() {
+            outlined(self.check_hidden(tx, hidden)).await?;
+        }
+        if let Some(error) = outlined(tx.stale_read_error()).await {
+            return Err(error);
+        }
+        if self.outer.inner_locks.deferred.lock().locks.is_empty() {
+            return Ok(());
+        }
+        outlined(self.check_deferred(tx.connection()?, owner)).await
+    }
+
+    /// Checks the locks of inner calls that may have received the connection inside an argument. Returns an
+    /// error if the transaction must not commit.
+    ///
+    /// The bodies have already run, and zklock cannot tell whether they read from the snapshot. So an
+    /// outdated snapshot always fails the transaction.
+    async fn check_hidden(
+        &self,
+        tx: &mut Tx<'_, DB>,
+        holds: Vec<(Arc<Hold>, Certainty)>,
+    ) -> Result<(), Error> {
+        if let Some((first, _)) = holds.first() {
+            let connection = tx.connection().map_err(|error| after_the_body(first, error))?;
+            let locks: Vec<_> = holds.iter().map(|(hold, _)| hold).collect();
+            outlined(self.create_rows(connection, &locks)).await?;
+        }
+        for (hold, certainty) in holds {
+            // Only MySQL can show that a guess was wrong.
+            if certainty == Certainty::Guessed && !DB::OVERWRITES_NEWER_ROWS {
+                continue;
+            }
+            let after_the_body = |error| after_the_body(&hold, error);
+            let connection = tx.connection().map_err(after_the_body)?;
+            let visibility = if self.is_fenced(&hold) {
+                outlined(self.run_empty_call(connection, &hold, Access::Write)).await
+            } else {
+                self.record_or_read(connection, &hold).await
+            };
+            if let Visibility::Stale(since) = visibility.map_err(after_the_body)? {
+                self.outer.inner_locks.stale_since.get_or_init(|| since);
+                // This check also turns off the profiling that the comparison has turned on.
+                drop(tx.stale_read_error().await);
+                let remedy = if certainty == Certainty::Guessed { WRONG_GUESS } else { "" };
+                return Err(not_committed(&hold, format!("{HIDDEN_READ}{remedy}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks and advances the rows of the deferred locks. Returns an error if the transaction, whose own lock is
+    /// `owner`, must not commit.
+    async fn check_deferred(&self, connection: &mut DB::Connection, owner: &Arc<Hold>) -> Result<(), Error> {
+        self.note_reads(connection, owner).await.map_err(|error| after_the_body(owner, error))?;
+        let deferred = std::mem::take(&mut *self.outer.inner_locks.deferred.lock());
+        // A joined call that has failed has also released its lock.
+        let holds: Vec<_> =
+            deferred.locks.iter().map(|hold| hold.upgrade().filter(|hold| hold.check().is_ok())).collect();
+        outlined(self.create_rows(connection, &holds.iter().flatten().collect::<Vec<_>>())).await?;
+        for (index, hold) in holds.into_iter().enumerate() {
+            let Some(hold) = hold else { continue };
+            let after_the_body = |error| after_the_body(&hold, error);
+            if index >= deferred.before_last_read {
+                match self.record_holder(connection, &hold).await {
+                    Ok(_) => {}
+                    Err(Error::Busy { .. }) => {
+                        log!(warn: path = %hold.path(), "an unfenced inner lock commits while \
+                            an earlier holder's transaction is open, so updates can be lost; fence every writer");
+                    }
+                    Err(error) => return Err(after_the_body(error)),
+                }
+            } else if let Visibility::Stale(_) =
+                self.record_or_read(connection, &hold).await.map_err(after_the_body)?
+            {
+                return Err(not_committed(&hold, STALE_READ));
+            }
+        }
+        Ok(())
+    }
+}

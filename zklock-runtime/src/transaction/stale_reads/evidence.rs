@@ -1,0 +1,61 @@
+//! What each dialect can find out about the snapshot and the reads of a transaction.
+
+use crate::transaction::{
+    driver::{Driver, SqlFuture},
+    fence::Row,
+};
+
+/// The statements of the detector. The defaults describe a database without outdated snapshots.
+pub trait Snapshots: Driver {
+    /// Whether a transaction can overwrite a row that has changed since its snapshot.
+    const OVERWRITES_NEWER_ROWS: bool = false;
+
+    /// Returns whether the transaction may read from an old snapshot, and commit a result that no serial order
+    /// of the transactions could give.
+    fn may_read_stale_data(_identity: &Self::Identity) -> bool {
+        false
+    }
+
+    /// Returns whether the snapshot includes the commits of all transactions that have written `rows`. This
+    /// writes nothing. `InnoDB` waits for an open writer, whereas PostgreSQL soon reports an outdated snapshot.
+    fn compare_snapshot(_connection: &mut Self::Connection, _rows: &[&Row]) -> impl SqlFuture<Visibility> {
+        async { Ok(Visibility::Current) }
+    }
+
+    /// Returns the read counters, and whether the transaction may have read from its snapshot after `since`, the
+    /// previous result. This takes no snapshot. Returns `None` if the database compares its snapshot before a
+    /// body instead.
+    fn count_reads(
+        _connection: &mut Self::Connection,
+        _identity: &Self::Identity,
+        _since: Option<ReadCounters>,
+    ) -> impl SqlFuture<Option<(ReadCounters, bool)>> {
+        async { Ok(None) }
+    }
+
+    /// Returns whether the transaction may have read from its snapshot since the read counters in
+    /// `since` were recorded.
+    fn has_read(_connection: &mut Self::Connection, _since: ReadCounters) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+}
+
+/// Whether a transaction's snapshot includes what the previous holder of a lock committed. This
+/// matters when a nested call acquires the lock after the transaction has begun.
+#[derive(Clone, Copy, Debug)]
+pub enum Visibility {
+    /// The snapshot includes everything committed under the lock, or the database itself rejects
+    /// writes based on older data.
+    Current,
+    /// The snapshot was taken before the previous holder committed.
+    Stale(ReadCounters),
+}
+
+/// A connection's read counters at one moment, used to detect later reads from a stale snapshot.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL needs all fields"))]
+pub struct ReadCounters {
+    pub(crate) selects: u64,
+    /// The id of the most recent statement in `SHOW PROFILES`.
+    pub(crate) last: u32,
+}

@@ -1,0 +1,66 @@
+//! What a transaction remembers about its inner locks until it commits.
+
+use std::sync::{OnceLock, Weak};
+
+use super::ReadCounters;
+use crate::{hold::Hold, path::LockPath, sync::Mutex, token::Ensemble};
+
+/// The detector's state for one transaction.
+#[derive(Default)]
+pub(crate) struct InnerLocks {
+    /// Set when a nested call acquires a lock and finds this transaction's snapshot outdated. The
+    /// value is the connection's read counters at that moment. If they grow before the transaction
+    /// ends, a query may have read outdated data.
+    pub(super) stale_since: OnceLock<ReadCounters>,
+    pub(super) deferred: Mutex<Deferred>,
+    /// The locks that the call chain already held at BEGIN, or whose fence rows a `requires_new` call has
+    /// written since.
+    earlier_locks: Mutex<Vec<EarlierLock>>,
+}
+
+struct EarlierLock {
+    root_id: u64,
+    path: LockPath,
+    store: Ensemble,
+    /// Whether the lock excludes all other holders, including those in other processes.
+    is_exclusive: bool,
+}
+
+/// The inner locks whose fence rows are checked just before COMMIT.
+#[derive(Default)]
+pub(super) struct Deferred {
+    pub(super) locks: Vec<Weak<Hold>>,
+    /// How many of `locks` were granted before the transaction's last read from its snapshot.
+    pub(super) before_last_read: usize,
+    /// The connection's read counters at the latest grant.
+    pub(super) since: Option<ReadCounters>,
+}
+
+impl InnerLocks {
+    /// Returns whether an inner lock has left a check for the commit.
+    pub(crate) fn has_pending_checks(&self) -> bool {
+        self.stale_since.get().is_some() || !self.deferred.lock().locks.is_empty()
+    }
+
+    pub(crate) fn note_earlier_lock(&self, part: &Hold) {
+        let (path, store) = (part.path().clone(), part.token().ensemble());
+        let is_exclusive = part.kind().admits_one_holder() && store != Ensemble::MEMORY;
+        self.earlier_locks.lock().push(EarlierLock { root_id: part.root_id(), path, store, is_exclusive });
+    }
+
+    /// Returns whether `part` re-enters a lock that was already held at BEGIN. The snapshot is then newer than
+    /// that lock, and the transaction of an enclosing call may have locked its fence row.
+    pub(crate) fn began_under(&self, part: &Hold) -> bool {
+        self.earlier_locks.lock().iter().any(|earlier| earlier.root_id == part.root_id())
+    }
+
+    /// Returns whether the path of `part` was already locked exclusively in another store at BEGIN. That lock
+    /// orders the transactions on the path by itself.
+    pub(crate) fn began_under_another_store(&self, part: &Hold) -> bool {
+        let store = part.token().ensemble();
+        self.earlier_locks
+            .lock()
+            .iter()
+            .any(|earlier| earlier.is_exclusive && earlier.store != store && earlier.path == *part.path())
+    }
+}

@@ -1,0 +1,97 @@
+//! Reports a body that read from a snapshot older than its lock.
+
+use std::sync::Arc;
+
+use super::ReadCounters;
+use crate::{
+    boxed::boxed,
+    error::Error,
+    hold::Hold,
+    transaction::{Database, Inner, Tx, joined::conflict, limits, own::commit::not_committed},
+};
+
+impl<DB: Database> Tx<'_, DB> {
+    /// Undoes the writes of a failed body, and then returns the [`stale_read_error`](Self::stale_read_error).
+    /// In the opposite order, that check would overwrite the connection's last error, which may be a conflict.
+    pub(crate) async fn undo_and_check_reads(&mut self) -> Option<Error> {
+        let (savepoint, hold) = (self.savepoint(), self.hold()?.clone());
+        tokio::select! {
+            biased;
+            () = conflict::roll_back_or_replace::<DB>(self.connection().ok()?, &savepoint) => {}
+            reason = limits::over(&hold) => return Some(hold.error(reason)),
+        }
+        self.stale_read_error().await
+    }
+
+    /// Returns the error that replaces the body's result if the body read from a snapshot older
+    /// than its lock. For a joined transaction, `commit` makes this check itself.
+    pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
+        match &mut *self.inner {
+            Inner::Own(session) => {
+                let session = session.as_mut()?;
+                let (since, hold) =
+                    (*session.running().inner_locks.stale_since.get()?, session.hold().clone());
+                boxed(stale_read_error::<DB>(session.connection().ok()?, &hold, since)).await
+            }
+            Inner::Joined(joined) => joined.stale_read_error().await,
+        }
+    }
+
+    /// Returns whether the transaction's snapshot lacks the commit of a lock's previous holder.
+    pub(crate) fn has_stale_snapshot(&self) -> bool {
+        match &*self.inner {
+            Inner::Own(_) => {
+                self.running().is_some_and(|running| running.inner_locks.stale_since.get().is_some())
+            }
+            Inner::Joined(joined) => joined.stale_since.is_some(),
+        }
+    }
+}
+
+/// Returns an error if the transaction has read from a snapshot that is older than the lock `hold`.
+/// `since` has the connection's read counters from the moment when the snapshot was found to be
+/// outdated.
+pub(crate) async fn stale_read_error<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Arc<Hold>,
+    since: ReadCounters,
+) -> Option<Error> {
+    tokio::select! {
+        biased;
+        has_read = DB::has_read(connection, since) => match has_read {
+            Ok(has_read) => has_read.then(|| not_committed(hold, STALE_READ)),
+            Err(error) => Some(not_committed(hold, error)),
+        },
+        reason = limits::over(hold) => Some(hold.error(reason)),
+    }
+}
+
+pub(super) const STALE_READ: &str = "the body read from a snapshot that is older than its lock, so the data may be \
+    stale. The outer transaction took the snapshot with an earlier read, which can be zklock's own check in \
+    an earlier nested call, and another holder of the lock has committed since. Run the outer transaction \
+    again if its error is retryable. To avoid this, lock all paths in one list, \
+    or run the outer transaction at READ COMMITTED (`transactional(isolation = \"read committed\")`, or \
+    `SET TRANSACTION ISOLATION LEVEL READ COMMITTED` before your own BEGIN)";
+
+/// Replaces the errors that would tell the caller that the body has not run.
+pub(super) fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
+    match error {
+        Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
+        error @ Error::Fenced { .. } => not_committed(hold, error),
+        Error::Busy { .. } => not_committed(hold, OPEN_WRITER),
+        error => error,
+    }
+}
+
+const OPEN_WRITER: &str = "an earlier holder of an inner lock has not ended its transaction, so the data that the \
+    body read may be stale. Run the outer transaction again if its error is retryable. \
+    A fenced inner call waits for such a holder";
+
+pub(super) const HIDDEN_READ: &str = "the body may have read from a snapshot that is older than its lock. One of its \
+    arguments can contain the connection of the outer transaction, which took its snapshot before another \
+    holder of the lock committed. zklock's own check in an earlier nested call can have taken that snapshot. \
+    Run the outer transaction again if its error is retryable. To avoid this, give the outer call \
+    `transactional(isolation = \"read committed\")`";
+
+pub(super) const WRONG_GUESS: &str =
+    ". If the inner function never uses that connection, give it `until_commit = false`";
