@@ -274,6 +274,12 @@ pub trait Driver: sqlx::Database {
         async { Ok(()) }
     }
 
+    /// Makes the next statement on the connection fail, because its transaction has ended. The error is a
+    /// retryable one if `is_rolled_back` says that none of the transaction's writes can have survived.
+    fn fail_next_statement(_connection: &mut Self::Connection, _is_rolled_back: bool) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
     /// Sends a bare ROLLBACK, regardless of sqlx's transaction depth.
     fn plain_rollback(connection: &mut Self::Connection) -> impl SqlFuture<()>;
 

@@ -55,6 +55,7 @@ pub(crate) use self::{
     fence::{adopt, clean_up, row_wait::RowWait},
     joined::{
         JoinStart, OuterOwner,
+        conflict::AfterConflict,
         sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     },
     once::{

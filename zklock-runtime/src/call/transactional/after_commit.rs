@@ -29,7 +29,7 @@ use crate::{
     observe::log,
     sync::Mutex,
     transaction::{
-        BoxFuture, Database, Once, Origin, Tx, TxSpec, after_rollback, connection_id,
+        AfterConflict, BoxFuture, Database, Once, Origin, Tx, TxSpec, after_rollback, connection_id,
         own::commit::not_committed,
     },
 };
@@ -43,7 +43,7 @@ pub(crate) async fn begin_with_list<'a, DB: Database>(
     once: Option<Arc<Once>>,
     is_nested: bool,
 ) -> Result<Tx<'a, DB>, Error> {
-    let mut tx = begin(call, spec, origin, once).await?;
+    let mut tx = begin(call, spec, origin, once, AfterConflict::Fail).await?;
     call.frame.mark_as_transactional();
     let is_own = !tx.is_joined();
     let (connection, depth) = position::<DB>(tx.connection()?);

@@ -11,7 +11,7 @@ use crate::{
     boxed::boxed,
     call::{granted::Call, route::Route},
     error::Error,
-    transaction::{Database, Once, Origin, Tx, TxSpec},
+    transaction::{AfterConflict, Database, Once, Origin, Tx, TxSpec},
 };
 
 /// Begins or joins the transaction of a call, and claims the idempotency key `once` if there is
@@ -21,6 +21,7 @@ pub(crate) async fn begin<'a, DB: Database>(
     spec: TxSpec,
     origin: Origin<'a, DB>,
     once: Option<Arc<Once>>,
+    after_conflict: AfterConflict,
 ) -> Result<Tx<'a, DB>, Error> {
     // BEGIN waits for the database, and the lock may time out during that wait. Record this, so
     // that the lock is checked again before the user's function starts.
@@ -41,9 +42,9 @@ pub(crate) async fn begin<'a, DB: Database>(
             }
             begun
         }
-        Route::Join(outer) => {
-            boxed(join(call, spec, outer.await?, once)).await.map_err(Error::in_callers_transaction)
-        }
+        Route::Join(outer) => boxed(join(call, spec, outer.await?, once, after_conflict))
+            .await
+            .map_err(Error::in_callers_transaction),
         Route::Test(test_transaction) => boxed(begin_in_test(call, spec, test_transaction, once)).await,
     }
 }

@@ -19,8 +19,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowWait, Tx, TxSpec,
-        WeakTestTransaction,
+        self, AfterConflict, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowWait, Tx,
+        TxSpec, WeakTestTransaction,
     },
 };
 
@@ -30,6 +30,7 @@ pub(super) async fn join<'a, DB: Database>(
     spec: TxSpec,
     outer: &'a mut DB::Connection,
     once: Option<Arc<Once>>,
+    after_conflict: AfterConflict,
 ) -> Result<Tx<'a, DB>, Error> {
     check_joining::<DB>(call, spec, outer)?;
     let (spec, owner) = if is_test_transaction::<DB>(call, outer) {
@@ -46,9 +47,13 @@ pub(super) async fn join<'a, DB: Database>(
         call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer)).filter(|_| spec.unfenced);
     // On SQLite, zklock's own transactions have the write lock from the start.
     let waits_for_rows = !spec.unfenced || running.is_some() && call.guard.hold().kind().is_shared();
-    let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || matches!(owner, OuterOwner::Manual(_)));
+    let is_manual = matches!(owner, OuterOwner::Manual(_));
+    let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || is_manual);
     let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, states, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
+    if is_manual {
+        start.set_after_conflict(after_conflict);
+    }
     if let Some(running) = &running {
         start.read_rows(running, false);
     }

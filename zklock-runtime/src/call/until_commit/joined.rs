@@ -13,8 +13,8 @@ use crate::{
     error::{Cause, Error},
     hold::Certainty,
     transaction::{
-        BoxFuture, Database, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED, connection_id,
-        no_transaction,
+        AfterConflict, BoxFuture, Database, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
+        connection_id, no_transaction,
     },
 };
 
@@ -87,5 +87,5 @@ fn join<'f, 'a: 'f, DB: Database>(
     once: Option<Arc<Once>>,
 ) -> BoxFuture<'f, Result<Tx<'a, DB>, Error>> {
     const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
-    Box::pin(begin(call, SPEC, Origin::Outer(connection), once))
+    Box::pin(begin(call, SPEC, Origin::Outer(connection), once, AfterConflict::End))
 }

@@ -3,6 +3,11 @@
 //! The only sign of such a conflict is the connection's last error, and later statements would commit one by
 //! one. A call that finds its savepoint gone therefore begins a read-only transaction in place of the lost
 //! one. That transaction rejects further writes, and records the conflict for the enclosing calls (G12).
+//!
+//! If the application has begun the transaction, its COMMIT would end the read-only one and report success. A joined
+//! call looks like a savepoint, so callers go on after its error. Such a call therefore makes the next statement
+//! fail. No state of the server fails COMMIT without also failing ROLLBACK, so `until_commit` does not do that: it
+//! stands for `SELECT .. FOR UPDATE`, after whose deadlock the caller's rollback succeeds.
 
 use std::sync::Arc;
 
@@ -17,6 +22,29 @@ use crate::{
     },
 };
 
+/// What the application's own transaction can do after a conflict in a call has ended it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AfterConflict {
+    /// Its next statement fails, whether that is COMMIT or ROLLBACK.
+    Fail,
+    /// It can be ended without an error.
+    End,
+}
+
+/// Puts back an `error` that an earlier call has left for the application's COMMIT, and that the first statement
+/// of a later call has received instead. Returns whether it was such an error.
+pub(crate) async fn keep_failing<DB: Database>(connection: &mut DB::Connection, error: &sqlx::Error) -> bool {
+    let is_for_commit = DB::ENDS_ON_CONFLICT && (DB::is_conflict(error) || DB::is_no_savepoint(error, ""));
+    if is_for_commit {
+        // Each dropped savepoint may have left an error of its own, which would take the place of the reply.
+        while DB::fail_next_statement(connection, DB::is_conflict(error))
+            .await
+            .is_err_and(|error| DB::is_no_savepoint(&error, ""))
+        {}
+    }
+    is_for_commit
+}
+
 /// Rolls back to `savepoint`, or replaces the transaction if a conflict has ended it. After a failed body,
 /// call this before any statement that would overwrite the body's last error.
 pub(crate) async fn roll_back_or_replace<DB: Database>(connection: &mut DB::Connection, savepoint: &str) {
@@ -28,16 +56,17 @@ pub(crate) async fn roll_back_or_replace<DB: Database>(connection: &mut DB::Conn
     }
 }
 
-/// Lets the caller of a joined call roll back after a conflict has removed the call's `savepoint`. Returns that
+/// Replaces the transaction of a joined call after a conflict has removed the call's `savepoint`. Returns that
 /// conflict if the row in `fence_table` proves that the body had not committed before.
 ///
 /// sqlx is going to roll back to `savepoint`, so the replacement gets a savepoint of that name. Without one, the
 /// caller's next statement fails. That is intended if a write may have survived, because that statement may be COMMIT.
-pub(crate) async fn allow_rollback<DB: Database>(
+pub(crate) async fn replace_lost_transaction<DB: Database>(
     connection: &mut DB::Connection,
     savepoint: &str,
     hold: &Arc<Hold>,
     fence_table: Option<Arc<str>>,
+    after_conflict: AfterConflict,
 ) -> Option<Conflict> {
     let conflict = DB::last_conflict(connection).await.ok()??;
     let is_fenced = fence_table.is_some();
@@ -48,6 +77,9 @@ pub(crate) async fn allow_rollback<DB: Database>(
     }
     if conflict.is_confirmed() {
         DB::replace_transaction(connection, conflict, Some(savepoint)).await.ok()?;
+        if after_conflict == AfterConflict::Fail {
+            DB::fail_next_statement(connection, true).await.ok()?;
+        }
     }
     is_fenced.then_some(conflict)
 }

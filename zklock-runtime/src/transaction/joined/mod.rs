@@ -77,6 +77,7 @@ pub(crate) struct Joined<'a, DB: Database> {
     state: Arc<PoolState>,
     /// `false` if the role is known to lack the INSERT privilege on the fence table.
     may_insert: bool,
+    after_conflict: conflict::AfterConflict,
 }
 
 /// Says who began the outer transaction in which a call runs. This decides how zklock finds the
@@ -389,8 +390,13 @@ impl<'a, DB: Database> Joined<'a, DB> {
             return (is_undone, None);
         }
         let (savepoint, table) = (self.savepoint(), self.fence_table.clone());
-        let replace =
-            Box::pin(conflict::allow_rollback::<DB>(&mut self.connection, &savepoint, &self.hold, table));
+        let replace = Box::pin(conflict::replace_lost_transaction::<DB>(
+            &mut self.connection,
+            &savepoint,
+            &self.hold,
+            table,
+            self.after_conflict,
+        ));
         (false, tokio::time::timeout(limits::RESTORE_TIMEOUT, replace).await.unwrap_or(None))
     }
 

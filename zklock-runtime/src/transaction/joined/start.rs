@@ -5,9 +5,13 @@ use std::{mem, sync::Arc, time::Duration};
 use sqlx::Pool;
 use uuid::Uuid;
 
-use super::{Joined, OuterOwner, unfenced::UnfencedRows};
+use super::{
+    Joined, OuterOwner,
+    conflict::{AfterConflict, keep_failing},
+    unfenced::UnfencedRows,
+};
 use crate::{
-    error::Error,
+    error::{Cause, Error},
     hold::Hold,
     transaction::{
         Database, Once, OuterConnection, PoolStates, Running, TxSpec, failed,
@@ -57,7 +61,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         hold.check().map_err(|reason| hold.error(reason))?;
         tokio::select! {
             biased;
-            set = DB::savepoint(&mut connection) => set.map_err(|error| failed(hold, error))?,
+            set = set_savepoint::<DB>(&mut connection, hold, matches!(outer_owner, OuterOwner::Manual(_))) => set?,
             reason = limits::over(hold) => return Err(hold.error(reason)),
         }
         let time_limit = rollback::TIMEOUT;
@@ -76,6 +80,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             time_limit,
             server_table: None,
             may_insert: true,
+            after_conflict: AfterConflict::End,
             state: states.of_joined(pool.as_ref()),
             pool,
         };
@@ -118,6 +123,11 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             };
         }
         Ok(start)
+    }
+
+    /// Chooses what a conflict does to a transaction that the application has begun.
+    pub(crate) fn set_after_conflict(&mut self, after_conflict: AfterConflict) {
+        self.joined.after_conflict = after_conflict;
     }
 
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
@@ -368,6 +378,19 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             may_create = false;
         }
     }
+}
+
+/// Sets the savepoint of a call under `hold`. `is_manual` says that the application has begun the transaction.
+async fn set_savepoint<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Hold,
+    is_manual: bool,
+) -> Result<(), Error> {
+    let Err(error) = DB::savepoint(connection).await else { return Ok(()) };
+    if is_manual && keep_failing::<DB>(connection, &error).await && DB::is_conflict(&error) {
+        return Err(Error::TransactionEnded { path: hold.path().clone(), source: Cause::conflict(error) });
+    }
+    Err(failed(hold, error))
 }
 
 /// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows

@@ -16,6 +16,7 @@ use crate::{
     transaction::{
         OuterOwner, PoolStates, connection_id,
         driver::Database,
+        joined::conflict::keep_failing,
         pool::{
             second_connection::{self, IfPoolIsFull},
             tables::{Needs, ONCE_TABLE},
@@ -92,7 +93,13 @@ pub(crate) async fn finished_record_beside<DB: Database>(
         return look_up(connection, &table, &once).await;
     }
     // On the other databases, a read in the transaction would fix its snapshot or lock a gap.
-    let (pool, location) = (pool?, DB::location(connection).await.ok()??);
+    let (pool, location) = (pool?, DB::location(connection).await);
+    if let Err(error) = &location
+        && !is_ours
+    {
+        keep_failing::<DB>(connection, error).await;
+    }
+    let location = location.ok()??;
     let read = second_connection::run(&pool, IfPoolIsFull::Connect, Some(4 * time_limit), move |second| {
         let (once, location) = (once.clone(), location.clone());
         Box::pin(async move {

@@ -1,5 +1,7 @@
 //! The statements that recognize and replace a transaction which `InnoDB` has rolled back after a conflict.
 
+use std::future::poll_fn;
+
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
@@ -74,4 +76,31 @@ pub(super) async fn replace_transaction(
         }
         sent => sent.map(drop),
     }
+}
+
+/// Sends a statement that fails, and leaves its reply unread. sqlx reads pending replies before it sends
+/// anything, so it returns that error in place of the next statement's result, even if that is COMMIT.
+pub(super) async fn fail_next_statement(
+    connection: &mut MySqlConnection,
+    is_rolled_back: bool,
+) -> sqlx::Result<()> {
+    // MySQL allows 128 characters in the message.
+    let (state, code, message) = if is_rolled_back {
+        (
+            "40001",
+            my::DEADLOCK,
+            "a conflict in a joined call has rolled back this whole transaction; run it again",
+        )
+    } else {
+        (
+            "42000",
+            my::DOES_NOT_EXIST,
+            "this transaction has lost a SAVEPOINT and must not commit; check the data",
+        )
+    };
+    let text = format!(
+        "DO 0; SIGNAL SQLSTATE '{state}' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = 'zklock: {message}'"
+    );
+    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
+    poll_fn(|context| replies.as_mut().poll_next(context)).await.transpose().map(drop)
 }

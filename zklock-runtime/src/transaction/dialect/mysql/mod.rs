@@ -226,6 +226,10 @@ impl Driver for MySql {
         conflict::replace_transaction(connection, conflict, savepoint).await
     }
 
+    async fn fail_next_statement(connection: &mut MySqlConnection, is_rolled_back: bool) -> sqlx::Result<()> {
+        conflict::fail_next_statement(connection, is_rolled_back).await
+    }
+
     async fn plain_rollback(connection: &mut MySqlConnection) -> sqlx::Result<()> {
         raw_sql("ROLLBACK AND NO CHAIN NO RELEASE").execute(connection).await.map(drop)
     }
