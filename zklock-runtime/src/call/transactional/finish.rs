@@ -111,7 +111,8 @@ async fn roll_back<DB: Database>(
 }
 
 const ROW_CHANGED: &str = "the transaction's snapshot is older than a lock, and MariaDB refused a row that has \
-    changed since, with error 1020; READ COMMITTED avoids this";
+    changed since, with error 1020; a pool that sets READ COMMITTED in `after_connect` avoids this, and \
+    `retry = 3` on the outer function repeats the transaction";
 
 /// Returns `Error::Lost` in place of `error` if an operator has broken the lock of `guard`.
 async fn break_error<DB: Database>(

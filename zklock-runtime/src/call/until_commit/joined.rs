@@ -21,7 +21,7 @@ use crate::{
 const STALE_SNAPSHOT: &str = "the transaction's snapshot is older than the lock, so it could read stale data. \
     An earlier read took the snapshot, which can be zklock's own check in an earlier lock of this transaction, \
     and another holder of the lock has committed since. Run the transaction again. To avoid this, lock all paths \
-    at once with `locks.all` before the first read, or use READ COMMITTED";
+    at once with `locks.all` before the first read, or set READ COMMITTED in the pool's `after_connect`";
 
 pub(super) async fn lock<DB: Database>(
     request: LockRequest,

@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use super::{
     Detector, Visibility,
+    evidence::Dependency,
     rows::Access,
-    verdict::{HIDDEN_READ, STALE_READ, WRONG_GUESS, after_the_body},
+    verdict::{after_the_body, hidden_read, stale_read},
+    while_held,
 };
 use crate::{
     boxed::outlined,
     error::Error,
     hold::{Certainty, Hold},
     observe::log,
-    transaction::{Database, Tx, own::commit::not_committed},
+    transaction::{Database, Tx},
 };
 
 impl<DB: Database> Detector<'_, DB> {
@@ -67,8 +69,7 @@ impl<DB: Database> Detector<'_, DB> {
                 self.outer.inner_locks.stale_since.get_or_init(|| since);
                 // This check also turns off the profiling that the comparison has turned on.
                 drop(tx.stale_read_error().await);
-                let remedy = if certainty == Certainty::Guessed { WRONG_GUESS } else { "" };
-                return Err(not_committed(&hold, format!("{HIDDEN_READ}{remedy}")));
+                return Err(hidden_read(&hold, certainty));
             }
         }
         Ok(())
@@ -85,21 +86,40 @@ impl<DB: Database> Detector<'_, DB> {
         outlined(self.create_rows(connection, &holds.iter().flatten().collect::<Vec<_>>())).await?;
         for (index, hold) in holds.into_iter().enumerate() {
             let Some(hold) = hold else { continue };
-            let after_the_body = |error| after_the_body(&hold, error);
-            if index >= deferred.before_last_read {
-                match self.record_holder(connection, &hold).await {
-                    Ok(_) => {}
-                    Err(Error::Busy { .. }) => {
-                        log!(warn: path = %hold.path(), "an unfenced inner lock commits while \
-                            an earlier holder's transaction is open, so updates can be lost; fence every writer");
-                    }
-                    Err(error) => return Err(after_the_body(error)),
-                }
-            } else if let Visibility::Stale(_) =
-                self.record_or_read(connection, &hold).await.map_err(after_the_body)?
-            {
-                return Err(not_committed(&hold, STALE_READ));
-            }
+            let later = deferred.dependencies.iter().filter(|(_, granted)| index < **granted);
+            let dependencies: Vec<_> = later.map(|(name, _)| name).collect();
+            let checked =
+                self.check_lock(connection, &hold, index < deferred.before_last_read, &dependencies);
+            checked.await.map_err(|error| after_the_body(&hold, error))?;
+        }
+        Ok(())
+    }
+
+    /// Checks and advances the rows of one deferred lock. The other arguments describe the reads since its grant.
+    async fn check_lock(
+        &self,
+        connection: &mut DB::Connection,
+        hold: &Arc<Hold>,
+        has_plain_read: bool,
+        dependencies: &[&Dependency],
+    ) -> Result<(), Error> {
+        let visibility = if has_plain_read || !dependencies.is_empty() {
+            self.record_or_read(connection, hold).await
+        } else {
+            self.record_holder(connection, hold).await.map(|_| Visibility::Current)
+        };
+        let error = match visibility {
+            Ok(Visibility::Current) => return Ok(()),
+            Ok(Visibility::Stale(_)) => stale_read(hold),
+            Err(open_writer @ Error::Busy { .. }) => open_writer,
+            Err(error) => return Err(error),
+        };
+        if has_plain_read || while_held(hold, DB::may_use_snapshot(connection, dependencies)).await? {
+            return Err(error);
+        }
+        if matches!(error, Error::Busy { .. }) {
+            log!(warn: path = %hold.path(), "an unfenced inner lock commits while an earlier holder's \
+                transaction is open, so updates can be lost; fence every writer");
         }
         Ok(())
     }

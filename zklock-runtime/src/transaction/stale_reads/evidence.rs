@@ -1,5 +1,7 @@
 //! What each dialect can find out about the snapshot and the reads of a transaction.
 
+use std::collections::BTreeSet;
+
 use crate::transaction::{
     driver::{Driver, SqlFuture},
     fence::Row,
@@ -22,15 +24,23 @@ pub trait Snapshots: Driver {
         async { Ok(Visibility::Current) }
     }
 
-    /// Returns the read counters, and whether the transaction may have read from its snapshot after `since`, the
+    /// Returns the read counters, and what the transaction has read after `since`, the
     /// previous result. This takes no snapshot. Returns `None` if the database compares its snapshot before a
     /// body instead.
     fn count_reads(
         _connection: &mut Self::Connection,
         _identity: &Self::Identity,
         _since: Option<ReadCounters>,
-    ) -> impl SqlFuture<Option<(ReadCounters, bool)>> {
+    ) -> impl SqlFuture<Option<(ReadCounters, Reads)>> {
         async { Ok(None) }
+    }
+
+    /// Returns whether a locking read may use the snapshot for one of its `dependencies`.
+    fn may_use_snapshot(
+        _connection: &mut Self::Connection,
+        _dependencies: &[&Dependency],
+    ) -> impl SqlFuture<bool> {
+        async { Ok(false) }
     }
 
     /// Returns whether the transaction may have read from its snapshot since the read counters in
@@ -58,4 +68,20 @@ pub struct ReadCounters {
     pub(crate) selects: u64,
     /// The id of the most recent statement in `SHOW PROFILES`.
     pub(crate) last: u32,
+}
+
+/// What a transaction has read between two values of its [`ReadCounters`].
+#[derive(Debug, Default)]
+pub struct Reads {
+    /// Whether a SELECT is not known to be a locking read.
+    pub(crate) has_plain_read: bool,
+    pub(crate) dependencies: BTreeSet<Dependency>,
+}
+
+/// The name of a table, a view or a function in a locking read.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Dependency {
+    pub(crate) schema: Option<String>,
+    pub(crate) name: String,
+    pub(crate) is_function: bool,
 }

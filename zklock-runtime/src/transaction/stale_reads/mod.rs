@@ -15,6 +15,8 @@ mod verdict;
 
 use std::sync::Arc;
 
+#[cfg(feature = "mysql")]
+pub(super) use self::evidence::{Dependency, Reads};
 use self::rows::{Access, finish};
 pub(super) use self::{
     evidence::{ReadCounters, Snapshots, Visibility},
@@ -81,17 +83,15 @@ impl<DB: Database> Detector<'_, DB> {
     /// the server remembers only its last 100 statements.
     async fn note_reads(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
         let since = self.outer.inner_locks.deferred.lock().since;
-        let counted = tokio::select! {
-            biased;
-            counted = DB::count_reads(connection, &self.outer.identity, since) => counted,
-            reason = limits::over(hold) => return Err(hold.error(reason)),
-        };
-        if let Some((counters, has_read)) = counted.map_err(|error| failed(hold, error))? {
+        let counted = while_held(hold, DB::count_reads(connection, &self.outer.identity, since));
+        if let Some((counters, reads)) = counted.await? {
             let mut deferred = self.outer.inner_locks.deferred.lock();
             deferred.since = Some(counters);
-            if has_read {
-                deferred.before_last_read = deferred.locks.len();
+            let granted = deferred.locks.len();
+            if reads.has_plain_read {
+                deferred.before_last_read = granted;
             }
+            deferred.dependencies.extend(reads.dependencies.into_iter().map(|name| (name, granted)));
         }
         Ok(())
     }
@@ -99,5 +99,17 @@ impl<DB: Database> Detector<'_, DB> {
     /// Returns whether the rows of `hold` must be written, like those of a fenced call.
     fn is_fenced(&self, hold: &Hold) -> bool {
         DB::OVERWRITES_NEWER_ROWS && self.outer.row.is_some() && !hold.kind().is_shared()
+    }
+}
+
+/// Awaits `statements`, unless the lock `hold` ends first.
+async fn while_held<T>(
+    hold: &Arc<Hold>,
+    statements: impl Future<Output = sqlx::Result<T>>,
+) -> Result<T, Error> {
+    tokio::select! {
+        biased;
+        result = statements => result.map_err(|error| failed(hold, error)),
+        reason = limits::over(hold) => Err(hold.error(reason)),
     }
 }

@@ -1,8 +1,11 @@
 //! What a transaction remembers about its inner locks until it commits.
 
-use std::sync::{OnceLock, Weak};
+use std::{
+    collections::BTreeMap,
+    sync::{OnceLock, Weak},
+};
 
-use super::ReadCounters;
+use super::evidence::{Dependency, ReadCounters};
 use crate::{hold::Hold, path::LockPath, sync::Mutex, token::Ensemble};
 
 /// The detector's state for one transaction.
@@ -32,6 +35,8 @@ pub(super) struct Deferred {
     pub(super) locks: Vec<Weak<Hold>>,
     /// How many of `locks` were granted before the transaction's last read from its snapshot.
     pub(super) before_last_read: usize,
+    /// For each name in a locking read, how many of `locks` were granted before its last use.
+    pub(super) dependencies: BTreeMap<Dependency, usize>,
     /// The connection's read counters at the latest grant.
     pub(super) since: Option<ReadCounters>,
 }

@@ -6,7 +6,7 @@ use super::ReadCounters;
 use crate::{
     boxed::boxed,
     error::Error,
-    hold::Hold,
+    hold::{Certainty, Hold},
     transaction::{Database, Inner, Tx, joined::conflict, limits, own::commit::not_committed},
 };
 
@@ -59,19 +59,33 @@ pub(crate) async fn stale_read_error<DB: Database>(
     tokio::select! {
         biased;
         has_read = DB::has_read(connection, since) => match has_read {
-            Ok(has_read) => has_read.then(|| not_committed(hold, STALE_READ)),
+            Ok(has_read) => has_read.then(|| stale_read(hold)),
             Err(error) => Some(not_committed(hold, error)),
         },
         reason = limits::over(hold) => Some(hold.error(reason)),
     }
 }
 
-pub(super) const STALE_READ: &str = "the body read from a snapshot that is older than its lock, so the data may be \
-    stale. The outer transaction took the snapshot with an earlier read, which can be zklock's own check in \
-    an earlier nested call, and another holder of the lock has committed since. Run the outer transaction \
-    again if its error is retryable. To avoid this, lock all paths in one list, \
-    or run the outer transaction at READ COMMITTED (`transactional(isolation = \"read committed\")`, or \
-    `SET TRANSACTION ISOLATION LEVEL READ COMMITTED` before your own BEGIN)";
+pub(super) fn stale_read(hold: &Hold) -> Error {
+    let reason = "the body read from a snapshot that is older than its lock, so the data may be stale. The outer \
+        transaction took the snapshot with an earlier read, which can be zklock's own check in an earlier nested \
+        call, and another holder of the lock has committed since";
+    not_committed(hold, format!("{reason}. {CURE}"))
+}
+
+pub(super) fn hidden_read(hold: &Hold, certainty: Certainty) -> Error {
+    let reason = "the body may have read from a snapshot that is older than its lock. One of its arguments can \
+        contain the connection of the outer transaction, which took its snapshot before another holder of the \
+        lock committed. zklock's own check in an earlier nested call can have taken that snapshot";
+    let wrong_guess = ". If the inner function never uses that connection, give it `until_commit = false`";
+    let remedy = if certainty == Certainty::Guessed { wrong_guess } else { "" };
+    not_committed(hold, format!("{reason}. {CURE}{remedy}"))
+}
+
+const CURE: &str = "To avoid this, run the pool at READ COMMITTED (on MariaDB and MySQL, with `SET SESSION \
+    TRANSACTION ISOLATION LEVEL READ COMMITTED` in its `after_connect`), or give the outer function \
+    `transactional(isolation = \"read committed\")`. Otherwise run the outer transaction again if its error is \
+    retryable, as `retry = 3` on that function does";
 
 /// Replaces the errors that would tell the caller that the body has not run.
 pub(super) fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
@@ -86,12 +100,3 @@ pub(super) fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
 const OPEN_WRITER: &str = "an earlier holder of an inner lock has not ended its transaction, so the data that the \
     body read may be stale. Run the outer transaction again if its error is retryable. \
     A fenced inner call waits for such a holder";
-
-pub(super) const HIDDEN_READ: &str = "the body may have read from a snapshot that is older than its lock. One of its \
-    arguments can contain the connection of the outer transaction, which took its snapshot before another \
-    holder of the lock committed. zklock's own check in an earlier nested call can have taken that snapshot. \
-    Run the outer transaction again if its error is retryable. To avoid this, give the outer call \
-    `transactional(isolation = \"read committed\")`";
-
-pub(super) const WRONG_GUESS: &str =
-    ". If the inner function never uses that connection, give it `until_commit = false`";

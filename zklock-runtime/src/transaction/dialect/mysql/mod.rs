@@ -37,6 +37,7 @@ use crate::{
 mod abort;
 mod conflict;
 mod fence;
+mod locking_read;
 mod message;
 mod new_rows;
 mod once;

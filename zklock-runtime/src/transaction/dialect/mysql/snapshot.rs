@@ -8,24 +8,24 @@
 //! MySQL does not reject those writes. MariaDB does so only with `innodb_snapshot_isolation`, and only
 //! if the written row itself has changed. So zklock checks for itself. The fence row shows
 //! whether another holder has committed since the snapshot. If one has, the session's counters show
-//! whether the user's function read from the snapshot. Only plain SELECTs do that in `InnoDB`;
-//! locking reads and all other statements see the latest committed data.
+//! whether the user's function read from the snapshot. Only SELECTs do that in `InnoDB`, and
+//! `locking_read` recognizes those that see the latest committed data instead.
 
 use std::fmt::Write;
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, raw_sql};
 
 use super::{
-    Hex, Identity, has_no_table,
+    Hex, Identity, has_no_table, locking_read,
     message::{NO_SNAPSHOT_CHECK, Reply, replies},
 };
 use crate::transaction::{
     fence::{Row, list::ROWS_PER_MESSAGE},
-    stale_reads::{ReadCounters, Snapshots, Visibility},
+    stale_reads::{Dependency, ReadCounters, Reads, Snapshots, Visibility},
 };
 
 /// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.
-const OURS: &str = "SELECT /* zklock */ ";
+pub(super) const OURS: &str = "SELECT /* zklock */ ";
 
 /// Serves the same purpose in front of a SELECT that has another prefix. No other kind of statement may
 /// have this marker, because it would hide one of the body's SELECTs.
@@ -46,11 +46,18 @@ impl Snapshots for MySql {
         connection: &mut MySqlConnection,
         identity: &Identity,
         since: Option<ReadCounters>,
-    ) -> sqlx::Result<Option<(ReadCounters, bool)>> {
+    ) -> sqlx::Result<Option<(ReadCounters, Reads)>> {
         Ok(Some(match since {
             Some(since) => count_reads(connection, since).await?,
-            None => (start_counting(connection, identity).await?, false),
+            None => (start_counting(connection, identity).await?, Reads::default()),
         }))
+    }
+
+    async fn may_use_snapshot(
+        connection: &mut MySqlConnection,
+        dependencies: &[&Dependency],
+    ) -> sqlx::Result<bool> {
+        locking_read::may_use_snapshot(connection, dependencies).await
     }
 
     async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
@@ -167,24 +174,30 @@ async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
 /// Returns whether a SELECT may have read from the transaction's snapshot since the counters in
 /// `since` were recorded. Also restores the session's `profiling` setting, unless [`start_counting`] needs it.
 pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
-    let (_, has_read) = count_reads(connection, since).await?;
+    let (_, reads) = count_reads(connection, since).await?;
+    let has_read = reads.has_plain_read
+        || locking_read::may_use_snapshot(connection, &Vec::from_iter(&reads.dependencies)).await?;
     restore_profiling(connection).await.map(|()| has_read)
 }
 
-/// Returns the current counters, and whether a SELECT may have read from the snapshot after `since`.
+/// Returns the current counters, and the SELECTs after `since`.
 pub(super) async fn count_reads(
     connection: &mut MySqlConnection,
     since: ReadCounters,
-) -> sqlx::Result<(ReadCounters, bool)> {
+) -> sqlx::Result<(ReadCounters, Reads)> {
     let selects = count_selects(connection).await?;
     if selects == since.selects {
-        return Ok((since, false));
+        return Ok((since, Reads::default()));
     }
     let statements = statements(connection).await?;
-    let harmless = statements.iter().filter(|(number, text)| *number > since.last && is_harmless(text));
-    let has_read = selects.saturating_sub(since.selects) > harmless.count() as u64;
+    let recent = statements.iter().filter(|(number, _)| *number > since.last);
+    let locking: Vec<_> = recent.filter_map(|(_, text)| locking_read::dependencies(text)).collect();
+    let has_plain_read = selects.saturating_sub(since.selects) > locking.len() as u64;
     let last = statements.last().map_or(since.last, |(number, _)| *number);
-    Ok((ReadCounters { selects, last }, has_read))
+    Ok((
+        ReadCounters { selects, last },
+        Reads { has_plain_read, dependencies: locking.into_iter().flatten().collect() },
+    ))
 }
 
 /// Returns the number of SELECTs that the session has run. A filter with LIKE is much faster than one with WHERE.
@@ -217,35 +230,6 @@ async fn statements(connection: &mut MySqlConnection) -> sqlx::Result<Vec<(u32, 
     // The server truncates long statements, possibly in the middle of a UTF-8 character. Skip those
     // that fail to decode, so that they count as snapshot reads.
     Ok(rows.iter().filter_map(|row| Some((row.try_get(0).ok()?, row.try_get(2).ok()?))).collect())
-}
-
-/// Returns whether `text` is a SELECT that certainly ignores the snapshot: a locking read, a query of the
-/// last insert id, or one of zklock's own.
-fn is_harmless(text: &str) -> bool {
-    if text.starts_with(OURS) || text.starts_with(MARKER) {
-        return true;
-    }
-    // In a multi-statement message, each profile entry also contains the statements that follow.
-    // Split at the first semicolon only if it cannot be inside a quote or comment.
-    let is_plain =
-        |text: &str| !["'", "\"", "`", "--", "#", "/*"].iter().any(|delimiter| text.contains(delimiter));
-    let text = match text.split_once(';') {
-        Some((first, rest)) if rest.trim().is_empty() || is_plain(text) => first,
-        Some(_) => return false,
-        None => text,
-    };
-    if ["--", "#", "/*"].iter().any(|comment| text.contains(comment)) {
-        return false;
-    }
-    let words = text.split_whitespace().map(str::to_ascii_uppercase).collect::<Vec<_>>().join(" ");
-    if words == "SELECT LAST_INSERT_ID()" {
-        return true;
-    }
-    let words = words.trim_end_matches(" NOWAIT").trim_end_matches(" SKIP LOCKED");
-    let locks =
-        [" FOR UPDATE", " FOR SHARE", " LOCK IN SHARE MODE"].iter().any(|clause| words.ends_with(clause));
-    // The locking clause does not apply to subqueries, so require exactly one SELECT.
-    locks && words.starts_with("SELECT ") && words.matches("SELECT").count() == 1
 }
 
 /// Values of the session's status counters.
@@ -297,37 +281,5 @@ impl Identity {
             origin.started(),
             id = origin.connection,
         ))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_harmless;
-
-    #[test]
-    fn a_statement_counts_as_harmless_only_if_that_is_certain() {
-        for text in [
-            "SELECT b FROM t WHERE id = ? FOR UPDATE",
-            "select b from t\n where id = ? for update;",
-            "SELECT b FROM t WHERE state = 'new' LOCK IN SHARE MODE",
-            "SELECT b FROM t FOR SHARE SKIP LOCKED",
-            "select last_insert_id();",
-            "SELECT b FROM t FOR UPDATE; UPDATE t SET b = 1",
-            "SELECT /* zklock */ writer FROM zklock_fence; UPDATE zklock_fence SET token = 1",
-        ] {
-            assert!(is_harmless(text), "{text}");
-        }
-        for text in [
-            "SELECT b FROM t WHERE id = ?",
-            "SELECT b FROM t WHERE note = 'for update'",
-            "SELECT b FROM t -- for update",
-            "SELECT LAST_INSERT_ID(), b FROM t",
-            "SELECT b FROM t WHERE id = (SELECT max(id) FROM t) FOR UPDATE",
-            "SELECT b FROM t; SELECT b FROM t FOR UPDATE",
-            "SELECT b FROM t WHERE note = ';' FOR UPDATE; UPDATE t SET b = 1",
-            "UPDATE t SET b = 1",
-        ] {
-            assert!(!is_harmless(text), "{text}");
-        }
     }
 }
