@@ -143,13 +143,11 @@ pub trait RowLocks: Driver {
     }
 
     /// Creates the missing `rows` of a joined call outside the transaction on `connection`. The call's
-    /// lock times out after `remaining`, and `pool` probably leads to the same database. `has_floor` says
-    /// that no second connection is needed for the floor row.
+    /// lock times out after `remaining`, and `pool` probably leads to the same database.
     fn create_ahead(
         _connection: &mut Self::Connection,
         _pool: &Pool<Self>,
         _rows: Vec<Row>,
-        _has_floor: bool,
         _remaining: Option<Duration>,
     ) -> impl SqlFuture<Creation> {
         async { Ok(Creation::Impossible) }

@@ -45,7 +45,7 @@ impl FenceTable for MySql {
         if is_store_gone(connection, server_table, &row.ensemble).await? {
             return Ok(false);
         }
-        let text = format!("{NO_SNAPSHOT_CHECK}{}", insert_row(row, "", "TRUE"));
+        let text = format!("{NO_SNAPSHOT_CHECK}{}", insert_row(row, "TRUE"));
         Ok(reply(connection, text).await?.matched == 1)
     }
 
@@ -309,10 +309,10 @@ impl FenceTable for MySql {
 /// token between the read and the insert. That lock lasts until COMMIT. The statement must therefore
 /// not run in a call's own transaction, where it would hold up the sweep, and every call on a new
 /// path behind the sweep, for as long as the body runs.
-pub(super) fn insert_row(row: &Row, writer: &'static str, condition: &str) -> String {
+pub(super) fn insert_row(row: &Row, condition: &str) -> String {
     format!(
         "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-         SELECT {}, {}, floor.token, '', '{writer}' FROM zklock_fence floor \
+         SELECT {}, {}, floor.token, '', '' FROM zklock_fence floor \
          WHERE {condition} AND floor.path = {} LOCK IN SHARE MODE",
         Hex(row.key.as_bytes()),
         Hex(&row.ensemble),

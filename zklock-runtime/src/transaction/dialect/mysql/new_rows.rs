@@ -7,6 +7,10 @@
 //! A joined call therefore commits its new rows on a second connection, as a call with its own
 //! transaction does before BEGIN. If that is impossible, the call inserts a [`placeholder`] in its
 //! caller's transaction before it reads the row.
+//!
+//! When `InnoDB` splits a page, it can turn the transaction's row locks into gap locks, which then block its
+//! own second connection. That connection therefore waits only briefly, and after one failure the transaction
+//! inserts all its further rows itself.
 
 use std::{collections::HashSet, fmt::Write, sync::Arc, time::Duration};
 
@@ -14,16 +18,21 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 
 use super::{
     Hex, LOCATION,
-    fence::{insert_row, is_store_gone},
+    fence::is_store_gone,
     has_no_table,
-    message::{NO_SNAPSHOT_CHECK, replies, reply},
+    message::{NO_SNAPSHOT_CHECK, no_snapshot_check_within, replies, reply},
     settings::locks_gaps,
-    snapshot::MARKER,
+    snapshot::{MARKER, transaction_id},
 };
 use crate::{
     error::code::my,
     transaction::{
-        fence::{CLOSED, FenceTable, Row, list::ROWS_PER_MESSAGE, row_wait::Creation, unused},
+        fence::{
+            CLOSED, FenceTable, Row,
+            list::ROWS_PER_MESSAGE,
+            row_wait::{BRIEF_WAIT, Creation},
+            unused,
+        },
         pool::second_connection::{self, IfPoolIsFull},
     },
 };
@@ -34,20 +43,26 @@ pub(super) async fn create_ahead(
     connection: &mut MySqlConnection,
     pool: &MySqlPool,
     rows: Vec<Row>,
-    has_floor: bool,
     remaining: Option<Duration>,
 ) -> sqlx::Result<Creation> {
-    let (location, locks_gaps) = read_settings(connection).await?;
-    // A transaction that locks no gaps can insert its rows without blocking another path. It must not insert
-    // the floor row, for which every other new path would wait.
-    let is_needed = locks_gaps || !has_floor;
-    let if_full = if is_needed { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp };
+    let Settings { location, locks_gaps, failed_in } = read_settings(connection).await?;
+    if let Some(failed_in) = failed_in {
+        if failed_in == transaction_id(connection).await?.as_bytes() {
+            return Ok(Creation::Failed);
+        }
+        raw_sql("SET @zklock_failed_in = NULL").execute(&mut *connection).await?;
+    }
     let job = Arc::new((location, rows));
-    let created = second_connection::run(pool, if_full, remaining, move |second| {
+    let created = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
         let job = job.clone();
-        Box::pin(async move { commit_missing(second, &job.0, &job.1).await })
+        Box::pin(async move { commit_missing(second, &job.0, &job.1, locks_gaps).await })
     });
-    Ok(created.await.unwrap_or(Creation::Failed))
+    let created = created.await;
+    if created.is_none() && locks_gaps {
+        let text = format!("SET @zklock_failed_in = {}", Hex(transaction_id(connection).await?.as_bytes()));
+        raw_sql(AssertSqlSafe(text)).execute(connection).await?;
+    }
+    Ok(created.unwrap_or(Creation::Failed))
 }
 
 /// Removes those of `rows` that a second connection finds missing, if the transaction on `connection` locks gaps.
@@ -57,7 +72,9 @@ pub(super) async fn without_gaps(
     rows: Vec<Row>,
     remaining: Option<Duration>,
 ) -> sqlx::Result<Vec<Row>> {
-    let (location, true) = read_settings(connection).await? else { return Ok(rows) };
+    let Settings { location, locks_gaps: true, .. } = read_settings(connection).await? else {
+        return Ok(rows);
+    };
     let job = Arc::new((location, rows.clone()));
     let existing = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
         let job = job.clone();
@@ -84,10 +101,22 @@ async fn existing_rows(
     Ok(existing)
 }
 
-/// Returns the connection's [`LOCATION`], and whether its transaction locks gaps.
-pub(super) async fn read_settings(connection: &mut MySqlConnection) -> sqlx::Result<(Vec<u8>, bool)> {
+/// What a connection reports without taking a snapshot.
+pub(super) struct Settings {
+    /// The value of [`LOCATION`].
+    pub(super) location: Vec<u8>,
+    /// Whether the open transaction's level is above READ COMMITTED.
+    pub(super) locks_gaps: bool,
+    /// The last transaction whose second connection has failed to create a row.
+    failed_in: Option<Vec<u8>>,
+}
+
+pub(super) async fn read_settings(connection: &mut MySqlConnection) -> sqlx::Result<Settings> {
     let read = |variable| {
-        raw_sql(AssertSqlSafe(format!("SELECT /* zklock */ {LOCATION}, {} LIMIT 1", locks_gaps(variable))))
+        raw_sql(AssertSqlSafe(format!(
+            "SELECT /* zklock */ {LOCATION}, {}, @zklock_failed_in LIMIT 1",
+            locks_gaps(variable)
+        )))
     };
     // MariaDB 11.1 has deprecated the first name, and older versions lack the second.
     let settings = match read("tx_isolation").fetch_all(&mut *connection).await {
@@ -97,13 +126,18 @@ pub(super) async fn read_settings(connection: &mut MySqlConnection) -> sqlx::Res
         settings => settings?,
     };
     let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
-    Ok((settings.try_get_unchecked(0)?, settings.try_get_unchecked(1)?))
+    Ok(Settings {
+        location: settings.try_get_unchecked(0)?,
+        locks_gaps: settings.try_get_unchecked(1)?,
+        failed_in: settings.try_get_unchecked(2)?,
+    })
 }
 
 async fn commit_missing(
     connection: &mut MySqlConnection,
     location: &[u8],
     rows: &[Row],
+    may_be_blocked: bool,
 ) -> sqlx::Result<Creation> {
     for rows in rows.chunks(ROWS_PER_MESSAGE) {
         let Row { table, floor, ensemble, server_table, .. } = &rows[0];
@@ -121,20 +155,41 @@ async fn commit_missing(
         if !found.contains(floor.as_bytes()) {
             MySql::create_floor(connection, table, floor, ensemble).await?;
         }
-        // A new row starts with the token of the store's floor row. A holder whose token is not
-        // higher must leave no row behind. After the locks have moved to another store, that row
-        // would shut out the new store's holders.
-        let insert =
-            |row: &&Row| insert_row(row, unused::WRITER, &format!("floor.token < {}", Hex(&row.token)));
-        let inserts: Vec<_> =
-            missing.iter().map(|row| format!("{NO_SNAPSHOT_CHECK}{}", insert(row))).collect();
-        let text = format!("START TRANSACTION; {}; {COMMIT}", inserts.join("; "));
+        let text = insert(&missing, may_be_blocked);
         let inserted: u64 = replies(connection, text).await?.iter().map(|reply| reply.matched).sum();
         if inserted != missing.len() as u64 {
             return Ok(Creation::Failed);
         }
     }
     Ok(Creation::Done)
+}
+
+/// Returns the statements that commit the new `rows` of one lock store, and that lock its floor row as
+/// `fence::insert_row` does. If they fail, the connection must be closed.
+fn insert(rows: &[&Row], may_be_blocked: bool) -> String {
+    let select =
+        |row: &&Row| format!("SELECT {} AS path, {} AS token", Hex(row.key.as_bytes()), Hex(&row.token));
+    // A new row starts with the token of the store's floor row. A holder whose token is not
+    // higher must leave no row behind. After the locks have moved to another store, that row
+    // would shut out the new store's holders.
+    let insert = format!(
+        "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
+         SELECT missing.path, {}, floor.token, '', '{}' FROM zklock_fence floor JOIN ({}) missing \
+         WHERE floor.token < missing.token AND floor.path = {} LOCK IN SHARE MODE",
+        Hex(&rows[0].ensemble),
+        unused::WRITER,
+        rows.iter().map(select).collect::<Vec<_>>().join(" UNION ALL "),
+        Hex(rows[0].floor.as_bytes()),
+    );
+    if !may_be_blocked {
+        return format!("START TRANSACTION; {NO_SNAPSHOT_CHECK}{insert}; {COMMIT}");
+    }
+    // MySQL can limit an INSERT only for the whole session, and only in whole seconds.
+    format!(
+        "SET @zklock_insert_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = 1; \
+         START TRANSACTION; {}{insert}; {COMMIT}; SET SESSION innodb_lock_wait_timeout = @zklock_insert_wait",
+        no_snapshot_check_within(2 * BRIEF_WAIT),
+    )
 }
 
 /// Ends a transaction, whatever the session's `completion_type` is.

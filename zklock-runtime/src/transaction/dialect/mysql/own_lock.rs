@@ -215,7 +215,7 @@ fn create_rows(Target { path, row, .. }: &Target<'_>) -> String {
          INSERT IGNORE INTO zklock_path (path) SELECT {path} FROM DUAL WHERE @zklock_new_path = 1; \
          COMMIT; ",
         Hex(&row.ensemble),
-        insert_row(row, "", "@zklock_new_fence = 1"),
+        insert_row(row, "@zklock_new_fence = 1"),
     )
 }
 

@@ -78,7 +78,7 @@ impl RowLocks for MySql {
         rows: &[Row],
         remaining: Option<Duration>,
     ) -> sqlx::Result<bool> {
-        let (location, _) = new_rows::read_settings(connection).await?;
+        let location = new_rows::read_settings(connection).await?.location;
         let job = Arc::new((location, rows.to_vec()));
         let are_free = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
             let job = job.clone();
@@ -108,10 +108,9 @@ impl RowLocks for MySql {
         connection: &mut MySqlConnection,
         pool: &MySqlPool,
         rows: Vec<Row>,
-        has_floor: bool,
         remaining: Option<Duration>,
     ) -> sqlx::Result<Creation> {
-        new_rows::create_ahead(connection, pool, rows, has_floor, remaining).await
+        new_rows::create_ahead(connection, pool, rows, remaining).await
     }
 
     async fn lock_or_create(

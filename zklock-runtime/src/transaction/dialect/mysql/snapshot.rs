@@ -232,6 +232,11 @@ async fn statements(connection: &mut MySqlConnection) -> sqlx::Result<Vec<(u32, 
     Ok(rows.iter().filter_map(|row| Some((row.try_get(0).ok()?, row.try_get(2).ok()?))).collect())
 }
 
+/// Returns a text that distinguishes the open transaction from the other transactions of its session.
+pub(super) async fn transaction_id(connection: &mut MySqlConnection) -> sqlx::Result<String> {
+    Ok(counters(connection).await?.transaction)
+}
+
 /// Values of the session's status counters.
 #[derive(Default)]
 struct Counters {
