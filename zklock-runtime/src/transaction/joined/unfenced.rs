@@ -11,7 +11,12 @@ use super::Joined;
 use crate::{
     error::Error,
     hold::Hold,
-    transaction::{Running, driver::Database, fence::Row, stale_reads::Visibility},
+    transaction::{
+        Running,
+        driver::Database,
+        fence::Row,
+        stale_reads::{SnapshotTime, Visibility},
+    },
 };
 
 /// The fence rows that an unfenced call reads.
@@ -34,7 +39,8 @@ impl UnfencedRows {
     ) -> Self {
         let parts = hold.parts().iter().filter(|part| !outer.inner_locks.began_under(part));
         let rows = parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
-        let compares = outer.may_read_stale_data() && (is_before_commit || !DB::OVERWRITES_NEWER_ROWS);
+        let compares = outer.may_read_stale_data()
+            && (is_before_commit || DB::SNAPSHOT_TIME == SnapshotTime::FirstStatement);
         Self { rows, existing: None, compares }
     }
 

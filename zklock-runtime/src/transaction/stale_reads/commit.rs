@@ -1,6 +1,6 @@
 //! The checks just before the COMMIT of a transaction that has inner locks.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::{
     Detector, Visibility,
@@ -46,15 +46,20 @@ impl<DB: Database> Detector<'_, DB> {
     async fn check_hidden(
         &self,
         tx: &mut Tx<'_, DB>,
-        holds: Vec<(Arc<Hold>, Certainty)>,
+        mut holds: Vec<(Arc<Hold>, Certainty)>,
     ) -> Result<(), Error> {
-        if let Some((first, _)) = holds.first() {
-            let connection = tx.connection().map_err(|error| after_the_body(first, error))?;
-            let locks: Vec<_> = holds.iter().map(|(hold, _)| hold).collect();
+        let Some((first, _)) = holds.first() else { return Ok(()) };
+        let is_recorded = async {
+            let (connection, locks) = (tx.connection()?, Vec::from_iter(holds.iter().map(|(hold, _)| hold)));
             outlined(self.create_rows(connection, &locks)).await?;
+            let unfenced = Vec::from_iter(locks.into_iter().filter(|hold| !self.is_fenced(hold)));
+            outlined(self.record_all(connection, &unfenced)).await
+        };
+        if is_recorded.await.map_err(|error| after_the_body(first, error))? {
+            holds.retain(|(hold, _)| self.is_fenced(hold));
         }
         for (hold, certainty) in holds {
-            // Only MySQL can show that a guess was wrong.
+            // If the server itself refuses lost updates, a wrong guess would cause more errors than it prevents.
             if certainty == Certainty::Guessed && !DB::OVERWRITES_NEWER_ROWS {
                 continue;
             }
@@ -78,12 +83,23 @@ impl<DB: Database> Detector<'_, DB> {
     /// Checks and advances the rows of the deferred locks. Returns an error if the transaction, whose own lock is
     /// `owner`, must not commit.
     async fn check_deferred(&self, connection: &mut DB::Connection, owner: &Arc<Hold>) -> Result<(), Error> {
-        self.note_reads(connection, owner).await.map_err(|error| after_the_body(owner, error))?;
-        let deferred = std::mem::take(&mut *self.outer.inner_locks.deferred.lock());
         // A joined call that has failed has also released its lock.
-        let holds: Vec<_> =
-            deferred.locks.iter().map(|hold| hold.upgrade().filter(|hold| hold.check().is_ok())).collect();
-        outlined(self.create_rows(connection, &holds.iter().flatten().collect::<Vec<_>>())).await?;
+        let held = |hold: &Weak<Hold>| hold.upgrade().filter(|hold| hold.check().is_ok());
+        let holds = Vec::from_iter(self.outer.inner_locks.deferred.lock().locks.iter().map(held));
+        let is_recorded = async {
+            let locks = Vec::from_iter(holds.iter().flatten());
+            if outlined(self.record_all(connection, &locks)).await? {
+                return Ok(true);
+            }
+            // The count must precede zklock's own SELECTs in the next steps.
+            self.note_reads(connection, owner).await?;
+            outlined(self.create_rows(connection, &locks)).await?;
+            outlined(self.record_all(connection, &locks)).await
+        };
+        if is_recorded.await.map_err(|error| after_the_body(owner, error))? {
+            return Ok(());
+        }
+        let deferred = std::mem::take(&mut *self.outer.inner_locks.deferred.lock());
         for (index, hold) in holds.into_iter().enumerate() {
             let Some(hold) = hold else { continue };
             let later = deferred.dependencies.iter().filter(|(_, granted)| index < **granted);

@@ -12,10 +12,25 @@ pub trait Snapshots: Driver {
     /// Whether a transaction can overwrite a row that has changed since its snapshot.
     const OVERWRITES_NEWER_ROWS: bool = false;
 
+    /// When a transaction at REPEATABLE READ takes its snapshot.
+    const SNAPSHOT_TIME: SnapshotTime = SnapshotTime::FirstStatement;
+
     /// Returns whether the transaction may read from an old snapshot, and commit a result that no serial order
     /// of the transactions could give.
     fn may_read_stale_data(_identity: &Self::Identity) -> bool {
         false
+    }
+
+    /// Asks the server whether the transaction has no snapshot after all, although it
+    /// [may read stale data](Self::may_read_stale_data) as far as its identity shows.
+    fn is_read_committed(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
+    /// Advances those of `rows` that exist and are not locked, and returns whether those were all. The rows
+    /// belong to one lock store, and the transaction [is at READ COMMITTED](Self::is_read_committed).
+    fn advance_free_rows(_connection: &mut Self::Connection, _rows: &[Row]) -> impl SqlFuture<bool> {
+        async { Ok(false) }
     }
 
     /// Returns whether the snapshot includes the commits of all transactions that have written `rows`. This
@@ -31,6 +46,7 @@ pub trait Snapshots: Driver {
         _connection: &mut Self::Connection,
         _identity: &Self::Identity,
         _since: Option<ReadCounters>,
+        _is_read_committed: bool,
     ) -> impl SqlFuture<Option<(ReadCounters, Reads)>> {
         async { Ok(None) }
     }
@@ -48,6 +64,16 @@ pub trait Snapshots: Driver {
     fn has_read(_connection: &mut Self::Connection, _since: ReadCounters) -> impl SqlFuture<bool> {
         async { Ok(false) }
     }
+}
+
+/// The moment at which a transaction takes its snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotTime {
+    /// The snapshot exists before any inner lock, so the detector can read a fence row before the inner body.
+    FirstStatement,
+    /// Reading a fence row could take the snapshot, which would then be outdated for the next inner lock.
+    #[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only InnoDB waits for a read"))]
+    FirstRead,
 }
 
 /// Whether a transaction's snapshot includes what the previous holder of a lock committed. This

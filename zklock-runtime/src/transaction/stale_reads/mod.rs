@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub(super) use self::evidence::{Dependency, Reads};
 use self::rows::{Access, finish};
 pub(super) use self::{
-    evidence::{ReadCounters, Snapshots, Visibility},
+    evidence::{ReadCounters, SnapshotTime, Snapshots, Visibility},
     state::InnerLocks,
     verdict::stale_read_error,
 };
@@ -43,7 +43,7 @@ impl<DB: Database> Detector<'_, DB> {
         kept: &Arc<Hold>,
     ) -> Result<(), Error> {
         let is_fenced = self.is_fenced(hold);
-        if is_fenced || hold.kind().is_shared() || !DB::OVERWRITES_NEWER_ROWS {
+        if is_fenced || hold.kind().is_shared() || DB::SNAPSHOT_TIME == SnapshotTime::FirstStatement {
             let access = if is_fenced { Access::Write } else { Access::ReadBeforeBody };
             self.remember(outlined(self.run_empty_call(connection, hold, access)).await?);
         }
@@ -72,7 +72,10 @@ impl<DB: Database> Detector<'_, DB> {
 
     /// Leaves the fence rows of `hold` to [`Self::before_commit`].
     pub(crate) async fn defer(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
-        if self.outer.may_read_stale_data() {
+        // Without a snapshot, a reader has nothing left to check, and no later holder needs to learn of it.
+        if self.outer.may_read_stale_data()
+            && (hold.kind().admits_one_holder() || !self.is_read_committed(connection, hold).await?)
+        {
             self.note_reads(connection, hold).await?;
             self.outer.inner_locks.deferred.lock().locks.push(Arc::downgrade(hold));
         }
@@ -83,7 +86,9 @@ impl<DB: Database> Detector<'_, DB> {
     /// the server remembers only its last 100 statements.
     async fn note_reads(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
         let since = self.outer.inner_locks.deferred.lock().since;
-        let counted = while_held(hold, DB::count_reads(connection, &self.outer.identity, since));
+        let is_read_committed = self.is_read_committed(connection, hold).await?;
+        let counted =
+            while_held(hold, DB::count_reads(connection, &self.outer.identity, since, is_read_committed));
         if let Some((counters, reads)) = counted.await? {
             let mut deferred = self.outer.inner_locks.deferred.lock();
             deferred.since = Some(counters);
@@ -94,6 +99,21 @@ impl<DB: Database> Detector<'_, DB> {
             deferred.dependencies.extend(reads.dependencies.into_iter().map(|name| (name, granted)));
         }
         Ok(())
+    }
+
+    /// Asks the server at most once in each transaction.
+    async fn is_read_committed(
+        &self,
+        connection: &mut DB::Connection,
+        hold: &Arc<Hold>,
+    ) -> Result<bool, Error> {
+        let InnerLocks { is_read_committed, stale_since, .. } = &self.outer.inner_locks;
+        if let Some(known) = is_read_committed.get() {
+            return Ok(*known);
+        }
+        let found = stale_since.get().is_none()
+            && while_held(hold, outlined(DB::is_read_committed(connection))).await?;
+        Ok(*is_read_committed.get_or_init(|| found))
     }
 
     /// Returns whether the rows of `hold` must be written, like those of a fenced call.

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use uuid::Uuid;
 
-use super::{Detector, Visibility};
+use super::{Detector, Visibility, while_held};
 use crate::{
     boxed::outlined,
     error::{Error, code::is_outage},
@@ -14,8 +14,6 @@ use crate::{
         Database, JoinStart, OuterConnection, OuterOwner, TxSpec,
         fence::{Row, list::ROWS_PER_MESSAGE, row_wait::BRIEF_WAIT},
         joined::create_ahead,
-        limits,
-        own::commit::not_committed,
         pool::state::PoolState,
     },
 };
@@ -95,31 +93,50 @@ impl<DB: Database> Detector<'_, DB> {
             return Ok(());
         }
         let (pool, state) = (self.outer.pool(), self.states.of(self.outer.pool()));
-        let mut parts: Vec<_> =
-            holds.iter().filter(|hold| self.may_record(hold, &state)).flat_map(|hold| hold.parts()).collect();
+        // Each batch has its own time limit on the second connection.
+        for (first, rows) in self.batches(holds, &state) {
+            while_held(first, create_ahead(connection, pool, &state, rows, first.remaining())).await?;
+        }
+        Ok(())
+    }
+
+    /// At READ COMMITTED, records all `holds` with one statement for each batch. Returns `false` if a row is
+    /// missing, locked or refuses its token, so that each lock needs [`Self::record_holder`].
+    pub(super) async fn record_all(
+        &self,
+        connection: &mut DB::Connection,
+        holds: &[&Arc<Hold>],
+    ) -> Result<bool, Error> {
+        let Some(first) = holds.first() else { return Ok(true) };
+        if !self.is_read_committed(connection, first).await? {
+            return Ok(false);
+        }
+        let (pool, state) = (self.outer.pool(), self.states.of(self.outer.pool()));
+        for (first, rows) in self.batches(holds, &state) {
+            if !while_held(first, DB::advance_free_rows(connection, &rows)).await? {
+                return Ok(false);
+            }
+            drop(state.sweep_if_due(pool, self.store));
+        }
+        Ok(true)
+    }
+
+    /// Returns the rows to write for `holds`, in batches of one lock store, each with the lock of its first row.
+    fn batches<'h>(&self, holds: &[&'h Arc<Hold>], state: &PoolState) -> Vec<(&'h Arc<Hold>, Vec<Row>)> {
+        let recorded = holds.iter().filter(|hold| self.may_record(hold, state));
+        let mut parts: Vec<_> = recorded.flat_map(|hold| hold.parts()).collect();
         parts.retain(|part| !self.outer.inner_locks.began_under(part));
         let store = |part: &Hold| part.token().ensemble().to_bytes();
         parts.sort_by_key(|part| (store(part), part.path()));
         parts.dedup_by_key(|part| (store(part), part.path()));
-        // A single row needs no extra step. Each batch has its own time limit on the second connection.
-        let stores = parts.chunk_by(|one, next| store(one) == store(next)).filter(|_| parts.len() > 1);
-        for parts in stores.flat_map(|parts| parts.chunks(ROWS_PER_MESSAGE)).collect::<Vec<_>>() {
-            let (first, table) = (parts[0], state.tables.names().fence);
-            let server_table = state.lock_tables.server_table(store(first));
-            let row = |part: &&Arc<Hold>| Row {
-                server_table: server_table.clone(),
-                ..Row::new(part, Uuid::nil(), table.clone())
-            };
-            let rows = parts.iter().map(row).collect();
-            tokio::select! {
-                biased;
-                created = create_ahead(connection, pool, &state, rows, first.remaining()) => {
-                    created.map_err(|error| not_committed(first, error))?;
-                }
-                reason = limits::over(first) => return Err(first.error(reason)),
-            }
-        }
-        Ok(())
+        let (writer, table) = (Uuid::new_v4(), state.tables.names().fence);
+        let row = |part: &&Arc<Hold>| Row {
+            server_table: state.lock_tables.server_table(store(part)),
+            ..Row::new(part, writer, table.clone())
+        };
+        let stores = parts.chunk_by(|one, next| store(one) == store(next));
+        let batches = stores.flat_map(|parts| parts.chunks(ROWS_PER_MESSAGE));
+        batches.map(|parts| (parts[0], parts.iter().map(row).collect())).collect()
     }
 
     /// Advances the rows of the paths of `hold` that were locked after the transaction began.

@@ -16,6 +16,8 @@ pub(crate) struct InnerLocks {
     /// ends, a query may have read outdated data.
     pub(super) stale_since: OnceLock<ReadCounters>,
     pub(super) deferred: Mutex<Deferred>,
+    /// The result of `Snapshots::is_read_committed`, once an inner lock has asked.
+    pub(super) is_read_committed: OnceLock<bool>,
     /// The locks that the call chain already held at BEGIN, or whose fence rows a `requires_new` call has
     /// written since.
     earlier_locks: Mutex<Vec<EarlierLock>>,

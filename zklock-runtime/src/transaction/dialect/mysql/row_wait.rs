@@ -144,10 +144,9 @@ async fn are_free_at(connection: &mut MySqlConnection, location: &[u8], rows: &[
                 Hex(row.key.as_bytes())
             )
         };
-        // The first COMMIT ends the implicit transaction of a connection with `autocommit = 0`.
+        // COMMIT ends the implicit transaction of a connection with `autocommit = 0`.
         let text = format!(
-            "{COMMIT}; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
-             SELECT {LOCATION} LIMIT 1; {}; {COMMIT}",
+            "SELECT {LOCATION} LIMIT 1; {}; {COMMIT}",
             rows.iter().map(try_row).collect::<Vec<_>>().join("; ")
         );
         let found = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {

@@ -13,15 +13,17 @@
 
 use std::fmt::Write;
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, raw_sql};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
 
 use super::{
     Hex, Identity, has_no_table, locking_read,
-    message::{NO_SNAPSHOT_CHECK, Reply, replies},
+    message::{NO_SNAPSHOT_CHECK, Reply, replies, reply},
+    new_rows::read_settings,
 };
 use crate::transaction::{
+    driver::Driver as _,
     fence::{Row, list::ROWS_PER_MESSAGE},
-    stale_reads::{Dependency, ReadCounters, Reads, Snapshots, Visibility},
+    stale_reads::{Dependency, ReadCounters, Reads, SnapshotTime, Snapshots, Visibility},
 };
 
 /// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.
@@ -33,9 +35,22 @@ pub(super) const MARKER: &str = "/* zklock */ ";
 
 impl Snapshots for MySql {
     const OVERWRITES_NEWER_ROWS: bool = true;
+    const SNAPSHOT_TIME: SnapshotTime = SnapshotTime::FirstRead;
 
     fn may_read_stale_data(_: &Identity) -> bool {
         true
+    }
+
+    async fn is_read_committed(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+        Ok(!read_settings(connection).await?.locks_gaps)
+    }
+
+    async fn advance_free_rows(connection: &mut MySqlConnection, rows: &[Row]) -> sqlx::Result<bool> {
+        match reply(connection, update_free_rows(rows)).await {
+            // The steps for a single row explain a missing table or privilege.
+            Err(error @ sqlx::Error::Database(_)) if !Self::is_conflict(&error) => Ok(false),
+            reply => Ok(reply?.matched == rows.len() as u64),
+        }
     }
 
     async fn compare_snapshot(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
@@ -46,8 +61,10 @@ impl Snapshots for MySql {
         connection: &mut MySqlConnection,
         identity: &Identity,
         since: Option<ReadCounters>,
+        is_read_committed: bool,
     ) -> sqlx::Result<Option<(ReadCounters, Reads)>> {
         Ok(Some(match since {
+            _ if is_read_committed => count_without_profile(connection, since).await?,
             Some(since) => count_reads(connection, since).await?,
             None => (start_counting(connection, identity).await?, Reads::default()),
         }))
@@ -65,6 +82,29 @@ impl Snapshots for MySql {
     }
 }
 
+/// Returns one statement that does the work of `update` for those of `rows` that no other transaction has
+/// locked. It never waits, because the order of its joins makes it write only rows that it has already locked.
+/// `STRCMP` keeps the optimizer from looking up a single row first, as a constant.
+fn update_free_rows(rows: &[Row]) -> String {
+    let keys: Vec<_> = rows.iter().map(|row| Hex(row.key.as_bytes()).to_string()).collect();
+    let select = |(row, key): (&Row, &String)| {
+        format!("SELECT {key} AS path, {} AS token, {} AS attempt", Hex(&row.token), Hex(&row.attempt))
+    };
+    format!(
+        "{NO_SNAPSHOT_CHECK}UPDATE (SELECT path FROM zklock_fence FORCE INDEX (PRIMARY) WHERE path IN ({}) \
+         LIMIT {} FOR UPDATE SKIP LOCKED) free \
+         STRAIGHT_JOIN zklock_fence f FORCE INDEX (PRIMARY) ON f.path = free.path \
+         STRAIGHT_JOIN ({}) ours ON STRCMP(ours.path, free.path) = 0 \
+         SET f.token = ours.token, f.attempt = ours.attempt, f.writer = {} \
+         WHERE f.ensemble = {} AND (f.token < ours.token OR (f.token = ours.token AND f.attempt = ours.attempt))",
+        keys.join(", "),
+        keys.len(),
+        rows.iter().zip(&keys).map(select).collect::<Vec<_>>().join(" UNION ALL "),
+        Hex(&rows[0].writer),
+        Hex(&rows[0].ensemble),
+    )
+}
+
 /// Runs the statement `update`, which writes this holder's token to the fence row. Returns `None`
 /// if the row is missing or rejects the token. Otherwise returns whether the transaction's snapshot
 /// already contained the latest committed version of the row.
@@ -80,7 +120,7 @@ pub(super) async fn advance(
 }
 
 /// Returns whether the transaction's snapshot contains the latest committed version of each of `rows`.
-pub(super) async fn compare(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+async fn compare(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
     for rows in rows.chunks(ROWS_PER_MESSAGE) {
         let reads: Vec<_> = rows.iter().map(|row| read_twice(row, "LOCK IN SHARE MODE")).collect();
         let replies = match replies(connection, reads.join("; ")).await {
@@ -150,10 +190,7 @@ pub(super) fn writer(reply: &Reply) -> sqlx::Result<Vec<u8>> {
 
 /// Starts to count reads. Profiling then stays on until [`stop_counting`], even if a joined call ends its own
 /// check in the meantime. Without a profile, every locking read would count as a read from the snapshot.
-pub(super) async fn start_counting(
-    connection: &mut MySqlConnection,
-    identity: &Identity,
-) -> sqlx::Result<ReadCounters> {
+async fn start_counting(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<ReadCounters> {
     *identity.is_profiling.lock() = true;
     raw_sql("SET @zklock_counting = 1").execute(&mut *connection).await?;
     Ok(ReadCounters { selects: count_selects(connection).await?, last: watch(connection).await? })
@@ -163,6 +200,7 @@ pub(super) async fn start_counting(
 /// server without profiling, every later SELECT counts as a snapshot read.
 async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
     let text = "SET @zklock_profiling = COALESCE(@zklock_profiling, IF(@@profiling, 'ON', 'OFF')), \
+                @zklock_history = COALESCE(@zklock_history, @@profiling_history_size), \
                 profiling_history_size = 100, profiling = 1";
     match raw_sql(text).execute(&mut *connection).await {
         Ok(_) => Ok(statements(connection).await?.last().map_or(0, |(number, _)| *number)),
@@ -173,7 +211,7 @@ async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
 
 /// Returns whether a SELECT may have read from the transaction's snapshot since the counters in
 /// `since` were recorded. Also restores the session's `profiling` setting, unless [`start_counting`] needs it.
-pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
+async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
     let (_, reads) = count_reads(connection, since).await?;
     let has_read = reads.has_plain_read
         || locking_read::may_use_snapshot(connection, &Vec::from_iter(&reads.dependencies)).await?;
@@ -181,7 +219,7 @@ pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounte
 }
 
 /// Returns the current counters, and the SELECTs after `since`.
-pub(super) async fn count_reads(
+async fn count_reads(
     connection: &mut MySqlConnection,
     since: ReadCounters,
 ) -> sqlx::Result<(ReadCounters, Reads)> {
@@ -200,16 +238,42 @@ pub(super) async fn count_reads(
     ))
 }
 
-/// Returns the number of SELECTs that the session has run. A filter with LIKE is much faster than one with WHERE.
+/// Does the same as [`count_reads`] with one statement, and counts every SELECT as a plain read.
+async fn count_without_profile(
+    connection: &mut MySqlConnection,
+    since: Option<ReadCounters>,
+) -> sqlx::Result<(ReadCounters, Reads)> {
+    let selects = match select_count(&raw_sql(SHOW_SELECTS).fetch_all(&mut *connection).await?) {
+        // A `sql_select_limit` of zero has hidden the row.
+        Err(sqlx::Error::RowNotFound) => count_selects(connection).await?,
+        selects => selects?,
+    };
+    let has_plain_read = since.is_some_and(|since| since.selects != selects);
+    Ok((ReadCounters { selects, last: 0 }, Reads { has_plain_read, ..Reads::default() }))
+}
+
+/// A filter with LIKE is much faster than one with WHERE.
+const SHOW_SELECTS: &str = "SHOW SESSION STATUS LIKE 'Com_select'";
+
+/// Returns the number of SELECTs that the session has run.
 async fn count_selects(connection: &mut MySqlConnection) -> sqlx::Result<u64> {
-    let rows = raw_sql(unlimited("SHOW SESSION STATUS LIKE 'Com_select'")).fetch_all(connection).await?;
+    select_count(&raw_sql(unlimited(SHOW_SELECTS)).fetch_all(connection).await?)
+}
+
+fn select_count(rows: &[MySqlRow]) -> sqlx::Result<u64> {
     let count: String = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(1)?;
     count.parse().map_err(|error| sqlx::Error::Decode(Box::new(error)))
 }
 
+/// Restores both settings of profiling after the transaction. Before its end, a shorter history could lose
+/// statements that the check of an enclosing call still needs.
 pub(super) async fn stop_counting(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-    raw_sql("SET @zklock_counting = 0").execute(&mut *connection).await?;
-    restore_profiling(connection).await
+    let text = "SET @zklock_counting = 0; \
+                SET profiling = @zklock_profiling, profiling_history_size = CAST(@zklock_history AS UNSIGNED)";
+    match raw_sql(text).execute(connection).await {
+        Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 async fn restore_profiling(connection: &mut MySqlConnection) -> sqlx::Result<()> {
