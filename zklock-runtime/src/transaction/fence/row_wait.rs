@@ -108,9 +108,14 @@ pub trait RowLocks: Driver {
         Self::are_free(connection, rows, limit)
     }
 
-    /// Returns `true` if a second connection finds that no open transaction has written one of `rows`. Only a
-    /// database whose checks keep their locks needs this. The other arguments are those of
-    /// [`create_ahead`](Self::create_ahead).
+    /// Returns whether an inner reader must try [`are_free_beside`](Self::are_free_beside) first, because a check in
+    /// its own transaction would disturb other calls. `has_rows` says that its rows are known to exist.
+    fn must_check_beside(_identity: &Self::Identity, _has_rows: bool) -> bool {
+        false
+    }
+
+    /// Returns `true` if a second connection finds that no open transaction has written one of `rows`. The other
+    /// arguments are those of [`create_ahead`](Self::create_ahead).
     fn are_free_beside(
         _connection: &mut Self::Connection,
         _pool: &Pool<Self>,

@@ -132,7 +132,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
     pub(crate) fn read_rows(&mut self, outer: &Running<DB>, is_before_commit: bool) {
-        self.unfenced_rows = UnfencedRows::new(&self.joined.hold, outer, &self.names.fence, is_before_commit);
+        self.unfenced_rows = UnfencedRows::new(&self.joined, outer, &self.names.fence, is_before_commit);
     }
 
     /// Returns whether all of the call's fence rows are expected to exist now.

@@ -10,7 +10,6 @@ use uuid::Uuid;
 use super::Joined;
 use crate::{
     error::Error,
-    hold::Hold,
     transaction::{
         Running,
         driver::Database,
@@ -27,21 +26,25 @@ pub(super) struct UnfencedRows {
     existing: Option<Vec<Row>>,
     /// Whether the rows are compared with the snapshot. Before a body on `InnoDB`, that could take the snapshot.
     compares: bool,
+    /// Whether the first check for open writers uses a second connection.
+    checks_beside: bool,
 }
 
 impl UnfencedRows {
     /// Selects the rows of the paths that were locked after the transaction `outer` began.
     pub(super) fn new<DB: Database>(
-        hold: &Arc<Hold>,
+        joined: &Joined<'_, DB>,
         outer: &Running<DB>,
         table: &Arc<str>,
         is_before_commit: bool,
     ) -> Self {
-        let parts = hold.parts().iter().filter(|part| !outer.inner_locks.began_under(part));
-        let rows = parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
+        let parts = joined.hold.parts().iter().filter(|part| !outer.inner_locks.began_under(part));
+        let rows: Vec<_> = parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
         let compares = outer.may_read_stale_data()
             && (is_before_commit || DB::SNAPSHOT_TIME == SnapshotTime::FirstStatement);
-        Self { rows, existing: None, compares }
+        let has_rows = rows.iter().all(|row| joined.state.knows_row(row));
+        let checks_beside = !rows.is_empty() && DB::must_check_beside(&outer.identity, has_rows);
+        Self { rows, existing: None, compares, checks_beside }
     }
 
     /// Returns `false` if a transaction that has written one of the rows is still open after `limit`.
@@ -50,9 +53,7 @@ impl UnfencedRows {
         joined: &mut Joined<'_, DB>,
         limit: Duration,
     ) -> sqlx::Result<bool> {
-        // On InnoDB, the lock of a check in the transaction would outlast a reader that fails. If the caller
-        // then asks for the write lock, it would deadlock with other callers that do the same.
-        if let Some(pool) = joined.pool.as_ref().filter(|_| self.existing.is_none() && !self.rows.is_empty())
+        if let Some(pool) = joined.pool.as_ref().filter(|_| self.existing.is_none() && self.checks_beside)
             && DB::are_free_beside(&mut joined.connection, pool, &self.rows, joined.hold.remaining()).await?
         {
             self.existing = Some(self.rows.clone());

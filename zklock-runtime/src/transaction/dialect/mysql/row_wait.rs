@@ -72,6 +72,12 @@ impl RowLocks for MySql {
         }
     }
 
+    /// The lock of a check in the transaction would outlast a reader that fails. If the caller then asked for the
+    /// write lock, it would deadlock with other callers that do the same.
+    fn must_check_beside(_: &Identity, _: bool) -> bool {
+        true
+    }
+
     async fn are_free_beside(
         connection: &mut MySqlConnection,
         pool: &MySqlPool,

@@ -90,7 +90,7 @@ pub(super) fn record(identity: &Identity, advanced: &PgRow) -> sqlx::Result<()> 
 pub(super) fn identify(identity: &Identity) -> String {
     format!(
         "SELECT {IDENTITY}, current_setting('transaction_read_only')::bool, \
-         current_setting('transaction_isolation') = 'repeatable read'{}",
+         current_setting('transaction_isolation'){}",
         identity.limits.lock().columns(["$1", "$2"])
     )
 }
@@ -104,7 +104,7 @@ pub(super) fn with_limits(text: String, identity: &Identity) -> Query {
 /// Records the result of [`identify`] in `identity`.
 pub(super) fn record_identity(identity: &Identity, told: &PgRow) -> sqlx::Result<()> {
     identity.is_read_only.store(told.try_get(2)?, Ordering::Relaxed);
-    identity.is_repeatable_read.store(told.try_get(3)?, Ordering::Relaxed);
+    identity.set_level(told.try_get(3)?);
     conclude(identity, origin(told)?);
     Ok(())
 }

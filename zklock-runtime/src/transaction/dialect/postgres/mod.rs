@@ -87,6 +87,7 @@ pub struct Identity {
     /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
     is_read_only: AtomicBool,
     is_repeatable_read: AtomicBool,
+    is_serializable: AtomicBool,
     /// A time before the transaction began. A server event that is older cannot have affected it.
     since: Tick,
     /// The state of the pool, for its [`Hints`].
@@ -170,6 +171,7 @@ impl Driver for Postgres {
             undone: AtomicBool::new(false),
             is_read_only: AtomicBool::new(false),
             is_repeatable_read: AtomicBool::new(false),
+            is_serializable: AtomicBool::new(false),
             since: Tick::now(),
             pool_state: state.clone(),
         }
@@ -411,9 +413,14 @@ async fn begin(
 }
 
 impl Identity {
+    fn set_level(&self, isolation: &str) {
+        self.is_repeatable_read.store(isolation == "repeatable read", Ordering::Relaxed);
+        self.is_serializable.store(isolation == "serializable", Ordering::Relaxed);
+    }
+
     /// Records the isolation level that the first statement of a fenced transaction has reported.
     fn record_isolation(&self, isolation: &str) {
-        self.is_repeatable_read.store(isolation == "repeatable read", Ordering::Relaxed);
+        self.set_level(isolation);
         let was_expected = self.by_index.load(Ordering::Relaxed);
         self.pool_state.postgres.record_isolation(was_expected, isolation == "serializable");
     }

@@ -1,13 +1,23 @@
 //! Limits the wait for a locked fence row on PostgreSQL, with `lock_timeout`.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, raw_sql};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool, Postgres, Row as _, raw_sql};
 
-use super::{fence::Text, join};
+use super::{Identity, fence::Text, join};
 use crate::{
     error::code::pg,
-    transaction::fence::{Row, row_wait::RowLocks},
+    observe::log,
+    transaction::{
+        fence::{Row, row_wait::RowLocks},
+        pool::second_connection::{self, IfPoolIsFull},
+    },
 };
 
 impl RowLocks for Postgres {
@@ -15,7 +25,7 @@ impl RowLocks for Postgres {
     const USUAL_WAIT: Option<Duration> = None;
 
     async fn are_free(connection: &mut PgConnection, rows: &[&Row], limit: Duration) -> sqlx::Result<bool> {
-        Ok(wait(connection, rows, limit).await? != RowState::Locked)
+        Ok(wait(connection, rows, limit, Waiter::Writer).await? != RowState::Locked)
     }
 
     async fn await_writers(
@@ -23,13 +33,41 @@ impl RowLocks for Postgres {
         rows: &[&Row],
         limit: Duration,
     ) -> sqlx::Result<bool> {
-        loop {
-            match wait(connection, rows, limit).await? {
-                // The check has skipped the later rows. Outside a transaction, the next one gets a new snapshot.
-                RowState::Changed if !connection.is_in_transaction() => {}
-                state => return Ok(state != RowState::Locked),
-            }
+        // The warning is about the setup, so one for the whole process is enough.
+        static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+        let state = wait(connection, rows, limit, Waiter::Reader).await?;
+        if state == RowState::Forbidden && !HAS_WARNED.swap(true, Ordering::Relaxed) {
+            log!(warn: path = rows[0].key, "a reader or permit holder cannot wait for the open transaction of a \
+                writer, because its connection is read-only or may not insert into `zklock_fence`. If a writer \
+                of this path uses `until_commit = tx` or joins your own transaction, give the reader that access");
         }
+        Ok(state != RowState::Locked)
+    }
+
+    /// At SERIALIZABLE, both a search for a missing row and its insert would conflict with other calls.
+    fn must_check_beside(identity: &Identity, has_rows: bool) -> bool {
+        !has_rows && identity.is_serializable.load(Ordering::Relaxed)
+    }
+
+    async fn are_free_beside(
+        connection: &mut PgConnection,
+        pool: &PgPool,
+        rows: &[Row],
+        remaining: Option<Duration>,
+    ) -> sqlx::Result<bool> {
+        let Some(table) = table_id(connection, &rows[0]).await? else { return Ok(false) };
+        let job = Arc::new((table, rows.to_vec()));
+        // Behind a connection pooler, the second connection may have to wait for this very transaction.
+        let remaining = remaining.map(|remaining| remaining.min(Duration::from_secs(1)));
+        let are_free = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
+            let job = job.clone();
+            Box::pin(async move {
+                let (table, rows) = (&job.0, Vec::from_iter(&job.1));
+                Ok(table_id(second, rows[0]).await?.as_ref() == Some(table)
+                    && wait(second, &rows, Duration::ZERO, Waiter::Reader).await? == RowState::Free)
+            })
+        });
+        Ok(are_free.await == Some(true))
     }
 
     async fn may_deadlock(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<bool> {
@@ -58,6 +96,30 @@ impl RowLocks for Postgres {
     }
 }
 
+/// Returns a text that identifies the server, the database and the table of `row`, unless that table is missing.
+async fn table_id(connection: &mut PgConnection, row: &Row) -> sqlx::Result<Option<String>> {
+    let text = format!(
+        "SELECT to_regclass({})::oid || ' ' || current_database() || ' ' || \
+         date_part('epoch', pg_postmaster_start_time())",
+        Text(&row.table)
+    );
+    raw_sql(AssertSqlSafe(text))
+        .fetch_all(connection)
+        .await?
+        .last()
+        .ok_or(sqlx::Error::RowNotFound)?
+        .try_get(0)
+}
+
+/// The kind of call that waits in [`wait`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Waiter {
+    /// The call is going to write the rows.
+    Writer,
+    /// The call may write nothing at all, so its check must not use a transaction id either.
+    Reader,
+}
+
 /// The result of [`wait`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RowState {
@@ -65,6 +127,8 @@ pub(super) enum RowState {
     Locked,
     /// A row has been committed since the transaction's snapshot.
     Changed,
+    /// The connection lacks the right to check the rows.
+    Forbidden,
 }
 
 /// Waits for up to `limit` for each transaction that has written one of `rows`.
@@ -72,16 +136,25 @@ pub(super) async fn wait(
     connection: &mut PgConnection,
     rows: &[&Row],
     limit: Duration,
+    waiter: Waiter,
 ) -> sqlx::Result<RowState> {
     // If this message is a transaction of its own, that transaction keeps no change, and need not wait for the disk.
     const NO_FLUSH: &str =
         ", CASE WHEN now() = statement_timestamp() THEN set_config('synchronous_commit', 'off', true) END";
     let Some(first) = rows.first() else { return Ok(RowState::Free) };
     let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
+    let is_reader = waiter == Waiter::Reader;
+    // In a transaction of its own, a reader's check needs no snapshot, whatever the pool's default is.
+    let level = if is_reader && !connection.is_in_transaction() {
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "
+    } else {
+        ""
+    };
+    let skip = if is_reader { concat!(include_str!("skip_missing_rows.sql"), "; ") } else { "" };
     let text = format!(
-        "SELECT set_config('zklock.fence_table', {}, true), set_config('zklock.row_wait', '{}', true), \
+        "{level}SELECT set_config('zklock.fence_table', {}, true), set_config('zklock.row_wait', '{}', true), \
          set_config('zklock.fence_keys', ARRAY[{}]::text, true) IS NULL{}; \
-         {}; SELECT current_setting('zklock.row_state')",
+         {skip}{}; SELECT current_setting('zklock.row_state')",
         Text(&first.table),
         millis(limit),
         keys.join(", "),
@@ -92,6 +165,7 @@ pub(super) async fn wait(
     Ok(match replies.last().ok_or(sqlx::Error::RowNotFound)?.try_get(0)? {
         "free" => RowState::Free,
         "changed" => RowState::Changed,
+        "forbidden" => RowState::Forbidden,
         _ => RowState::Locked,
     })
 }

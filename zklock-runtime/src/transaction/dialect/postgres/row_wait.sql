@@ -7,6 +7,9 @@ DECLARE
     outcome text := 'free';
 BEGIN
     BEGIN
+        IF fence_keys = '{}' THEN
+            RAISE no_data_found;
+        END IF;
         -- A migration that has locked the whole table is no holder, so this wait has no limit.
         EXECUTE format('LOCK TABLE %s IN ROW EXCLUSIVE MODE', fence_table);
         PERFORM set_config('lock_timeout', current_setting('zklock.row_wait'), true);
@@ -26,8 +29,8 @@ BEGIN
         WHEN lock_not_available THEN outcome := 'locked';
         WHEN serialization_failure THEN outcome := 'changed';
         -- An unfenced call needs no access to the table. A fenced call gets the error when it writes its row.
-        WHEN no_data_found OR undefined_table OR invalid_schema_name OR insufficient_privilege
-            OR read_only_sql_transaction THEN NULL;
+        WHEN insufficient_privilege OR read_only_sql_transaction THEN outcome := 'forbidden';
+        WHEN no_data_found OR undefined_table OR invalid_schema_name THEN NULL;
     END;
     PERFORM set_config('zklock.row_state', outcome, true);
 END

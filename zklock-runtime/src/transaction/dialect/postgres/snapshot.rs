@@ -10,7 +10,7 @@ use sqlx::{PgConnection, Postgres, Row as _, raw_sql};
 
 use super::{
     Identity,
-    row_wait::{self, RowState},
+    row_wait::{self, RowState, Waiter},
 };
 use crate::transaction::{
     fence::{Row, row_wait::BRIEF_WAIT},
@@ -33,7 +33,9 @@ impl Snapshots for Postgres {
 
 async fn compare(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
     // A longer wait is useless, because the snapshot would not include the commit of an open writer either.
-    if row_wait::wait(connection, rows, BRIEF_WAIT).await? == RowState::Free {
+    if let RowState::Free | RowState::Forbidden =
+        row_wait::wait(connection, rows, BRIEF_WAIT, Waiter::Reader).await?
+    {
         return Ok(Visibility::Current);
     }
     Ok(Visibility::Stale(ReadCounters { selects: count_reads(connection).await?.unwrap_or(0), last: 0 }))
