@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
+use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 
 use super::{
     Hex, Identity, LOCATION, has_no_table,
@@ -66,7 +66,9 @@ impl RowLocks for MySql {
         rows: &[&Row],
         limit: Duration,
     ) -> sqlx::Result<bool> {
-        match lock_all(connection, rows, Some(limit), Mode::Shared).await {
+        let is_quiet = connection.is_in_transaction() && !rows.is_empty() && is_mariadb(connection).await?;
+        let mode = if is_quiet { Mode::QuietlyShared } else { Mode::Shared };
+        match lock_all(connection, rows, Some(limit), mode).await {
             Err(error) if has_no_table(&error) => Ok(true),
             are_free => are_free,
         }
@@ -170,6 +172,8 @@ async fn are_free_at(connection: &mut MySqlConnection, location: &[u8], rows: &[
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Shared,
+    /// The same as `Shared`, but through [`share_quietly`].
+    QuietlyShared,
     Exclusive,
     /// The same as `Exclusive`, but a missing row is inserted.
     Insert,
@@ -212,6 +216,16 @@ async fn lock_some(
 ) -> sqlx::Result<usize> {
     let limit = limit.map(|limit| limit.max(SHORTEST_LIMIT));
     let prefix = limit.map_or(NO_SNAPSHOT_CHECK.to_owned(), no_snapshot_check_within);
+    if mode == Mode::QuietlyShared {
+        for (locked, row) in rows.iter().enumerate() {
+            match share_quietly(connection, &prefix, row).await {
+                Ok(true) => {}
+                Err(error) if !MySql::is_wait_over(&error) => return Err(error),
+                Ok(false) | Err(_) => return Ok(locked),
+            }
+        }
+        return Ok(rows.len());
+    }
     let statements = rows.iter().flat_map(|row| {
         let insert = (mode == Mode::Insert).then(|| insert(&prefix, row, limit));
         insert.into_iter().chain([lock(&prefix, row, limit, mode, IS_PLACEHOLDER)])
@@ -233,6 +247,41 @@ async fn lock_some(
     }
     new_rows::start_at_floor(connection, &placeholders).await?;
     Ok(replies.len() / 2)
+}
+
+/// Takes a shared lock on `row` on MariaDB, and returns `false` if the time limit in `prefix` has ended the wait.
+///
+/// If a reader is dropped during a wait that then fails, its caller's next statement gets that error. MariaDB's
+/// DO only records an error, so an abandoned wait stays harmless. MySQL has no such statement.
+async fn share_quietly(connection: &mut MySqlConnection, prefix: &str, row: &Row) -> sqlx::Result<bool> {
+    let text = format!(
+        "{prefix}DO (SELECT 1 FROM zklock_fence WHERE path = {} LIMIT 1 LOCK IN SHARE MODE); \
+         SHOW ERRORS LIMIT 1; {MARKER}SELECT @@error_count LIMIT 1",
+        Hex(row.key.as_bytes())
+    );
+    let replies = message::replies(connection, text).await?;
+    let [_, errors, count] = &replies[..] else { return Err(sqlx::Error::RowNotFound) };
+    // The count is right even if `max_error_count` hides the errors.
+    if count.rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked::<u64, _>(0)? == 0 {
+        return Ok(true);
+    }
+    let error = errors.rows.first().ok_or(sqlx::Error::RowNotFound)?;
+    let (code, message): (u16, Vec<u8>) = (error.try_get_unchecked(1)?, error.try_get_unchecked(2)?);
+    if code == my::STATEMENT_TIMEOUT {
+        return Ok(false);
+    }
+    // Any other error must reach the caller, because a deadlock has ended its transaction.
+    let state = if code == my::DEADLOCK { "40001" } else { "HY000" };
+    let raise = format!(
+        "SIGNAL SQLSTATE '{state}' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = _utf8mb4 {}",
+        Hex(&message)
+    );
+    raw_sql(AssertSqlSafe(raise)).execute(connection).await.map(|_| false)
+}
+
+async fn is_mariadb(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+    let read = format!("{MARKER}SELECT 1 FROM DUAL WHERE FALSE /*M! OR TRUE */ LIMIT 1");
+    Ok(!raw_sql(AssertSqlSafe(read)).fetch_all(connection).await?.is_empty())
 }
 
 /// Returns the statement that inserts `row` if it is missing. MySQL cannot limit an INSERT, so there the
