@@ -77,6 +77,12 @@ impl Kind {
         self != Self::Unfair
     }
 
+    /// Returns the number of permits of a semaphore.
+    #[cfg(any(feature = "redis", feature = "sqlx", feature = "zookeeper"))]
+    pub(crate) fn permits(self) -> Option<u32> {
+        if let Self::Permit(permits) = self { Some(permits) } else { None }
+    }
+
     /// Replaces a semaphore's declared number of permits with the number that `Locks::set_permits`
     /// stored for the path, if there is one.
     pub(crate) fn with_permits(self, stored: Option<u32>) -> Self {

@@ -173,4 +173,7 @@ pub struct QueueEntry {
     pub since: Option<SystemTime>,
     /// The store's name for the entry, such as the name of a ZooKeeper node.
     pub name: String,
+    /// For a semaphore, the number of permits that is in force.
+    #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "only inner locks need it"))]
+    pub(crate) permits: Option<u32>,
 }

@@ -5,19 +5,21 @@
 
 use std::time::Duration;
 
-use super::join::JoinAttempts;
+use super::{
+    inner_locks::{detector, watch_snapshot},
+    join::JoinAttempts,
+};
 use crate::{
     boxed::boxed,
     call::{
         acquire::LockRequest,
         admission::FirstGrant,
-        chain::{self, Frame, borrowers::SnapshotCheck},
+        chain::{self, borrowers::SnapshotCheck},
         granted::Call,
     },
     error::Error,
-    handle::locks::Locks,
     hold::Certainty,
-    transaction::{Database, Detector, Running, connection_id},
+    transaction::{Database, connection_id},
 };
 
 /// Returns whether a call without `transactional` may need the admission loop in [`borrow`].
@@ -57,37 +59,4 @@ pub(super) async fn borrow<DB: Database>(
         call.frame.with_borrower(id, |own| own.snapshot = SnapshotCheck::Settled);
     }
     Ok(())
-}
-
-/// Prepares to detect outdated reads by the call `frame`, which is about to use `connection`. Does
-/// nothing unless an enclosing call has a transaction on that connection.
-///
-/// If the transaction's snapshot is older than the call's lock, the transaction checks its read
-/// counters before it ends. The nested call cannot make that check, because it hands the connection
-/// to the user's function.
-pub(super) async fn watch_snapshot<DB: Database>(
-    connection: &mut DB::Connection,
-    frame: &Frame,
-) -> Result<(), Error> {
-    let id = connection_id::<DB>(connection);
-    let (Some(outer), Some((hold, locks))) = (frame.transaction_on::<DB>(id), frame.own_lock()) else {
-        return Ok(());
-    };
-    // A shared lock waits for a writer's open transaction at every isolation level.
-    if !outer.may_read_stale_data() && (DB::ONE_WRITER || !hold.kind().is_shared()) {
-        return Ok(());
-    }
-    frame.borrow_transaction(id, Certainty::Known);
-    if let Some(Some(kept)) =
-        frame.with_borrower(id, |own| (own.snapshot != SnapshotCheck::Settled).then(|| own.kept.clone()))
-    {
-        frame.clear_just_granted();
-        boxed(detector(&outer, locks).before_body(connection, hold, &kept)).await?;
-        frame.with_borrower(id, |own| own.snapshot = SnapshotCheck::Settled);
-    }
-    Ok(())
-}
-
-pub(super) fn detector<'a, DB: Database>(outer: &'a Running<DB>, locks: &'a Locks) -> Detector<'a, DB> {
-    Detector { outer, states: locks.databases().pool_states(), store: locks.store() }
 }

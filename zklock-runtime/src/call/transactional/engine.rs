@@ -60,7 +60,7 @@ pub(crate) trait Engine<DB: Database>: Sync {
         connection: &'f mut DB::Connection,
         frame: &'f crate::call::chain::Frame,
     ) -> BoxFuture<'f, Result<(), Error>> {
-        Box::pin(super::borrow::watch_snapshot::<DB>(connection, frame))
+        Box::pin(super::inner_locks::watch_snapshot::<DB>(connection, frame))
     }
 
     fn find_record<'a>(

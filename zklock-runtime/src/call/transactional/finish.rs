@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{after_commit, borrow::detector, once::set_replayed, step::Step, verdict::End};
+use super::{after_commit, inner_locks::check_inner_locks, once::set_replayed, step::Step, verdict::End};
 use crate::{
     boxed::boxed,
-    call::{
-        chain::{OpenTransaction, Rollback},
-        granted::Call,
-    },
+    call::{chain::Rollback, granted::Call},
     error::{Cause, Error},
     handle::guard::Guard,
     hold::Certainty,
@@ -210,20 +207,6 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     }
     let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
     failed(call, error, is_repeatable)
-}
-
-/// Returns an error if the transaction may have read from a snapshot that is older than an inner lock.
-async fn check_inner_locks<DB: Database>(
-    call: &Call,
-    tx: &mut Tx<'_, DB>,
-    open: Option<&OpenTransaction>,
-) -> Result<(), Error> {
-    let (Some(running), Some(open)) = (tx.running().cloned(), open) else { return Ok(()) };
-    if open.borrowers.is_empty() && !running.inner_locks.has_pending_checks() {
-        return Ok(());
-    }
-    let detector = detector(&running, call.guard.locks());
-    boxed(detector.before_commit(tx, call.guard.hold(), open.unchecked_locks())).await
 }
 
 /// Makes the call's writes part of its caller's transaction. Success proves only that the call's

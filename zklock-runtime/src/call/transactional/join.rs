@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    borrow::detector,
     errors::before_the_body,
+    inner_locks::detector,
     nesting::{UNSEEN, check_joining},
     once::note_repeat,
 };

@@ -7,7 +7,8 @@
 //!    caller's connection.
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
-//! 5. `finish` commits or rolls back, and then releases the lock (G4, G12).
+//! 5. `finish` commits or rolls back, and then releases the lock (G4, G12). Before a commit, `inner_locks`
+//!    checks for stale reads.
 //! 6. `after_commit` starts the work that the body has registered.
 //!
 //! `call::closure` runs these steps around a closure. The attribute's generated code calls the same steps
@@ -20,6 +21,7 @@ pub(crate) mod borrow;
 pub(crate) mod engine;
 pub(crate) mod errors;
 mod finish;
+mod inner_locks;
 mod join;
 mod nesting;
 pub(crate) mod once;

@@ -245,6 +245,7 @@ impl Server for MySql {
         if count(statements::PATH) > count(statements::FREE_PATH) {
             let label = label::labels(&mut connection.inner, &[path]).await?.pop();
             let entry = QueueEntry {
+                permits: None,
                 is_holder: true,
                 identity: Some(label.as_ref().map_or("a transaction", |label| &label.identity).to_owned()),
                 since: label.as_ref().and_then(Label::time),
@@ -259,6 +260,7 @@ impl Server for MySql {
             }
             let since: i64 = row.try_get(4)?;
             let entry = QueueEntry {
+                permits: None,
                 is_holder: false,
                 identity: row.try_get(1)?,
                 function: row.try_get(2)?,

@@ -292,6 +292,7 @@ impl Server for Postgres {
         for row in rows {
             let since: Option<i64> = row.try_get(4)?;
             let entry = QueueEntry {
+                permits: None,
                 is_holder: false,
                 identity: row.try_get(1)?,
                 function: row.try_get(2)?,

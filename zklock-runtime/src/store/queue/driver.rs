@@ -399,7 +399,7 @@ fn mark_holders(queue: Vec<Inspected>) -> Vec<QueueEntry> {
     let mut all_share = true;
     let mark = |(ahead, (kind, _, entry)): (usize, Inspected)| {
         all_share &= kind.shares_with(first);
-        QueueEntry { is_holder: kind.may_hold(ahead, all_share), ..entry }
+        QueueEntry { is_holder: kind.may_hold(ahead, all_share), permits: kind.permits(), ..entry }
     };
     queue.into_iter().enumerate().map(mark).collect()
 }

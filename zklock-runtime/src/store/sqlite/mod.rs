@@ -237,6 +237,7 @@ impl Server for Sqlite {
         for row in rows {
             let since = Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs());
             let entry = QueueEntry {
+                permits: None,
                 is_holder: false,
                 identity: row.try_get(0)?,
                 function: row.try_get(1)?,

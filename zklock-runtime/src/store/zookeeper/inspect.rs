@@ -119,8 +119,14 @@ pub(crate) async fn read(
                     // We may not read this node, so we know only its name and position.
                     let czxid = entries.last().map_or(0, |(czxid, ..)| *czxid);
                     let name = name.to_owned();
-                    let unknown =
-                        QueueEntry { is_holder: false, identity: None, function: None, since: None, name };
+                    let unknown = QueueEntry {
+                        is_holder: false,
+                        identity: None,
+                        function: None,
+                        since: None,
+                        name,
+                        permits: None,
+                    };
                     entries.push((czxid, kind, unknown));
                 }
                 None => {}
@@ -135,6 +141,7 @@ pub(crate) async fn read(
     let sharing = entries.iter().take_while(|(_, kind, _)| kind.shares_with(first)).count();
     let entries = entries.into_iter().enumerate().map(|(ahead, (_, kind, entry))| QueueEntry {
         is_holder: kind.with_permits(stored).may_hold(ahead, ahead < sharing),
+        permits: kind.with_permits(stored).permits(),
         ..entry
     });
     Ok(entries.collect())
@@ -145,6 +152,7 @@ fn entry(name: &str, is_holder: bool, data: &[u8], stat: &zk::Stat) -> QueueEntr
     let created = u64::try_from(stat.ctime).ok().map(Duration::from_millis);
     QueueEntry {
         is_holder,
+        permits: None,
         identity: tag.identity,
         function: tag.function,
         since: created.and_then(|created| UNIX_EPOCH.checked_add(created)),

@@ -1,11 +1,38 @@
 //! Detects reads from a snapshot that is older than an inner lock.
 //!
-//! Only the fence row shows that another holder has committed since the snapshot. An exclusive lock therefore
-//! advances its row for the sake of the next holder, and a shared lock reads the row.
+//! Two facts make a read stale. The lock's fence row shows that another holder has committed since the snapshot,
+//! and the server's counters show that the transaction has read since the grant. zklock does not know which
+//! tables a lock guards, so the check errs in both directions, and READ COMMITTED is the real cure.
 //!
-//! Unless both the transaction and the lock could be fenced, the row is written only before COMMIT, so that it cannot
-//! block a `requires_new` call. On `InnoDB`, the row is also read only then. An earlier read could take the snapshot,
-//! which would be outdated for the next inner lock.
+//! # What is checked, and when
+//!
+//! | database and level | inner lock | row compared | row written | reads counted until |
+//! |---|---|---|---|---|
+//! | `InnoDB`, any level | fenced joined call | before its body | before its body | its body ends |
+//! | | `until_commit = tx` | at the grant | at the grant | not counted; an old snapshot fails at once |
+//! | | exclusive, in a fenced call | before its body | before its body | COMMIT |
+//! | `InnoDB`, above READ COMMITTED | exclusive and unfenced | before COMMIT | before COMMIT | COMMIT |
+//! | | shared | before COMMIT, after a read | never | COMMIT |
+//! | `InnoDB`, READ COMMITTED | exclusive and unfenced | only for an open writer | before COMMIT, in bulk | COMMIT |
+//! | | shared | never | never | not counted |
+//! | PostgreSQL, any level | fenced joined call, `until_commit = tx` | by the server | before its body | not counted |
+//! | PostgreSQL, REPEATABLE READ | any other exclusive lock | before its body | before COMMIT | COMMIT, or the end of a joined body |
+//! | | shared | before its body | never | the same |
+//! | PostgreSQL at other levels, SQLite | any other lock | never | never | not counted |
+//!
+//! - A semaphore with one permit counts as exclusive and unfenced.
+//! - If the connection is hidden inside an argument, the detector first reaches it before COMMIT. It compares and
+//!   writes the row then, and an outdated snapshot always fails. On PostgreSQL, it skips a guessed connection.
+//! - An unfenced lock writes its row only for the sake of the next holder, which may run at another level. It does so
+//!   just before COMMIT, so that the row cannot block a `requires_new` call.
+//! - Shared locks also wait for open writers at every level. That is the job of `joined::unfenced`.
+//!
+//! # The parts
+//!
+//! [`Detector`] is the entry point. This file has its steps before an inner body, and `commit` those before COMMIT.
+//! `rows` reads and writes the fence rows, `state` is what a transaction remembers, and `verdict` builds the errors.
+//! A fenced joined call gets a [`Visibility`] from its own fence row, and needs only `verdict`. The SQL is in each
+//! dialect's `snapshot.rs`, behind the trait of `evidence`.
 
 mod commit;
 mod evidence;

@@ -73,7 +73,9 @@ impl<DB: Database> Detector<'_, DB> {
     }
 
     fn may_record(&self, hold: &Arc<Hold>, state: &PoolState) -> bool {
+        let raised = self.outer.inner_locks.raised_semaphores.get();
         hold.kind().admits_one_holder()
+            && !raised.is_some_and(|raised| hold.parts().iter().all(|part| raised.contains(&part.root_id())))
             && !DB::is_read_only(&self.outer.identity)
             && !state.is_fence_forbidden.load(Ordering::Relaxed)
             // While a service moves to a new store, it locks each path in both. A row with the id of the new

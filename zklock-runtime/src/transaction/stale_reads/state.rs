@@ -1,7 +1,7 @@
 //! What a transaction remembers about its inner locks until it commits.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     sync::{OnceLock, Weak},
 };
 
@@ -18,6 +18,8 @@ pub(crate) struct InnerLocks {
     pub(super) deferred: Mutex<Deferred>,
     /// The result of `Snapshots::is_read_committed`, once an inner lock has asked.
     pub(super) is_read_committed: OnceLock<bool>,
+    /// The root ids of the semaphores that declare one permit, but have been given more with `set_permits`.
+    pub(crate) raised_semaphores: OnceLock<HashSet<u64>>,
     /// The locks that the call chain already held at BEGIN, or whose fence rows a `requires_new` call has
     /// written since.
     earlier_locks: Mutex<Vec<EarlierLock>>,
