@@ -163,7 +163,12 @@ macro_rules! service {
                             read.context("`Busy` has left the transaction unusable")?;
                         }
                         Err(Some(Error::TransactionEnded { .. } | Error::NotCommitted { .. })) => {
-                            tx.rollback().await.context("the rollback after a conflict failed")?;
+                            // After a joined call's conflict on InnoDB, COMMIT and ROLLBACK fail together.
+                            let may_fail = !spelling.is_until_commit();
+                            match tx.rollback().await {
+                                Err(error) if may_fail && error.to_string().contains("in a joined call") => {}
+                                ended => ended.context("the rollback after a conflict failed")?,
+                            }
                         }
                         Err(_) => {}
                     }

@@ -239,7 +239,7 @@ async fn g12_a_conflict_in_a_nested_call_hides_no_write_that_has_survived() -> R
 }
 
 #[tokio::test]
-async fn after_a_conflict_the_caller_can_roll_back_but_cannot_write() -> Result<()> {
+async fn after_a_conflict_the_next_statement_fails_and_the_caller_cannot_write() -> Result<()> {
     for setup in ["DO 0", "SET autocommit = 0"] {
         let shop = Shop::open(setup).await?;
         let mut connection = shop.pool.acquire().await?;
@@ -253,7 +253,10 @@ async fn after_a_conflict_the_caller_can_roll_back_but_cannot_write() -> Result<
             if goes_on {
                 shop.run(&[LOG, LOG], &mut tx).await.unwrap_err();
             }
-            tx.rollback().await?;
+            assert_eq!(
+                tx.rollback().await.map_err(|error| zklock::is_retryable(&error)),
+                if goes_on { Ok(()) } else { Err(true) }
+            );
         }
         shop.run(&[LOG, "COMMIT"], &mut connection).await?;
         assert_eq!(shop.logged().await?, "1", "{setup}");

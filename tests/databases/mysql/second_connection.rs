@@ -59,13 +59,12 @@ mod mariadb {
     }
 
     #[tokio::test]
-    async fn read_committed_opens_no_connection_beside_a_full_pool() -> Result<()> {
+    async fn a_full_pool_gets_a_second_connection_at_every_level() -> Result<()> {
         let (url, pool, locks) = open(1, "DO 0").await?;
-        assert!(!at_read_committed(&url, &locks, "/a").await?);
+        assert!(at_read_committed(&url, &locks, "/a").await?);
         assert!(is_created_ahead(&url, &locks, "/b", &mut *pool.begin().await?).await?);
         raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&pool).await?;
-        assert!(!is_created_ahead(&url, &locks, "/c", &mut *pool.begin().await?).await?);
-        // The first path of a store is an exception, because all other paths would wait for its floor row.
+        assert!(is_created_ahead(&url, &locks, "/c", &mut *pool.begin().await?).await?);
         let new_store = patient("memory:").pool(pool.clone()).await?;
         assert!(is_created_ahead(&url, &new_store, "/d", &mut *pool.begin().await?).await?);
         Ok(())

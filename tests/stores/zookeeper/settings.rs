@@ -42,7 +42,8 @@ async fn g01_a_lock_is_lost_if_a_server_shortens_its_session() -> anyhow::Result
         }
     });
     proxy.cut();
-    timeout(LONG, guard.lost()).await?;
+    // The holder must give up before the shortened session can expire, and not only when its own lease ends.
+    timeout(Duration::from_secs(20), guard.lost()).await?;
     drop(guard);
     locks.mutex("/a").acquire().await?.release().await?;
     Ok(())

@@ -188,16 +188,21 @@ async fn commit_behind_an_open_writer(url: &str) -> Outcome {
 
 #[tokio::test]
 async fn many_locking_reads_under_an_outdated_snapshot_commit() -> Outcome {
-    let (locks, _pool) = audited(&mariadb_url().await?).await?;
+    let (locks, pool) = audited(&mariadb_url().await?).await?;
     let body = async |tx: &mut MySqlConnection| {
         sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
-        audit_separately(&locks).await?;
+        // A commit in this task would count as part of this call, and would not outdate the snapshot.
+        let other = locks.clone();
+        tokio::spawn(async move { audit_separately(&other).await }).await.unwrap()?;
         for _ in 0..30 {
             audit(&locks, tx).await?;
+            sqlx::raw_sql("INSERT INTO audit VALUES (1)").execute(&mut *tx).await?;
         }
         Ok(())
     };
-    Ok(unfenced(&locks, body).await?)
+    unfenced(&locks, body).await?;
+    assert_eq!(sqlx::raw_sql("SELECT * FROM audit").fetch_all(&pool).await?.len(), 30);
+    Ok(())
 }
 
 #[tokio::test]
@@ -227,6 +232,11 @@ async fn a_connection_returns_to_its_pool_without_profiling() -> Outcome {
     let pool = sqlx::mysql::MySqlPoolOptions::new().max_connections(1).connect(&url).await?;
     let locks = patient("memory:").pool(pool.clone()).await?;
     unfenced(&locks, async |tx| audit(&locks, tx).await).await?;
-    assert!(sqlx::raw_sql("SELECT 1 FROM DUAL WHERE @@profiling").fetch_all(&pool).await?.is_empty());
+    assert!(
+        sqlx::raw_sql("SELECT 1 FROM DUAL WHERE @@profiling OR @@profiling_history_size <> 15")
+            .fetch_all(&pool)
+            .await?
+            .is_empty()
+    );
     Ok(())
 }

@@ -1,0 +1,216 @@
+//! What inner locks cost on MariaDB and MySQL, and what READ COMMITTED still detects at that cost.
+
+use std::time::Duration;
+
+use zklock::{
+    Locks,
+    sqlx::{self, AssertSqlSafe, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions},
+    zk_lock,
+};
+use zklock_fixtures::{Outcome, patient, size, soon, until};
+use zklock_testkit::MariaDb;
+
+use super::{Called, mariadb_url, read_committed};
+
+const READ: &str = "SELECT * FROM settings";
+
+#[zk_lock(path = "/imports", locks = locks, permits = 4, transactional(unfenced))]
+async fn import(
+    locks: &Locks,
+    body: impl AsyncFnOnce(&mut MySqlConnection) -> Called,
+    #[tx] tx: &mut MySqlConnection,
+) -> Called {
+    body(tx).await
+}
+
+async fn run(sql: &'static str, tx: &mut MySqlConnection) -> Called {
+    Ok(sqlx::raw_sql(sql).execute(tx).await.map(drop)?)
+}
+
+#[zk_lock(path = "/items/{id}", locks = locks, until_commit)]
+async fn item(locks: &Locks, id: u64, sql: &'static str, tx: &mut MySqlConnection) -> Called {
+    run(sql, tx).await
+}
+
+#[zk_lock(path = "/items/{id}", locks = locks, until_commit)]
+async fn hidden_item(locks: &Locks, id: u64, work: impl Future<Output = Called>) -> Called {
+    work.await
+}
+
+#[zk_lock(path = "/items/{id}", locks = locks, transactional(pool = outer, unfenced))]
+async fn joined_item(
+    locks: &Locks,
+    id: u64,
+    outer: &mut MySqlConnection,
+    #[tx] tx: &mut MySqlConnection,
+) -> Called {
+    run(READ, tx).await
+}
+
+#[zk_lock(path = "/prices", locks = locks, read)]
+async fn price(locks: &Locks, tx: &mut MySqlConnection) -> Called {
+    run(READ, tx).await
+}
+
+async fn open(url: &str) -> Outcome<(Locks, MySqlPool)> {
+    let pool = read_committed::connect(url).await?;
+    sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
+    Ok((patient("memory:").pool(pool.clone()).await?, pool))
+}
+
+async fn status(pool: &MySqlPool, name: &str) -> Outcome<u64> {
+    let show = format!("SHOW GLOBAL STATUS LIKE '{name}'");
+    Ok(sqlx::Row::get::<&str, _>(&sqlx::raw_sql(AssertSqlSafe(show)).fetch_one(pool).await?, 1).parse()?)
+}
+
+/// Returns the fewest statements that the server receives in one of three runs of `call`. The other runs may
+/// include a new connection or a sweep.
+async fn statements(pool: &MySqlPool, call: impl AsyncFn(u64) -> Called) -> Outcome<u64> {
+    let mut fewest = u64::MAX;
+    for round in 0..3 {
+        let before = status(pool, "Questions").await?;
+        call(round).await?;
+        until("the pool to be idle", async || pool.num_idle() == pool.size() as usize).await?;
+        fewest = fewest.min(status(pool, "Questions").await? - before - 1);
+    }
+    Ok(fewest)
+}
+
+#[tokio::test]
+async fn inner_locks_add_few_statements_at_read_committed() -> Outcome {
+    let server = MariaDb::start().await?;
+    let (locks, pool) = &open(&server.create_database("costs").await?).await?;
+    let items = async |ids: std::ops::Range<u64>, is_hidden: bool| {
+        let body = async |tx: &mut MySqlConnection| {
+            for id in ids {
+                if is_hidden {
+                    hidden_item(locks, id, run(READ, tx)).await
+                } else {
+                    item(locks, id, READ, tx).await
+                }?;
+            }
+            Ok(())
+        };
+        import(locks, body).await
+    };
+    let empty = statements(pool, async |_| items(0..0, false).await).await?;
+    for is_hidden in [false, true] {
+        let first = |round| 1000 * (round + 3 * u64::from(is_hidden));
+        let new =
+            statements(pool, async |round| items(first(round)..first(round) + 300, is_hidden).await).await?;
+        let known = statements(pool, async |_| items(0..2, is_hidden).await).await?;
+        // Each body sends one statement itself.
+        assert!(new <= empty + 3 * 300 && known <= empty + 3 * 2, "{empty}, {new}, {known}");
+    }
+
+    let body = async |tx: &mut MySqlConnection| price(locks, tx).await;
+    let with_reader = statements(pool, async |_| locks.mutex("/outer").transaction(body).await).await?;
+    assert!(with_reader <= 20, "{with_reader}");
+    println!("an empty call sends {empty} statements, and one with a reader {with_reader}");
+    let rows = sqlx::raw_sql("SELECT 1 FROM zklock_fence WHERE path IN ('/prices', '/imports')");
+    assert!(rows.fetch_all(pool).await?.is_empty());
+    Ok(())
+}
+
+#[zk_lock(path = "/imports", locks = locks, permits = 4, transactional(unfenced, isolation = "repeatable read"))]
+async fn read_after(
+    locks: &Locks,
+    meanwhile: impl Future<Output = Called>,
+    #[tx] tx: &mut MySqlConnection,
+) -> Called {
+    run(READ, tx).await?;
+    meanwhile.await?;
+    item(locks, 1, READ, tx).await
+}
+
+/// While a service changes its level, its old instances depend on the fence rows that the new ones write.
+#[tokio::test]
+async fn g02_a_holder_at_read_committed_still_outdates_other_snapshots() -> Outcome {
+    let (locks, _pool) = &open(&mariadb_url().await?).await?;
+    for spelling in 0..3 {
+        let (has_snapshot, has_committed) = (tokio::sync::Notify::new(), tokio::sync::Notify::new());
+        let meanwhile = async {
+            has_snapshot.notify_one();
+            has_committed.notified().await;
+            Ok(())
+        };
+        let holder = async {
+            has_snapshot.notified().await;
+            let body = async |tx: &mut MySqlConnection| match spelling {
+                0 => item(locks, 1, READ, tx).await,
+                1 => hidden_item(locks, 1, run(READ, tx)).await,
+                _ => joined_item(locks, 1, tx).await,
+            };
+            import(locks, body).await.unwrap();
+            has_committed.notify_one();
+        };
+        let error = tokio::join!(read_after(locks, meanwhile), holder).0.unwrap_err().to_string();
+        assert!(
+            ["older than its lock", "after_connect", "`retry"].iter().all(|text| error.contains(text)),
+            "{error}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_read_behind_an_open_writer_fails_at_read_committed_too() -> Outcome {
+    let (locks, pool) = &open(&mariadb_url().await?).await?;
+    let mut writer = pool.begin().await?;
+    locks.mutex("/items/1").until_commit(&mut writer).await?;
+    for (first, second, commits) in [(READ, "DO 0", true), ("DO 0", READ, false)] {
+        let body = async |tx: &mut MySqlConnection| {
+            item(locks, 0, first, tx).await?;
+            item(locks, 1, second, tx).await
+        };
+        let result = soon("the import", import(locks, body)).await;
+        assert_eq!(result.is_ok(), commits, "{result:?}");
+        assert!(commits || format!("{result:?}").contains("has not ended its transaction"), "{result:?}");
+    }
+    Ok(())
+}
+
+/// A split of a page turns the import's row locks into gap locks, which block the second connection.
+#[tokio::test]
+async fn an_import_of_joined_calls_meets_its_own_gap_lock_at_most_once() -> Outcome {
+    let server = MariaDb::start().await?;
+    let pool = MySqlPool::connect(&server.create_database("import").await?).await?;
+    let (locks, paths) = (patient("memory:").pool(pool.clone()).await?, size(250, 2500));
+    let nothing = async |_: &mut MySqlConnection| Called::Ok(());
+    let (waits, connections) =
+        (status(&pool, "Innodb_row_lock_waits").await?, status(&pool, "Connections").await?);
+    let (mut tx, start) = (pool.acquire().await?, std::time::Instant::now());
+    let mut import = sqlx::Connection::begin(&mut *tx).await?;
+    for id in 0..paths {
+        locks.mutex(format!("/items/{id}")).transaction_on(&mut import, nothing).await?;
+    }
+    import.commit().await?;
+    let waits = status(&pool, "Innodb_row_lock_waits").await? - waits;
+    let connections = status(&pool, "Connections").await? - connections;
+    println!("{paths} paths took {:.1?}, {waits} waits and {connections} new connections", start.elapsed());
+    assert!(waits <= 1 && connections <= 10, "{waits} waits and {connections} new connections");
+
+    // The next transaction on that connection creates its row on the second connection again.
+    let mut next = sqlx::Connection::begin(&mut *tx).await?;
+    locks.mutex("/items/next").until_commit(&mut next).await?;
+    let committed = sqlx::raw_sql("SELECT 1 FROM zklock_fence WHERE path LIKE '/items/%'");
+    assert_eq!(committed.fetch_all(&pool).await?.len(), paths + 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_transaction_in_a_full_pool_does_not_stop_the_cleanup() -> Outcome {
+    let url = mariadb_url().await?;
+    let (small, pool) =
+        (MySqlPoolOptions::new().max_connections(1).connect(&url).await?, MySqlPool::connect(&url).await?);
+    let locks = patient(&url).pool(small.clone()).await?;
+    locks.mutex("/old").transaction(async |_: &mut MySqlConnection| Called::Ok(())).await?;
+    let age = "UPDATE zklock_fence SET updated_at = NOW() - INTERVAL 2 HOUR; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
+    sqlx::raw_sql(age).execute(&small).await?;
+    let mut tx = small.begin().await?;
+    for path in ["/orders/1", "/orders/2"] {
+        locks.mutex(path).until_commit(&mut tx).await?;
+    }
+    assert_eq!(soon("the cleanup", locks.clean_fence(&pool, Duration::from_hours(1))).await?, 1);
+    Ok(())
+}
