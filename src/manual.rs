@@ -38,6 +38,7 @@ pub mod concepts {
 pub mod guides {
     pages! {
         transactions: "guides/transactions.md",
+        nested_locks: "guides/nested-locks.md" ["mysql"],
         once: "guides/once.md",
         retries: "guides/retries.md",
         servers: "guides/servers.md",
