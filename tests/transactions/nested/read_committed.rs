@@ -11,3 +11,10 @@ pub(super) async fn connect(url: &str) -> sqlx::Result<MySqlPool> {
     });
     options.connect(url).await
 }
+
+#[test]
+fn the_guide_shows_this_pool() {
+    let function =
+        include_str!("read_committed.rs").split("\n\n").find_map(|item| item.strip_prefix("pub(super) "));
+    assert!(include_str!("../../../docs/guides/nested-locks.md").contains(function.unwrap()));
+}

@@ -22,7 +22,7 @@ use crate::{
     kind::Kind,
     options::LockOptions,
     path::LockPath,
-    transaction::{Origin, fence::BATCH, pool::tables::TABLE},
+    transaction::{AfterConflict, Origin, fence::BATCH, pool::tables::TABLE},
 };
 
 on_each_database!(
@@ -110,7 +110,8 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDat
     let paths = LockPath::new("/new").unwrap().into();
     let request = LockRequest { locks: locks.clone(), paths, options, written };
     let mut call = soon(acquire(request, Via::Queue)).await.unwrap();
-    let tx = begin(&mut call, FENCED, Origin::Pool(lab.pool.clone()), None).await.unwrap();
+    let tx =
+        begin(&mut call, FENCED, Origin::Pool(lab.pool.clone()), None, AfterConflict::Fail).await.unwrap();
     tx.commit().await.unwrap();
     // `/z` is the last key, so the sweep has finished once its row is gone.
     super::lab::until(|| async { !has_row(&lab, "/z").await }).await;
@@ -127,7 +128,12 @@ async fn a_joined_call_starts_a_sweep<DB: TestDatabase + LockDatabase>() {
     *locks.databases().pool_states().of(&lab.beside).next_fence_sweep.lock() = Some(Tick::now());
     let (mut call, mut outer) =
         (Call::new(lock(&locks, "/new").await, false), lab.beside.begin().await.unwrap());
-    begin::<DB>(&mut call, FENCED, Origin::Outer(&mut *outer), None).await.unwrap().commit().await.unwrap();
+    begin::<DB>(&mut call, FENCED, Origin::Outer(&mut *outer), None, AfterConflict::Fail)
+        .await
+        .unwrap()
+        .commit()
+        .await
+        .unwrap();
     outer.commit().await.unwrap();
     super::lab::until(|| async { !has_row(&lab, "/old").await }).await;
 }
