@@ -52,6 +52,7 @@
 //!   you begin and commit yourself, with sqlx or another library.
 //! - [`Lock::transaction`](manual::guides::transactions) runs a closure under a lock and inside a
 //!   transaction, without the attribute.
+//! - [`blocking`](manual::guides::blocking) locks a plain `fn`, without an async runtime.
 //! - [`Locks::lead`] elects one instance to run some work, and another instance if the first fails.
 //! - [`Locks::read`], [`Locks::write`] and [`Locks::semaphore`] are locks with several holders.
 //! - [`Guard`] represents a held lock, for code that does not use the attribute.
@@ -74,7 +75,7 @@
 //! | `sqlx-tls` | TLS for PostgreSQL and MySQL, with rustls | |
 //! | `redis` | locks in Redis and Valkey | |
 //! | `sea-orm` | SeaORM 2 in transactions, together with a database feature | `SeaOrmTx`, `sea_orm_pool`, `Error::from_db_err` |
-//! | `sqlx-0_8`, `diesel-async-0_9`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` | [`until_commit`](manual::guides::other_libraries) in the PostgreSQL transactions of that library | |
+//! | `sqlx-0_8`, `diesel-2`, `diesel-async-0_9`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` | [`until_commit`](manual::guides::other_libraries) in the PostgreSQL transactions of that library | |
 //! | `metrics` | recording to the `metrics` crate | `MetricsObserver` |
 //! | `axum` | axum's types in annotated handlers | `IdempotencyKey`, `IntoResponse` for [`Error`] |
 //!
@@ -107,7 +108,7 @@ pub use zklock_runtime::private as __private;
 pub use zklock_runtime::{
     Admin, CallInfo, Cause, Commits, Deletes, Ensemble, EntryKind, Error, Event, FencingToken, FromLockError,
     Guard, Health, HeldLock, HoldPhase, Lock, LockEntry, LockPage, LockPath, LockStatus, Locks, LocksBuilder,
-    LostReason, Observer, QueueEntry, Resume, ResumeToken, Snapshot, Term, TestClock, WaitingLock,
+    LostReason, Observer, QueueEntry, Resume, ResumeToken, Snapshot, Term, TestClock, WaitingLock, blocking,
     is_retryable,
 };
 /// **Feature `postgres`, `mysql` or `sqlite`:**

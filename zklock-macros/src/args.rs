@@ -11,6 +11,7 @@ use syn::{
 
 use crate::{
     at_least::AtLeast,
+    blocking::Blocking,
     errors::{Errors, suggestion},
     java,
     kind::KindArg,
@@ -21,7 +22,7 @@ use crate::{
     values::{Limit, equals, flag, function, limit, string, timeout, ungrouped, value},
 };
 
-const OPTIONS: [&str; 20] = [
+const OPTIONS: [&str; 21] = [
     "path",
     "fair",
     "read",
@@ -31,6 +32,7 @@ const OPTIONS: [&str; 20] = [
     "timeout",
     "wait",
     "at_least",
+    "blocking",
     "transactional",
     "retry",
     "retry_if",
@@ -55,7 +57,10 @@ pub(crate) struct Args {
     pub(crate) fair: Option<bool>,
     pub(crate) kind: Option<KindArg>,
     pub(crate) timeout: Limit,
+    /// Whether the user wrote a `timeout`, even one that failed to parse.
+    pub(crate) timeout_seen: bool,
     pub(crate) wait: Limit,
+    pub(crate) blocking: Option<Blocking>,
     pub(crate) at_least: Option<AtLeast>,
     pub(crate) transactional: Option<Transactional>,
     pub(crate) retry: RetryArgs,
@@ -108,7 +113,11 @@ impl Args {
                 self.path = Some(PathArg::parse(key, input)?);
             }
             "fair" => self.fair = Some(flag(key, input)?),
-            "timeout" => self.timeout = timeout(key, input)?,
+            "timeout" => {
+                self.timeout_seen = true;
+                self.timeout = timeout(key, input)?;
+            }
+            "blocking" => self.blocking.insert(Blocking::new(key)).parse(input)?,
             "wait" => self.wait = limit(key, input)?,
             "at_least" => self.at_least = Some(AtLeast::parse(key, input)?),
             "transactional" => self.transactional.insert(Transactional::new(key)).parse(input, errors)?,

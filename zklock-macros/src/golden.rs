@@ -51,6 +51,20 @@ fn transactional() {
 }
 
 #[test]
+fn blocking() {
+    golden(
+        "blocking",
+        &quote!(path = "/reports/{day}", timeout = "10m", blocking),
+        &quote! {
+            fn report(day: u32, #[guard] guard: &Guard) -> Result<Report, AppError> {
+                guard.check()?;
+                Ok(Report)
+            }
+        },
+    );
+}
+
+#[test]
 fn once() {
     golden(
         "once",

@@ -2,8 +2,8 @@
 //!
 //! The macro works in three steps:
 //!
-//! 1. **Parse.** `args` parses the options, with help from `path`, `values`, `duration`, `kind`, `once` and `retry`.
-//!    `function` parses the signature and leaves the body as tokens. `injected` removes the `#[tx]`
+//! 1. **Parse.** `args` parses the options, with help from `path`, `values`, `duration`, `kind`, `once`, `retry`
+//!    and `blocking`. `function` parses the signature and leaves the body as tokens. `injected` removes the `#[tx]`
 //!    and `#[guard]` parameters from the signature. `java` explains what replaces Java's options.
 //! 2. **Plan.** `plan` checks the options against each other and against the function. It uses
 //!    `template` for paths and keys, `boxed` for `#[async_trait]` methods, and `unmarked` for
@@ -16,6 +16,7 @@
 //! follow-up errors in the body or its callers.
 mod args;
 mod at_least;
+mod blocking;
 mod boxed;
 mod connections;
 mod duration;
@@ -79,6 +80,7 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// | `transactional` | Runs the body in a transaction, which the `#[tx]` parameter receives. |
 /// | `retry`, `retry_if` | Repeat a `transactional` call after a conflict, if that is safe. |
 /// | `once`, `same`, `keep`, `name` | Commit the body at most once per idempotency key. |
+/// | `blocking` | Locks a plain `fn`. zklock cannot stop its thread, so it needs an explicit `timeout`. |
 /// | `read`, `write`, `permits`, `fair`, `ttl` | Select the kind of lock. |
 /// | `locks`, `on_error`, `crate` | Select the `Locks`, convert errors, and name the zklock crate. |
 ///
@@ -124,7 +126,7 @@ fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
 /// `None` so that the parser's own message is used.
 fn not_a_function(item: &TokenStream) -> Option<syn::Error> {
     let is_function = item.clone().into_iter().any(|token| token.to_string() == "fn");
-    let message = "`#[zk_lock]` can only be applied to an `async fn`; in an `impl` or a `trait`, put it \
+    let message = "`#[zk_lock]` can only be applied to a function; in an `impl` or a `trait`, put it \
          on the method";
     (!is_function).then(|| syn::Error::new_spanned(item, message))
 }

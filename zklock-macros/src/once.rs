@@ -38,6 +38,11 @@ pub(crate) struct Once {
 }
 
 impl OnceArgs {
+    /// Returns the span of the word `once`, if the user wrote it.
+    pub(crate) fn span(&self) -> Option<Span> {
+        self.once.as_ref().map(|(span, _)| *span)
+    }
+
     pub(crate) fn option(&mut self, key: &Ident, input: ParseStream<'_>) -> syn::Result<()> {
         match key.to_string().as_str() {
             "once" if input.peek(Token![=]) => {

@@ -6,6 +6,7 @@ use syn::{Expr, ExprPath, FnArg, Pat, ReturnType, Signature, Type, parse_quote_s
 
 use crate::{
     args::{Args, Isolation, Transactional},
+    blocking::Blocking,
     boxed::Boxed,
     connections::mentions,
     errors::{Errors, Warning},
@@ -32,6 +33,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
     pub(crate) at_least: Option<Limit>,
+    pub(crate) blocking: Option<Blocking>,
     pub(crate) locks: Option<Expr>,
     pub(crate) on_error: Option<ExprPath>,
     pub(crate) guard: Option<&'a Param>,
@@ -112,7 +114,10 @@ impl Source {
 }
 
 pub(crate) enum Shape {
-    Async { output: Box<Type> },
+    /// An `async fn` or a `blocking` function, whose whole body is locked.
+    Plain {
+        output: Box<Type>,
+    },
     Boxed(Box<Boxed>),
 }
 
@@ -124,6 +129,9 @@ impl<'a> Plan<'a> {
         injected: &'a Injected,
         errors: &mut Errors,
     ) -> Option<Self> {
+        if args.blocking.is_some_and(|blocking| !blocking.check(&args, errors)) {
+            return None;
+        }
         let Args {
             path,
             path_seen,
@@ -131,7 +139,9 @@ impl<'a> Plan<'a> {
             kind,
             timeout,
             wait,
+            timeout_seen: _,
             at_least,
+            blocking,
             transactional,
             retry,
             mut until_commit,
@@ -160,7 +170,7 @@ impl<'a> Plan<'a> {
             let fenced = transactional.as_ref().filter(|transactional| !transactional.unfenced);
             kind.check(fair, fenced.map(|transactional| transactional.span), errors);
         }
-        let shape = shape(function, on_error.is_some(), errors);
+        let shape = shape(function, blocking, on_error.is_some(), errors);
         let transaction = plan_transaction(transactional, injected, &function.sig, errors);
         if let Some(until_commit) = &until_commit {
             until_commit.check(transaction.as_ref(), errors);
@@ -175,7 +185,7 @@ impl<'a> Plan<'a> {
         };
         // The bare `until_commit` does not protect a transaction that the application began.
         if matches!(until_commit, None | Some(UntilCommit::Enclosing)) {
-            warnings.extend(unmarked::warnings(&function.sig, is_joined));
+            warnings.extend(unmarked::warnings(&function.sig, blocking.is_some(), is_joined));
         }
         let plan = Self {
             krate,
@@ -185,6 +195,7 @@ impl<'a> Plan<'a> {
             timeout,
             wait,
             at_least,
+            blocking,
             locks,
             on_error,
             guard: injected.guard.as_ref(),
@@ -264,13 +275,20 @@ impl Path {
     }
 }
 
-fn shape(function: &Function, has_on_error: bool, errors: &mut Errors) -> Option<Shape> {
+fn shape(
+    function: &Function,
+    blocking: Option<Blocking>,
+    has_on_error: bool,
+    errors: &mut Errors,
+) -> Option<Shape> {
     let sig = &function.sig;
     if let Some(constness) = &sig.constness {
         errors.at(constness, "a `const fn` cannot wait for a lock; remove `const`");
         return None;
     }
-    if let Some(abi) = &sig.abi {
+    if let Some(abi) = &sig.abi
+        && blocking.is_none()
+    {
         errors.at(
             abi,
             "an `extern` function cannot wait for a lock; move the body into an `async fn` \
@@ -283,23 +301,28 @@ fn shape(function: &Function, has_on_error: bool, errors: &mut Errors) -> Option
             .at(&sig.ident, "this method has no body to lock; put `#[zk_lock]` on the method in the `impl`");
         return None;
     };
-    if sig.asyncness.is_none() {
+    if let Some(blocking) = blocking {
+        if sig.asyncness.is_some() || Boxed::recognize(&sig.output, &body.tokens).is_some() {
+            errors.on(blocking.span, "`blocking` is for a plain `fn`; remove either `blocking` or `async`");
+            return None;
+        }
+    } else if sig.asyncness.is_none() {
         let boxed = Boxed::recognize(&sig.output, &body.tokens).map(|boxed| Shape::Boxed(Box::new(boxed)));
         if boxed.is_none() {
             errors.at(
                 sig.fn_token,
-                "`#[zk_lock]` needs an `async fn`; add `async`, or move `#[zk_lock]` above \
-                 any attribute that removes `async`, such as `#[tokio::test]` or \
-                 `#[tokio::main]`",
+                "`#[zk_lock]` needs an `async fn`, or the option `blocking` for synchronous code. If an \
+                 attribute such as `#[tokio::test]` or `#[tokio::main]` has removed `async`, move `#[zk_lock]` \
+                 above that attribute",
             );
         }
         return boxed;
     }
     match &sig.output {
-        ReturnType::Type(_, output) => Some(Shape::Async { output: output.clone() }),
+        ReturnType::Type(_, output) => Some(Shape::Plain { output: output.clone() }),
         ReturnType::Default if has_on_error => {
             let output = parse_quote_spanned!(sig.ident.span()=> ());
-            Some(Shape::Async { output: Box::new(output) })
+            Some(Shape::Plain { output: Box::new(output) })
         }
         ReturnType::Default => {
             errors.at(
@@ -461,7 +484,7 @@ impl Shape {
     /// Returns the return type that the user wrote, and the span that errors about it point at.
     pub(crate) fn output(&self) -> (&Type, Span) {
         let output = match self {
-            Self::Async { output } => output,
+            Self::Plain { output } => output,
             Self::Boxed(boxed) => &boxed.output,
         };
         (output, output.span())

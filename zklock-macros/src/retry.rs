@@ -50,6 +50,11 @@ impl RetryArgs {
         Ok(())
     }
 
+    /// Returns the span of either option, if the user wrote one.
+    pub(crate) fn span(&self) -> Option<Span> {
+        self.span.or(self.predicate.as_ref().map(|(span, _)| *span))
+    }
+
     /// Reports the options with which zklock could not repeat a call safely. `transaction` is `None` for a
     /// transactional function if that has another error.
     pub(crate) fn plan(

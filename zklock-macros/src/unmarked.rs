@@ -25,6 +25,9 @@ const CONNECTIONS: [&str; 7] = [
     "SqliteTransaction",
 ];
 
+/// The further names that diesel and r2d2 use for connections, and the usual aliases.
+const BLOCKING_CONNECTIONS: [&str; 4] = ["MysqlConnection", "PooledConnection", "DbConn", "DbConnection"];
+
 /// The sqlx traits that accept either a connection or a pool.
 const EXECUTORS: [&str; 5] = ["Acquire", "Executor", "PgExecutor", "MySqlExecutor", "SqliteExecutor"];
 
@@ -80,10 +83,17 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
 /// If `#[zk_lock]` began that transaction, the runtime keeps the lock until the transaction ends.
 /// The runtime cannot track any other transaction, so the caller may commit it after the lock is
 /// released.
-pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> impl Iterator<Item = Warning> {
+pub(crate) fn warnings(
+    sig: &Signature,
+    is_blocking: bool,
+    is_joined: impl Fn(&str) -> bool,
+) -> impl Iterator<Item = Warning> {
     sig.inputs.iter().filter_map(move |input| {
         let FnArg::Typed(param) = input else { return None };
         let name = name(param).filter(|name| !is_joined(name))?;
+        if is_blocking {
+ return warning_for_blocking(&name, &param.ty, sig);
+}
         let option = format!("write `until_commit = {name}`");
         let advice = advice(&param.ty, &option, sig);
         let is_deniable = advice.is_some();
@@ -93,6 +103,32 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
              {advice}. If callers never pass such a transaction, add `#[allow(deprecated)]` to the function"
         );
         Some(Warning { name: EARLY_RELEASE, span, message, is_deniable })
+    })
+}
+
+/// Returns the warning for the parameter `name` of a `blocking` function, if `ty` looks like a connection.
+fn warning_for_blocking(name: &str, ty: &Type, sig: &Signature) -> Option<Warning> {
+    let Type::Reference(reference) = ungrouped(optional(ty).unwrap_or(ty)) else { return None };
+    let referent = &*reference.elem;
+    // The lifetime tells the transaction of a database library from an application's own `Transaction`.
+    let has = |word| mentions(referent.to_token_stream(), word);
+    let is_exclusive = is_mutable(reference)
+        && (is_connection(referent)
+            || BLOCKING_CONNECTIONS.iter().any(|name| is_named(referent, name))
+            || has_bound(referent, sig, &["Connection", "LoadConnection", "GenericClient"]));
+    let is_shared = (is_named(referent, "Transaction") && (has("'") || has("rusqlite")))
+        || (is_named(referent, "Connection") && has("rusqlite"));
+    let message = format!(
+        "if `{name}` is inside a transaction, that transaction commits after the lock is released, which loses \
+         updates. For diesel on PostgreSQL, enable zklock's feature `diesel-2` and write `until_commit = {name}`; \
+         otherwise lock the function that commits. If callers never pass an open transaction, write \
+         `until_commit = false`"
+    );
+    (is_exclusive || is_shared).then(|| Warning {
+        name: EARLY_RELEASE,
+        span: referent.span(),
+        message,
+        is_deniable: false,
     })
 }
 

@@ -54,6 +54,7 @@ mod transaction;
 pub use api::admin::Admin;
 #[cfg(feature = "sqlx")]
 pub use api::after_commit::after_commit;
+pub use api::blocking;
 pub use api::builder::LocksBuilder;
 #[cfg(feature = "axum")]
 pub use api::idempotency_key::IdempotencyKey;

@@ -30,10 +30,13 @@ impl Expansion<'_> {
         statements: &TokenStream,
     ) -> TokenStream {
         let rt = &self.rt;
-        let block = |first: TokenStream| quote!(async move { #return_type_hint #first #statements });
+        let block =
+            |first: TokenStream| self.deferred(&quote!(move), &quote!(#return_type_hint #first #statements));
         match &self.plan.until_commit {
-            // Without a database feature, no enclosing call has a transaction.
-            _ if !cfg!(feature = "transactional") => return block(TokenStream::new()),
+            // Without a database feature, no enclosing call has a transaction. A blocking function cannot use one.
+            _ if !cfg!(feature = "transactional") || self.plan.blocking.is_some() => {
+                return block(TokenStream::new());
+            }
             Some(UntilCommit::Enclosing) => return block(quote!(#rt::keep_until_commit();)),
             Some(UntilCommit::Never(_)) => return block(quote!(#rt::release_on_return();)),
             Some(UntilCommit::Given(_)) => return block(TokenStream::new()),

@@ -4,7 +4,8 @@
 //! lock and convert errors. `options` generates the path, the idempotency key and the time limits.
 //! `transaction` generates the steps from BEGIN to COMMIT, and `arguments` the handling of a
 //! transaction that the caller passes in. `retry` puts a loop around the call, and `copies` gives each
-//! of its attempts the arguments. The files in `golden/` show the output.
+//! of its attempts the arguments. `steps` has the differences of a `blocking` function.
+//! The files in `golden/` show the output.
 //!
 //! The generated code uses hygienic names, so it cannot collide with the user's code. Calls that
 //! can cause a type error get the span of the user's tokens, so the error points at its cause.
@@ -13,6 +14,7 @@ mod arguments;
 mod copies;
 mod options;
 mod retry;
+mod steps;
 mod transaction;
 mod until_commit;
 
@@ -38,9 +40,13 @@ use crate::{
 
 /// Generates the annotated function, with its body wrapped in the locking code.
 pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> TokenStream {
-    // Without a database feature, no parameter can be a connection.
-    let mut candidates =
-        if cfg!(feature = "transactional") { candidates(&function.sig, &body.tokens) } else { Vec::new() };
+    // Without a database feature, no parameter can be a connection. Nor can a blocking function use the
+    // async transaction of an enclosing call.
+    let mut candidates = if cfg!(feature = "transactional") && plan.blocking.is_none() {
+        candidates(&function.sig, &body.tokens)
+    } else {
+        Vec::new()
+    };
     // A call that joins a transaction keeps its lock for that transaction anyway, and borrows its
     // connection exclusively. Only another `&mut` parameter is likely to lead to a second one.
     if let Some(Transaction { source, .. }) = plan.transaction.as_ref().filter(|own| own.source.joins()) {
@@ -61,7 +67,7 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> Token
     let expansion =
         Expansion { plan, sig: &function.sig, name, candidates, rt: runtime(plan.krate.as_ref()) };
     let body = match &plan.shape {
-        Shape::Async { .. } => expansion.locked(body.brace, &body.tokens),
+        Shape::Plain { .. } => expansion.locked(body.brace, &body.tokens),
         Shape::Boxed(boxed) => {
             let Boxed { before, pin, inner, .. } = &**boxed;
             let (attrs, stmts) = (&inner.attrs, &inner.block.stmts);
@@ -132,21 +138,22 @@ impl Expansion<'_> {
             }
             (None, _) => {
                 let lend_guard = self.lend_guard();
-                let body = self.body(brace, &quote!(#bind_guard), body);
+                let run = self.run(&self.body(brace, &quote!(#bind_guard), body));
+                let released = self.wait(&quote!(#error));
                 self.check_snapshots(
                     &call,
                     quote! {
                         // The checks above may have replaced the call's grant.
                         #start_period
                         #lend_guard
-                        let #out = #rt::run(&#call, #body).await;
+                        let #out = #run;
                         // Only the error branch awaits. The body's result is never held across an
                         // await, so it does not have to be `Send`.
                         let #error = match #rt::leave(#call, #out) {
                             #ok(#out) => return #out,
                             #err(#error) => #error,
                         };
-                        #err(#error.await)
+                        #err(#released)
                     },
                 )
             }
@@ -206,9 +213,11 @@ impl Expansion<'_> {
         } else {
             (TokenStream::new(), enter)
         };
+        let (bind_blocking, enter) = self.wait_for_lock(&enter, locks);
         quote! {
             #bind_refusal
-            let #out = match #enter.await {
+            #bind_blocking
+            let #out = match #enter {
                 #ok(#mutable #call) => {
                     #held
                 }
@@ -241,7 +250,7 @@ impl Expansion<'_> {
         quote!(#rt::enter(#arguments))
     }
 
-    /// Wraps the user's body in an async block that first binds the injected parameters.
+    /// Wraps the user's body in an async block or a closure that first binds the injected parameters.
     ///
     /// The body gets a nested block of its own. Otherwise, an item declared in the body could
     /// shadow a type that the generated code copies from the signature.

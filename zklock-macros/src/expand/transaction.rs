@@ -180,7 +180,7 @@ impl Expansion<'_> {
             ["error", "once", "answers", "refusal", "own_locks"].map(local);
         let replay = if let Some(UntilCommit::Given(given)) = &plan.until_commit {
             let tx = self.borrow(given);
-            quote!(#rt::until_commit::without_lock(#locks, #tx, #once, &#answers, #error).await)
+            self.wait(&quote!(#rt::until_commit::without_lock(#locks, #tx, #once, &#answers, #error)))
         } else {
             let Transaction { connection, source, .. } = plan.transaction.as_ref()?;
             let locks = if source.joins() { quote!(#own_locks.as_ref()) } else { locks.clone() };

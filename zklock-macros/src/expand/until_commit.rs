@@ -44,9 +44,14 @@ impl Expansion<'_> {
         let body =
             if let Passing::ExclusiveSelf = given.passing { reborrow_self(body) } else { body.clone() };
         brace.surround(&mut block, |tokens| tokens.extend(body));
+        let claim = self.wait(&quote!(#rt::until_commit::claim(&mut #call, #tx, #once, &#answers)));
+        let run = self.run(&self.deferred(&capture, &quote!(#hint #binds #[allow(unused_braces)] #block)));
+        let finish =
+            self.wait(&quote!(#rt::until_commit::finish(#call, #tx, #key, &#answers, #out, #commits)));
+        let abandon = self.wait(&quote!(#rt::abandon(#call, #error)));
         quote! {
             let mut #call = #call;
-            let #key = match #rt::until_commit::claim(&mut #call, #tx, #once, &#answers).await {
+            let #key = match #claim {
                 #result::Ok(#flow::Break(#out)) => return #out,
                 #result::Ok(#flow::Continue(#key)) => #result::Ok(#key),
                 #result::Err(#error) => #result::Err(#error),
@@ -56,11 +61,11 @@ impl Expansion<'_> {
                     let #out = {
                         #lend_guard
                         #reborrow
-                        #rt::run(&#call, async #capture { #hint #binds #[allow(unused_braces)] #block }).await
+                        #run
                     };
-                    #rt::until_commit::finish(#call, #tx, #key, &#answers, #out, #commits).await
+                    #finish
                 }
-                #result::Err(#error) => #rt::abandon(#call, #error).await,
+                #result::Err(#error) => #abandon,
             }
         }
     }

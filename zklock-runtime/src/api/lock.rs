@@ -23,7 +23,7 @@ pub struct Lock {
     options: LockOptions,
     at_least: Option<Period>,
     wait_is_default: bool,
-    timeout_is_default: bool,
+    pub(super) timeout_is_default: bool,
 }
 
 impl Locks {

@@ -6,6 +6,7 @@
 //! - `builder` configures a `Locks` and connects it to the store that a URL names. All stores offer
 //!   the same interface (G15).
 //! - `lock` acquires mutexes, read-write locks and semaphores without the attribute.
+//! - `blocking` does the same for synchronous code.
 //! - `leader` builds leader election on a fair mutex without a timeout (G1, G9).
 //! - `transaction` runs a closure in a transaction under a lock (G2, G4).
 //! - `once` runs a transaction at most once per idempotency key (G14).
@@ -20,6 +21,7 @@
 pub(crate) mod admin;
 #[cfg(feature = "sqlx")]
 pub(crate) mod after_commit;
+pub mod blocking;
 pub(crate) mod builder;
 #[cfg(feature = "sqlx")]
 pub(crate) mod fences;

@@ -10,7 +10,8 @@
 //! choices of `route`, and wait for their fence rows in `admission`. `granted` has the state that the steps
 //! pass on. `joining` acquires the lock of a call that is given an open transaction, `closure` runs the
 //! steps around a closure, and `sea_orm` wraps the transaction for a body that uses SeaORM. `retry` decides
-//! whether a failed `transactional` call takes all these steps again.
+//! whether a failed `transactional` call takes all these steps again. `blocking` takes the steps for
+//! synchronous code.
 //!
 //! `chain` connects the steps. That module records which locks and transactions the running future is
 //! nested in, and imports none of the steps. `docs/internals/architecture.md` has the order of all parts.
@@ -18,6 +19,7 @@
 pub(crate) mod acquire;
 #[cfg(feature = "sqlx")]
 mod admission;
+pub(crate) mod blocking;
 pub(crate) mod chain;
 #[cfg(feature = "sqlx")]
 pub(crate) mod closure;

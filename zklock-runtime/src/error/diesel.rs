@@ -1,6 +1,6 @@
-//! Finds the SQLSTATE of an error of diesel-async.
+//! Finds the SQLSTATE of an error of diesel or diesel-async.
 
-use diesel::result::{DatabaseErrorKind, Error};
+use diesel::result::{DatabaseErrorInformation, DatabaseErrorKind, Error};
 
 use super::code::pg;
 
@@ -18,14 +18,23 @@ const MESSAGES: [(&str, &str); 7] = [
 /// Returns the server's error code, if it is known.
 pub(crate) fn sqlstate(error: &Error) -> Option<String> {
     let Error::DatabaseError(kind, reply) = error else { return None };
-    #[cfg(feature = "diesel-async-0_10")]
     if let Some(code) = reply.sqlstate() {
         return Some(code.to_string());
     }
     infer(*kind, reply.message()).map(str::to_owned)
 }
 
-/// Does the same for an error of diesel behind a wrapper that hides its type, such as thiserror's `transparent`.
+/// Supplies the method that diesel 2.3 lacks. From version 2.4 on, the trait object's own method takes precedence.
+#[allow(dead_code, reason = "only a build with diesel 2.3 uses this trait")]
+trait WithoutSqlstate {
+    fn sqlstate(&self) -> Option<&str> {
+        None
+    }
+}
+
+impl WithoutSqlstate for dyn DatabaseErrorInformation + Send + Sync {}
+
+/// Returns the code of an error of diesel behind a wrapper that hides its type, such as thiserror's `transparent`.
 ///
 /// diesel's error has no source, so only the wrapper's text can reveal it. The `Debug` output must contain
 /// diesel's variant around the whole message. A customer's text cannot imitate that from inside a message.
@@ -37,7 +46,7 @@ pub(super) fn hidden_sqlstate(wrapper: &dyn std::error::Error) -> Option<&'stati
     infer(kind, &message)
 }
 
-/// diesel-async 0.9 drops the code of an error, and keeps only its kind and its message.
+/// diesel 2.3 drops the code of an error, and keeps only its kind and its message.
 fn infer(kind: DatabaseErrorKind, message: &str) -> Option<&'static str> {
     match kind {
         DatabaseErrorKind::SerializationFailure => Some(pg::SERIALIZATION_FAILURE),

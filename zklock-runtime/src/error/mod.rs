@@ -12,7 +12,7 @@ mod classify;
 pub(crate) mod client_fault;
 #[cfg(feature = "sqlx")]
 pub(crate) mod code;
-#[cfg(feature = "diesel-async-0_9")]
+#[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
 pub(crate) mod diesel;
 mod http;
 mod marks;

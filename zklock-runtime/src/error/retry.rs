@@ -49,11 +49,11 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
     if let Some(reply) = error.downcast_ref::<tokio_postgres::error::DbError>() {
         return is_postgres_conflict(reply.code().code());
     }
-    #[cfg(feature = "diesel-async-0_9")]
+    #[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
     if let Some(code) = error.downcast_ref().and_then(super::diesel::sqlstate) {
         return is_postgres_conflict(&code);
     }
-    #[cfg(feature = "diesel-async-0_9")]
+    #[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
     if source.is_none() {
         return super::diesel::hidden_sqlstate(error).is_some_and(is_postgres_conflict);
     }

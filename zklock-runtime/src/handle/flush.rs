@@ -32,14 +32,29 @@ impl Locks {
     ///
     /// This method is cancel safe. The releases continue if the future is dropped.
     pub async fn flush(&self, limit: Duration) -> bool {
-        let is_flushed = self.wait_for_releases(limit).await;
+        let is_flushed = self.poll_while(limit, || self.has_pending_release()).await;
         self.0.minimum_periods.warn_if_pending();
         is_flushed
     }
 
-    async fn wait_for_releases(&self, limit: Duration) -> bool {
+    /// Waits up to `limit` until the store has removed the queue entries of a request that has just failed.
+    ///
+    /// The store counts only the pending removals of all calls together, and in a busy process that count may
+    /// never reach zero. The wait therefore also ends when the count rises. The call that has raised the count
+    /// waits in turn, if it is a blocking one.
+    pub(crate) async fn wait_for_withdrawal(&self, limit: Duration) {
+        let mut earlier = None;
+        let is_draining = || {
+            let pending = self.store().deletes().pending;
+            pending > 0 && earlier.replace(pending).is_none_or(|earlier| pending <= earlier)
+        };
+        self.poll_while(limit, is_draining).await;
+    }
+
+    /// Returns `false` if `is_pending` still returns `true` after `limit`.
+    async fn poll_while(&self, limit: Duration, mut is_pending: impl FnMut() -> bool) -> bool {
         let deadline = self.clock().now() + limit;
-        while self.has_pending_release() {
+        while is_pending() {
             if self.clock().now() >= deadline {
                 return false;
             }

@@ -354,9 +354,15 @@ impl Locks {
     /// limit keeps an unreachable store from delaying the caller's result. The release stays
     /// requested even if this wait times out.
     pub(crate) async fn wait_for_release(&self, hold: &Hold) {
+        self.wait_for_release_within(hold, self.grace().saturating_mul(2)).await;
+    }
+
+    /// Does the same for at most `limit`.
+    pub(crate) async fn wait_for_release_within(&self, hold: &Hold, limit: Duration) {
         tokio::select! {
+            biased;
             () = hold.released() => {}
-            () = self.0.background.sleep_until(self.clock().now() + self.grace().saturating_mul(2)) => {}
+            () = self.0.background.sleep_until(self.clock().now() + limit) => {}
         }
     }
 }

@@ -358,6 +358,17 @@ pub async fn ask_zookeeper(
     config.ask_servers(command).await
 }
 
+/// The steps of a `blocking` function.
+pub mod blocking {
+    pub use crate::{
+        api::blocking::wait,
+        call::{
+            blocking::{BlockingCall, run},
+            chain::Reentry,
+        },
+    };
+}
+
 /// The handling of typed input, which the `zklock` command shares with the library.
 pub mod typed {
     pub use crate::typed::*;

@@ -56,6 +56,9 @@ pub(crate) struct LockRequest {
 
 impl LockRequest {
     pub(crate) fn start(self, via: Via) -> Acquiring {
+        if let Err(error) = chain::check_reentry(&self.locks, &self.paths) {
+            return Acquiring::Ready(Err(error));
+        }
         start_all(self.locks, self.paths, self.options, self.written, via)
     }
 

@@ -11,6 +11,7 @@
 //! files each add one fact to a frame:
 //!
 //! - `holds` lists the locks of the enclosing calls.
+//! - `boundary` says whether synchronous code may re-enter those locks.
 //! - `open_transaction` has the transaction that a call has begun, and `borrowers` the nested calls that
 //!   use it without a savepoint.
 //! - `inner_commits` records that a nested call may have committed a transaction of its own.
@@ -19,6 +20,7 @@
 
 #[cfg(feature = "sqlx")]
 pub(crate) mod borrowers;
+mod boundary;
 mod holds;
 mod inner_commits;
 mod open_transaction;
@@ -36,9 +38,11 @@ use std::{
     },
 };
 
+pub use self::boundary::Reentry;
 #[cfg(feature = "sqlx")]
 pub(crate) use self::rollback::Rollback;
 pub(crate) use self::{
+    boundary::check_reentry,
     holds::Chain,
     inner_commits::note_inner_commits,
     open_transaction::OpenTransaction,
@@ -70,6 +74,8 @@ enum FrameKind {
     Scope(Locks),
     /// The body of a locked call.
     Body(Body),
+    /// The point at which the chain passes through synchronous code.
+    Boundary(Reentry),
     /// Stands for a future that was started inside one locked call or task and is now polled inside
     /// another. The value is the frame that the future had originally.
     Moved(Arc<Frame>),
@@ -162,7 +168,7 @@ impl Frame {
     fn default_locks(&self) -> Option<Locks> {
         self.chain().find_map(|frame| match frame.kind() {
             FrameKind::Scope(locks) => Some(locks.clone()),
-            FrameKind::Body(_) | FrameKind::Moved(_) => None,
+            FrameKind::Body(_) | FrameKind::Boundary(_) | FrameKind::Moved(_) => None,
         })
     }
 
@@ -177,7 +183,7 @@ impl Frame {
     fn as_body(&self) -> Option<&Body> {
         match self.kind() {
             FrameKind::Body(body) => Some(body),
-            FrameKind::Scope(_) | FrameKind::Moved(_) => None,
+            FrameKind::Scope(_) | FrameKind::Boundary(_) | FrameKind::Moved(_) => None,
         }
     }
 

@@ -60,6 +60,7 @@ pub(crate) fn lock(
                  transaction; use a mutex without a `ttl`, or a write lock"
             )));
         }
+        chain::check_reentry(&request.locks, &request.paths)?;
         let turn = match tx.shared_id() {
             Some(transaction) => Some(take_turn(&request, transaction).await?),
             None => None,

@@ -260,7 +260,11 @@ impl Reaper {
         }
         let transaction = hold.transaction();
         let has_body = hold.has_body();
-        let what = if has_body {
+        let what = if hold.is_blocking() {
+            "a blocking function is still running after its lock has ended. zklock cannot stop a thread and is \
+             releasing the lock, so the next holder may run beside this function; call `Guard::check` between \
+             its steps, and make sure that its `timeout` is long enough"
+        } else if has_body {
             "the locked function does not yield (the body blocks its thread, or its future is not polled). \
              zklock is aborting the transaction and releasing the lock, so the function's COMMIT will be \
              refused; check the function for blocking calls"

@@ -3,7 +3,7 @@
 //! `until_commit` sends its statements through [`SqlTransaction`]. Each submodule implements that
 //! trait for one library.
 
-#[cfg(feature = "diesel-async-0_9")]
+#[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
 mod with_diesel;
 #[cfg(feature = "sea-orm")]
 mod with_sea_orm;
@@ -29,7 +29,7 @@ use crate::{
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a transaction that `until_commit` can use",
     note = "sqlx 0.9 works on all databases. Other libraries work on PostgreSQL, with the feature `sqlx-0_8`, \
-            `diesel-async-0_9`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` or `sea-orm` of zklock",
+            `diesel-2`, `diesel-async-0_9`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` or `sea-orm` of zklock",
     note = "for a pooled connection or another wrapper, pass the connection inside it, as in `&mut **conn`, or \
             implement `zklock::SqlTransaction`"
 )]

@@ -1,0 +1,53 @@
+//! Generates the steps that differ between an async function, which awaits, and a `blocking` one.
+
+use proc_macro2::TokenStream;
+use quote::quote;
+
+use super::{Expansion, local};
+
+impl Expansion<'_> {
+    /// Generates the expression that yields the output of `future`.
+    pub(super) fn wait(&self, future: &TokenStream) -> TokenStream {
+        let rt = &self.rt;
+        if self.plan.blocking.is_some() {
+            quote!(#rt::blocking::wait(#future))
+        } else {
+            quote!(#future.await)
+        }
+    }
+
+    /// Does the same for `enter`, the future that acquires the lock. Also returns the statement that must come
+    /// first. `locks` is the optional `Locks`.
+    pub(super) fn wait_for_lock(
+        &self,
+        enter: &TokenStream,
+        locks: &TokenStream,
+    ) -> (TokenStream, TokenStream) {
+        let Some(option) = self.plan.blocking else { return (TokenStream::new(), self.wait(enter)) };
+        let (rt, blocking) = (&self.rt, local("blocking"));
+        let reentry = if option.is_reentrant { quote!(Allowed) } else { quote!(Refused) };
+        (
+            quote!(let mut #blocking = #rt::blocking::BlockingCall::new(#locks);),
+            quote!(#blocking.enter(#rt::blocking::Reentry::#reentry, #enter)),
+        )
+    }
+
+    /// Wraps `statements` in an async block or a closure. `capture` is `move` or empty.
+    pub(super) fn deferred(&self, capture: &TokenStream, statements: &TokenStream) -> TokenStream {
+        if self.plan.blocking.is_some() {
+            quote!(#capture || { #statements })
+        } else {
+            quote!(async #capture { #statements })
+        }
+    }
+
+    /// Generates the expression that runs a [`deferred`](Self::deferred) `body` under the lock.
+    pub(super) fn run(&self, body: &TokenStream) -> TokenStream {
+        let (rt, call) = (&self.rt, local("call"));
+        if self.plan.blocking.is_some() {
+            quote!(#rt::blocking::run(&#call, #body))
+        } else {
+            quote!(#rt::run(&#call, #body).await)
+        }
+    }
+}
