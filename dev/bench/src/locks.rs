@@ -9,7 +9,7 @@ use zklock_testkit::Redis;
 
 use crate::{
     curator::{self, Curator},
-    measure::{Contestant, Plan, Run, compare, repeat},
+    measure::{Contestant, Plan, Run, compare, repeat, repeat_on_threads},
     report::{Summary, number, print_header, print_row},
 };
 
@@ -18,11 +18,18 @@ struct Load {
     name: &'static str,
     tasks: u32,
     keys: u32,
+    /// Whether each task is a thread that calls `run_blocking`.
+    is_blocking: bool,
 }
 
-const ONE_TASK: Load = Load { name: "1 task", tasks: 1, keys: 1 };
-const OWN_KEYS: Load = Load { name: "64 tasks, 64 keys", tasks: 64, keys: 64 };
-const ONE_KEY: Load = Load { name: "64 tasks, one key", tasks: 64, keys: 1 };
+const ONE_TASK: Load = Load { name: "1 task", tasks: 1, keys: 1, is_blocking: false };
+const OWN_KEYS: Load = Load { name: "64 tasks, 64 keys", tasks: 64, keys: 64, is_blocking: false };
+const ONE_KEY: Load = Load { name: "64 tasks, one key", tasks: 64, keys: 1, is_blocking: false };
+const BLOCKING: [Load; 3] = [
+    Load { name: "blocking, 1 thread", is_blocking: true, ..ONE_TASK },
+    Load { name: "blocking, 64 threads, 64 keys", is_blocking: true, ..OWN_KEYS },
+    Load { name: "blocking, 64 threads, one key", is_blocking: true, ..ONE_KEY },
+];
 
 /// `rslock` has no queue, and gives up after a few attempts, so it is not measured on one key.
 pub(crate) async fn redis(plan: Plan, summary: &mut Summary) -> anyhow::Result<()> {
@@ -58,7 +65,8 @@ pub(crate) async fn zookeeper(plan: Plan, summary: &mut Summary) -> anyhow::Resu
     // Curator needs about a tenth of a second to queue 64 threads, which would distort a short run.
     let plan = Plan { time: plan.time * 3, ..plan };
     let curator = async |load| curator(load, plan.time).await;
-    measure("ZooKeeper, Curator", &locks, curator, &[ONE_TASK, OWN_KEYS, ONE_KEY], plan, summary).await
+    let loads = [[ONE_TASK, OWN_KEYS, ONE_KEY], BLOCKING].concat();
+    measure("ZooKeeper, Curator", &locks, curator, &loads, plan, summary).await
 }
 
 async fn measure(
@@ -84,11 +92,17 @@ async fn measure(
     Ok(())
 }
 
-/// Drops each guard without waiting for the release, as a `#[zk_lock]` function does.
+/// A task drops each guard without waiting for the release, as an async `#[zk_lock]` function does. A
+/// thread waits for the release, as Curator does.
 async fn zklock(locks: &Locks, load: Load, time: Duration) -> anyhow::Result<Run> {
     let locks = locks.clone();
+    let lock = move |task: u32| locks.mutex(format!("/zklock/{}", task % load.keys));
+    if load.is_blocking {
+        let cycle = move |task| Ok(lock(task).timeout(Duration::from_secs(5)).run_blocking(|_| ())?);
+        return repeat_on_threads(load.tasks, time, cycle).await;
+    }
     let cycle = move |task: u32, _| {
-        let lock = locks.mutex(format!("/zklock/{}", task % load.keys));
+        let lock = lock(task);
         async move { anyhow::Ok(lock.acquire().await?.check()?) }
     };
     repeat(load.tasks, time, cycle).await

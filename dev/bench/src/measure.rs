@@ -87,9 +87,36 @@ where
             anyhow::Ok(millis)
         });
     }
+    join(running, time).await
+}
+
+/// Does the same as [`repeat`] with a synchronous `call`, which receives the number of its thread.
+pub(crate) async fn repeat_on_threads(
+    threads: u32,
+    time: Duration,
+    call: impl Fn(u32) -> anyhow::Result<()> + Clone + Send + 'static,
+) -> anyhow::Result<Run> {
+    let (end, mut running) = (Instant::now() + time, JoinSet::new());
+    for thread in 0..threads {
+        let call = call.clone();
+        running.spawn_blocking(move || {
+            let mut millis = Vec::new();
+            while millis.is_empty() || Instant::now() < end {
+                let start = Instant::now();
+                call(thread)?;
+                millis.push(start.elapsed().as_secs_f64() * 1000.0);
+            }
+            Ok(millis)
+        });
+    }
+    join(running, time).await
+}
+
+async fn join(running: JoinSet<anyhow::Result<Vec<f64>>>, time: Duration) -> anyhow::Result<Run> {
+    let tasks = running.len();
     let millis = running.join_all().await.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat();
     // Exactly one call of each task has ended late.
-    Ok(Run { rate: (millis.len() as f64 - f64::from(tasks)) / time.as_secs_f64(), millis })
+    Ok(Run { rate: (millis.len() - tasks) as f64 / time.as_secs_f64(), millis })
 }
 
 impl Comparison {
