@@ -7,6 +7,7 @@
 mod arguments;
 mod at_least;
 mod attributes;
+mod blocking;
 mod endless_input;
 mod future_size;
 mod lists_and_keys;

@@ -1,0 +1,182 @@
+//! `until_commit` and `once` in the transactions of synchronous diesel.
+
+mod recipe;
+
+use std::sync::Barrier;
+
+use anyhow::Result;
+use diesel::{
+    connection::SimpleConnection,
+    prelude::*,
+    r2d2::{ConnectionManager, PooledConnection},
+};
+use zklock::{Error, Locks, blocking::wait, is_retryable, zk_lock};
+use zklock_fixtures::{Outcome, World, empty, with_long_limits};
+
+use self::recipe::{Db, accounts};
+use crate::on_threads;
+
+#[test]
+fn the_guide_shows_the_tested_payment() {
+    let (_, code) = include_str!("recipe.rs").split_once("\n\n").unwrap();
+    assert!(include_str!("../../../docs/guides/blocking.md").contains(code));
+}
+
+#[test]
+fn g14_eight_threads_pay_once_per_key() -> Outcome {
+    on_each_store(|bank| {
+        let balances = on_threads(8, |thread| {
+            let key = |call| format!("{} {call}", thread / 2);
+            (0..10).map(|call| bank.pay(thread % 2, 1, &key(call)).unwrap()).collect::<Vec<_>>()
+        });
+        assert!(balances.chunks(2).all(|repeats| repeats[0] == repeats[1]), "{balances:?}");
+        assert_eq!(kind(bank.pay(0, 2, "0 0")), "key reused");
+        assert_eq!(bank.pay(0, 61, "too much").unwrap_err().to_string(), "insufficient funds");
+        assert_eq!(bank.pay(0, 60, "too much")?, 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn g04_the_lock_lasts_until_the_transaction_ends() -> Outcome {
+    on_each_store(|bank| {
+        assert_eq!(kind(locked(&bank.locks[0], &mut bank.db.get()?, |_| Ok(()))), "config");
+        bank.db.get()?.transaction(|conn| {
+            locked(&bank.locks[0], conn, |conn| set_balance(conn, 1, 50))?;
+            // The transaction can lock its path again, but a running body needs `reentrant`.
+            assert_eq!(
+                kind(locked(&bank.locks[0], conn, |conn| locked(&bank.locks[0], conn, |_| Ok(())))),
+                "config"
+            );
+            locked(&bank.locks[0], conn, |conn| reentrant(&bank.locks[0], conn))?;
+            bank.db.get()?.transaction(|rival| {
+                let lock = bank.locks[1].mutex("/accounts/1").timeout(None);
+                assert_eq!(wait(lock.try_until_commit(&mut **rival))?, None);
+                set_balance(rival, 2, 0)
+            })
+        })?;
+        assert_eq!(bank.pay(1, 1, "next")?, 49);
+        Ok(())
+    })
+}
+
+#[test]
+fn g06_a_hung_transaction_cannot_commit() -> Outcome {
+    #[zk_lock(path = "/accounts/1", locks = bank.locks[0], until_commit = conn, timeout = "2s", blocking)]
+    fn empty_account(bank: &Bank, conn: &mut PgConnection, then: impl FnOnce()) -> Result<()> {
+        set_balance(conn, 1, 0)?;
+        then();
+        Ok(())
+    }
+
+    on_each_store(|bank| {
+        let hang_until_paid = |key| drop(on_threads(1, |_| bank.pay(1, 1, key).unwrap()));
+        hang_until_paid("first");
+        let in_the_body = bank.db.get()?.transaction(|conn| {
+            assert_eq!(kind(empty_account(bank, conn, || hang_until_paid("second"))), "overrun");
+            anyhow::Ok(())
+        });
+        let after_the_body = bank
+            .db
+            .get()?
+            .transaction(|conn| empty_account(bank, conn, || ()).map(|()| hang_until_paid("third")));
+        assert!(in_the_body.is_err() && after_the_body.is_err());
+        assert_eq!(bank.pay(0, 1, "fourth")?, 96);
+        Ok(())
+    })
+}
+
+#[test]
+fn g14_a_failed_statement_under_once_leaves_the_transaction_usable() -> Outcome {
+    #[zk_lock(path = "/a/{id}", locks = locks, until_commit = conn, timeout = "1m", once, blocking)]
+    fn run(locks: &Locks, conn: &mut PgConnection, id: u32, sql: &str) -> Result<()> {
+        Ok(conn.batch_execute(sql)?)
+    }
+
+    on_each_store(|bank| {
+        bank.db.get()?.transaction(|conn| {
+            assert!(run(&bank.locks[0], conn, 1, "UPDATE accounts SET balance = 0; SELECT 1 / 0").is_err());
+            run(&bank.locks[0], conn, 1, "UPDATE accounts SET balance = balance + 5")
+        })?;
+        assert_eq!(bank.pay(1, 1, "next")?, 104);
+        Ok(())
+    })
+}
+
+#[test]
+fn conflicts_are_retryable() -> Outcome {
+    on_each_store(|bank| {
+        bank.pay(1, 1, "first")?;
+        let outdated = bank.db.get()?.build_transaction().repeatable_read().run(|conn| {
+            conn.batch_execute("SELECT 1")?;
+            bank.pay(1, 1, "second")?;
+            reentrant(&bank.locks[0], conn)
+        });
+        assert!(is_retryable(&*outdated.unwrap_err()));
+
+        let both_have_written = Barrier::new(2);
+        let results = on_threads(2, |thread| {
+            let [first, second] = [[1, 2], [2, 1]][thread];
+            bank.db.get()?.transaction(|conn| {
+                set_balance(conn, first, 0)?;
+                both_have_written.wait();
+                set_balance(conn, second, 0)
+            })
+        });
+        assert!(is_retryable(&*results.into_iter().find_map(Result::err).unwrap()));
+
+        for (code, is_conflict) in [("40P01", true), ("55P03", true), ("23505", false)] {
+            let raise = format!("DO $$ BEGIN RAISE 'in another language' USING ERRCODE = '{code}'; END $$");
+            assert_eq!(is_retryable(&bank.db.get()?.batch_execute(&raise).unwrap_err()), is_conflict);
+        }
+        Ok(())
+    })
+}
+
+/// Two instances of a service, whose accounts 1 and 2 each have a balance of 100.
+struct Bank {
+    db: Db,
+    locks: [Locks; 2],
+}
+
+impl Bank {
+    fn pay(&self, instance: usize, amount: i64, key: &str) -> Result<i64> {
+        wait(self.locks[instance].scope(async { recipe::pay(&self.db, 1, amount, key) }))
+    }
+}
+
+/// Runs `case` with the locks in the bank's database, and then with the locks on ZooKeeper.
+fn on_each_store(case: fn(&Bank) -> Result<()>) -> Outcome {
+    let zookeeper = wait(World::zookeeper())?;
+    for store in [None, Some(zookeeper.url())] {
+        let (url, _) = wait(empty::postgres())?;
+        let db = Db::builder().max_size(8).min_idle(Some(0)).build(ConnectionManager::new(&url))?;
+        db.get()?.batch_execute(
+            "CREATE TABLE accounts AS SELECT generate_series(1, 2)::bigint AS id, 100::bigint AS balance",
+        )?;
+        let connect = || wait(with_long_limits(store.as_ref().unwrap_or(&url)).grace(zklock_fixtures::GRACE));
+        case(&Bank { db, locks: [connect()?, connect()?] })?;
+    }
+    Ok(())
+}
+
+type Pooled = PooledConnection<ConnectionManager<PgConnection>>;
+
+#[zk_lock(path = "/accounts/1", locks = locks, until_commit = conn, timeout = "1m", blocking)]
+fn locked(locks: &Locks, conn: &mut Pooled, body: impl FnOnce(&mut Pooled) -> Result<()>) -> Result<()> {
+    body(conn)
+}
+
+#[zk_lock(path = "/accounts/1", locks = locks, until_commit = conn, timeout = "1m", blocking(reentrant))]
+fn reentrant(locks: &Locks, conn: &mut PgConnection) -> Result<()> {
+    Ok(())
+}
+
+fn set_balance(conn: &mut PgConnection, id: i64, balance: i64) -> Result<()> {
+    diesel::update(accounts::table.find(id)).set(accounts::balance.eq(balance)).execute(conn)?;
+    Ok(())
+}
+
+fn kind<T>(result: Result<T>) -> &'static str {
+    result.map_or_else(|error| error.downcast::<Error>().unwrap().kind(), |_| "ok")
+}
