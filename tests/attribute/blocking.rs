@@ -47,7 +47,7 @@ fn methods_can_borrow_consume_and_recurse() {
     shelf.add("tea".to_owned()).unwrap().push('?');
     assert_eq!(shelf.parse(&7, 3).unwrap(), 7);
     assert!(shelf.parse(&"seven", 0).unwrap_err().is::<std::num::ParseIntError>());
-    assert_eq!(shelf.into_names().unwrap().collect::<Vec<_>>(), ["tea!?".into()]);
+    assert_eq!(shelf.into_names().unwrap().collect::<Vec<_>>(), [Rc::<str>::from("tea!?")]);
 }
 
 #[test]

@@ -286,7 +286,8 @@ mod tests {
 
     #[test]
     fn the_advice_names_the_feature_of_another_library() {
-        let message = |sig: Signature| warnings(&sig, |_| false).map(|each| each.message).collect::<String>();
+        let message =
+            |sig: Signature| warnings(&sig, false, |_| false).map(|each| each.message).collect::<String>();
         assert!(message(parse_quote!(fn f(conn: &mut AsyncPgConnection))).contains("diesel-async-0_10"));
         assert!(message(parse_quote!(fn f<C: AsyncConnection>(conn: &mut C))).contains("diesel-async-0_10"));
         assert!(message(parse_quote!(fn f(conn: &mut AsyncMysqlConnection))).contains("only on PostgreSQL"));
@@ -297,14 +298,14 @@ mod tests {
 
     #[test]
     fn a_new_warning_does_not_break_a_program_that_denies_warnings() {
-        let is_deniable = |sig: Signature| warnings(&sig, |_| false).any(|each| each.is_deniable);
+        let is_deniable = |sig: Signature| warnings(&sig, false, |_| false).any(|each| each.is_deniable);
         assert!(!is_deniable(parse_quote!(fn f(conn: &mut AsyncPgConnection, tx: &Transaction<'_>))));
         assert!(is_deniable(parse_quote!(fn f(conn: &mut PgConnection))));
     }
 
     #[test]
     fn a_sea_orm_connection_is_reported_if_it_can_be_a_transaction_of_sea_orm() {
-        let count = |sig: Signature| warnings(&sig, |_| false).count();
+        let count = |sig: Signature| warnings(&sig, false, |_| false).count();
         assert_eq!(count(parse_quote!(fn f(db: &impl ConnectionTrait))), 1);
         assert_eq!(count(parse_quote!(fn f(db: &(impl TransactionTrait + Send)))), 1);
         assert_eq!(count(parse_quote!(fn f<C>(db: &C) where C: sea_orm::ConnectionTrait)), 1);
@@ -320,5 +321,27 @@ mod tests {
         assert_eq!(count(parse_quote!(fn f(db: Option<&DatabaseConnection>))), 0);
         assert_eq!(count(parse_quote!(fn f(db: &mut SeaOrmTx<'_, Postgres>))), 0);
         assert_eq!(count(parse_quote!(fn f(db: &DatabaseConnection))), 0);
+    }
+
+    #[test]
+    fn a_blocking_function_is_warned_about_synchronous_connections() {
+        let warns = |ty: &str| {
+            let sig = syn::parse_str(&format!("fn pay(conn: {ty})")).unwrap();
+            warnings(&sig, true, |_| false).count() == 1
+        };
+        for ty in [
+            "&mut diesel::PgConnection",
+            "&mut MysqlConnection",
+            "&mut PooledConnection<M>",
+            "Option<&mut DbConn>",
+            "&mut impl LoadConnection",
+            "&Transaction<'_>",
+            "&rusqlite::Connection",
+        ] {
+            assert!(warns(ty), "{ty}");
+        }
+        for ty in ["&Pool<ConnectionManager<PgConnection>>", "&Transaction", "&mut redis::Connection"] {
+            assert!(!warns(ty), "{ty}");
+        }
     }
 }
