@@ -8,7 +8,7 @@ use zklock::{
     zk_lock,
 };
 use zklock_fixtures::{Outcome, patient, size, soon, until};
-use zklock_testkit::MariaDb;
+use zklock_testkit::{MariaDb, Proxy};
 
 use super::{Called, mariadb_url, read_committed};
 
@@ -50,6 +50,11 @@ async fn joined_item(
 #[zk_lock(path = "/prices", locks = locks, read)]
 async fn price(locks: &Locks, tx: &mut MySqlConnection) -> Called {
     run(READ, tx).await
+}
+
+#[zk_lock(path = "/prices/{id}", locks = locks, read)]
+async fn idle_reader(locks: &Locks, id: u64, tx: &mut MySqlConnection) -> Called {
+    Ok(())
 }
 
 async fn open(url: &str) -> Outcome<(Locks, MySqlPool)> {
@@ -98,9 +103,17 @@ async fn inner_locks_add_few_statements_at_read_committed() -> Outcome {
         let first = |round| 1000 * (round + 3 * u64::from(is_hidden));
         let new =
             statements(pool, async |round| items(first(round)..first(round) + 300, is_hidden).await).await?;
-        let known = statements(pool, async |_| items(0..2, is_hidden).await).await?;
-        // Each body sends one statement itself.
-        assert!(new <= empty + 3 * 300 && known <= empty + 3 * 2, "{empty}, {new}, {known}");
+        let one = statements(pool, async |_| items(0..1, is_hidden).await).await?;
+        let many = statements(pool, async |_| items(0..51, is_hidden).await).await?;
+        println!(
+            "one lock adds {} statements, 51 add {}, and 300 new ones {}",
+            one - empty - 1,
+            many - empty - 51,
+            new - empty - 300
+        );
+        // Each body sends one statement itself. The first lock also starts and ends the profile, and new rows
+        // are created in batches.
+        assert!(one <= empty + 7 && many <= one + 3 * 50 && new <= empty + 3 * 300 + 60);
     }
 
     let body = async |tx: &mut MySqlConnection| price(locks, tx).await;
@@ -158,15 +171,59 @@ async fn g02_a_read_behind_an_open_writer_fails_at_read_committed_too() -> Outco
     let (locks, pool) = &open(&mariadb_url().await?).await?;
     let mut writer = pool.begin().await?;
     locks.mutex("/items/1").until_commit(&mut writer).await?;
-    for (first, second, commits) in [(READ, "DO 0", true), ("DO 0", READ, false)] {
+    let (locking, last_id) = ("SELECT * FROM settings FOR UPDATE", "SELECT LAST_INSERT_ID()");
+    for (first, second, commits) in
+        [(READ, "DO 0", true), (READ, locking, true), (READ, last_id, true), ("DO 0", READ, false)]
+    {
         let body = async |tx: &mut MySqlConnection| {
             item(locks, 0, first, tx).await?;
-            item(locks, 1, second, tx).await
+            item(locks, 1, second, tx).await?;
+            // zklock's own SELECTs for these locks are not reads of the body.
+            for id in 0..40 {
+                idle_reader(locks, id, tx).await?;
+            }
+            Ok(())
         };
         let result = soon("the import", import(locks, body)).await;
         assert_eq!(result.is_ok(), commits, "{result:?}");
         assert!(commits || format!("{result:?}").contains("has not ended its transaction"), "{result:?}");
     }
+    Ok(())
+}
+
+/// The server applies such a change only to later transactions.
+#[tokio::test]
+async fn g02_a_body_that_changes_the_level_of_its_session_is_still_checked() -> Outcome {
+    let pool = MySqlPool::connect(&mariadb_url().await?).await?;
+    sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
+    let locks = &patient("memory:").pool(pool).await?;
+    let body = async |tx: &mut MySqlConnection| {
+        run("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED", tx).await?;
+        run(READ, tx).await?;
+        let other = locks.mutex("/items/1").transaction(async |_: &mut MySqlConnection| Called::Ok(()));
+        tokio::spawn(other).await.unwrap()?;
+        joined_item(locks, 1, tx).await
+    };
+    let error = import(locks, body).await.unwrap_err();
+    assert!(error.to_string().contains("older than its lock"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn read_committed_stops_asking_for_a_second_connection_that_hangs() -> Outcome {
+    let url = mariadb_url().await?;
+    let proxy = Proxy::start(&url).await?;
+    let pool = MySqlPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
+    let locks = patient("memory:").pool(pool.clone()).await?;
+    locks.mutex("/first").transaction(async |_: &mut MySqlConnection| Called::Ok(())).await?;
+    sqlx::raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&pool).await?;
+    let (searches, _hung) = (proxy.count("READ UNCOMMITTED"), proxy.hold_request("READ UNCOMMITTED", 1));
+    for id in 0..5 {
+        let mut tx = pool.begin().await?;
+        locks.mutex(format!("/items/{id}")).until_commit(&mut tx).await?;
+        tx.commit().await?;
+    }
+    assert!(searches.seen() <= 1, "{}", searches.seen());
     Ok(())
 }
 

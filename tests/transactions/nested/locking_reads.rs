@@ -11,7 +11,7 @@ use zklock_testkit::Proxy;
 use super::{Called, mariadb_url};
 
 /// Each read, and whether it may commit under an outdated snapshot. `DB` stands for the database's name.
-const READS: [(&str, bool); 8] = [
+const READS: [(&str, bool); 11] = [
     ("SELECT cents FROM balances WHERE account = 1 FOR UPDATE", false),
     ("SELECT b.cents FROM ledger l JOIN `DB` . `balances` b USING (account) LOCK IN SHARE MODE", false),
     ("select 1 from ledger,(übersicht) for update", false),
@@ -20,6 +20,9 @@ const READS: [(&str, bool); 8] = [
     ("SELECT SUM(cents) FROM ledger WHERE account IN (1, 2) FOR UPDATE", true),
     // `user` is a view in another database, and the columns only have the names of a view and a function.
     ("SELECT total, balances FROM user WHERE balances = 1 ORDER BY total, balances FOR UPDATE", true),
+    ("SELECT EXTRACT(YEAR FROM NOW()), balances FROM user ORDER BY total, balances FOR UPDATE", true),
+    ("SELECT 1 FROM user a JOIN user b USING (balances) JOIN ledger ON (balances = 1) FOR UPDATE", true),
+    ("SELECT 1 FROM ledger USE INDEX FOR ORDER BY (), (user, balances) FOR UPDATE", false),
     ("SELECT 'FROM balances, total()' FROM DB.ledger FOR UPDATE", true),
 ];
 

@@ -8,7 +8,7 @@ use zklock::{
     zk_lock,
 };
 use zklock_fixtures::{Outcome, alone, empty, log, patient, queued, soon};
-use zklock_testkit::{Postgres, Proxy, Redis};
+use zklock_testkit::{PgBouncer, Postgres, Proxy, Redis};
 
 use super::{Called, mariadb_url, postgres_url};
 
@@ -74,6 +74,23 @@ async fn inner_readers_do_not_fail_each_other_on_postgres() -> Outcome {
             };
             soon(level, try_join_all((0..4).map(|id| cart(id).transaction(body)))).await?;
         }
+    }
+    Ok(())
+}
+
+/// The pooler has one server connection, so a second connection would wait for the reader's own transaction.
+#[tokio::test]
+async fn inner_readers_do_not_keep_waiting_for_a_full_pooler() -> Outcome {
+    let (url, pooler) = (postgres_url().await?, PgBouncer::start(Postgres::shared().await?, 1).await?);
+    let options = url.parse::<PgConnectOptions>()?.port(pooler.port()).statement_cache_capacity(0);
+    let locks = &patient("memory:").pool(PgPool::connect_with(options).await?).await?;
+    Ok(soon("the cart", many_prices(locks)).await?)
+}
+
+#[zk_lock(path = "/carts", locks = locks, transactional(isolation = "serializable"))]
+async fn many_prices(locks: &Locks, #[tx] tx: &mut PgConnection) -> Called {
+    for id in 0..40 {
+        price(locks, id, tx).await?;
     }
     Ok(())
 }

@@ -153,11 +153,11 @@ impl PoolState {
         Ok(())
     }
 
-    fn knows_floor(&self, row: &Row) -> bool {
+    pub(super) fn knows_floor(&self, row: &Row) -> bool {
         self.common.rows.lock().contains(self.row_hash(&row.floor))
     }
 
-    fn remember_floor(&self, row: &Row) {
+    pub(super) fn remember_floor(&self, row: &Row) {
         self.common.rows.lock().insert(self.row_hash(&row.floor));
     }
 

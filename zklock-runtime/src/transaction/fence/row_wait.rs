@@ -15,7 +15,7 @@ use crate::{
     hold::Hold,
     transaction::{
         driver::{Driver, SqlFuture},
-        pool::NEGLIGIBLE_WAIT,
+        pool::{NEGLIGIBLE_WAIT, state::PoolState},
     },
 };
 
@@ -119,6 +119,7 @@ pub trait RowLocks: Driver {
     fn are_free_beside(
         _connection: &mut Self::Connection,
         _pool: &Pool<Self>,
+        _state: &PoolState,
         _rows: &[Row],
         _remaining: Option<Duration>,
     ) -> impl SqlFuture<bool> {
@@ -152,6 +153,7 @@ pub trait RowLocks: Driver {
     fn create_ahead(
         _connection: &mut Self::Connection,
         _pool: &Pool<Self>,
+        _state: &PoolState,
         _rows: Vec<Row>,
         _remaining: Option<Duration>,
     ) -> impl SqlFuture<Creation> {

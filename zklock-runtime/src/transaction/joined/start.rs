@@ -403,12 +403,11 @@ pub(crate) async fn create_ahead<DB: Database>(
     remaining: Option<Duration>,
 ) -> sqlx::Result<bool> {
     rows.retain(|row| !state.knows_row(row));
-    if rows.is_empty() {
-        return Ok(true);
-    }
-    let creation = DB::create_ahead(connection, pool, rows.clone(), remaining).await?;
+    let Some(first) = rows.first() else { return Ok(true) };
+    let creation = DB::create_ahead(connection, pool, state, rows.clone(), remaining).await?;
     // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
     if creation != Creation::Failed {
+        state.remember_floor(first);
         for row in &rows {
             state.remember_row(row);
         }

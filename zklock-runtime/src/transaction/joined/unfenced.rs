@@ -54,7 +54,14 @@ impl UnfencedRows {
         limit: Duration,
     ) -> sqlx::Result<bool> {
         if let Some(pool) = joined.pool.as_ref().filter(|_| self.existing.is_none() && self.checks_beside)
-            && DB::are_free_beside(&mut joined.connection, pool, &self.rows, joined.hold.remaining()).await?
+            && DB::are_free_beside(
+                &mut joined.connection,
+                pool,
+                &joined.state,
+                &self.rows,
+                joined.hold.remaining(),
+            )
+            .await?
         {
             self.existing = Some(self.rows.clone());
             return Ok(true);

@@ -5,6 +5,8 @@
 //! transaction. `second_connection` and `maintenance` borrow connections for zklock's other statements.
 
 mod acquire;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod availability;
 pub(crate) mod caveats;
 pub(super) mod create_table;
 pub(super) mod databases;

@@ -50,6 +50,8 @@ pub struct PoolState {
     pub(crate) next_fence_sweep: Mutex<Option<Tick>>,
     pub(crate) last_once_sweep: Mutex<Option<Tick>>,
     pub(crate) shortage: Shortage,
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) second_connections: super::availability::Availability,
     pub(crate) writers: WriterQueue,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) idle_limit: super::idle_limit::KnownLimit,

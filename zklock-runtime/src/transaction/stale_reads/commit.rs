@@ -50,9 +50,10 @@ impl<DB: Database> Detector<'_, DB> {
     ) -> Result<(), Error> {
         let Some((first, _)) = holds.first() else { return Ok(()) };
         let is_recorded = async {
-            let (connection, locks) = (tx.connection()?, Vec::from_iter(holds.iter().map(|(hold, _)| hold)));
+            let connection = tx.connection()?;
+            let locks: Vec<_> = holds.iter().map(|(hold, _)| hold).collect();
             outlined(self.create_rows(connection, &locks)).await?;
-            let unfenced = Vec::from_iter(locks.into_iter().filter(|hold| !self.is_fenced(hold)));
+            let unfenced: Vec<_> = locks.into_iter().filter(|hold| !self.is_fenced(hold)).collect();
             outlined(self.record_all(connection, &unfenced)).await
         };
         if is_recorded.await.map_err(|error| after_the_body(first, error))? {
@@ -84,10 +85,10 @@ impl<DB: Database> Detector<'_, DB> {
     /// `owner`, must not commit.
     async fn check_deferred(&self, connection: &mut DB::Connection, owner: &Arc<Hold>) -> Result<(), Error> {
         // A joined call that has failed has also released its lock.
-        let held = |hold: &Weak<Hold>| hold.upgrade().filter(|hold| hold.check().is_ok());
-        let holds = Vec::from_iter(self.outer.inner_locks.deferred.lock().locks.iter().map(held));
+        let if_held = |hold: &Weak<Hold>| hold.upgrade().filter(|hold| hold.check().is_ok());
+        let holds: Vec<_> = self.outer.inner_locks.deferred.lock().locks.iter().map(if_held).collect();
         let is_recorded = async {
-            let locks = Vec::from_iter(holds.iter().flatten());
+            let locks: Vec<_> = holds.iter().flatten().collect();
             if outlined(self.record_all(connection, &locks)).await? {
                 return Ok(true);
             }

@@ -99,11 +99,17 @@ impl<DB: Database> Detector<'_, DB> {
 
     /// Leaves the fence rows of `hold` to [`Self::before_commit`].
     pub(crate) async fn defer(&self, connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<(), Error> {
-        // Without a snapshot, a reader has nothing left to check, and no later holder needs to learn of it.
-        if self.outer.may_read_stale_data()
-            && (hold.kind().admits_one_holder() || !self.is_read_committed(connection, hold).await?)
-        {
+        if !self.outer.may_read_stale_data() {
+            return Ok(());
+        }
+        // Without a snapshot, a reader has nothing left to check, and no later holder needs to learn of it. Its
+        // statements still use up the server's history for the earlier locks.
+        let is_deferred =
+            hold.kind().admits_one_holder() || !self.is_read_committed(connection, hold).await?;
+        if is_deferred || self.outer.inner_locks.has_pending_checks() {
             self.note_reads(connection, hold).await?;
+        }
+        if is_deferred {
             self.outer.inner_locks.deferred.lock().locks.push(Arc::downgrade(hold));
         }
         Ok(())

@@ -27,8 +27,8 @@ pub(super) async fn last(connection: &mut MySqlConnection) -> sqlx::Result<Optio
     // MariaDB can list the error twice, or add error 1028 for a sort that it has aborted. Any other condition
     // could be the warning that writes to a non-transactional table have survived.
     //
-    // Error 1028 is accepted only in a call with `retry`, which sets `@zklock_autocommit`. In a transaction of
-    // the application, the replacement after a confirmed conflict would let a failing COMMIT succeed.
+    // Error 1028 is accepted only in a call with `retry`, which sets `@zklock_autocommit`. Other calls keep
+    // the errors that release 0.1.6 gave them.
     let saved = "IF(@zklock_conditions IN (1, 2) AND (@zklock_last = @zklock_first \
                  OR @zklock_last = 1028 AND @zklock_autocommit IS NOT NULL), @zklock_first, NULL)";
     let saved = select(connection, "", saved).await?;

@@ -90,9 +90,11 @@ fn tokens(text: &str, has_escapes: bool) -> Option<Vec<Token>> {
     Some(tokens)
 }
 
-/// Returns the names that stand where a table or a function can. A surplus name costs only its lookup.
+/// Returns the names that stand where a table or a function can.
 fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
     let (mut names, mut is_in_from, mut expects_table) = (Vec::new(), false, false);
+    // Each open parenthesis has an entry, which says whether it encloses a list of tables.
+    let (mut parentheses, mut previous) = (Vec::new(), None::<&Token>);
     while let [first, rest @ ..] = tokens {
         // MySQL accepts `TABLE t` as a subquery.
         if first.is("TABLE") {
@@ -109,10 +111,26 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
         if let Some(name) = name.filter(|_| expects_table || is_function) {
             names.push(Dependency { schema: schema.cloned(), name: name.clone(), is_function });
         }
-        is_in_from = first.is("FROM") || is_in_from && !first.is("WHERE");
-        let precedes_table = matches!(first, Token::Mark(',' | '('))
-            || ["FROM", "JOIN", "STRAIGHT_JOIN", "OJ"].iter().any(|keyword| first.is(keyword));
-        (expects_table, tokens) = (is_in_from && precedes_table, rest);
+        let is_any = |keywords: &[&str]| keywords.iter().any(|keyword| first.is(keyword));
+        // A keyword starts no clause in `EXTRACT(YEAR FROM t)`, `db.t.order` or `USE INDEX FOR ORDER BY`.
+        let starts_from = parentheses.is_empty() && first.is("FROM");
+        let ends_from = parentheses.is_empty()
+            && is_any(&["WHERE", "GROUP", "HAVING", "ORDER"])
+            && !previous.is_some_and(|previous| previous.is("FOR") || *previous == Token::Mark('.'));
+        is_in_from = starts_from || is_in_from && !ends_from;
+        expects_table = match first {
+            Token::Mark('(') => {
+                parentheses.push(expects_table);
+                expects_table
+            }
+            Token::Mark(')') => {
+                parentheses.pop();
+                false
+            }
+            Token::Mark(',') => parentheses.last().copied().unwrap_or(is_in_from),
+            _ => starts_from || is_in_from && is_any(&["JOIN", "STRAIGHT_JOIN", "OJ"]),
+        };
+        (previous, tokens) = (Some(first), rest);
     }
     Some(names)
 }

@@ -24,16 +24,16 @@ use super::{
     settings::locks_gaps,
     snapshot::{MARKER, transaction_id},
 };
-use crate::{
-    error::code::my,
-    transaction::{
-        fence::{
-            CLOSED, FenceTable, Row,
-            list::ROWS_PER_MESSAGE,
-            row_wait::{BRIEF_WAIT, Creation},
-            unused,
-        },
-        pool::second_connection::{self, IfPoolIsFull},
+use crate::transaction::{
+    fence::{
+        CLOSED, FenceTable, Row,
+        list::ROWS_PER_MESSAGE,
+        row_wait::{BRIEF_WAIT, Creation},
+        unused,
+    },
+    pool::{
+        second_connection::{self, IfPoolIsFull},
+        state::PoolState,
     },
 };
 
@@ -42,22 +42,31 @@ use crate::{
 pub(super) async fn create_ahead(
     connection: &mut MySqlConnection,
     pool: &MySqlPool,
+    state: &PoolState,
     rows: Vec<Row>,
     remaining: Option<Duration>,
 ) -> sqlx::Result<Creation> {
-    let Settings { location, locks_gaps, failed_in } = read_settings(connection).await?;
+    let Settings { location, locks_gaps, failed_in, .. } = read_settings(connection).await?;
     if let Some(failed_in) = failed_in {
         if failed_in == transaction_id(connection).await?.as_bytes() {
             return Ok(Creation::Failed);
         }
         raw_sql("SET @zklock_failed_in = NULL").execute(&mut *connection).await?;
     }
+    // A transaction that locks no gaps can insert its rows without blocking another path, although it then
+    // delays the sweep. It must not insert the floor row, for which every other new path would wait.
+    let is_needed = locks_gaps || !rows.iter().all(|row| state.knows_floor(row));
     let job = Arc::new((location, rows));
-    let created = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
-        let job = job.clone();
-        Box::pin(async move { commit_missing(second, &job.0, &job.1, locks_gaps).await })
-    });
-    let created = created.await;
+    let create = |if_full| {
+        second_connection::run(pool, if_full, remaining, |second| {
+            let job = job.clone();
+            Box::pin(async move { commit_missing(second, &job.0, &job.1, locks_gaps).await })
+        })
+    };
+    let mut created = create(if is_needed { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp }).await;
+    if created.is_none() && !is_needed {
+        created = state.second_connections.try_briefly(remaining, create(IfPoolIsFull::Connect)).await;
+    }
     if created.is_none() && locks_gaps {
         let text = format!("SET @zklock_failed_in = {}", Hex(transaction_id(connection).await?.as_bytes()));
         raw_sql(AssertSqlSafe(text)).execute(connection).await?;
@@ -107,29 +116,24 @@ pub(super) struct Settings {
     pub(super) location: Vec<u8>,
     /// Whether the open transaction's level is above READ COMMITTED.
     pub(super) locks_gaps: bool,
+    /// Whether `sql_select_limit` would cut off the result of `SHOW PROFILES`.
+    pub(super) hides_profiles: bool,
     /// The last transaction whose second connection has failed to create a row.
     failed_in: Option<Vec<u8>>,
 }
 
 pub(super) async fn read_settings(connection: &mut MySqlConnection) -> sqlx::Result<Settings> {
-    let read = |variable| {
-        raw_sql(AssertSqlSafe(format!(
-            "SELECT /* zklock */ {LOCATION}, {}, @zklock_failed_in LIMIT 1",
-            locks_gaps(variable)
-        )))
-    };
-    // MariaDB 11.1 has deprecated the first name, and older versions lack the second.
-    let settings = match read("tx_isolation").fetch_all(&mut *connection).await {
-        Err(error) if my::number(&error) == Some(my::UNKNOWN_VARIABLE) => {
-            read("transaction_isolation").fetch_all(connection).await?
-        }
-        settings => settings?,
-    };
+    let read = format!(
+        "SELECT /* zklock */ {LOCATION}, {}, @zklock_failed_in, @@sql_select_limit < 100 LIMIT 1",
+        locks_gaps()
+    );
+    let settings = raw_sql(AssertSqlSafe(read)).fetch_all(connection).await?;
     let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
     Ok(Settings {
         location: settings.try_get_unchecked(0)?,
         locks_gaps: settings.try_get_unchecked(1)?,
         failed_in: settings.try_get_unchecked(2)?,
+        hides_profiles: settings.try_get_unchecked(3)?,
     })
 }
 

@@ -21,7 +21,10 @@ use crate::{
             list::ROWS_PER_MESSAGE,
             row_wait::{BRIEF_WAIT, Creation, RowLocks},
         },
-        pool::second_connection::{self, IfPoolIsFull},
+        pool::{
+            second_connection::{self, IfPoolIsFull},
+            state::PoolState,
+        },
     },
 };
 
@@ -83,6 +86,7 @@ impl RowLocks for MySql {
     async fn are_free_beside(
         connection: &mut MySqlConnection,
         pool: &MySqlPool,
+        _: &PoolState,
         rows: &[Row],
         remaining: Option<Duration>,
     ) -> sqlx::Result<bool> {
@@ -115,10 +119,11 @@ impl RowLocks for MySql {
     async fn create_ahead(
         connection: &mut MySqlConnection,
         pool: &MySqlPool,
+        state: &PoolState,
         rows: Vec<Row>,
         remaining: Option<Duration>,
     ) -> sqlx::Result<Creation> {
-        new_rows::create_ahead(connection, pool, rows, remaining).await
+        new_rows::create_ahead(connection, pool, state, rows, remaining).await
     }
 
     async fn lock_or_create(

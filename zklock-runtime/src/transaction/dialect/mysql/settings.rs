@@ -28,19 +28,21 @@ pub(super) const SUSPEND_AUTOCOMMIT: &str = "SET @zklock_autocommit = @@autocomm
 /// The assignments for [`RESTORE`] that undo [`SUSPEND_AUTOCOMMIT`], even if that statement was never sent.
 pub(super) const RESTORE_AUTOCOMMIT: &str = ", SESSION autocommit = IF(COALESCE(@zklock_autocommit, @@autocommit), 'ON', 'OFF'), @zklock_autocommit = NULL";
 
-/// Returns an expression that is true if the open transaction's isolation level locks gaps. `variable` is
-/// MariaDB's name for the session's level. No variable shows the level of a single transaction, so
-/// [`set_limits`] records the one that zklock chooses.
-pub(super) fn locks_gaps(variable: &str) -> String {
-    format!(
-        "COALESCE(@zklock_isolation NOT LIKE 'READ%', \
-         /*M! @@{variable} */ /*!50720 @@transaction_isolation */ NOT LIKE 'READ%')"
-    )
+/// An expression for the session's isolation level. MariaDB 11.1 has deprecated the name `tx_isolation`, and older
+/// versions lack its replacement. No comment can exclude a newer version, so such a version reads the old name
+/// as part of an unused string.
+const SESSION_LEVEL: &str = "/*M!110101 IF(TRUE, @@transaction_isolation, ' */ /*M! @@tx_isolation */ \
+                             /*M!110101 ') */ /*!50720 @@transaction_isolation */";
+
+/// Returns an expression that is true if the open transaction's isolation level locks gaps. No variable shows the
+/// level of a single transaction, and a body can change that of the session, so [`set_limits`] records it.
+pub(super) fn locks_gaps() -> String {
+    format!("COALESCE(@zklock_isolation NOT LIKE 'READ%', {SESSION_LEVEL} NOT LIKE 'READ%')")
 }
 
 /// Returns a SET statement that saves the session's values and applies `limits`.
 pub(super) fn set_limits(limits: Limits) -> String {
-    let mut text = String::with_capacity(1536);
+    let mut text = String::with_capacity(2048);
     // Set the variables before START TRANSACTION, so that no transaction is open if one is refused.
     // Always save the old values, even without a timeout, so that `RESTORE` never applies values
     // saved by an earlier transaction.
@@ -54,9 +56,10 @@ pub(super) fn set_limits(limits: Limits) -> String {
          /*!50708 , @zklock_statement = @@max_execution_time */",
     );
     // Writing to a `String` cannot fail.
-    if let Some(isolation) = limits.isolation {
-        let _ = write!(text, ", @zklock_isolation = '{}'", isolation.sql());
-    }
+    let _ = match limits.isolation {
+        Some(isolation) => write!(text, ", @zklock_isolation = '{}'", isolation.sql()),
+        None => write!(text, ", @zklock_isolation = {SESSION_LEVEL}"),
+    };
     if let (Some(millis), Some(last)) = (limits.millis(), limits.last_millis()) {
         // MySQL, unlike MariaDB, has no timeout for idle transactions and none that covers every
         // statement. The closest settings are `wait_timeout` and `max_execution_time`. The values

@@ -13,7 +13,7 @@
 
 use std::fmt::Write;
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, raw_sql};
 
 use super::{
     Hex, Identity, has_no_table, locking_read,
@@ -42,7 +42,8 @@ impl Snapshots for MySql {
     }
 
     async fn is_read_committed(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-        Ok(!read_settings(connection).await?.locks_gaps)
+        // The steps for this level save statements by leaving `sql_select_limit` alone.
+        read_settings(connection).await.map(|settings| !settings.locks_gaps && !settings.hides_profiles)
     }
 
     async fn advance_free_rows(connection: &mut MySqlConnection, rows: &[Row]) -> sqlx::Result<bool> {
@@ -63,10 +64,10 @@ impl Snapshots for MySql {
         since: Option<ReadCounters>,
         is_read_committed: bool,
     ) -> sqlx::Result<Option<(ReadCounters, Reads)>> {
+        let limit = if is_read_committed { RowLimit::Keep } else { RowLimit::Lift };
         Ok(Some(match since {
-            _ if is_read_committed => count_without_profile(connection, since).await?,
-            Some(since) => count_reads(connection, since).await?,
-            None => (start_counting(connection, identity).await?, Reads::default()),
+            Some(since) => count_reads(connection, since, limit).await?,
+            None => (start_counting(connection, identity, limit).await?, Reads::default()),
         }))
     }
 
@@ -180,7 +181,10 @@ async fn visibility(
     let noted = format!("{} {key}", noted.as_ref().unwrap_or(&counters.transaction));
     let text = format!("SET @zklock_behind = {}", Hex(noted.as_bytes()));
     raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
-    Ok(Visibility::Stale(ReadCounters { selects: counters.selects, last: watch(connection).await? }))
+    Ok(Visibility::Stale(ReadCounters {
+        selects: counters.selects,
+        last: watch(connection, "", RowLimit::Lift).await?,
+    }))
 }
 
 /// Returns the id of the transaction that last advanced the row, or an empty id if there is no row.
@@ -190,20 +194,24 @@ pub(super) fn writer(reply: &Reply) -> sqlx::Result<Vec<u8>> {
 
 /// Starts to count reads. Profiling then stays on until [`stop_counting`], even if a joined call ends its own
 /// check in the meantime. Without a profile, every locking read would count as a read from the snapshot.
-async fn start_counting(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<ReadCounters> {
+async fn start_counting(
+    connection: &mut MySqlConnection,
+    identity: &Identity,
+    limit: RowLimit,
+) -> sqlx::Result<ReadCounters> {
     *identity.is_profiling.lock() = true;
-    raw_sql("SET @zklock_counting = 1").execute(&mut *connection).await?;
-    Ok(ReadCounters { selects: count_selects(connection).await?, last: watch(connection).await? })
+    let selects = count_selects(connection, limit).await?;
+    Ok(ReadCounters { selects, last: watch(connection, ", @zklock_counting = 1", limit).await? })
 }
 
 /// Turns on statement profiling, and returns the id of the most recent profiled statement. On a
-/// server without profiling, every later SELECT counts as a snapshot read.
-async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
+/// server without profiling, every later SELECT counts as a snapshot read. `also_set` has further assignments.
+async fn watch(connection: &mut MySqlConnection, also_set: &str, limit: RowLimit) -> sqlx::Result<u32> {
     let text = "SET @zklock_profiling = COALESCE(@zklock_profiling, IF(@@profiling, 'ON', 'OFF')), \
                 @zklock_history = COALESCE(@zklock_history, @@profiling_history_size), \
                 profiling_history_size = 100, profiling = 1";
-    match raw_sql(text).execute(&mut *connection).await {
-        Ok(_) => Ok(statements(connection).await?.last().map_or(0, |(number, _)| *number)),
+    match raw_sql(AssertSqlSafe(format!("{text}{also_set}"))).execute(&mut *connection).await {
+        Ok(_) => Ok(statements(connection, limit).await?.last().map_or(0, |(number, _)| *number)),
         Err(sqlx::Error::Database(_)) => Ok(0),
         Err(error) => Err(error),
     }
@@ -212,7 +220,7 @@ async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
 /// Returns whether a SELECT may have read from the transaction's snapshot since the counters in
 /// `since` were recorded. Also restores the session's `profiling` setting, unless [`start_counting`] needs it.
 async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
-    let (_, reads) = count_reads(connection, since).await?;
+    let (_, reads) = count_reads(connection, since, RowLimit::Lift).await?;
     let has_read = reads.has_plain_read
         || locking_read::may_use_snapshot(connection, &Vec::from_iter(&reads.dependencies)).await?;
     restore_profiling(connection).await.map(|()| has_read)
@@ -222,12 +230,13 @@ async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx
 async fn count_reads(
     connection: &mut MySqlConnection,
     since: ReadCounters,
+    limit: RowLimit,
 ) -> sqlx::Result<(ReadCounters, Reads)> {
-    let selects = count_selects(connection).await?;
+    let selects = count_selects(connection, limit).await?;
     if selects == since.selects {
         return Ok((since, Reads::default()));
     }
-    let statements = statements(connection).await?;
+    let statements = statements(connection, limit).await?;
     let recent = statements.iter().filter(|(number, _)| *number > since.last);
     let locking: Vec<_> = recent.filter_map(|(_, text)| locking_read::dependencies(text)).collect();
     let has_plain_read = selects.saturating_sub(since.selects) > locking.len() as u64;
@@ -238,29 +247,10 @@ async fn count_reads(
     ))
 }
 
-/// Does the same as [`count_reads`] with one statement, and counts every SELECT as a plain read.
-async fn count_without_profile(
-    connection: &mut MySqlConnection,
-    since: Option<ReadCounters>,
-) -> sqlx::Result<(ReadCounters, Reads)> {
-    let selects = match select_count(&raw_sql(SHOW_SELECTS).fetch_all(&mut *connection).await?) {
-        // A `sql_select_limit` of zero has hidden the row.
-        Err(sqlx::Error::RowNotFound) => count_selects(connection).await?,
-        selects => selects?,
-    };
-    let has_plain_read = since.is_some_and(|since| since.selects != selects);
-    Ok((ReadCounters { selects, last: 0 }, Reads { has_plain_read, ..Reads::default() }))
-}
-
-/// A filter with LIKE is much faster than one with WHERE.
-const SHOW_SELECTS: &str = "SHOW SESSION STATUS LIKE 'Com_select'";
-
 /// Returns the number of SELECTs that the session has run.
-async fn count_selects(connection: &mut MySqlConnection) -> sqlx::Result<u64> {
-    select_count(&raw_sql(unlimited(SHOW_SELECTS)).fetch_all(connection).await?)
-}
-
-fn select_count(rows: &[MySqlRow]) -> sqlx::Result<u64> {
+async fn count_selects(connection: &mut MySqlConnection, limit: RowLimit) -> sqlx::Result<u64> {
+    // A filter with LIKE is much faster than one with WHERE.
+    let rows = raw_sql(show("SHOW SESSION STATUS LIKE 'Com_select'", limit)).fetch_all(connection).await?;
     let count: String = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(1)?;
     count.parse().map_err(|error| sqlx::Error::Decode(Box::new(error)))
 }
@@ -268,8 +258,8 @@ fn select_count(rows: &[MySqlRow]) -> sqlx::Result<u64> {
 /// Restores both settings of profiling after the transaction. Before its end, a shorter history could lose
 /// statements that the check of an enclosing call still needs.
 pub(super) async fn stop_counting(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-    let text = "SET @zklock_counting = 0; \
-                SET profiling = @zklock_profiling, profiling_history_size = CAST(@zklock_history AS UNSIGNED)";
+    let text = "SET @zklock_counting = 0, \
+                profiling = @zklock_profiling, profiling_history_size = CAST(@zklock_history AS UNSIGNED)";
     match raw_sql(text).execute(connection).await {
         Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
         Err(error) => Err(error),
@@ -285,8 +275,8 @@ async fn restore_profiling(connection: &mut MySqlConnection) -> sqlx::Result<()>
 
 /// Returns the ids and texts of the session's recent statements, as far as profiling has recorded
 /// them.
-async fn statements(connection: &mut MySqlConnection) -> sqlx::Result<Vec<(u32, String)>> {
-    let rows = match raw_sql(unlimited("SHOW PROFILES")).fetch_all(connection).await {
+async fn statements(connection: &mut MySqlConnection, limit: RowLimit) -> sqlx::Result<Vec<(u32, String)>> {
+    let rows = match raw_sql(show("SHOW PROFILES", limit)).fetch_all(connection).await {
         Ok(rows) => rows,
         Err(sqlx::Error::Database(_)) => Vec::new(),
         Err(error) => return Err(error),
@@ -314,7 +304,7 @@ struct Counters {
 async fn counters(connection: &mut MySqlConnection) -> sqlx::Result<Counters> {
     let text = "SHOW SESSION STATUS WHERE Variable_name IN ('Com_begin', 'Com_commit', 'Com_rollback', 'Com_select')";
     let mut counters = Counters::default();
-    for row in raw_sql(unlimited(text)).fetch_all(connection).await? {
+    for row in raw_sql(show(text, RowLimit::Lift)).fetch_all(connection).await? {
         let (name, value): (String, String) = (row.try_get(0)?, row.try_get(1)?);
         if name.eq_ignore_ascii_case("Com_select") {
             counters.selects = value.parse().unwrap_or(0);
@@ -325,14 +315,24 @@ async fn counters(connection: &mut MySqlConnection) -> sqlx::Result<Counters> {
     Ok(counters)
 }
 
-/// Lifts `sql_select_limit` for one SHOW statement, which has no LIMIT clause of its own. A missing
-/// row could hide a read from the snapshot.
-fn unlimited(show: &str) -> AssertSqlSafe<String> {
-    AssertSqlSafe(format!(
-        "SET @zklock_limit = @@sql_select_limit, SESSION sql_select_limit = {}; {show}; \
-         SET SESSION sql_select_limit = @zklock_limit",
-        u64::MAX
-    ))
+/// What a SHOW statement does about `sql_select_limit`. Such a statement has no LIMIT clause of its own, and a
+/// missing row could hide a read from the snapshot.
+#[derive(Clone, Copy)]
+enum RowLimit {
+    /// The limit is known to be high enough.
+    Keep,
+    Lift,
+}
+
+fn show(statement: &str, limit: RowLimit) -> AssertSqlSafe<String> {
+    AssertSqlSafe(match limit {
+        RowLimit::Keep => statement.to_owned(),
+        RowLimit::Lift => format!(
+            "SET @zklock_limit = @@sql_select_limit, SESSION sql_select_limit = {}; {statement}; \
+             SET SESSION sql_select_limit = @zklock_limit",
+            u64::MAX
+        ),
+    })
 }
 
 impl Identity {

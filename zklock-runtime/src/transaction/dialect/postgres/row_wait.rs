@@ -16,7 +16,10 @@ use crate::{
     observe::log,
     transaction::{
         fence::{Row, row_wait::RowLocks},
-        pool::second_connection::{self, IfPoolIsFull},
+        pool::{
+            second_connection::{self, IfPoolIsFull},
+            state::PoolState,
+        },
     },
 };
 
@@ -52,13 +55,12 @@ impl RowLocks for Postgres {
     async fn are_free_beside(
         connection: &mut PgConnection,
         pool: &PgPool,
+        state: &PoolState,
         rows: &[Row],
         remaining: Option<Duration>,
     ) -> sqlx::Result<bool> {
         let Some(table) = table_id(connection, &rows[0]).await? else { return Ok(false) };
         let job = Arc::new((table, rows.to_vec()));
-        // Behind a connection pooler, the second connection may have to wait for this very transaction.
-        let remaining = remaining.map(|remaining| remaining.min(Duration::from_secs(1)));
         let are_free = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
             let job = job.clone();
             Box::pin(async move {
@@ -67,7 +69,7 @@ impl RowLocks for Postgres {
                     && wait(second, &rows, Duration::ZERO, Waiter::Reader).await? == RowState::Free)
             })
         });
-        Ok(are_free.await == Some(true))
+        Ok(state.second_connections.try_briefly(remaining, are_free).await == Some(true))
     }
 
     async fn may_deadlock(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<bool> {
