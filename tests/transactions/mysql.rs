@@ -19,7 +19,6 @@ async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
         "unfenced_rows::mariadb::",
         "unfenced_rows::g02",
         "unfenced_rows::an_import",
-        "innodb_costs::",
         "locking_reads::",
         "lost_transaction::",
         "shared_holders::a_semaphore",
@@ -27,5 +26,10 @@ async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     ] {
         MySql::repeat(tests, &[]).await?;
     }
-    Ok(())
+    // These tests read the counters of the whole server, so each one runs alone.
+    let counting = ["innodb_costs::inner_locks_add", "innodb_costs::an_import"];
+    for test in counting {
+        MySql::repeat(test, &[]).await?;
+    }
+    Ok(MySql::repeat("innodb_costs::", &counting).await?)
 }

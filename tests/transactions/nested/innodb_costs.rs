@@ -215,7 +215,8 @@ async fn read_committed_stops_asking_for_a_second_connection_that_hangs() -> Out
     let proxy = Proxy::start(&url).await?;
     let pool = MySqlPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
     let locks = patient("memory:").pool(pool.clone()).await?;
-    locks.mutex("/first").transaction(async |_: &mut MySqlConnection| Called::Ok(())).await?;
+    // The first path always needs a second connection, for the floor row.
+    locks.mutex("/first").until_commit(&mut pool.begin().await?).await?;
     sqlx::raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&pool).await?;
     let (searches, _hung) = (proxy.count("READ UNCOMMITTED"), proxy.hold_request("READ UNCOMMITTED", 1));
     for id in 0..5 {
