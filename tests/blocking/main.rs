@@ -71,7 +71,7 @@ macro_rules! cases {
             stores::g01_every_kind_of_lock_keeps_its_rivals_out
             stores::g05_the_lock_is_free_after_a_return_or_a_panic
             stores::g06_a_late_body_loses_its_lock_and_ends_with_overrun
-            stores::a_call_does_not_wait_for_its_period
+            stores::a_period_outlasts_its_call
             stores::a_thousand_calls_finish_inside_one_task
             $($more)*
         );

@@ -113,7 +113,7 @@ pub(crate) fn g07_a_body_whose_lock_is_broken_ends_with_lost(world: &World) -> O
     Ok(())
 }
 
-pub(crate) fn a_call_does_not_wait_for_its_period(world: &World) -> Outcome {
+pub(crate) fn a_period_outlasts_its_call(world: &World) -> Outcome {
     #[zk_lock(path = "/job", locks = locks, at_least = "1h", wait = "30s", timeout = "1m", blocking)]
     fn job(locks: &Locks) -> Result<(), Error> {
         Ok(())

@@ -1,4 +1,4 @@
-//! `until_commit` with diesel-async 0.9, in a build whose sqlx has no TLS.
+//! `until_commit` with diesel-async 0.9 and diesel 2.3, in a build whose sqlx has no TLS.
 
 use std::{
     error::Error,
@@ -34,6 +34,22 @@ async fn locks_work_and_errors_are_classified_without_their_codes() -> Outcome {
     assert!(locks.mutex("/a").until_commit(&mut other).await? > first);
     assert!(!is_retryable(&locks.mutex("/b").until_commit(&mut one).await.unwrap_err()));
     Ok(())
+}
+
+#[test]
+fn synchronous_diesel_works_without_error_codes() -> Outcome {
+    use diesel::{Connection as _, PgConnection, connection::SimpleConnection as _};
+    use zklock::blocking::wait;
+
+    let url = wait(wait(Postgres::shared())?.create_database("diesel"))?;
+    let lock = wait(Locks::builder(&url))?.mutex("/a").timeout(None);
+    let (mut one, mut other) = (PgConnection::establish(&url)?, PgConnection::establish(&url)?);
+    assert_eq!(wait(lock.clone().until_commit(&mut one)).unwrap_err().kind(), "config");
+    one.transaction(|one| {
+        wait(lock.until_commit(one))?;
+        assert!(is_retryable(&other.batch_execute("BEGIN; LOCK zklock_fence NOWAIT").unwrap_err()));
+        Ok(())
+    })
 }
 
 #[tokio::test]

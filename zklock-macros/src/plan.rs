@@ -185,7 +185,10 @@ impl<'a> Plan<'a> {
         };
         // The bare `until_commit` does not protect a transaction that the application began.
         if matches!(until_commit, None | Some(UntilCommit::Enclosing)) {
-            warnings.extend(unmarked::warnings(&function.sig, blocking.is_some(), is_joined));
+            match blocking {
+                Some(_) => warnings.extend(unmarked::blocking::warnings(&function.sig)),
+                None => warnings.extend(unmarked::warnings(&function.sig, is_joined)),
+            }
         }
         let plan = Self {
             krate,

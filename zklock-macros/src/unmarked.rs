@@ -1,5 +1,7 @@
 //! Diagnoses parameters that look like connections or transactions but have no `#[tx]`.
 
+pub(crate) mod blocking;
+
 use proc_macro2::Span;
 use quote::ToTokens;
 use syn::{
@@ -24,9 +26,6 @@ const CONNECTIONS: [&str; 7] = [
     "MySqlTransaction",
     "SqliteTransaction",
 ];
-
-/// The further names that diesel and r2d2 use for connections, and the usual aliases.
-const BLOCKING_CONNECTIONS: [&str; 4] = ["MysqlConnection", "PooledConnection", "DbConn", "DbConnection"];
 
 /// The sqlx traits that accept either a connection or a pool.
 const EXECUTORS: [&str; 5] = ["Acquire", "Executor", "PgExecutor", "MySqlExecutor", "SqliteExecutor"];
@@ -83,17 +82,10 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
 /// If `#[zk_lock]` began that transaction, the runtime keeps the lock until the transaction ends.
 /// The runtime cannot track any other transaction, so the caller may commit it after the lock is
 /// released.
-pub(crate) fn warnings(
-    sig: &Signature,
-    is_blocking: bool,
-    is_joined: impl Fn(&str) -> bool,
-) -> impl Iterator<Item = Warning> {
+pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> impl Iterator<Item = Warning> {
     sig.inputs.iter().filter_map(move |input| {
         let FnArg::Typed(param) = input else { return None };
         let name = name(param).filter(|name| !is_joined(name))?;
-        if is_blocking {
- return warning_for_blocking(&name, &param.ty, sig);
-}
         let option = format!("write `until_commit = {name}`");
         let advice = advice(&param.ty, &option, sig);
         let is_deniable = advice.is_some();
@@ -103,32 +95,6 @@ pub(crate) fn warnings(
              {advice}. If callers never pass such a transaction, add `#[allow(deprecated)]` to the function"
         );
         Some(Warning { name: EARLY_RELEASE, span, message, is_deniable })
-    })
-}
-
-/// Returns the warning for the parameter `name` of a `blocking` function, if `ty` looks like a connection.
-fn warning_for_blocking(name: &str, ty: &Type, sig: &Signature) -> Option<Warning> {
-    let Type::Reference(reference) = ungrouped(optional(ty).unwrap_or(ty)) else { return None };
-    let referent = &*reference.elem;
-    // The lifetime tells the transaction of a database library from an application's own `Transaction`.
-    let has = |word| mentions(referent.to_token_stream(), word);
-    let is_exclusive = is_mutable(reference)
-        && (is_connection(referent)
-            || BLOCKING_CONNECTIONS.iter().any(|name| is_named(referent, name))
-            || has_bound(referent, sig, &["Connection", "LoadConnection", "GenericClient"]));
-    let is_shared = (is_named(referent, "Transaction") && (has("'") || has("rusqlite")))
-        || (is_named(referent, "Connection") && has("rusqlite"));
-    let message = format!(
-        "if `{name}` is inside a transaction, that transaction commits after the lock is released, which loses \
-         updates. For diesel on PostgreSQL, enable zklock's feature `diesel-2` and write `until_commit = {name}`; \
-         otherwise lock the function that commits. If callers never pass an open transaction, write \
-         `until_commit = false`"
-    );
-    (is_exclusive || is_shared).then(|| Warning {
-        name: EARLY_RELEASE,
-        span: referent.span(),
-        message,
-        is_deniable: false,
     })
 }
 
@@ -286,8 +252,7 @@ mod tests {
 
     #[test]
     fn the_advice_names_the_feature_of_another_library() {
-        let message =
-            |sig: Signature| warnings(&sig, false, |_| false).map(|each| each.message).collect::<String>();
+        let message = |sig: Signature| warnings(&sig, |_| false).map(|each| each.message).collect::<String>();
         assert!(message(parse_quote!(fn f(conn: &mut AsyncPgConnection))).contains("diesel-async-0_10"));
         assert!(message(parse_quote!(fn f<C: AsyncConnection>(conn: &mut C))).contains("diesel-async-0_10"));
         assert!(message(parse_quote!(fn f(conn: &mut AsyncMysqlConnection))).contains("only on PostgreSQL"));
@@ -298,14 +263,14 @@ mod tests {
 
     #[test]
     fn a_new_warning_does_not_break_a_program_that_denies_warnings() {
-        let is_deniable = |sig: Signature| warnings(&sig, false, |_| false).any(|each| each.is_deniable);
+        let is_deniable = |sig: Signature| warnings(&sig, |_| false).any(|each| each.is_deniable);
         assert!(!is_deniable(parse_quote!(fn f(conn: &mut AsyncPgConnection, tx: &Transaction<'_>))));
         assert!(is_deniable(parse_quote!(fn f(conn: &mut PgConnection))));
     }
 
     #[test]
     fn a_sea_orm_connection_is_reported_if_it_can_be_a_transaction_of_sea_orm() {
-        let count = |sig: Signature| warnings(&sig, false, |_| false).count();
+        let count = |sig: Signature| warnings(&sig, |_| false).count();
         assert_eq!(count(parse_quote!(fn f(db: &impl ConnectionTrait))), 1);
         assert_eq!(count(parse_quote!(fn f(db: &(impl TransactionTrait + Send)))), 1);
         assert_eq!(count(parse_quote!(fn f<C>(db: &C) where C: sea_orm::ConnectionTrait)), 1);
@@ -321,27 +286,5 @@ mod tests {
         assert_eq!(count(parse_quote!(fn f(db: Option<&DatabaseConnection>))), 0);
         assert_eq!(count(parse_quote!(fn f(db: &mut SeaOrmTx<'_, Postgres>))), 0);
         assert_eq!(count(parse_quote!(fn f(db: &DatabaseConnection))), 0);
-    }
-
-    #[test]
-    fn a_blocking_function_is_warned_about_synchronous_connections() {
-        let warns = |ty: &str| {
-            let sig = syn::parse_str(&format!("fn pay(conn: {ty})")).unwrap();
-            warnings(&sig, true, |_| false).count() == 1
-        };
-        for ty in [
-            "&mut diesel::PgConnection",
-            "&mut MysqlConnection",
-            "&mut PooledConnection<M>",
-            "Option<&mut DbConn>",
-            "&mut impl LoadConnection",
-            "&Transaction<'_>",
-            "&rusqlite::Connection",
-        ] {
-            assert!(warns(ty), "{ty}");
-        }
-        for ty in ["&Pool<ConnectionManager<PgConnection>>", "&Transaction", "&mut redis::Connection"] {
-            assert!(!warns(ty), "{ty}");
-        }
     }
 }

@@ -12,6 +12,7 @@ use diesel::{
 };
 use zklock::{Error, Locks, blocking::wait, is_retryable, zk_lock};
 use zklock_fixtures::{Outcome, World, empty, with_long_limits};
+use zklock_testkit::{Direction, Proxy};
 
 use self::recipe::{Db, accounts};
 use crate::on_threads;
@@ -101,6 +102,32 @@ fn g14_a_failed_statement_under_once_leaves_the_transaction_usable() -> Outcome 
         assert_eq!(bank.pay(1, 1, "next")?, 104);
         Ok(())
     })
+}
+
+#[test]
+fn g05_a_panic_rolls_back_and_frees_the_lock() -> Outcome {
+    on_each_store(|bank| {
+        let body = |conn: &mut Pooled| set_balance(conn, 1, 0).map(|()| panic!("the body fails"));
+        let call = || bank.db.get()?.transaction(|conn| locked(&bank.locks[0], conn, body));
+        assert!(std::thread::scope(|scope| scope.spawn(call).join()).is_err());
+        assert_eq!(bank.pay(1, 1, "next")?, 99);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_store_that_stops_responding_does_not_hold_up_the_commit() -> Outcome {
+    #[zk_lock(path = "/a", locks = locks, until_commit = conn, timeout = "1m", blocking)]
+    fn cut_off(locks: &Locks, conn: &mut PgConnection, proxy: &Proxy) -> Outcome {
+        proxy.black_hole(Direction::Both);
+        // The server would end the transaction during the wait of a plain call.
+        Ok(conn.batch_execute("SET LOCAL idle_in_transaction_session_timeout = 1900")?)
+    }
+
+    let (chroot, (url, _)) = (wait(empty::chroot())?, wait(empty::postgres())?);
+    let proxy = wait(Proxy::start(chroot.url()))?;
+    let locks = wait(with_long_limits(&proxy.url(&chroot.url())))?;
+    PgConnection::establish(&url)?.transaction(|conn| cut_off(&locks, conn, &proxy))
 }
 
 #[test]

@@ -4,6 +4,7 @@ use proc_macro2::TokenStream;
 use quote::quote;
 
 use super::{Expansion, local};
+use crate::until_commit::UntilCommit;
 
 impl Expansion<'_> {
     /// Generates the expression that yields the output of `future`.
@@ -25,9 +26,11 @@ impl Expansion<'_> {
     ) -> (TokenStream, TokenStream) {
         let Some(option) = self.plan.blocking else { return (TokenStream::new(), self.wait(enter)) };
         let (rt, blocking) = (&self.rt, local("blocking"));
+        let has_transaction = matches!(self.plan.until_commit, Some(UntilCommit::Given(_)));
+        let new = if has_transaction { quote!(in_transaction) } else { quote!(new) };
         let reentry = if option.is_reentrant { quote!(Allowed) } else { quote!(Refused) };
         (
-            quote!(let mut #blocking = #rt::blocking::BlockingCall::new(#locks);),
+            quote!(let mut #blocking = #rt::blocking::BlockingCall::#new(#locks);),
             quote!(#blocking.enter(#rt::blocking::Reentry::#reentry, #enter)),
         )
     }

@@ -30,6 +30,9 @@ use crate::{
 /// for the whole process, which drives timers, sockets and spawned tasks. The future cannot re-enter a lock
 /// that this thread already holds, and gets [`Error::Config`] if it tries.
 ///
+/// sqlx panics if a pooled connection or its transaction is dropped without a runtime, so keep such a value
+/// inside one `wait(async { .. })`.
+///
 /// In async code, use `.await` instead, because this function keeps the other tasks of its thread from running.
 ///
 /// # Panics

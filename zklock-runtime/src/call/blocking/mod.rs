@@ -22,6 +22,10 @@ use crate::{error::Error, handle::locks::Locks, hold::Hold};
 /// How long a call waits for the removal of its queue entries. The removal then continues in the background.
 const REMOVAL_TIME: Duration = Duration::from_secs(2);
 
+/// The same limit while the caller's transaction is open. PostgreSQL can end that transaction as early as 0.5 s
+/// after the lock's `timeout`.
+const REMOVAL_TIME_IN_TRANSACTION: Duration = Duration::from_millis(250);
+
 /// Waits for the release of a call's lock when it is dropped, also during a panic. Declare this value
 /// before the `Call`, which requests the release when it is dropped.
 #[derive(Debug)]
@@ -29,12 +33,24 @@ pub struct BlockingCall {
     /// This is `None` if no `Locks` is installed, which the request then reports.
     locks: Option<Locks>,
     hold: Option<Arc<Hold>>,
+    removal_time: Duration,
 }
 
 impl BlockingCall {
     /// Prepares a call on `locks`, or else on the default `Locks`.
     pub fn new(locks: Option<&Locks>) -> Self {
-        Self { locks: locks.cloned().or_else(|| Locks::default_of_call().ok()), hold: None }
+        Self {
+            locks: locks.cloned().or_else(|| Locks::default_of_call().ok()),
+            hold: None,
+            removal_time: REMOVAL_TIME,
+        }
+    }
+
+    /// Does the same for a call with `until_commit = tx`.
+    pub fn in_transaction(locks: Option<&Locks>) -> Self {
+        let mut call = Self::new(locks);
+        call.removal_time = REMOVAL_TIME_IN_TRANSACTION;
+        call
     }
 
     /// Blocks until `request` has acquired the lock.
@@ -46,8 +62,10 @@ impl BlockingCall {
         let result = block_on(reentry, request);
         match (&result, &self.locks) {
             (Ok(call), _) => self.hold = Some(call.guard.hold().clone()),
-            (Err(Error::Unavailable { .. }), _) | (Err(_), None) => {}
-            (Err(_), Some(locks)) => executor::poll_here(locks.wait_for_withdrawal(REMOVAL_TIME)),
+            // These requests have no entry, or none that the store could remove now.
+            (Err(Error::Config { .. } | Error::InvalidPath { .. } | Error::Unavailable { .. }), _)
+            | (Err(_), None) => {}
+            (Err(_), Some(locks)) => executor::poll_here(locks.wait_for_withdrawal(self.removal_time)),
         }
         result
     }
@@ -56,7 +74,7 @@ impl BlockingCall {
 impl Drop for BlockingCall {
     fn drop(&mut self) {
         if let (Some(locks), Some(hold)) = (&self.locks, &self.hold) {
-            executor::poll_here(locks.wait_for_release_within(hold, REMOVAL_TIME));
+            executor::poll_here(locks.wait_for_release_within(hold, self.removal_time));
         }
     }
 }
