@@ -172,9 +172,13 @@ async fn g02_a_read_behind_an_open_writer_fails_at_read_committed_too() -> Outco
     let mut writer = pool.begin().await?;
     locks.mutex("/items/1").until_commit(&mut writer).await?;
     let (locking, last_id) = ("SELECT * FROM settings FOR UPDATE", "SELECT LAST_INSERT_ID()");
-    for (first, second, commits) in
-        [(READ, "DO 0", true), (READ, locking, true), (READ, last_id, true), ("DO 0", READ, false)]
-    {
+    for (first, second, commits) in [
+        (READ, "DO 0", true),
+        (READ, locking, true),
+        (READ, last_id, true),
+        ("DO 0", READ, false),
+        ("SET sql_select_limit = 0", "SET sql_select_limit = DEFAULT", true),
+    ] {
         let body = async |tx: &mut MySqlConnection| {
             item(locks, 0, first, tx).await?;
             item(locks, 1, second, tx).await?;

@@ -100,9 +100,10 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
         if first.is("TABLE") {
             return None;
         }
+        // A number can end in a dot, as in `1. FROM`.
+        let is_number = matches!(first, Token::Word(word) if word.bytes().all(|byte| byte.is_ascii_digit()));
         let (schema, name, rest) = match rest {
-            // `1. FROM` is a number and a keyword.
-            [Token::Mark('.'), name, rest @ ..] if first.name().is_some() && !name.is("FROM") => {
+            [Token::Mark('.'), name, rest @ ..] if first.name().is_some() && !is_number => {
                 (first.name(), name.name(), rest)
             }
             _ => (None, first.name(), rest),
@@ -132,7 +133,7 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
         };
         (previous, tokens) = (Some(first), rest);
     }
-    Some(names)
+    parentheses.is_empty().then_some(names)
 }
 
 /// Returns whether one of `dependencies` is a view or a stored function.
@@ -204,7 +205,8 @@ mod tests {
         fn no_quoted_text_hides_a_name(name in "[a-cä`'\" .(\\\\]{1,8}", text in "[a-c`'\" ,(\\\\]{0,8}", has_escapes: bool) {
             let quoted = format!("`{}`", name.replace('`', "``"));
             let text = if has_escapes { text.replace('\\', "\\\\").replace('\'', "\\'") } else { text.replace('\'', "''") };
-            for (place, is_function) in [("1. FROM @", false), ("t.where FROM t JOIN (db.@)", false), ("@ (1) FROM t", true)] {
+            let tables = ["1. FROM @", "(1.) FROM @", "t.from FROM t JOIN u ON b = 1., @", "t.where FROM t JOIN (db.@)"];
+            for (place, is_function) in tables.map(|place| (place, false)).into_iter().chain([("@ (1) FROM t", true)]) {
                 let read = format!("SELECT '{text}', {} WHERE b = '{text}' FOR UPDATE", place.replace('@', &quoted));
                 let found = dependencies(&read).unwrap();
                 prop_assert!(found.iter().any(|each| each.name == name && each.is_function == is_function), "{read}");

@@ -250,7 +250,12 @@ async fn count_reads(
 /// Returns the number of SELECTs that the session has run.
 async fn count_selects(connection: &mut MySqlConnection, limit: RowLimit) -> sqlx::Result<u64> {
     // A filter with LIKE is much faster than one with WHERE.
-    let rows = raw_sql(show("SHOW SESSION STATUS LIKE 'Com_select'", limit)).fetch_all(connection).await?;
+    const SELECTS: &str = "SHOW SESSION STATUS LIKE 'Com_select'";
+    let mut rows = raw_sql(show(SELECTS, limit)).fetch_all(&mut *connection).await?;
+    if rows.is_empty() {
+        // The body has set `sql_select_limit` to zero.
+        rows = raw_sql(show(SELECTS, RowLimit::Lift)).fetch_all(connection).await?;
+    }
     let count: String = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(1)?;
     count.parse().map_err(|error| sqlx::Error::Decode(Box::new(error)))
 }
