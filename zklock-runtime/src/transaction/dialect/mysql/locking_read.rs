@@ -103,7 +103,7 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
         // A number can end in a dot, as in `1. FROM`.
         let is_number = matches!(first, Token::Word(word) if word.bytes().all(|byte| byte.is_ascii_digit()));
         let (schema, name, rest) = match rest {
-            [Token::Mark('.'), name, rest @ ..] if first.name().is_some() && !is_number => {
+            [Token::Mark('.'), name, rest @ ..] if first.name().and(name.name()).is_some() && !is_number => {
                 (first.name(), name.name(), rest)
             }
             _ => (None, first.name(), rest),
@@ -133,7 +133,7 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
         };
         (previous, tokens) = (Some(first), rest);
     }
-    parentheses.is_empty().then_some(names)
+    Some(names)
 }
 
 /// Returns whether one of `dependencies` is a view or a stored function.
