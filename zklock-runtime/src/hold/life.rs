@@ -55,6 +55,8 @@ pub(super) struct Life {
     pub(super) has_written_timeout: bool,
     /// The guard belongs to an outer call's transaction, and no longer to a running call.
     pub(super) is_given_away: bool,
+    /// The body is synchronous, which selects the log message for a late release.
+    pub(super) is_blocking: bool,
 }
 
 /// The states that an outer call's lock may be in when an inner call starts a COMMIT.
@@ -76,6 +78,7 @@ impl Life {
         is_watched: false,
         has_written_timeout: false,
         is_given_away: false,
+        is_blocking: false,
     };
 
     pub(super) fn state(self) -> State {
@@ -184,7 +187,8 @@ impl Life {
             | u8::from(self.is_removed) << 1
             | u8::from(self.is_watched) << 2
             | u8::from(self.has_written_timeout) << 3
-            | u8::from(self.is_given_away) << 4;
+            | u8::from(self.is_given_away) << 4
+            | u8::from(self.is_blocking) << 5;
         let low = u32::from_le_bytes([own, self.deferred_end.map_or(0, encode), flags, 0]);
         u64::from(self.nested_commits) << 32 | u64::from(low)
     }
@@ -205,6 +209,7 @@ impl Life {
             is_watched: flags & 4 != 0,
             has_written_timeout: flags & 8 != 0,
             is_given_away: flags & 16 != 0,
+            is_blocking: flags & 32 != 0,
         }
     }
 }

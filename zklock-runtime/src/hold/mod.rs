@@ -34,7 +34,7 @@ use std::{
     fmt,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -89,8 +89,6 @@ pub(crate) struct Hold {
     /// The number of user functions that are running under this lock and that zklock can cancel. It
     /// is zero if the user only keeps a `Guard`.
     bodies: AtomicU32,
-    /// Set if the body is synchronous, which selects the log message for a late release.
-    is_blocking: AtomicBool,
     /// Wakes the tasks that wait for this lock's state to change. The first waiting task creates
     /// it. Reentrant calls use the notifier of the outermost call; see [`notify`](Self::notify).
     changed: OnceLock<Arc<Notify>>,
@@ -182,7 +180,6 @@ impl Hold {
             due: AtomicU64::new(NOT_WATCHED.as_nanos()),
             life: AtomicLife::new(),
             bodies: AtomicU32::new(0),
-            is_blocking: AtomicBool::new(false),
             changed: OnceLock::new(),
             slot: Mutex::new(slot),
             parents,
@@ -274,12 +271,12 @@ impl Hold {
     }
 
     pub(crate) fn mark_as_blocking(&self) {
-        self.is_blocking.store(true, Ordering::Relaxed);
+        self.life.update(|life| life.is_blocking = true);
         self.list_parts().iter().for_each(|part| part.mark_as_blocking());
     }
 
     fn is_blocking(&self) -> bool {
-        self.is_blocking.load(Ordering::Relaxed)
+        self.life.load().is_blocking
     }
 
     pub(crate) fn body_begins(&self) {
