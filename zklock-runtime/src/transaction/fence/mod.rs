@@ -153,6 +153,7 @@ impl PoolState {
         Ok(())
     }
 
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(super) fn knows_floor(&self, row: &Row) -> bool {
         self.common.rows.lock().contains(self.row_hash(&row.floor))
     }
