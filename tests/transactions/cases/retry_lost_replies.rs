@@ -150,8 +150,14 @@ async fn g12_a_later_failure_does_not_hide_an_unknown_outcome() -> Result<()> {
 #[tokio::test]
 async fn g14_no_body_runs_again_once_the_record_of_an_unknown_outcome_may_have_expired() -> Result<()> {
     let mut remote = Remote::open(Store::Database).await?;
-    let error =
-        remote.unfenced_once(Some(Duration::from_millis(1)), &[Fault::LostRequest]).await.unwrap_err();
+    let keep = Some(Duration::from_millis(1));
+    let mut result = remote.unfenced_once(keep, &[Fault::LostRequest]).await;
+    if result.is_ok() {
+        // The first call with `keep` starts a sweep, whose COMMIT can be the one that the proxy drops.
+        assert_eq!(remote.bank.runs_and_charges().await?, (1, 1));
+        result = remote.unfenced_once(keep, &[Fault::LostRequest]).await;
+    }
+    let error = result.unwrap_err();
     assert_eq!((kind(&error), remote.bank.runs_and_charges().await?), ("commit unknown", (1, 0)));
     Ok(())
 }
