@@ -121,7 +121,7 @@ fn a_store_that_stops_responding_does_not_hold_up_the_commit() -> Outcome {
     fn cut_off(locks: &Locks, conn: &mut PgConnection, proxy: &Proxy) -> Outcome {
         proxy.black_hole(Direction::Both);
         // The server would end the transaction during the wait of a plain call.
-        Ok(conn.batch_execute("SET LOCAL idle_in_transaction_session_timeout = 1900")?)
+        Ok(conn.batch_execute("SET LOCAL idle_in_transaction_session_timeout = 4900")?)
     }
 
     let (chroot, (url, _)) = (wait(empty::chroot())?, wait(empty::postgres())?);

@@ -58,7 +58,7 @@ impl Lock {
     /// You must therefore choose a `timeout`, which may be `None`. Call [`Guard::check`] between the steps of a
     /// long body.
     ///
-    /// Even if `body` panics, the call waits up to 2 seconds for the store to confirm the release, so the
+    /// Even if `body` panics, the call waits up to 5 seconds for the store to confirm the release, so the
     /// program can exit right afterwards.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ use super::{
 use crate::{error::Error, handle::locks::Locks, hold::Hold};
 
 /// How long a call waits for the removal of its queue entries. The removal then continues in the background.
-const REMOVAL_TIME: Duration = Duration::from_secs(2);
+const REMOVAL_TIME: Duration = Duration::from_secs(5);
 
 /// The same limit while the caller's transaction is open. PostgreSQL can end that transaction as early as 0.5 s
 /// after the lock's `timeout`.
@@ -62,9 +62,8 @@ impl BlockingCall {
         let result = block_on(reentry, request);
         match (&result, &self.locks) {
             (Ok(call), _) => self.hold = Some(call.guard.hold().clone()),
-            // These requests have no entry, or none that the store could remove now.
-            (Err(Error::Config { .. } | Error::InvalidPath { .. } | Error::Unavailable { .. }), _)
-            | (Err(_), None) => {}
+            // These requests have not reached the store.
+            (Err(Error::Config { .. } | Error::InvalidPath { .. }), _) | (Err(_), None) => {}
             (Err(_), Some(locks)) => executor::poll_here(locks.wait_for_withdrawal(self.removal_time)),
         }
         result
