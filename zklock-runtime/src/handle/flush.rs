@@ -37,8 +37,7 @@ impl Locks {
         is_flushed
     }
 
-    /// Waits up to `limit` until the store has removed the queue entries of a request that has just failed. During
-    /// an outage, this returns at once.
+    /// Waits up to `limit` until the store has removed the queue entries of a request that has just failed.
     ///
     /// The store counts only the pending removals of all calls together, and in a busy process that count may
     /// never reach zero. The wait therefore also ends when the count rises. The call that has raised the count
@@ -47,9 +46,7 @@ impl Locks {
         let mut earlier = None;
         let is_draining = || {
             let pending = self.store().deletes().pending;
-            pending > 0
-                && self.store().health().is_ready()
-                && earlier.replace(pending).is_none_or(|earlier| pending <= earlier)
+            pending > 0 && earlier.replace(pending).is_none_or(|earlier| pending <= earlier)
         };
         self.poll_while(limit, is_draining).await;
     }

@@ -64,6 +64,8 @@ impl BlockingCall {
             (Ok(call), _) => self.hold = Some(call.guard.hold().clone()),
             // These requests have not reached the store.
             (Err(Error::Config { .. } | Error::InvalidPath { .. }), _) | (Err(_), None) => {}
+            // During a known outage, the store cannot remove an entry.
+            (Err(Error::Unavailable { .. }), Some(locks)) if !locks.store().health().is_ready() => {}
             (Err(_), Some(locks)) => executor::poll_here(locks.wait_for_withdrawal(self.removal_time)),
         }
         result

@@ -100,10 +100,10 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
         if first.is("TABLE") {
             return None;
         }
-        // A number can end in a dot, as in `1. FROM`.
-        let is_number = matches!(first, Token::Word(word) if word.bytes().all(|byte| byte.is_ascii_digit()));
+        // A number or a user variable can end in a dot, as in `1. FROM`.
+        let is_value = matches!(first, Token::Word(word) if word.starts_with('@') || word.bytes().all(|byte| byte.is_ascii_digit()));
         let (schema, name, rest) = match rest {
-            [Token::Mark('.'), name, rest @ ..] if first.name().and(name.name()).is_some() && !is_number => {
+            [Token::Mark('.'), name, rest @ ..] if first.name().and(name.name()).is_some() && !is_value => {
                 (first.name(), name.name(), rest)
             }
             _ => (None, first.name(), rest),
