@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinSet;
 use zklock::{Guard, zk_lock};
 use zklock_fixtures::{Outcome, Problem, soon, until};
 
@@ -41,28 +40,16 @@ async fn g06_the_wait_for_a_connection_does_not_use_up_the_timeout() -> Outcome 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn g13_an_overloaded_pool_refuses_calls_long_before_their_timeout() -> Outcome {
+async fn g13_each_call_waits_for_a_full_pool_until_its_own_timeout() -> Outcome {
     let (url, _server) = create().await?;
     let bank = Bank::open(&url, "service", 1).await?;
     let _only_connection = bank.pool.acquire().await?;
-    let (timeout, mut calls) = (Duration::from_secs(4), JoinSet::new());
-    let refused = soon("a refusal", async {
-        let mut id = 0;
-        loop {
-            // The short calls pace the long ones. The first long call that fails shows the overload.
-            let short = deadline(&bank, 0, Duration::from_millis(200)).await;
-            assert!(matches!(&short, Err(Problem::Lock(error)) if error.is_retryable()), "{short:?}");
-            id += 1;
-            let (bank, asked) = (bank.clone(), Instant::now());
-            calls.spawn(async move { (deadline(&bank, id, timeout).await, asked.elapsed()) });
-            if let Some(Ok((Err(Problem::Lock(error)), waited))) = calls.try_join_next()
-                && waited < timeout
-                && error.to_string().contains("the pool had no free connection")
-            {
-                return error;
-            }
-        }
-    });
-    assert!(refused.await.is_retryable());
+    let timeout = Duration::from_secs(1);
+    for id in 0..2 {
+        let asked = Instant::now();
+        let result = soon("a refusal", deadline(&bank, id, timeout)).await;
+        assert!(matches!(&result, Err(Problem::Lock(error)) if error.is_retryable()), "{result:?}");
+        assert!(asked.elapsed() >= timeout);
+    }
     Ok(())
 }

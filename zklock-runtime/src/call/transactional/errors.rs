@@ -11,8 +11,8 @@ pub(crate) fn before_the_body(error: Error) -> Error {
             path,
             source: Cause::new(format!(
                 "the transaction did not start within the {held:.1?} that the lock may be held. Possible \
-                 causes: the connection got no reply, as after a failover, or an older transaction on the \
-                 same path was still open; retry, or allow a longer `timeout`"
+                 causes: the database is overloaded, the connection got no reply, or an older transaction \
+                 on the same path was still open; retry, or allow a longer `timeout`"
             )),
         },
         error => error.with_rolled_back(true),

@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use sqlx::{Pool, pool::PoolConnection};
-use tokio::{
-    sync::OwnedSemaphorePermit,
-    time::{sleep, timeout},
-};
+use tokio::{sync::OwnedSemaphorePermit, time::sleep};
 
 use super::{
     errors::before_the_body,
@@ -151,18 +148,20 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
     fn connect(&mut self, limit: Duration) -> Reply<'_, ()> {
         Box::pin(async move {
             let (call, pool) = (&*self.call, self.pool);
-            let connection = timeout(limit, transaction::pool::acquire(pool)).await;
-            let connection = connection.unwrap_or(Err(sqlx::Error::PoolTimedOut)).map_err(|error| {
-                before_the_body(explain_exhausted_pool(
-                    call,
-                    pool,
-                    transaction::failed(call.guard.hold(), error),
-                ))
-            })?;
+            let databases = call.guard.locks().databases();
+            let state = databases.pool_states().of(pool);
+            let connection =
+                state.shortage.overload.acquire(pool, limit, sleep(limit)).await.map_err(|missed| {
+                    let error = missed.error.unwrap_or(sqlx::Error::PoolTimedOut);
+                    before_the_body(explain_exhausted_pool(
+                        call,
+                        pool,
+                        transaction::failed(call.guard.hold(), error),
+                    ))
+                })?;
             // Keep the connection while asking for the lock again, so that the next grant does not
             // find the pool exhausted too. Only half of the pool may be kept in this way, because
             // those calls would otherwise starve the next holders in turn.
-            let databases = call.guard.locks().databases();
             let waiters = databases.waiters::<DB>().filter(|_| databases.is_installed(pool));
             let permit = waiters.and_then(|waiters| waiters.try_acquire_owned().ok());
             self.kept = permit.map(|permit| (connection, permit));

@@ -12,7 +12,7 @@ use tokio::{runtime::Handle, time::timeout};
 
 use super::{Once, Record, UNFINISHED, in_flight::InFlight};
 use crate::{
-    boxed::{boxed, outlined},
+    boxed::boxed,
     transaction::{
         OuterOwner, PoolStates, connection_id,
         driver::Database,
@@ -39,7 +39,7 @@ pub(crate) async fn finished_record<DB: Database>(
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
     let task = Handle::try_current().ok()?.spawn(boxed(async move {
-        let mut connection = timeout(STEP_TIMEOUT, outlined(pool.acquire())).await.ok()?.ok()?;
+        let mut connection = state.shortage.overload.acquire_optional(&pool, STEP_TIMEOUT).await?;
         let read = async {
             let names =
                 state.tables.locate::<DB>(&mut *connection, Needs { fence: false, once: true }).await?;

@@ -2,7 +2,8 @@
 //!
 //! `databases` has the pools and the `test_transaction`s that are installed in a `Locks`, and `state` has what the
 //! `Locks` has learned about each pool, such as where its `tables` are. `acquire` takes the connection for a call's own
-//! transaction. `second_connection` and `maintenance` borrow connections for zklock's other statements.
+//! transaction. `second_connection` and `maintenance` borrow connections for zklock's other statements. A `request` to
+//! the pool can be abandoned safely, and `overload` decides which requests use their turn in the pool's queue.
 
 mod acquire;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -13,6 +14,8 @@ pub(super) mod databases;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) mod idle_limit;
 pub(super) mod maintenance;
+mod overload;
+mod request;
 pub(super) mod run_to_completion;
 pub(crate) mod second_connection;
 pub(super) mod state;
@@ -21,4 +24,7 @@ pub(super) mod test_transaction;
 pub(super) mod watched_task;
 pub(super) mod writer_queue;
 
-pub(crate) use self::acquire::{NEGLIGIBLE_WAIT, Shortage, acquire, has_room};
+pub(crate) use self::{
+    acquire::{NEGLIGIBLE_WAIT, Shortage},
+    request::{acquire, has_room},
+};

@@ -163,7 +163,7 @@ impl Tables {
 
     async fn find_for_pool<DB: Driver>(&self, pool: &Pool<DB>) -> sqlx::Result<Option<Found>> {
         if !self.are_located() {
-            let Ok(pooled) = tokio::time::timeout(POOL_TIMEOUT, outlined(pool.acquire())).await else {
+            let Ok(pooled) = tokio::time::timeout(POOL_TIMEOUT, super::acquire(pool)).await else {
                 // The pool is exhausted, so use a fresh connection. Do not cache the result,
                 // because this connection lacks the settings that the pool applies to its own.
                 let mut fresh = outlined(pool.connect_options().connect()).await?;
