@@ -3,20 +3,23 @@
 //!
 //! `payment` compares `transactional` calls with hand-written locking on a database. `locks`
 //! compares plain locks with `rslock` on Redis and with Curator on ZooKeeper. Both run their rounds
-//! through `measure`, and print through `report`.
+//! through `measure`, and print through `report`. `overload` sends a service more calls than it can
+//! serve. `delay` stands in for the network of a hosted database.
 
 #![allow(clippy::cast_precision_loss, reason = "all counts are small enough to convert to `f64` exactly")]
 
 mod curator;
+mod delay;
 mod locks;
 mod measure;
+mod overload;
 mod payment;
 mod report;
 
 use std::time::Duration;
 
 use anyhow::ensure;
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::{
     measure::Plan,
@@ -47,6 +50,16 @@ struct Args {
     /// How many runs of each contestant are measured.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
+
+    #[command(subcommand)]
+    child: Option<Child>,
+}
+
+/// The roles in which the benchmark starts itself.
+#[derive(Subcommand)]
+enum Child {
+    #[command(hide = true)]
+    Service(overload::Service),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -62,11 +75,19 @@ enum Store {
     ZookeeperMariadb,
     Redis,
     Zookeeper,
+    /// A service on PostgreSQL that gets 5 and 50 times the calls that it can serve. This takes five
+    /// minutes, and ignores the options.
+    OverloadedPostgres,
+    /// The same on MariaDB.
+    OverloadedMariadb,
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let Args { stores, workloads, millis, rounds } = Args::parse();
+    let Args { stores, workloads, millis, rounds, child } = Args::parse();
+    if let Some(Child::Service(service)) = child {
+        return service.run().await;
+    }
     let plan = Plan { rounds: rounds.into(), time: Duration::from_millis(millis) };
     report::print_setup(plan)?;
 
@@ -86,6 +107,8 @@ async fn main() -> anyhow::Result<()> {
             Store::ZookeeperMariadb => {
                 payment::zookeeper_mariadb(&workloads, plan, &mut beside_curator).await
             }
+            Store::OverloadedPostgres => overload::postgres().await,
+            Store::OverloadedMariadb => overload::mariadb().await,
             Store::Redis => locks::redis(plan, &mut locks).await,
             Store::Zookeeper => locks::zookeeper(plan, &mut locks).await,
         };

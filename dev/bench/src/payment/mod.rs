@@ -1,10 +1,8 @@
 //! Compares `transactional` calls with hand-written `SELECT .. FOR UPDATE`.
 //!
 //! A payment reads an account and writes it back. `workload` decides which payments the tasks make,
-//! `instance` makes them, and `delay` stands in for the network of a hosted database. `on_zookeeper`
-//! compares the same payments with Curator and JDBC instead.
+//! and `instance` makes them. `on_zookeeper` compares the same payments with Curator and JDBC instead.
 
-mod delay;
 mod instance;
 mod on_zookeeper;
 mod workload;
@@ -28,6 +26,7 @@ pub(crate) use self::{
     workload::Workload,
 };
 use crate::{
+    delay,
     measure::{Comparison, Contestant, Plan, Run, compare, repeat},
     report::{Summary, number, print_header, print_row},
 };

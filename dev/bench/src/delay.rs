@@ -15,7 +15,7 @@ const DELAY: Duration = Duration::from_micros(500);
 
 /// Starts a proxy for the local server at `port`, and returns the proxy's port. The proxy runs until
 /// the process exits.
-pub(super) fn start(port: u16) -> io::Result<u16> {
+pub(crate) fn start(port: u16) -> io::Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let own_port = listener.local_addr()?.port();
     thread::spawn(move || -> io::Result<()> {
