@@ -71,7 +71,7 @@ pub use api::until_commit::until_commit_function_sql;
 pub use background::clock::TestClock;
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
 pub use call::sea_orm::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
-pub use error::{Cause, Error, LostReason, is_retryable};
+pub use error::{Cause, Error, LostReason, is_retryable, may_have_committed};
 pub use handle::guard::Guard;
 pub use handle::locks::Locks;
 #[cfg(feature = "metrics")]

@@ -2,7 +2,10 @@
 
 mod recipe;
 
+use std::sync::Arc;
+
 use anyhow::Result;
+use sea_orm::DbErr;
 use zklock::{
     Error,
     sqlx::{self, PgConnection, PgPool},
@@ -16,6 +19,26 @@ async fn charge(tx: &mut PgConnection) -> Result<()> {
         DO $$ BEGIN IF nextval('runs') <= 6 THEN RAISE serialization_failure; END IF; END $$";
     sqlx::raw_sql(charge).execute(tx).await?;
     Ok(())
+}
+
+fn status(error: &anyhow::Error) -> &'static str {
+    if zklock::may_have_committed(&**error) { "pending" } else { "failed" }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct Transparent<E>(E);
+
+/// Returns `error` inside each of the wrappers that services commonly use.
+fn wrapped(error: &Error) -> [anyhow::Error; 6] {
+    [
+        error.clone().into(),
+        anyhow::Error::from(error.clone()).context("while paying"),
+        Arc::new(error.clone()).into(),
+        Transparent(error.clone()).into(),
+        DbErr::from(error.clone()).into(),
+        Transparent(DbErr::from(error.clone())).into(),
+    ]
 }
 
 #[test]
@@ -34,7 +57,8 @@ async fn the_loop_repeats_conflicts_but_no_unknown_outcome() -> Result<()> {
     let remote = PgPool::connect(&proxy.url(&url)).await?;
     let locks = patient("memory:").pool(remote).await?;
 
-    assert!(recipe::pay(&locks).await.unwrap_err().is::<sqlx::Error>());
+    let conflict = recipe::pay(&locks).await.unwrap_err();
+    assert!(conflict.is::<sqlx::Error>() && status(&conflict) == "failed", "{conflict}");
     assert_eq!(runs_and_charges().await?, (4, 0));
     recipe::pay(&locks).await?;
     assert_eq!(runs_and_charges().await?, (7, 1));
@@ -49,5 +73,7 @@ async fn the_loop_repeats_conflicts_but_no_unknown_outcome() -> Result<()> {
     let error: Error = tokio::join!(recipe::pay(&locks), outage).0.unwrap_err().downcast()?;
     assert!(commit.has_fired() && error.may_have_committed(), "{error}");
     assert_eq!(runs_and_charges().await?, (8, 2));
+    assert_eq!(wrapped(&error).each_ref().map(status), ["pending"; 6]);
+    assert_eq!(wrapped(&Error::Closed).each_ref().map(status), ["failed"; 6]);
     Ok(())
 }

@@ -11,10 +11,8 @@ pub(crate) async fn pay(locks: &Locks) -> anyhow::Result<()> {
         let body = async |tx: &mut PgConnection| charge(tx).await;
         let result = locks.mutex("/orders/42").transaction(body).await;
         let (Err(error), Some(longest)) = (&result, pauses.next()) else { return result };
-        let is_final = error.chain().filter_map(|cause| cause.downcast_ref()).any(|error: &Error| {
-            error.may_have_committed() || matches!(error, Error::Busy { .. } | Error::Unavailable { .. })
-        });
-        if is_final || !zklock::is_retryable(&**error) {
+        let has_waited = matches!(error.downcast_ref(), Some(Error::Busy { .. } | Error::Unavailable { .. }));
+        if has_waited || zklock::may_have_committed(&**error) || !zklock::is_retryable(&**error) {
             return result;
         }
         // A random pause keeps the calls that failed together from meeting again.

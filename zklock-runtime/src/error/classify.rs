@@ -129,7 +129,8 @@ impl Error {
     }
 
     /// Returns `true` if the failed call may have committed some or all of its writes. Do not tell a
-    /// customer that a payment has failed in that case, but that its result is not known yet.
+    /// customer that a payment has failed in that case, but that its result is not known yet. For an
+    /// error of another type, use the function [`may_have_committed`](crate::may_have_committed).
     ///
     /// This is independent of [`is_retryable`](Self::is_retryable). With `once`, a call whose COMMIT got no
     /// reply may have committed, and is still safe to repeat with the same key.

@@ -27,7 +27,10 @@ use std::{convert::Infallible, error::Error as StdError, time::Duration};
 pub(crate) use self::axum::KEY_HEADER;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::cause::is_tls_mistake;
-pub use self::{cause::Cause, retry::is_retryable};
+pub use self::{
+    cause::Cause,
+    retry::{is_retryable, may_have_committed},
+};
 use crate::path::LockPath;
 
 /// The reason why a locked call failed, or why its outcome is unknown.

@@ -1,4 +1,4 @@
-//! Decides whether a call may be retried, from an error of any type.
+//! Decides whether a call may be retried or may have committed, from an error of any type.
 
 use std::{cell::Cell, error::Error as StdError};
 
@@ -13,7 +13,7 @@ use super::Error;
 /// error is retryable, not even a broken connection, whose last statement may have taken effect.
 ///
 /// Prefer the attribute's option `retry`, which also knows what the body has committed. In a loop of your own,
-/// repeat exactly one transaction, and stop at an error that [may have committed](Error::may_have_committed),
+/// repeat exactly one transaction, and stop at an error that [may have committed](may_have_committed),
 /// because the error of a later attempt would hide that outcome.
 ///
 /// Retry the outermost transaction. Once a nested call has committed a transaction of its own, as with
@@ -27,14 +27,9 @@ use super::Error;
 /// assert!(!zklock::is_retryable(&*error)); // `&*error` also works for an `anyhow::Error`
 /// ```
 pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
-    LAST_VISITED.set(None);
-    let source = error.source();
-    if let Some(is_retryable) = LAST_VISITED.take() {
-        return is_retryable;
-    }
-    #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
-    if let Some(sea_orm::RuntimeErr::SqlxError(error)) = error.downcast_ref() {
-        return is_retryable(&**error);
+    let (visited, source) = inspect(error);
+    if let Some(visited) = visited {
+        return visited.is_retryable;
     }
     #[cfg(feature = "sqlx")]
     if let Some(reply) = error.downcast_ref::<Box<dyn sqlx::error::DatabaseError>>() {
@@ -58,6 +53,47 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
         return super::diesel::hidden_sqlstate(error).is_some_and(is_postgres_conflict);
     }
     source.is_some_and(is_retryable)
+}
+
+/// Returns `true` if `error` or one of its sources is a zklock [`Error`] whose call [may have
+/// committed](Error::may_have_committed). Report such a payment as pending, and not as failed.
+///
+/// Like [`is_retryable`], this function also finds an error that a downcast would miss: inside an
+/// `Arc`, inside SeaORM's `DbErr`, or behind thiserror's `transparent`.
+///
+/// **`false` does not prove that nothing was committed.** The function knows nothing about:
+///
+/// - A wrapper that keeps only the message of zklock's error, or does not return it from `source`.
+/// - The body's own errors. The body may have committed by itself, or through `requires_new`,
+///   `commit_if`, another connection or a non-transactional table.
+/// - The error of a COMMIT that your own code has sent, as with `until_commit`.
+/// - Other calls, such as an earlier step of the request, or an earlier request with the same key.
+///
+/// ```
+/// # use zklock_runtime as zklock;
+/// fn status(error: &(dyn std::error::Error + 'static)) -> &'static str {
+///     if zklock::may_have_committed(error) { "pending" } else { "failed" }
+/// }
+///
+/// let error: Box<dyn std::error::Error> = zklock::Error::Closed.into();
+/// assert_eq!(status(&*error), "failed"); // `&*error` also works for an `anyhow::Error`
+/// ```
+pub fn may_have_committed(error: &(dyn StdError + 'static)) -> bool {
+    let (visited, source) = inspect(error);
+    visited.is_some_and(|visited| visited.may_have_committed) || source.is_some_and(may_have_committed)
+}
+
+/// Returns the facts about `error` if it is an [`Error`] or forwards to one, and the next error to search.
+fn inspect<'a>(
+    error: &'a (dyn StdError + 'static),
+) -> (Option<Visited>, Option<&'a (dyn StdError + 'static)>) {
+    #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
+    if let Some(sea_orm::RuntimeErr::SqlxError(error)) = error.downcast_ref() {
+        return (None, Some(&**error));
+    }
+    LAST_VISITED.set(None);
+    let source = error.source();
+    (LAST_VISITED.take(), source)
 }
 
 #[cfg(feature = "postgres")]
@@ -89,17 +125,27 @@ fn is_conflict(reply: &dyn sqlx::error::DatabaseError) -> bool {
     false
 }
 
-thread_local! {
-    /// Whether the last [`Error`] whose `source` this thread asked for is retryable. This is a thread-local,
-    /// because `source` has no parameter through which `is_retryable` could receive the answer.
-    static LAST_VISITED: Cell<Option<bool>> = const { Cell::new(None) };
+/// What a search needs to know about an [`Error`].
+#[derive(Clone, Copy)]
+struct Visited {
+    is_retryable: bool,
+    may_have_committed: bool,
 }
 
-/// Lets [`is_retryable`] notice `error`. `Error::source` calls this function.
+thread_local! {
+    /// Describes the last [`Error`] whose `source` this thread asked for. This is a thread-local, because
+    /// `source` has no parameter through which `inspect` could receive the facts.
+    static LAST_VISITED: Cell<Option<Visited>> = const { Cell::new(None) };
+}
+
+/// Lets [`inspect`] notice `error`. `Error::source` calls this function.
 ///
 /// Downcasting would miss an `Error` inside an `Arc` or behind thiserror's `transparent`, because
 /// those wrappers only forward `source`. The search would then find the deadlock that caused a
 /// `TransactionEnded`, and would allow the retry of a call that was partly committed.
 pub(super) fn visit(error: &Error) {
-    LAST_VISITED.set(Some(error.is_retryable() && !error.follows_commit()));
+    LAST_VISITED.set(Some(Visited {
+        is_retryable: error.is_retryable() && !error.follows_commit(),
+        may_have_committed: error.may_have_committed(),
+    }));
 }
