@@ -17,7 +17,12 @@ pub(crate) async fn create_table<DB: Database>(
         Table::Once => (ONCE_TABLE, DB::ONCE_TABLE),
     };
     // The pattern matches the table in `CREATE TABLE` and `CREATE INDEX`, but not the name of the index.
-    let text = definition.replace(&format!(" {unqualified} ("), &format!(" {name} ("));
+    let mut text = definition.replace(&format!(" {unqualified} ("), &format!(" {name} ("));
+    // On PostgreSQL, `CREATE INDEX` waits for every open writer even if the index exists, and blocks all later
+    // writers. The table and its index are committed together, so a second creator must fail at the table.
+    if matches!(table, Table::Once) && DB::TRANSACTIONAL_DDL && !DB::IN_PROCESS {
+        text = text.replace("CREATE TABLE IF NOT EXISTS", "CREATE TABLE");
+    }
     match DB::execute_ddl(connection, text).await {
         Ok(()) => Ok(Created::Yes),
         Err(error) if DB::is_forbidden(&error) => Err(NotReady::NoTable(table, Some(error))),
@@ -34,8 +39,8 @@ pub(crate) enum Table {
 
 pub(crate) enum Created {
     Yes,
-    /// The server has replied with this error. Two processes that create the table concurrently can both
-    /// fail on a conflict in the system catalog, so only the next statement shows whether the table exists.
+    /// The server has replied with this error. That can mean that another process has just created the table,
+    /// so only the next statement shows whether the table exists.
     Unknown(sqlx::Error),
 }
 
