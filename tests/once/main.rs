@@ -13,6 +13,7 @@ mod mariadb;
 mod mysql;
 #[path = "cases/postgres.rs"]
 mod postgres;
+mod prepared_statements;
 mod results;
 mod roles;
 mod scheduled_job;

@@ -24,7 +24,7 @@ async fn g14_the_character_set_does_not_change_a_result() -> Result<()> {
         let url = database().await?;
         sql(&url, CREATE_CALLS).await?;
         let locks = service(&format!("{url}?charset={charset}"), "shop").await?;
-        // The larger result is sent as a parameter instead of a literal.
+        // The larger result is sent directly, instead of through a user variable.
         for count in [1, 1, 50_000, 50_000] {
             assert!(repeat(&locks, count, "naïve 🦀").await? == "naïve 🦀".repeat(count), "{charset}");
         }

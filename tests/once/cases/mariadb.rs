@@ -8,9 +8,11 @@ use zklock_fixtures::{Outcome, Problem};
 use zklock_testkit::MariaDb;
 
 mod bank;
+mod first_calls;
 mod joined;
 mod keys;
 pub(crate) mod killed;
+mod logs;
 mod records;
 mod repeats;
 mod replays;
@@ -93,4 +95,35 @@ async fn g14_an_uncommitted_record_is_not_replayed_under_read_uncommitted() -> O
     let repeat = repeat.run(&dirty, body).await;
     assert!(matches!(repeat, Err(Problem::Lock(Error::Busy { .. }))), "{repeat:?}");
     Ok(outer.rollback().await?)
+}
+
+/// Earlier releases wrote the values as hexadecimal literals, which no setting of a connection can change.
+#[tokio::test]
+async fn g14_the_settings_of_a_connection_do_not_change_a_record() -> Outcome {
+    const TEXT: &str = "naïve 🦀 ";
+    for (options, setup) in [
+        ("statement-cache-capacity=0", "DO 0"),
+        ("charset=latin1", "DO 0"),
+        ("charset=utf8", "SET character_set_connection = latin1"),
+        ("charset=sjis", "SET character_set_connection = utf8mb4"),
+        ("charset=utf8mb4", "SET sql_safe_updates = 1 /*M! , sql_mode = 'EMPTY_STRING_IS_NULL' */"),
+    ] {
+        let bank = bank::Bank::open().await?;
+        bank.pay(1, "creates the tables", 1).await?;
+        let pool = MySqlPoolOptions::new().after_connect(move |connection, _| {
+            Box::pin(async move { sqlx::raw_sql(setup).execute(connection).await.map(drop) })
+        });
+        let separator = if bank.url.contains('?') { '&' } else { '?' };
+        let pool = pool.connect(&format!("{}{separator}{options}", bank.url)).await?;
+        for (name, same) in [("text", TEXT), ("empty", "")] {
+            for (pool, result) in [(&pool, TEXT), (&pool, "a second run"), (&bank.pool, "a second run")] {
+                let body = async |_: &mut Connection| Ok::<_, Problem>(result.to_owned());
+                let call = bank.locks.mutex("/texts").once(name, TEXT).same(same);
+                assert_eq!(call.run(pool, body).await?, TEXT, "{options}");
+            }
+        }
+        let records = format!("zklock_once WHERE once_key = '{TEXT}' AND parameters IN ('{TEXT}', '')");
+        assert_eq!(bank.count(&records).await?, 2, "{options}");
+    }
+    Ok(())
 }

@@ -3,9 +3,11 @@ use zklock_fixtures::Outcome;
 use zklock_testkit::PgBouncer;
 
 mod bank;
+mod first_calls;
 mod joined;
 mod keys;
 pub(crate) mod killed;
+mod logs;
 mod records;
 mod repeats;
 mod replays;

@@ -14,6 +14,7 @@ mod bank;
 mod joined;
 mod keys;
 pub(crate) mod killed;
+mod logs;
 mod records;
 mod repeats;
 mod replays;

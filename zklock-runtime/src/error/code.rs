@@ -119,6 +119,8 @@ pub(crate) mod my {
     #[cfg(feature = "mysql")]
     pub(crate) const DOES_NOT_EXIST: u16 = 1305;
     #[cfg(feature = "mysql")]
+    pub(crate) const TOO_MANY_PREPARED_STATEMENTS: u16 = 1461;
+    #[cfg(feature = "mysql")]
     pub(crate) const STATEMENT_BINLOG: u16 = 1665;
     #[cfg(feature = "mysql")]
     pub(crate) const PASSWORD_EXPIRED: u16 = 1820;

@@ -39,6 +39,7 @@ pub trait Records: Driver {
     ) -> impl SqlFuture<Claimed>;
 
     /// Reads the latest committed version of the record, regardless of the transaction's snapshot.
+    /// On MySQL, the connection's last [`claim`](Self::claim) must have been for the same key.
     fn read_record(
         connection: &mut Self::Connection,
         table: &str,
@@ -95,7 +96,7 @@ pub trait Records: Driver {
         }
     }
 
-    /// Deletes the record of `once` if it has expired.
+    /// Deletes the record of `once` if it has expired. Call this only after `read_record`.
     fn expire(connection: &mut Self::Connection, table: &str, once: &Once) -> impl SqlFuture<()>;
 
     /// Deletes one batch of expired records, skipping locked ones. Returns the number of deleted

@@ -1,8 +1,15 @@
 //! The MySQL statements for `once` records.
+//!
+//! sqlx logs the text of a slow statement, so no text may contain a key, the values of `same` or a result. A
+//! message with several statements cannot have parameters. [`bind`] therefore puts these values into user
+//! variables, which the next message reads.
 
 use std::{fmt::Write, future::poll_fn, time::Duration};
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlTransactionManager, query, raw_sql};
+use sqlx::{
+    AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlTransactionManager, query, query::Query,
+    raw_sql,
+};
 use sqlx_core::transaction::TransactionManager;
 
 use super::{
@@ -45,6 +52,7 @@ impl Records for MySql {
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
+        bind(connection, once, "").await?;
         // Query the connection id, which is needed to kill the transaction later. If `identity` is
         // `None`, the transaction belongs to the caller and is never killed. Skip the query then,
         // because the check for stale reads would count it as a read by the user's function.
@@ -82,16 +90,13 @@ impl Records for MySql {
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Option<Record>> {
-        // Read all text as bytes. The server would convert text to the connection's character set,
-        // which may lack some of its characters.
+        // `claim` has just bound the key.
         let text = format!(
-            "{MARKER}{NO_SNAPSHOT_CHECK}SELECT function_name, parameters, path, CAST(answer AS BINARY), \
-             COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE) \
-             FROM zklock_once WHERE template = {} AND once_key = {} LOCK IN SHARE MODE",
+            "{MARKER}{NO_SNAPSHOT_CHECK}SELECT {COLUMNS} \
+             FROM zklock_once WHERE template = {} AND once_key = @zklock_key LOCK IN SHARE MODE",
             Hex(once.template.as_bytes()),
-            Hex(once.key.as_bytes()),
         );
-        reply(connection, text).await?.rows.last().map(record).transpose()
+        reply(connection, text).await?.rows.last().map(|row| record(row, once)).transpose()
     }
 
     async fn read_committed(
@@ -99,20 +104,18 @@ impl Records for MySql {
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Option<Record>> {
+        bind(connection, once, "").await?;
         // Do not use the connection's own isolation level. READ UNCOMMITTED would show a record that
         // may still be rolled back, and SERIALIZABLE would wait for that record. The first COMMIT
-        // ends the implicit transaction of a connection with `autocommit = 0`. All texts are read as
-        // bytes, so that the connection's character set cannot change them.
+        // ends the implicit transaction of a connection with `autocommit = 0`.
         let text = format!(
             "COMMIT AND NO CHAIN NO RELEASE; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
-             SELECT function_name, parameters, path, CAST(answer AS BINARY), \
-             COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE) \
-             FROM zklock_once WHERE template = {} AND once_key = {} LIMIT 1; COMMIT AND NO CHAIN NO RELEASE",
+             SELECT {COLUMNS} \
+             FROM zklock_once WHERE template = {} AND once_key = @zklock_key LIMIT 1; COMMIT AND NO CHAIN NO RELEASE",
             Hex(once.template.as_bytes()),
-            Hex(once.key.as_bytes()),
         );
         let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-        rows.first().map(record).transpose()
+        rows.first().map(|row| record(row, once)).transpose()
     }
 
     async fn location(connection: &mut MySqlConnection) -> sqlx::Result<Option<Vec<u8>>> {
@@ -145,11 +148,11 @@ impl Records for MySql {
     }
 
     async fn expire(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<()> {
+        // `claim` has just bound the key.
         let text = format!(
             "{NO_SNAPSHOT_CHECK}DELETE FROM zklock_once \
-             WHERE template = {} AND once_key = {} AND expires_at <= UTC_TIMESTAMP()",
+             WHERE template = {} AND once_key = @zklock_key AND expires_at <= UTC_TIMESTAMP()",
             Hex(once.template.as_bytes()),
-            Hex(once.key.as_bytes()),
         );
         reply(connection, text).await.map(drop)
     }
@@ -162,14 +165,23 @@ impl Records for MySql {
              LIMIT {BATCH} FOR UPDATE SKIP LOCKED",
         );
         let old = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
-        let mut text = String::new();
+        // One variable holds all keys, so that a batch needs only one more round trip.
+        let (mut text, mut keys) = (String::new(), Vec::new());
         for row in &old {
             // Delete one row per statement. For a list of keys, the server may scan the whole table
             // and wait for locked records.
             let (template, key): (Vec<u8>, Vec<u8>) = (row.try_get(0)?, row.try_get(1)?);
-            let (template, key) = (Hex(&template), Hex(&key));
-            let _ =
-                write!(text, "DELETE FROM zklock_once WHERE template = {template} AND once_key = {key}; ");
+            let _ = write!(
+                text,
+                "DELETE FROM zklock_once WHERE template = {} AND once_key = SUBSTRING(@zklock_key, {}, {}); ",
+                Hex(&template),
+                keys.len() + 1,
+                key.len(),
+            );
+            keys.extend(key);
+        }
+        if !old.is_empty() {
+            set_variables(connection, [&keys, &[], &[]]).await?;
         }
         text.push_str("COMMIT");
         raw_sql(AssertSqlSafe(text)).execute(connection).await?;
@@ -182,8 +194,42 @@ impl Records for MySql {
     }
 }
 
-/// Reads a record. Its text columns are binary, so sqlx's check of their type is skipped.
-fn record(row: &sqlx::mysql::MySqlRow) -> sqlx::Result<Record> {
+/// Sets `@zklock_key`, `@zklock_same` and `@zklock_result`. A nested call overwrites them, so they must be
+/// set again after the body.
+pub(super) async fn bind(connection: &mut MySqlConnection, once: &Once, result: &str) -> sqlx::Result<()> {
+    let same = once.parameters.as_deref().unwrap_or_default();
+    set_variables(connection, [&once.key, same, result].map(str::as_bytes)).await
+}
+
+async fn set_variables(connection: &mut MySqlConnection, values: [&[u8]; 3]) -> sqlx::Result<()> {
+    // The casts keep the server from reading the bytes in the connection's character set.
+    let set = query(
+        "SET @zklock_key = CAST(? AS BINARY), @zklock_same = CAST(? AS BINARY), @zklock_result = CAST(? AS BINARY)",
+    );
+    match values.into_iter().fold(set, Query::bind).execute(&mut *connection).await {
+        // Other clients can use up this limit of the server, which must not stop a call.
+        Err(error) if my::number(&error) == Some(my::TOO_MANY_PREPARED_STATEMENTS) => {
+            let [key, same, result] = values.map(Hex);
+            let text = format!(
+                "SET @zklock_key = _binary {key}, @zklock_same = _binary {same}, @zklock_result = _binary {result}"
+            );
+            raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        }
+        set => set.map(drop),
+    }
+}
+
+/// The columns that [`record`] reads. All texts are bytes, because the server would convert a text to the
+/// connection's character set, which may lack some of its characters.
+const COLUMNS: &str = "function_name, parameters, path, CAST(answer AS BINARY), \
+                       COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE), once_key";
+
+/// Reads the record of `once`. Its text columns are binary, so sqlx's check of their type is skipped.
+fn record(row: &sqlx::mysql::MySqlRow, once: &Once) -> sqlx::Result<Record> {
+    // Outside a transaction, a proxy could switch to a session whose variable has the key of another call.
+    if row.try_get_unchecked::<&[u8], _>(5)? != once.key.as_bytes() {
+        return Err(sqlx::Error::Protocol("the connection has not kept its user variables".to_owned()));
+    }
     Ok(Record {
         function: row.try_get_unchecked(0)?,
         parameters: row.try_get_unchecked(1)?,
@@ -193,7 +239,7 @@ fn record(row: &sqlx::mysql::MySqlRow) -> sqlx::Result<Record> {
     })
 }
 
-/// Returns the INSERT for the record of an idempotency key.
+/// Returns the INSERT for the record of an idempotency key. Call [`bind`] before sending it.
 ///
 /// With `if_advanced`, the INSERT must succeed only if the preceding UPDATE matched the fence row.
 /// If it did not, the statement uses NULL for a key column, and so fails without taking locks.
@@ -202,11 +248,11 @@ pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
     let template = Hex(once.template.as_bytes());
     format!(
         "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, created_at, expires_at) \
-         VALUES ({}, {}, {}, {}, {}, UTC_TIMESTAMP(), {})",
+         VALUES ({}, @zklock_key, {}, {}, {}, UTC_TIMESTAMP(), {})",
         if if_advanced { format!("IF(@zklock_raised = 1, {template}, NULL)") } else { template.to_string() },
-        Hex(once.key.as_bytes()),
         Hex(once.function.as_bytes()),
-        once.parameters.as_ref().map_or("NULL".to_owned(), |text| Hex(text.as_bytes()).to_string()),
+        // In MariaDB's mode `EMPTY_STRING_IS_NULL`, an empty parameter arrives as NULL.
+        if once.parameters.is_some() { "COALESCE(@zklock_same, X'')" } else { "NULL" },
         Hex(once.path.as_bytes()),
         // Round up and add a second, because the column stores whole seconds.
         once.keep.map_or("NULL".to_owned(), |keep| {
@@ -215,10 +261,9 @@ pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
     )
 }
 
-/// The size in bytes above which the result of a `once` call is sent as a bound parameter. A
-/// smaller result is sent as a hexadecimal literal, which needs fewer round trips but doubles the
-/// size.
-const MAX_LITERAL: usize = 256 * 1024;
+/// The size in bytes of the largest result that is sent through a user variable. A larger one might not fit
+/// into a packet, and would occupy the session's memory until its next call with `once`.
+const MAX_IN_VARIABLE: usize = 256 * 1024;
 
 /// The number of bytes of a packet that are reserved for the other columns of a record.
 const PACKET_RESERVE: u64 = 4096;
@@ -246,15 +291,17 @@ async fn store_after(
     answer: &str,
 ) -> sqlx::Result<sqlx::Result<()>> {
     let text = first.join("; ");
-    if answer.len() > MAX_LITERAL {
+    if answer.len() > MAX_IN_VARIABLE {
         raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
         return Ok(store_large(connection, once, answer).await);
     }
-    // Send everything in one message. The server stops at the first error, so the write is skipped
+    bind(connection, once, answer).await?;
+    // Send the rest in one message. The server stops at the first error, so the write is skipped
     // if an earlier statement fails. The record already exists, but an upsert is faster here than
     // an UPDATE.
-    let (insert, answer) = (insert(once, false), Hex(answer.as_bytes()));
-    let text = format!("{text}; {insert} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {answer}");
+    let insert = insert(once, false);
+    let text =
+        format!("{text}; {insert} ON DUPLICATE KEY UPDATE answer = CONVERT(@zklock_result USING utf8mb4)");
     let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
     let mut succeeded = 0;
     while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {

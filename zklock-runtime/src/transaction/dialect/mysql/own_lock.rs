@@ -143,6 +143,9 @@ async fn write(
     };
     let labels: Vec<_> = targets.iter().map(label).collect();
     let mut labelling = insert_labels(&labels, status.try_get_unchecked("may_label")?);
+    if let Some(once) = once {
+        once::bind(connection, once, "").await?;
+    }
     let claim = once.map(|once| format!("; {}", once::insert(once, false))).unwrap_or_default();
     let text = format!("SAVEPOINT {GUARD}{updates}{claim}");
     let mut begun = begin(connection, format!("{labelling}{text}")).await;

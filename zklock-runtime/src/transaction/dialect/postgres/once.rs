@@ -2,12 +2,12 @@
 
 use std::{fmt::Write, time::Duration};
 
-use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, query, raw_sql};
 
 use super::{
     Identity,
     advance::{self, Query},
-    fence::{SWEEP_SETTINGS, Text},
+    fence::SWEEP_SETTINGS,
     plans::FRESH_PLAN,
     sync::out_of_sync,
 };
@@ -84,15 +84,10 @@ impl Records for Postgres {
         table: &str,
         once: &Once,
     ) -> sqlx::Result<Option<Record>> {
-        // Use no bound parameters, because this runs outside a transaction. A pooler could
-        // otherwise send the prepare and the execute to different backends.
-        let text = format!(
-            "SELECT function_name, parameters, path, answer, coalesce(expires_at <= now(), false) FROM {table} \
-             WHERE template = {} AND once_key = {}",
-            Text(&once.template),
-            Text(&once.key),
-        );
-        raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.first().map(Record::read).transpose()
+        // Outside a transaction, a pooler could send the prepare and the execute to different backends.
+        let mut tx = connection.begin().await?;
+        let record = Self::read_record(&mut tx, table, once).await?;
+        tx.commit().await.map(|()| record)
     }
 
     async fn store_result(
