@@ -169,6 +169,8 @@ impl Retry {
     fn forbid_repeat_by_caller(&mut self) {
         if let Some(unknown) = &mut self.unknown {
             let reason = "one attempt may have committed, and a later one failed without a complete rollback";
+            log!(warn: path = %self.request.paths, function = self.request.options.function,
+                "{reason}, so check the data before retrying");
             let path = self.request.paths.first().clone();
             *unknown = Error::TransactionEnded { path, source: Cause::hiding_state(reason) };
         }
@@ -207,8 +209,8 @@ impl Retry {
             }
             let path = paths.first();
             if is_unknown {
-                log!(warn: %path, function, retry, limit, cause, "retrying a call whose outcome is unknown; if \
-                    it has committed, it returns its stored result, and its `after_commit` work does not run");
+                log!(warn: %path, function, retry, limit, cause, "retrying a call, one of whose attempts may \
+                    have committed; if so, the call returns its stored result, and its `after_commit` work does not run");
             } else {
                 log!(info: %path, function, retry, limit, cause, "retrying a call that has committed nothing");
             }

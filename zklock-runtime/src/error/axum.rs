@@ -68,7 +68,7 @@ impl Error {
     fn report(&self) -> StatusCode {
         let status = StatusCode::from_u16(self.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         if status.is_server_error() {
-            tracing::warn!(target: "zklock", error = %self, status = status.as_u16(), "a request failed");
+            tracing::warn!(target: "zklock", kind = self.kind(), error = %self, status = status.as_u16(), "a request failed");
         }
         status
     }

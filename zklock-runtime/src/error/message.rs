@@ -221,7 +221,7 @@ fn lost(
                  lock in the meantime, so acquire it again"
             );
         }
-        LostReason::Disconnected => write!(
+        LostReason::Disconnected if rolled_back => write!(
             f,
             "the transaction under lock \"{path}\" was not committed, because the lock store was \
              unreachable. zklock waited for the store from the end of the body, and gave up when the \
@@ -239,7 +239,12 @@ fn not_committed(
     source: &Cause,
     advice: &str,
 ) -> fmt::Result {
-    write!(f, "the transaction under lock \"{path}\" was not committed: {source}{}; ", source.role_hint())?;
+    let outcome = if !rolled_back && source.is_idempotent {
+        "failed, and its rollback was not confirmed"
+    } else {
+        "was not committed"
+    };
+    write!(f, "the transaction under lock \"{path}\" {outcome}: {source}{}; ", source.role_hint())?;
     if !rolled_back && !source.is_idempotent {
         f.write_str(
             "some writes may have been committed (the rollback was not confirmed, a nested call had its own \

@@ -137,7 +137,7 @@ fn observe_rollback(call: &Call, end: End, is_undone: bool, has_conflicted: bool
         // The caller still gets the body's error, because that often explains why.
         _ => {
             tracing::warn!(
-                target: "zklock", path = %call.guard.path(), function = call.guard.hold().function(),
+                target: "zklock", path = %all_paths(call), function = call.guard.hold().function(),
                 "the body failed, and the rollback of its transaction could not be confirmed; some \
                  writes may have been committed, so check the data before retrying"
             );
@@ -145,6 +145,11 @@ fn observe_rollback(call: &Call, end: End, is_undone: bool, has_conflicted: bool
         }
     };
     observe::outcome(call.guard.span(), outcome);
+}
+
+/// Lists every path of `call`, because an operator has to check the data of each one.
+fn all_paths(call: &Call) -> String {
+    call.guard.hold().parts().iter().map(|part| part.path().as_str()).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns whether the call's idempotency key covers all that its transaction may have committed.
@@ -163,6 +168,11 @@ fn failed(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
     } else {
         error
     };
+    // The runbook searches for this line, because the application may not log the error.
+    if error.has_unknown_outcome() && !error.is_retryable() {
+        observe::log!(warn: path = %all_paths(&call), function = call.guard.hold().function(), kind = error.kind(),
+            "a call has failed, but some or all of its writes may remain, so check the data before retrying");
+    }
     Step::release(call, error)
 }
 
