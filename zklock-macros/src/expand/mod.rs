@@ -182,7 +182,7 @@ impl Expansion<'_> {
             let attempt = self.attempt(self.with_period(enter), &given_locks, &held);
             quote!(#bind_kind #bind_via #bind_outer #attempt)
         };
-        quote! {
+        self.catch_return_from_pool(quote! {
             #warnings
             #descriptions
             let #path = #key;
@@ -195,7 +195,7 @@ impl Expansion<'_> {
                 #ok(#out) => #out,
                 #err(#error) => return #fail,
             }
-        }
+        })
     }
 
     /// Generates the statements that await `enter`, run `held` under the lock, and bind the result to `out`.

@@ -83,6 +83,15 @@ impl Attempts {
     }
 }
 
+/// Returns the result of a call whose `pool` expression may have returned `value` from the function, and so
+/// skipped [`Attempts::finish`].
+pub fn finish_early<R>(attempts: Option<Attempts>, value: R) -> Result<R, Error> {
+    match attempts {
+        Some(mut attempts) => attempts.finish(Ok(value)),
+        None => Ok(value),
+    }
+}
+
 /// An argument of which each attempt gets its own copy.
 #[diagnostic::on_unimplemented(
     message = "`retry` gives each attempt a clone of this argument, but `{Self}` does not implement `Clone`",
