@@ -17,3 +17,4 @@ mod route_changes;
 #[path = "cases/sqlite.rs"]
 mod sqlite;
 mod start_time;
+mod surviving_writes;

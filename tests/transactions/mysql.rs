@@ -31,5 +31,10 @@ async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     for test in counting {
         MySql::repeat(test, &[]).await?;
     }
-    Ok(MySql::repeat("innodb_costs::", &counting).await?)
+    MySql::repeat("innodb_costs::", &counting).await?;
+    // A non-transactional table affects the whole server, so these tests run alone too.
+    for test in ["g12_a_deadlock", "g12_a_lock_timeout", "g14_an_outage"] {
+        MySql::repeat(&format!("surviving_writes::{test}"), &[]).await?;
+    }
+    Ok(())
 }

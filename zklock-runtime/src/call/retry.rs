@@ -48,6 +48,9 @@ pub(crate) struct Retry {
     unknown: Option<Error>,
     /// The time at which the first such attempt asked for its lock.
     unknown_since: Option<Tick>,
+    /// Whether the server must be asked for non-transactional tables before the body runs again. No key covers
+    /// writes to such tables, and an attempt with an unknown outcome may not have reached the server to ask.
+    pub(crate) must_check_tables: bool,
 }
 
 #[derive(Debug)]
@@ -69,6 +72,7 @@ impl Retry {
             body: None,
             unknown: None,
             unknown_since: None,
+            must_check_tables: false,
         }
     }
 
@@ -129,6 +133,7 @@ impl Retry {
         if error.has_unknown_outcome() {
             self.unknown = Some(error.clone());
             self.unknown_since.get_or_insert(self.asked);
+            self.must_check_tables = true;
         } else if self.unknown.is_some() {
             log!(warn: path = %self.request.paths.first(), %error, "a repeat has failed, so the outcome of \
                 an earlier attempt is still unknown");

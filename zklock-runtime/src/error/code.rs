@@ -114,6 +114,8 @@ pub(crate) mod my {
     #[cfg(feature = "mysql")]
     pub(crate) const INCOMPLETE_ROLLBACK: u16 = 1196;
     #[cfg(feature = "mysql")]
+    pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
+    #[cfg(feature = "mysql")]
     pub(crate) const DEADLOCK: u16 = 1213;
     /// A function or savepoint does not exist.
     #[cfg(feature = "mysql")]
@@ -130,6 +132,9 @@ pub(crate) mod my {
     pub(crate) const MAX_EXECUTION_TIME_EXCEEDED: u16 = 3024;
     #[cfg(feature = "mysql")]
     pub(crate) const TLS_REQUIRED: u16 = 3159;
+    /// MariaDB's note that names the line of a trigger, function or procedure in which an error occurred.
+    #[cfg(feature = "mysql")]
+    pub(crate) const IN_STORED_PROGRAM: u16 = 4094;
 
     /// Returns the server's error number.
     pub(crate) fn number(error: &sqlx::Error) -> Option<u16> {
@@ -158,7 +163,7 @@ pub(crate) mod my {
     /// Returns whether a wait for a row lock timed out (1205), or `NOWAIT` found the row locked (3572).
     #[cfg(feature = "mysql")]
     pub(crate) fn is_locked(error: &sqlx::Error) -> bool {
-        matches!(number(error), Some(1205 | 3572))
+        matches!(number(error), Some(LOCK_WAIT_TIMEOUT | 3572))
     }
 
     /// Returns whether the same request may succeed when it is repeated. The numbers mean a deadlock

@@ -113,8 +113,8 @@ fn is_conflict(reply: &dyn sqlx::error::DatabaseError) -> bool {
     #[cfg(feature = "mysql")]
     if let Some(reply) = reply.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
         use super::code::my;
-        // 1205 is the timeout of a wait for a row lock, and 3572 is the failure of `NOWAIT`.
-        return matches!(reply.number(), my::DEADLOCK | my::RECORD_CHANGED | 1205 | 3572);
+        // 3572 is the failure of `NOWAIT`.
+        return matches!(reply.number(), my::DEADLOCK | my::RECORD_CHANGED | my::LOCK_WAIT_TIMEOUT | 3572);
     }
     #[cfg(feature = "sqlite")]
     if reply.try_downcast_ref::<sqlx::sqlite::SqliteError>().is_some() {

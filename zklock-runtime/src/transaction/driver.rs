@@ -33,6 +33,7 @@ pub(crate) const GUARD: &str = "zklock_guard";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only InnoDB does so"))]
 pub enum Conflict {
+    /// A deadlock, or a lock timeout with `innodb_rollback_on_timeout`.
     Deadlock,
     /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
     RowChanged,
@@ -247,6 +248,12 @@ pub trait Driver: sqlx::Database {
     /// tables cannot be undone.
     fn has_undone_all(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
         async { Ok(true) }
+    }
+
+    /// Returns whether the server has any non-transactional user tables. Writes to them survive a
+    /// rollback, and once a connection is lost there is no way to learn whether its body made any.
+    fn has_nontransactional_tables(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
+        async { Ok(false) }
     }
 
     /// Keeps statements from committing one by one after a conflict has ended the open transaction, until

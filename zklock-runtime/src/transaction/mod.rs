@@ -232,15 +232,25 @@ impl<'a, DB: Database> Tx<'a, DB> {
 
     /// Makes a rollback after a conflict certain, on which the option `retry` depends. The rollback gets the time
     /// to confirm the conflict, and also covers the writes of a body that has ignored an earlier one.
-    pub(crate) async fn prepare_for_retry(&mut self) -> Result<(), Error> {
+    ///
+    /// With `checks_tables`, this fails if an earlier attempt may have written to a non-transactional table.
+    pub(crate) async fn prepare_for_retry(&mut self, checks_tables: bool) -> Result<(), Error> {
         let Inner::Own(Some(session)) = &mut *self.inner else { return Ok(()) };
         session.has_retry = true;
         let (running, hold) = (session.running().clone(), session.hold().clone());
+        let connection = session.connection()?;
+        let prepare = async {
+            let to_error = |error| failed(&hold, error);
+            if checks_tables && DB::has_nontransactional_tables(connection).await.map_err(to_error)? {
+                let reason =
+                    "an earlier attempt has an unknown outcome, and the server has non-transactional tables";
+                return Err(own::commit::interrupted(&hold, reason));
+            }
+            DB::suspend_autocommit(connection, &running.identity).await.map_err(to_error)
+        };
         tokio::select! {
             biased;
-            set = DB::suspend_autocommit(session.connection()?, &running.identity) => {
-                set.map_err(|error| failed(&hold, error))
-            }
+            prepared = prepare => prepared,
             reason = limits::over(&hold) => Err(hold.error(reason)),
         }
     }

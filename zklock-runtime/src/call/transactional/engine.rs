@@ -72,8 +72,12 @@ pub(crate) trait Engine<DB: Database>: Sync {
         Box::pin(once::find_record(locks, origin, once))
     }
 
-    fn prepare_for_retry<'f>(&self, tx: &'f mut Tx<'_, DB>) -> BoxFuture<'f, Result<(), Error>> {
-        Box::pin(tx.prepare_for_retry())
+    fn prepare_for_retry<'f>(
+        &self,
+        tx: &'f mut Tx<'_, DB>,
+        checks_tables: bool,
+    ) -> BoxFuture<'f, Result<(), Error>> {
+        Box::pin(tx.prepare_for_retry(checks_tables))
     }
 
     fn store_result<'f>(&self, call: &'f Call, tx: &'f mut Tx<'_, DB>, result: String) -> Step<'f> {

@@ -129,7 +129,7 @@ fn observe_rollback(call: &Call, end: End, is_undone: bool, has_conflicted: bool
         _ if has_conflicted => {
             tracing::warn!(
                 target: "zklock", path = %call.guard.path(), function = call.guard.hold().function(),
-                "the body failed with a deadlock or a write conflict, and the database has rolled back its \
+                "the body failed with a deadlock or another conflict, and the database has rolled back its \
                  transaction; a retry is safe, unless the body continued after an earlier database error"
             );
             "deadlock"

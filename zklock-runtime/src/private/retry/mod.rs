@@ -48,7 +48,7 @@ impl Attempts {
 
     /// Records that the body is about to run, and replaces `open`.
     pub fn open<'t, T: TxParam>(
-        &mut self,
+        &'t mut self,
         call: &Call,
         tx: &'t mut Tx<'_, T::Database>,
     ) -> Boxed<'t, Result<T::Slot<'t>, Error>> {
@@ -56,7 +56,9 @@ impl Attempts {
         let started = (*self.0).as_mut().map_or(Ok(()), |retry| retry.start_body(call, keep));
         Box::pin(async move {
             started?;
-            engine().prepare_for_retry(tx).await.map_err(before_the_body)?;
+            let retry = (*self.0).as_mut().map_err(|error| error.clone())?;
+            engine().prepare_for_retry(tx, retry.must_check_tables).await.map_err(before_the_body)?;
+            retry.must_check_tables = false;
             T::open(tx).await
         })
     }

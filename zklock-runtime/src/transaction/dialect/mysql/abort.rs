@@ -14,7 +14,7 @@ use crate::{
     error::code::my,
     store::mysql::SETTINGS,
     transaction::{
-        driver::{Abort, CommitOutcome, Options},
+        driver::{Abort, CommitOutcome, Driver, Options},
         fence::{Row, Stored},
     },
 };
@@ -95,7 +95,7 @@ impl Abort for MySql {
             {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
-        } else if outcome.is_some() && has_nontransactional_tables(&mut connection).await? {
+        } else if outcome.is_some() && Self::has_nontransactional_tables(&mut connection).await? {
             outcome = Some(CommitOutcome::MaybePartial);
         }
         let _ = connection.close().await;
@@ -170,17 +170,6 @@ async fn has_ended(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Op
     Ok(if listed > 0 { Some(false) } else { (says > 0).then_some(true) })
 }
 
-/// Returns whether the server has any non-transactional user tables. Writes to them survive a
-/// rollback, and once the connection is lost there is no way to learn whether the body made any.
-async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-    // MariaDB gives a versioned table a type of its own. A table that cannot be opened shows no engine.
-    let text = "SELECT 1 FROM information_schema.TABLES WHERE TABLE_TYPE NOT IN ('VIEW', 'SYSTEM VIEW', 'SEQUENCE') \
-                AND (ENGINE IS NULL \
-                OR ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS <> 'YES')) \
-                AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
-    Ok(raw_sql(text).fetch_optional(connection).await?.is_some())
-}
-
 /// Reads the fence row with `FOR UPDATE`, which waits until no other transaction has it locked.
 async fn locked(
     connection: &mut MySqlConnection,
@@ -216,7 +205,6 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::transaction::driver::Driver;
 
     /// Starts a proxy that forwards all traffic but reports its own connection ids, as `ProxySQL`
     /// does. Returns its port, and a flag that is set if a `KILL` passes through.

@@ -5,13 +5,14 @@ use std::future::poll_fn;
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
+use super::{NONTRANSACTIONAL_TABLE, message::send};
 use crate::{error::code::my, transaction::driver::Conflict};
 
 /// Saves the connection's last error for [`last`]. These statements precede a rollback to a savepoint, whose
 /// own error replaces the last one if the savepoint is gone.
-pub(super) const SAVE_LAST_ERROR: &str = "GET DIAGNOSTICS @zklock_conditions = NUMBER; \
+const SAVE_LAST_ERROR: &str = "GET DIAGNOSTICS @zklock_conditions = NUMBER; \
     GET DIAGNOSTICS CONDITION 1 @zklock_first = MYSQL_ERRNO; \
-    GET DIAGNOSTICS CONDITION @zklock_conditions @zklock_last = MYSQL_ERRNO; ";
+    GET DIAGNOSTICS CONDITION @zklock_conditions @zklock_last = MYSQL_ERRNO; SET @zklock_listed = NULL";
 
 /// A savepoint that exists only in the read-only transaction of [`replace_transaction`]. It therefore proves
 /// that the connection has written nothing since, and that `@zklock_conflict` is current.
@@ -23,14 +24,55 @@ const CODES: [(Conflict, u16); 3] = [
     (Conflict::Unconfirmed, my::DOES_NOT_EXIST),
 ];
 
+/// Rolls back to `savepoint`. If that is gone, [`last`] can afterwards find the conflict that has removed it.
+pub(super) async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
+    let (rollback, mut replies) = (format!("ROLLBACK TO SAVEPOINT {savepoint}"), Vec::new());
+    let text = format!("SHOW WARNINGS LIMIT 65535; {SAVE_LAST_ERROR}; {rollback}");
+    let result = send(connection, &text, &mut replies).await;
+    if result.as_ref().is_err_and(|error| my::number(error) == Some(my::DOES_NOT_EXIST))
+        && let Some(conditions) = replies.first()
+    {
+        let codes: sqlx::Result<Vec<u16>> =
+            conditions.rows.iter().map(|row| row.try_get_unchecked(1)).collect();
+        if let Some(conflict) = listed_conflict(&codes?) {
+            // The rollback fails again, so that its error remains the connection's last one.
+            let text = format!("SET @zklock_listed = {conflict}; {rollback}");
+            return raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop);
+        }
+    }
+    result
+}
+
+/// Finds a conflict that [`SAVE_LAST_ERROR`] alone does not confirm, among the `codes` of the last statement's
+/// errors, warnings and notes. Returns an expression for its number, which is NULL if a write may have survived.
+fn listed_conflict(codes: &[u16]) -> Option<String> {
+    if codes.contains(&my::INCOMPLETE_ROLLBACK) {
+        return None;
+    }
+    // Only a call with `retry` sets this variable. Other calls keep the errors that release 0.1.6 gave them.
+    let mut conditions = vec!["@zklock_autocommit IS NOT NULL".to_owned()];
+    let code = match codes.iter().find(|code| [my::DEADLOCK, my::RECORD_CHANGED].contains(code)) {
+        Some(&code) if codes == [code] || codes == [code, code] => return None,
+        Some(&code) => code,
+        // With this setting, a timeout has the same effect as a deadlock.
+        None if codes.contains(&my::LOCK_WAIT_TIMEOUT) => {
+            conditions.push("@@innodb_rollback_on_timeout".to_owned());
+            my::DEADLOCK
+        }
+        None => return None,
+    };
+    // A handler in a trigger or procedure can pass the error on, and drop the warning about surviving writes.
+    if codes.contains(&my::IN_STORED_PROGRAM) {
+        conditions.push(format!("NOT EXISTS ({NONTRANSACTIONAL_TABLE})"));
+    }
+    Some(format!("IF({}, {code}, NULL)", conditions.join(" AND ")))
+}
+
 pub(super) async fn last(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
-    // MariaDB can list the error twice, or add error 1028 for a sort that it has aborted. Any other condition
-    // could be the warning that writes to a non-transactional table have survived.
-    //
-    // Error 1028 is accepted only in a call with `retry`, which sets `@zklock_autocommit`. Other calls keep
-    // the errors that release 0.1.6 gave them.
-    let saved = "IF(@zklock_conditions IN (1, 2) AND (@zklock_last = @zklock_first \
-                 OR @zklock_last = 1028 AND @zklock_autocommit IS NOT NULL), @zklock_first, NULL)";
+    // A full list may lack the warning that writes to a non-transactional table have survived. MariaDB can list
+    // an error twice.
+    let saved = "IF(@zklock_conditions < @@max_error_count, COALESCE(@zklock_listed, \
+                 IF(@zklock_conditions IN (1, 2) AND @zklock_last = @zklock_first, @zklock_first, NULL)), NULL)";
     let saved = select(connection, "", saved).await?;
     if saved.is_some_and(Conflict::is_confirmed) {
         return Ok(saved);

@@ -176,8 +176,7 @@ impl Driver for MySql {
     }
 
     async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
-        let text = format!("{}ROLLBACK TO SAVEPOINT {savepoint}", conflict::SAVE_LAST_ERROR);
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        conflict::return_to(connection, savepoint).await
     }
 
     async fn release(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
@@ -208,6 +207,10 @@ impl Driver for MySql {
             }
         }
         Ok(true)
+    }
+
+    async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+        Ok(!raw_sql(NONTRANSACTIONAL_TABLE).fetch_all(connection).await?.is_empty())
     }
 
     async fn suspend_autocommit(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
@@ -287,6 +290,13 @@ impl Driver for MySql {
 fn has_no_table(error: &sqlx::Error) -> bool {
     MySql::is_missing_table(error) || MySql::is_forbidden(error)
 }
+
+/// Selects a row if the server has a non-transactional user table. MariaDB gives a versioned table a type of its
+/// own. A table that cannot be opened shows no engine.
+const NONTRANSACTIONAL_TABLE: &str = "SELECT /* zklock */ 1 FROM information_schema.TABLES \
+    WHERE TABLE_TYPE NOT IN ('VIEW', 'SYSTEM VIEW', 'SEQUENCE') AND (ENGINE IS NULL \
+    OR ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS <> 'YES')) \
+    AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
 
 const IDENTIFY: &str =
     "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), UUID_SHORT()";

@@ -1,0 +1,170 @@
+//! On MariaDB and MySQL, `retry` repeats an attempt that was rolled back, but no write that has survived in a
+//! non-transactional table. Such a table affects all databases of its server, so each test starts a server.
+
+use anyhow::Result;
+use zklock::{
+    Locks,
+    sqlx::{AssertSqlSafe, MySqlConnection, MySqlPool, raw_sql},
+    zk_lock,
+};
+use zklock_fixtures::{PATIENCE, patient, soon};
+use zklock_testkit::{MariaDb, Proxy, Request};
+
+const SCHEMA: &str = "
+    CREATE TABLE accounts (id int PRIMARY KEY, balance decimal(12, 2));
+    INSERT INTO accounts VALUES (1, 10), (2, 10);
+    CREATE TABLE ledger (amount decimal(12, 2));
+    CREATE TABLE imports (id int);
+    CREATE TRIGGER post AFTER INSERT ON ledger FOR EACH ROW UPDATE accounts SET balance = 10 WHERE id = 2;
+    CREATE PROCEDURE credit() UPDATE accounts SET balance = 10 WHERE id = 2;
+    CREATE PROCEDURE credit_with_handler() BEGIN
+        DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN ROLLBACK; RESIGNAL; END;
+        CALL credit();
+    END";
+
+const UPDATE: &str = "UPDATE accounts SET balance = 10 WHERE id = 2";
+const ROUND: &str = "UPDATE accounts SET balance = 10.001 + id";
+
+/// The engines of the table `journal`, each with the number of runs that a call may make.
+const ENGINES: [(&str, u32); 2] = [("InnoDB", 2), ("MyISAM", 1)];
+
+struct Shop {
+    direct: MySqlPool,
+    proxy: Proxy,
+    proxied: MySqlPool,
+    locks: Locks,
+    runs: u32,
+}
+
+impl Shop {
+    async fn open(server: &MariaDb, engine: &str) -> Result<Self> {
+        let url = server.create_database("surviving").await?;
+        let (direct, proxy) = (MySqlPool::connect(&url).await?, Proxy::start(&url).await?);
+        let schema = format!("CREATE TABLE journal (id int) ENGINE = {engine}; {SCHEMA}");
+        raw_sql(AssertSqlSafe(schema)).execute(&direct).await?;
+        let proxied = MySqlPool::connect(&proxy.url(&url)).await?;
+        let locks = patient("memory:").default_timeout(PATIENCE).pool(direct.clone()).await?;
+        Ok(Self { direct, proxy, proxied, locks, runs: 0 })
+    }
+
+    /// In the first run, `statement` finds account 2 locked by a larger transaction.
+    #[zk_lock(path = "/orders/1", locks = self.locks, retry = 3, transactional)]
+    async fn meet_rival(
+        &mut self,
+        statement: &str,
+        deadlocks: bool,
+        #[tx] tx: &mut MySqlConnection,
+    ) -> Result<()> {
+        const LOCK_FIRST: &str = "SELECT * FROM accounts WHERE id = 1 FOR UPDATE";
+        if self.write_journal(tx).await? > 1 {
+            return Ok(());
+        }
+        raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
+        // The rival writes to the journal too, because `InnoDB` prefers a victim that it can undo completely.
+        let mut rival = self.direct.begin().await?;
+        let imports = ["(1)"; 200].join(", ");
+        let writes =
+            format!("INSERT INTO journal VALUES (2); INSERT INTO imports VALUES {imports}; {UPDATE}");
+        raw_sql(AssertSqlSafe(writes)).execute(&mut *rival).await?;
+        let (result, won) = tokio::join!(
+            raw_sql(AssertSqlSafe(statement)).execute(tx),
+            raw_sql(if deadlocks { LOCK_FIRST } else { "DO 0" }).execute(&mut *rival),
+        );
+        won.unwrap();
+        rival.rollback().await?;
+        Err(result.unwrap_err().into())
+    }
+
+    /// The first run loses `message`. The database then stays unreachable until the next attempt.
+    #[zk_lock(path = "/orders/{id}", locks = self.locks, once, retry = 3, transactional(pool = self.reconnect()))]
+    async fn meet_outage(&mut self, id: u32, message: Request, #[tx] tx: &mut MySqlConnection) -> Result<()> {
+        if self.write_journal(tx).await? == 1 {
+            drop(self.proxy.drop_request(message, 1));
+            self.proxy.refuse();
+        }
+        Ok(())
+    }
+
+    fn reconnect(&self) -> MySqlPool {
+        self.proxy.heal().unwrap();
+        self.proxied.clone()
+    }
+
+    /// Returns the number of this run of a body, counted from 1.
+    async fn write_journal(&mut self, tx: &mut MySqlConnection) -> Result<u32> {
+        raw_sql("INSERT INTO journal VALUES (1)").execute(tx).await?;
+        self.runs += 1;
+        Ok(self.runs)
+    }
+
+    /// Returns how many bodies have run and how many of their rows exist, and resets both numbers.
+    async fn runs_and_rows(&mut self) -> Result<(u32, u64)> {
+        let rows = raw_sql("DELETE FROM journal WHERE id = 1").execute(&self.direct).await?.rows_affected();
+        Ok((std::mem::take(&mut self.runs), rows))
+    }
+
+    /// On MySQL, the next test uses the same server.
+    async fn drop_journal(self) -> Result<()> {
+        Ok(raw_sql("DROP TABLE journal").execute(&self.direct).await.map(drop)?)
+    }
+}
+
+#[tokio::test]
+async fn g12_a_deadlock_with_a_note_is_retried_unless_a_write_has_survived() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for (engine, runs) in ENGINES {
+        let mut shop = Shop::open(&server, engine).await?;
+        for statement in [
+            UPDATE,
+            ROUND,
+            "INSERT IGNORE INTO accounts VALUES (1, 0), (2, 0)",
+            "INSERT INTO ledger VALUES (1)",
+            "INSERT INTO ledger VALUES (1.001)",
+            "CALL credit()",
+            "CALL credit_with_handler()",
+        ] {
+            let result = soon("the call", Box::pin(shop.meet_rival(statement, true))).await;
+            assert_eq!(shop.runs_and_rows().await?, (runs, 1), "{engine}, {statement}: {result:?}");
+        }
+        // A full list of conditions has no room for the warning about surviving writes.
+        for (limit, statement) in [(1, UPDATE), (2, ROUND)] {
+            let statement = format!("SET max_error_count = {limit}; {statement}");
+            soon("the call", Box::pin(shop.meet_rival(&statement, true))).await.unwrap_err();
+            assert_eq!(shop.runs_and_rows().await?.0, 1, "{engine}, {statement}");
+        }
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_lock_timeout_that_ends_the_transaction_is_retried_unless_a_write_has_survived() -> Result<()> {
+    let server = MariaDb::builder().option("--innodb-rollback-on-timeout").start().await?;
+    for (engine, runs) in ENGINES {
+        let mut shop = Shop::open(&server, engine).await?;
+        for (before, runs) in [("DO 0", runs), ("COMMIT", 1)] {
+            let statement = format!("{before}; SET innodb_lock_wait_timeout = 1; {UPDATE}");
+            let result = soon("the call", Box::pin(shop.meet_rival(&statement, false))).await;
+            assert_eq!(shop.runs_and_rows().await?, (runs, 1), "{engine}, {before}: {result:?}");
+        }
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_an_outage_is_retried_unless_a_write_may_have_survived() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for (engine, runs) in ENGINES {
+        let mut shop = Shop::open(&server, engine).await?;
+        for (id, message) in [(1, Request::Any), (2, Request::Commit)] {
+            let result = soon("the call", Box::pin(shop.meet_outage(id, message))).await;
+            assert_eq!(shop.runs_and_rows().await?, (runs, 1), "{engine}, {id}: {result:?}");
+            let advice =
+                result.map_err(|error| (zklock::may_have_committed(&*error), zklock::is_retryable(&*error)));
+            assert_eq!(advice, if runs == 2 { Ok(()) } else { Err((true, false)) });
+        }
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
