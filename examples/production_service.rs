@@ -158,12 +158,6 @@ impl Service {
         let key = headers.get("Idempotency-Key").and_then(|key| key.to_str().ok());
         let key = key.filter(|key| !key.is_empty()).ok_or(Problem::NoKey)?;
         self.check_ready()?;
-        for pause in [20, 100].map(Duration::from_millis) {
-            match self.book(account, cents, key).await {
-                Err(Problem::Lock(error)) if should_retry(&error) => sleep(pause).await,
-                result => return result,
-            }
-        }
         self.book(account, cents, key).await
     }
 
@@ -174,6 +168,7 @@ impl Service {
         same = "{cents}",
         keep = "30d",
         name = "book",
+        retry = 2,
         locks = self.locks,
         transactional
     )]
@@ -191,13 +186,6 @@ impl Service {
         sqlx::query(write).bind(account).bind(after).execute(tx).await?;
         Ok(format!("the balance is {after}"))
     }
-}
-
-/// The excluded errors usually come after a wait. Retrying them here would add load when the service is
-/// already slow, so the client gets `Retry-After` instead.
-fn should_retry(error: &Error) -> bool {
-    error.is_retryable()
-        && !matches!(error, Error::Busy { .. } | Error::Database { .. } | Error::Unavailable { .. })
 }
 
 #[derive(serde::Deserialize)]
@@ -223,42 +211,38 @@ async fn pay(
     service.handle(account, -i64::from(amount.cents), &headers).await
 }
 
+/// `#[from]` keeps the database's error as a source, in which `retry` recognizes a conflict.
+#[derive(Debug, thiserror::Error)]
 enum Problem {
+    #[error("the header Idempotency-Key is missing")]
     NoKey,
+    #[error("not ready")]
     NotReady,
+    #[error("declined")]
     Declined,
-    Lock(Error),
-    Query(sqlx::Error),
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Self {
-        Self::Lock(error)
-    }
-}
-
-impl From<sqlx::Error> for Problem {
-    fn from(error: sqlx::Error) -> Self {
-        Self::Query(error)
-    }
+    #[error(transparent)]
+    Lock(#[from] Error),
+    #[error(transparent)]
+    Query(#[from] sqlx::Error),
 }
 
 impl IntoResponse for Problem {
     /// Error messages can name hosts and keys, so they go to the log and not to the client.
     fn into_response(self) -> Response {
         let (status, text, may_retry) = match self {
-            Self::NoKey => (400, "the header Idempotency-Key is missing", false),
-            Self::NotReady => (503, "not ready", true),
-            Self::Declined => (402, "declined", false),
+            Self::NoKey => (400, self.to_string(), false),
+            Self::NotReady => (503, self.to_string(), true),
+            Self::Declined => (402, self.to_string(), false),
             Self::Lock(error) => {
-                tracing::warn!(%error, "a locked call failed");
+                tracing::warn!(kind = error.kind(), %error, "a locked call failed");
                 // After `Closed`, the client's next attempt reaches another instance.
-                let may_retry = error.is_retryable() || matches!(error, zklock::Error::Closed);
-                (error.http_status(), error.kind(), may_retry)
+                let may_retry = zklock::is_retryable(&error) || matches!(error, zklock::Error::Closed);
+                (error.http_status(), error.kind().to_owned(), may_retry)
             }
+            Self::Query(error) if zklock::is_retryable(&error) => (503, "conflict".to_owned(), true),
             Self::Query(error) => {
                 tracing::error!(%error, "a query failed");
-                (500, "internal error", false)
+                (500, "internal error".to_owned(), false)
             }
         };
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -36,6 +36,7 @@ async fn the_service_starts_before_its_database_and_finishes_its_requests_at_shu
 
         books_each_key_once(service).await;
         retries_a_failed_commit(service, &pool).await;
+        retries_a_conflict_in_the_body(service, &pool).await;
         finishes_a_running_request(service, &pool, stop).await;
     };
     let proxied = proxy.url(&url);
@@ -83,6 +84,14 @@ async fn retries_a_failed_commit(service: SocketAddr, pool: &PgPool) {
     assert_eq!(book(service, "payments?cents=10", "d").await.body, "the balance is 60");
     let commits: i64 = sqlx::query_scalar("SELECT last_value FROM commits").fetch_one(pool).await.unwrap();
     assert_eq!(commits, 2);
+}
+
+async fn retries_a_conflict_in_the_body(service: SocketAddr, pool: &PgPool) {
+    let fail_once = "
+        ALTER SEQUENCE commits RESTART;
+        CREATE TRIGGER fail_at_once AFTER UPDATE ON accounts FOR EACH ROW EXECUTE FUNCTION fail_once()";
+    sqlx::raw_sql(fail_once).execute(pool).await.unwrap();
+    assert_eq!(book(service, "payments?cents=0", "conflict").await.body, "the balance is 60");
 }
 
 /// Stops the service while a payment waits for the account's row.

@@ -119,7 +119,8 @@ fn error_response(error: &anyhow::Error) -> HttpResponse {
     };
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = HttpResponse::build(status);
-    if is_retryable {
+    // After `Closed`, the client's next attempt reaches another instance.
+    if is_retryable || kind == "closed" {
         response.insert_header(("Retry-After", "1"));
     }
     response.body(kind)
