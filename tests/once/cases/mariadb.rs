@@ -103,9 +103,10 @@ async fn g14_the_settings_of_a_connection_do_not_change_a_record() -> Outcome {
     const TEXT: &str = "naïve 🦀 ";
     for (options, setup) in [
         ("statement-cache-capacity=0", "DO 0"),
-        ("charset=latin1", "DO 0"),
+        // The error for a duplicate quotes the key, and sqlx can read only messages in UTF-8.
+        ("charset=latin1", "SET character_set_results = utf8mb4"),
         ("charset=utf8", "SET character_set_connection = latin1"),
-        ("charset=sjis", "SET character_set_connection = utf8mb4"),
+        ("charset=sjis", "SET character_set_connection = utf8mb4, character_set_results = utf8mb4"),
         ("charset=utf8mb4", "SET sql_safe_updates = 1 /*M! , sql_mode = 'EMPTY_STRING_IS_NULL' */"),
     ] {
         let bank = bank::Bank::open().await?;
