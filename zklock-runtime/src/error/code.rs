@@ -132,7 +132,7 @@ pub(crate) mod my {
     pub(crate) const MAX_EXECUTION_TIME_EXCEEDED: u16 = 3024;
     #[cfg(feature = "mysql")]
     pub(crate) const TLS_REQUIRED: u16 = 3159;
-    /// MariaDB's note that names the line of a trigger, function or procedure in which an error occurred.
+    /// MariaDB's note that names the trigger, function or procedure in which an error occurred.
     #[cfg(feature = "mysql")]
     pub(crate) const IN_STORED_PROGRAM: u16 = 4094;
 
