@@ -9,6 +9,7 @@ mod differences;
 #[macro_use]
 mod kinds;
 mod many_waiters;
+mod passwords;
 mod questions;
 mod request;
 mod servers;

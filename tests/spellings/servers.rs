@@ -67,6 +67,18 @@ impl Addresses {
         Ok(Self { database, data, locks, _sqlite_folder: folder })
     }
 
+    /// Switches to a database user who needs a password. Only one test may do so for each server.
+    pub(crate) async fn use_passwords(&mut self) -> Result<()> {
+        self.data = if self.database == Database::Postgres {
+            postgres().await?.with_password(&self.data).await?
+        } else {
+            let create = "CREATE USER shop IDENTIFIED BY 'example'; GRANT ALL ON *.* TO shop";
+            mariadb(false).await?.sql(&self.data, create).await?;
+            self.data.replace("root@", "shop:example@")
+        };
+        Ok(())
+    }
+
     /// Returns a query for the number of distinct statements that the server has seen in this database.
     pub(crate) fn count_statements(&self) -> &'static str {
         if self.database == Database::Postgres {

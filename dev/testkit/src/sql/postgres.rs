@@ -18,6 +18,9 @@ const EXTERNAL_SERVER: &str = "ZKLOCK_TEST_POSTGRES";
 
 pub(super) const NOT_OURS: Error = Error::NotOurs { server: "PostgreSQL", variable: EXTERNAL_SERVER };
 
+/// The only user whom the server asks for a password.
+const PASSWORD_USER: &str = "with_password";
+
 const MISSING: Error = Error::NotInstalled {
     what: "PostgreSQL",
     how: "`apt-get install postgresql`, or set PGBIN to the folder that holds `initdb`, `postgres` and \
@@ -175,6 +178,12 @@ impl PostgresBuilder {
             let reason = format!("{} exited with {status}", fill.program().display());
             return Err(Error::Start { server: "PostgreSQL", reason, log });
         }
+        let rules = data.join("pg_hba.conf");
+        fs::read_to_string(&rules)
+            .and_then(|others| {
+                fs::write(&rules, format!("host all {PASSWORD_USER} all scram-sha-256\n{others}"))
+            })
+            .map_err(Error::io("writing pg_hba.conf"))?;
         let port = Port::claim()?;
         let launch = self.launch(&bin, folder.path(), &data, port.number()).account(account.as_ref());
         let ready = "database system is ready to accept";
@@ -267,6 +276,18 @@ impl Postgres {
             self.sql(&self.url_of(&name), include_str!("no_function.sql")).await?;
         }
         Ok(self.url_of(&name))
+    }
+
+    /// Returns `url` with the login of a superuser who needs a password (SCRAM). Call this at most once for
+    /// each server.
+    pub async fn with_password(&self, url: &str) -> Result<String, Error> {
+        self.ours()?;
+        let create = format!(
+            "SET password_encryption = 'scram-sha-256'; \
+             CREATE ROLE {PASSWORD_USER} LOGIN SUPERUSER PASSWORD 'example'"
+        );
+        self.sql(url, &create).await?;
+        Ok(url.replace("postgres@", &format!("{PASSWORD_USER}:example@")))
     }
 
     /// Runs one statement through `psql`, independently of the code under test. Returns one line
