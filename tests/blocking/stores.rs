@@ -91,7 +91,9 @@ pub(crate) fn g06_a_late_body_loses_its_lock_and_ends_with_overrun(world: &World
         guard.extend(Duration::from_millis(1))?;
         on_threads(1, |_| rival.mutex("/a").timeout(None).wait(SOON).run_blocking(|_| ()).unwrap());
         assert_eq!(kind(&guard.check()), "overrun");
-        assert_ne!(log::count(&["cannot stop a thread", &guard.fencing_token().to_string()]), 0);
+        let token = guard.fencing_token().to_string();
+        assert_ne!(log::count(&["cannot stop a thread", &token]), 0);
+        assert_eq!(log::count(&["stopping the body", "::late", &token]), 0);
         Ok(())
     }
 

@@ -299,7 +299,10 @@ impl Lock {
     pub async fn acquire(self) -> Result<Guard, Error> {
         let period = self.period();
         let finish = move |result: Result<Guard, Error>| {
-            result.inspect(|guard| guard.keep_at_least(period)).map_err(|error| error.with_period(period))
+            let guard = result.map_err(|error| error.with_period(period))?;
+            guard.hold().mark_as_plain_guard();
+            guard.keep_at_least(period);
+            Ok(guard)
         };
         let waits = match self.request()?.start(Via::Queue) {
             Acquiring::Ready(result) => return finish(result),

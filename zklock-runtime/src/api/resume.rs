@@ -175,6 +175,7 @@ impl Resume {
     pub async fn acquire(self) -> Result<Guard, Error> {
         let guard = acquire::resume(self.locks, self.token.path, self.options, self.token.id).await?;
         guard.hold().detach_on_release(false);
+        guard.hold().mark_as_plain_guard();
         Ok(guard)
     }
 }

@@ -57,6 +57,8 @@ pub(super) struct Life {
     pub(super) is_given_away: bool,
     /// The body is synchronous, which selects the log message for a late release.
     pub(super) is_blocking: bool,
+    /// The application has received the `Guard`, which also selects that message.
+    pub(super) has_plain_guard: bool,
 }
 
 /// The states that an outer call's lock may be in when an inner call starts a COMMIT.
@@ -79,6 +81,7 @@ impl Life {
         has_written_timeout: false,
         is_given_away: false,
         is_blocking: false,
+        has_plain_guard: false,
     };
 
     pub(super) fn state(self) -> State {
@@ -188,7 +191,8 @@ impl Life {
             | u8::from(self.is_watched) << 2
             | u8::from(self.has_written_timeout) << 3
             | u8::from(self.is_given_away) << 4
-            | u8::from(self.is_blocking) << 5;
+            | u8::from(self.is_blocking) << 5
+            | u8::from(self.has_plain_guard) << 6;
         let low = u32::from_le_bytes([own, self.deferred_end.map_or(0, encode), flags, 0]);
         u64::from(self.nested_commits) << 32 | u64::from(low)
     }
@@ -210,6 +214,7 @@ impl Life {
             has_written_timeout: flags & 8 != 0,
             is_given_away: flags & 16 != 0,
             is_blocking: flags & 32 != 0,
+            has_plain_guard: flags & 64 != 0,
         }
     }
 }

@@ -279,6 +279,14 @@ impl Hold {
         self.life.load().is_blocking
     }
 
+    pub(crate) fn mark_as_plain_guard(self: &Arc<Self>) {
+        self.parts().iter().for_each(|part| part.life.update(|life| life.has_plain_guard = true));
+    }
+
+    fn has_plain_guard(&self) -> bool {
+        self.life.load().has_plain_guard
+    }
+
     pub(crate) fn body_begins(&self) {
         self.bodies.fetch_add(1, Ordering::Relaxed);
         self.list_parts().iter().for_each(|part| part.body_begins());

@@ -20,6 +20,7 @@ use crate::{
     error::{Error, LostReason},
     handle::guard::Guard,
     hold::{Change, Hold, State},
+    observe::log,
 };
 
 impl Guard {
@@ -98,8 +99,7 @@ type PollOrDrop<'b> = &'b mut dyn FnMut(Option<&mut Context<'_>>) -> bool;
 /// Marks a lock as having user code running under it, for as long as this value exists.
 ///
 /// The mark selects the log message for a lock that is not released in time. With the mark, the
-/// message says that the code does not yield. Without it, the message says that a guard was kept
-/// for too long.
+/// message says that the code does not yield.
 struct BodyMarker<'a>(&'a Guard);
 
 impl<'a> BodyMarker<'a> {
@@ -175,7 +175,10 @@ impl<'a> Supervisor<'a> {
         }
         let has_finished = {
             let _entered = Entered::for_poll(&mut self.frame);
-            body(Some(context))
+            let panic_log = PanicLog(hold);
+            let has_finished = body(Some(context));
+            std::mem::forget(panic_log);
+            has_finished
         };
         if has_finished {
             self.frame = None;
@@ -192,6 +195,17 @@ impl<'a> Supervisor<'a> {
         let mut frame = self.frame.take();
         let _entered = Entered::new(&mut frame);
         body(None);
+    }
+}
+
+/// Logs a panic of the body when it is dropped. The line omits the payload, which can contain the user's data.
+struct PanicLog<'a>(&'a Hold);
+
+impl Drop for PanicLog<'_> {
+    fn drop(&mut self) {
+        let hold = self.0;
+        log!(error: function = hold.function(), path = %hold.path(), token = %hold.token(),
+            "the body panicked; check the work that it has done outside a transaction");
     }
 }
 

@@ -213,7 +213,8 @@ impl Reaper {
             Phase::Deadline if !due.is_claimed && matches!(hold.state(), State::Ended(_)) => hold.release(),
             Phase::Deadline => {
                 if hold.overrun() {
-                    let then = if hold.has_body() { ", stopping the body" } else { "" };
+                    let can_stop = hold.has_body() && !hold.is_blocking();
+                    let then = if can_stop { ", stopping the body" } else { "" };
                     log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
                         held = ?hold.held_for(),
                         "the lock was held past its timeout{then}; do less work, or increase `timeout`");
@@ -272,10 +273,14 @@ impl Reaper {
             "a transaction has not ended, although its body has stopped. Either the Tokio runtime of the call is \
              not running its tasks (it is blocked, or is single-threaded and outside `block_on`), or the \
              database is down or slow. zklock is aborting the transaction and releasing the lock"
-        } else {
+        } else if hold.has_plain_guard() {
             "a `Guard` was kept after its lock had ended. zklock is releasing the lock, so the code that \
              owns the guard keeps running without protection; run such code in `Guard::run` to stop the \
              code in time"
+        } else {
+            "a call has not released its lock in time, although its body is not running. Either the Tokio runtime \
+             of the call is overloaded or blocked, or the call is waiting for the database. zklock is releasing \
+             the lock"
         };
         log!(error: function = hold.function(), path = %hold.path(), token = %hold.token(),
             held = ?hold.held_for(),

@@ -39,6 +39,7 @@ use sqlx::{MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
 use uuid::Uuid;
 
 pub(super) use self::address::connect;
+pub(crate) use self::connection::cluster_settings;
 use self::{
     connection::{Connection, begin_run, unlocked},
     location::Location,

@@ -1,0 +1,67 @@
+//! What the log says about a holder that fails, and about the database beside the lock store.
+
+use std::{pin::pin, time::Duration};
+
+use zklock::{
+    Error, Locks,
+    sqlx::{MySqlPool, PgConnection, postgres::PgPoolOptions},
+};
+use zklock_fixtures::{Outcome, PATIENCE, empty, log, until, with_long_limits};
+use zklock_testkit::MariaDb;
+
+const SHORT: Duration = Duration::from_millis(100);
+
+#[tokio::test]
+async fn a_panic_is_logged_without_its_payload() -> Outcome {
+    fn fail() -> Result<(), Error> {
+        std::panic::resume_unwind(Box::new("card 4111"))
+    }
+
+    log::start();
+    let (url, _) = empty::postgres().await?;
+    let locks = with_long_limits(&url).pool(PgPoolOptions::new().connect(&url).await?).await?;
+    let [guard, transaction, thread] = ["a", "b", "c"].map(|name| locks.mutex(format!("/panic/{name}")));
+    assert!(tokio::spawn(async { guard.acquire().await?.run(async { fail() }).await }).await.is_err());
+    assert!(tokio::spawn(transaction.transaction(async |_: &mut PgConnection| fail())).await.is_err());
+    assert!(tokio::task::spawn_blocking(|| thread.timeout(None).run_blocking(|_| fail())).await.is_err());
+    assert_eq!(log::count(&["/panic/", "the body panicked"]), 3);
+    assert_eq!(log::count(&["card 4111"]), 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_a_kept_guard_is_reported_as_one() -> Outcome {
+    log::start();
+    let pool = PgPoolOptions::new().max_connections(1).connect(&empty::postgres().await?.0).await?;
+    let locks = Locks::builder("memory:").pool(pool.clone()).default_timeout(None).grace(SHORT).await?;
+    let (_connection, _guard) = (pool.acquire().await?, locks.mutex("/late/guard").acquire().await?);
+    // The call gets its lock and waits for a connection. As on an overloaded runtime, it is not polled again.
+    let call = locks.mutex("/late/call").transaction(async |_: &mut PgConnection| Ok::<_, Error>(()));
+    let mut call = pin!(call);
+    assert!(futures_util::FutureExt::now_or_never(&mut call).is_none());
+    locks.close().await;
+    assert_eq!(log::count(&["/late/guard", "a `Guard` was kept"]), 1);
+    assert_eq!(log::lines_with(&["/late/call", "`Guard`"]), [""; 0]);
+    assert_eq!(log::count(&["/late/call", "its body is not running"]), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn galera_is_reported_if_the_locks_are_in_another_store() -> Outcome {
+    log::start();
+    let server = MariaDb::builder()
+        .option("--wsrep-on")
+        .option("--wsrep-provider=/usr/lib/galera/libgalera_smm.so")
+        .option("--wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:0;gcache.size=4M")
+        .option("--wsrep-cluster-address=gcomm://")
+        .option("--wsrep-node-address=127.0.0.1")
+        .option("--binlog-format=ROW")
+        .start()
+        .await?;
+    let (pool, chroot) = (MySqlPool::connect_lazy(&server.url())?, empty::chroot().await?);
+    let builder = || Locks::builder(&chroot.url()).connect_timeout(PATIENCE).pool(pool.clone());
+    let _both = (builder().await?, builder().connect_lazy()?);
+    until("both warnings", async || log::count(&["several writers", "wsrep_on"]) == 2).await?;
+    assert_eq!(pool.size(), 0);
+    Ok(())
+}
