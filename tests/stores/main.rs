@@ -3,6 +3,8 @@
 
 mod causes;
 mod jobs;
+mod log_lines;
+mod old_fence_rows;
 mod queue;
 mod redis;
 mod roles;

@@ -22,8 +22,9 @@ impl Locks {
     /// and returns the number of deleted rows. A row is deleted if it belongs to this lock store
     /// (ensemble) and no transaction has advanced it for `older_than`.
     ///
-    /// A background sweep already does this if the locks are stored in a database or in Redis, and
-    /// on ZooKeeper if the sweep can see all holders.
+    /// A background sweep already does this if the locks are stored in a database or in Redis. On
+    /// ZooKeeper, the sweep keeps every row that was written since the oldest running instance
+    /// connected, so call this method regularly if your service keeps locking new paths.
     ///
     /// Deleting rows does not let stale tokens in, because zklock keeps a minimum token that new
     /// rows must exceed. As a consequence, a holder that acquired its lock before the cleanup and
