@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a thread fails its test by panicking")]
 
+#[cfg(feature = "_all-tests")]
+mod inner_releases;
 mod processes;
 mod reentry;
 mod roles;

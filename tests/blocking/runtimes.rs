@@ -1,8 +1,8 @@
 //! Blocking calls beside, inside and around Tokio runtimes.
 
-use std::{sync::mpsc, time::Duration};
+use std::{cell::OnceCell, sync::mpsc, thread, time::Duration};
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 use zklock::{
     Error, Locks,
     blocking::wait,
@@ -52,6 +52,73 @@ async fn timers_run_while_the_callers_only_thread_is_blocked() -> Outcome {
     assert_eq!(kind(&lock.run_blocking(|_| ())), "busy");
     let never = async { tokio::time::timeout(Duration::from_millis(1), std::future::pending::<()>()).await };
     assert!(wait(async { wait(never) }).is_err());
+    Ok(())
+}
+
+#[test]
+fn a_future_can_yield_while_it_blocks_a_task() -> Outcome {
+    for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
+        let (runtime, (sender, finished)) = (builder.build()?, mpsc::channel());
+        let pause = async || tokio::time::sleep(Duration::from_millis(1)).await;
+        let yields = async move {
+            for _ in 0..1000 {
+                tokio::task::yield_now().await;
+            }
+            pause().await;
+            // An inner call must not hide that the outer future has yielded.
+            tokio::join!(biased; tokio::task::yield_now(), async { wait(pause()) });
+        };
+        let task = runtime.spawn(async move {
+            wait(yields);
+            sender.send(())
+        });
+        thread::spawn(move || runtime.block_on(task).is_ok());
+        finished.recv_timeout(SOON)?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_call_that_blocks_a_task_does_not_spin() {
+    let mut polls = 0;
+    wait(async {
+        let mut pause = std::pin::pin!(tokio::time::sleep(Duration::from_millis(100)));
+        let counted = std::future::poll_fn(|context| {
+            polls += 1;
+            pause.as_mut().poll(context)
+        });
+        counted.await;
+    });
+    assert!(polls <= 3, "{polls}");
+}
+
+#[test]
+fn a_lock_on_the_shared_thread_is_refused() -> Outcome {
+    let lock = Locks::memory().mutex("/a").timeout(None);
+    assert_eq!(kind(&wait(async { tokio::spawn(async { lock.run_blocking(|_| ()) }).await })?), "config");
+    Ok(())
+}
+
+#[test]
+fn a_lock_in_the_destructor_of_a_thread_local_does_not_abort() -> Outcome {
+    struct LocksOnDrop(zklock::Lock, mpsc::Sender<&'static str>);
+    impl Drop for LocksOnDrop {
+        fn drop(&mut self) {
+            _ = self.1.send(kind(&self.0.clone().run_blocking(|_| ())));
+        }
+    }
+    thread_local!(static LAST: OnceCell<LocksOnDrop> = const { OnceCell::new() });
+
+    if !zklock_fixtures::alone() {
+        return Ok(());
+    }
+    let (lock, (sender, results)) = (Locks::memory().mutex("/a").timeout(None), mpsc::channel());
+    thread::spawn(move || {
+        LAST.with(|last| _ = last.set(LocksOnDrop(lock.clone(), sender)));
+        lock.run_blocking(|_| ())
+    });
+    // The platform decides whether Tokio's thread-local variable is destroyed first.
+    assert!(["ok", "config"].contains(&results.recv_timeout(SOON)?));
     Ok(())
 }
 

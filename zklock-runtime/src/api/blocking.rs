@@ -37,9 +37,10 @@ use crate::{
 ///
 /// # Panics
 ///
-/// Panics if the operating system refuses to start that thread, or if the caller is a task on that thread.
+/// Panics if the operating system refuses to start that thread, or if the caller is a task on that thread. It
+/// can also panic in the destructor of a thread-local variable.
 pub fn wait<F: IntoFuture>(future: F) -> F::Output {
-    blocking::block_on(Reentry::Refused, future)
+    blocking::block_on(Reentry::Refused, future).unwrap_or_else(|error| panic!("{error}"))
 }
 
 impl Lock {
@@ -59,18 +60,21 @@ impl Lock {
     /// long body.
     ///
     /// Even if `body` panics, the call waits up to 5 seconds for the store to confirm the release, so the
-    /// program can exit right afterwards.
+    /// program can exit right afterwards. Inside another lock, it waits for at most a tenth of the time that
+    /// the outer lock has left.
     ///
     /// # Errors
     ///
     /// - [`Error::Overrun`] or [`Error::Lost`] if the lock ended before `body` returned. The output of `body` is
     ///   dropped, but its effects remain.
     /// - [`Error::Config`] if no `timeout` was chosen, or if this thread already holds one of the paths.
+    ///   Also if this thread cannot block, where [`wait`] would panic, or if the process has forked since it
+    ///   connected.
     /// - The errors of [`acquire`](Self::acquire).
     ///
     /// # Panics
     ///
-    /// Panics in the same cases as [`wait`].
+    /// Panics if the operating system refuses to start the thread of [`wait`].
     pub fn run_blocking<T>(self, body: impl FnOnce(&Guard) -> T) -> Result<T, Error> {
         if self.timeout_is_default {
             return Err(Error::config(format!(

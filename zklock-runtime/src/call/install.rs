@@ -22,9 +22,12 @@ impl Locks {
     ///
     /// # Panics
     ///
-    /// Panics if a different `Locks` is already installed and has not been closed.
+    /// Panics if a different `Locks` is already installed and has not been closed. A forked child may
+    /// replace a `Locks` that its parent has connected to a store.
     pub fn install(&self) {
         let mut installed = INSTALLED.write().unwrap_or_else(PoisonError::into_inner);
+        // A forked child can neither use nor close the session of its parent.
+        std::mem::forget(installed.take_if(|other| other.has_lost_store_in_fork()));
         let other = installed.as_ref().is_some_and(|other| other.id() != self.id() && !other.is_closed());
         assert!(
             !other,

@@ -55,6 +55,8 @@ pub struct Locks(pub(super) Arc<Inner>);
 
 pub(crate) struct Inner {
     id: u64,
+    /// The id of the process that runs the background thread, or `None` if the locks are in memory.
+    process: Option<u32>,
     store: Arc<dyn Store>,
     /// Set if this `Locks` was created with `connect_lazy`. The `store` field is then a placeholder
     /// that connects to the real store in the background.
@@ -99,6 +101,7 @@ pub(crate) struct LeaderStall {
 
 /// The builder's options that do not concern the store.
 pub(crate) struct Parts {
+    pub(crate) is_in_memory: bool,
     pub(crate) defaults: Defaults,
     pub(crate) grace: Duration,
     pub(crate) leader_stall: LeaderStall,
@@ -129,6 +132,7 @@ impl Locks {
         };
         let locks = Self(Arc::new(Inner {
             id: IDS.fetch_add(1, Ordering::Relaxed),
+            process: (!parts.is_in_memory).then(std::process::id),
             reaper,
             minimum_periods: MinimumPeriods::default(),
             wait_graph: WaitGraph::new(store.clone()),
@@ -299,6 +303,11 @@ impl Locks {
 
     pub(crate) fn id(&self) -> u64 {
         self.0.id
+    }
+
+    /// Returns `true` in a forked child, which lacks the thread that talks to the store.
+    pub(crate) fn has_lost_store_in_fork(&self) -> bool {
+        self.0.process.is_some_and(|process| process != std::process::id())
     }
 
     pub(crate) fn defaults(&self) -> Defaults {

@@ -24,6 +24,12 @@ impl Hold {
         (deadline != Tick::NEVER).then(|| deadline.since(self.clock().now()))
     }
 
+    /// Returns how long the hold stays valid if its store confirms no further heartbeat.
+    pub(crate) fn valid_for(&self) -> Duration {
+        let lease_end = self.lease().map_or(Tick::NEVER, super::Lease::valid_until);
+        self.deadline().min(lease_end).since(self.clock().now())
+    }
+
     /// Records that the caller chose the `timeout` instead of using the default. Such a `timeout` keeps
     /// running after the call has returned, while the lock stays taken for an outer call's transaction.
     pub(crate) fn mark_timeout_as_written(self: &Arc<Self>) {

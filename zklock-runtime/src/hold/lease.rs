@@ -79,7 +79,6 @@ impl Lease {
         self.ended.store(true, Ordering::Release);
     }
 
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn valid_until(&self) -> Tick {
         Tick::from_nanos(self.until.load(Ordering::Acquire))
     }

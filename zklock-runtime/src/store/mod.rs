@@ -28,7 +28,7 @@ use crate::{
 
 pub(crate) mod admin;
 #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
-mod attempt;
+pub(crate) mod attempt;
 #[cfg(any(
     feature = "redis",
     feature = "zookeeper-tls",

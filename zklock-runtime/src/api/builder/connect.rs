@@ -133,7 +133,8 @@ impl LocksBuilder {
             None => start_background()?,
         };
         let memory = Memory::new(self.identity.as_str().into(), background.timers().clone());
-        Ok(Locks::assemble(Arc::new(memory), None, background, self.take_parts()))
+        let parts = Parts { is_in_memory: true, ..self.take_parts() };
+        Ok(Locks::assemble(Arc::new(memory), None, background, parts))
     }
 
     fn check_test_options(&self) -> Result<(), Error> {
@@ -287,6 +288,7 @@ impl LocksBuilder {
         #[cfg(feature = "postgres")]
         self.databases.set_process(&self.identity, &self.url);
         Parts {
+            is_in_memory: false,
             defaults: self.defaults,
             grace: self.grace,
             leader_stall: LeaderStall { log_after, limit: self.leader_stall_limit },
@@ -352,6 +354,8 @@ fn checked_session_timeout(timeout: Duration) -> Result<Duration, Error> {
 }
 
 fn start_background() -> Result<Arc<Background>, Error> {
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+    crate::store::attempt::skip_ahead();
     let background = Background::start()
         .map_err(|error| Error::config(format!("cannot start zklock's background thread: {error}")))?;
     Ok(Arc::new(background))

@@ -6,11 +6,18 @@
 //! - zklock cannot stop its body, so the call learns only afterwards that its lock has ended (G6, G7).
 //! - The call re-enters a lock only if it asks to (G10). `chain::boundary` explains why.
 //! - The call waits until the store has removed its queue entries, because its process may exit as soon as
-//!   the call returns (G5).
+//!   the call returns (G5). An inner call waits only briefly, and leaves the rest to the outermost call.
 
 mod executor;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, Weak},
+    task::Poll,
+    time::Duration,
+};
 
 use super::{
     chain::{self, Frame, Reentry},
@@ -25,6 +32,17 @@ const REMOVAL_TIME: Duration = Duration::from_secs(5);
 /// The same limit while the caller's transaction is open. PostgreSQL can end that transaction as early as 0.5 s
 /// after the lock's `timeout`.
 const REMOVAL_TIME_IN_TRANSACTION: Duration = Duration::from_millis(250);
+
+/// An inner call waits for at most the time that its enclosing locks have left, divided by this number.
+const INNER_DIVISOR: u32 = 10;
+
+const INHERITED: &str = "this `Locks` was created before the process forked, so it has no thread to reach its \
+    store; connect only after the fork";
+
+thread_local! {
+    /// The locks of inner calls whose release the store had not confirmed when they returned.
+    static UNCONFIRMED: RefCell<Vec<Weak<Hold>>> = const { RefCell::new(Vec::new()) };
+}
 
 /// Waits for the release of a call's lock when it is dropped, also during a panic. Declare this value
 /// before the `Call`, which requests the release when it is dropped.
@@ -59,14 +77,17 @@ impl BlockingCall {
         reentry: Reentry,
         request: impl Future<Output = Result<Call, Error>>,
     ) -> Result<Call, Error> {
-        let result = block_on(reentry, request);
+        let result = block_on(reentry, unless_forked(self.locks.as_ref(), request))?;
         match (&result, &self.locks) {
             (Ok(call), _) => self.hold = Some(call.guard.hold().clone()),
             // These requests have not reached the store.
             (Err(Error::Config { .. } | Error::InvalidPath { .. }), _) | (Err(_), None) => {}
             // During a known outage, the store cannot remove an entry.
             (Err(Error::Unavailable { .. }), Some(locks)) if !locks.store().health().is_ready() => {}
-            (Err(_), Some(locks)) => executor::poll_here(locks.wait_for_withdrawal(self.removal_time)),
+            (Err(_), Some(locks)) => {
+                let limit = inner_limit(self.removal_time).unwrap_or(self.removal_time);
+                executor::poll_here(locks.wait_for_withdrawal(limit));
+            }
         }
         result
     }
@@ -74,10 +95,50 @@ impl BlockingCall {
 
 impl Drop for BlockingCall {
     fn drop(&mut self) {
-        if let (Some(locks), Some(hold)) = (&self.locks, &self.hold) {
-            executor::poll_here(locks.wait_for_release_within(hold, self.removal_time));
+        let (Some(locks), Some(hold)) = (&self.locks, &self.hold) else { return };
+        if let Some(limit) = inner_limit(self.removal_time) {
+            executor::poll_here(locks.wait_for_release_within(hold, limit));
+            if !hold.is_gone() {
+                _ = UNCONFIRMED.try_with(|holds| {
+                    let mut holds = holds.borrow_mut();
+                    holds.retain(|earlier| earlier.strong_count() > 0);
+                    holds.push(Arc::downgrade(hold));
+                });
+            }
+            return;
+        }
+        let (inner, until) = (UNCONFIRMED.try_with(RefCell::take), locks.clock().now() + self.removal_time);
+        // Ids rise, so a lock with a lower id was left by an earlier call, whose outermost call was async.
+        let inner = inner.iter().flatten().filter_map(Weak::upgrade).filter(|inner| inner.id() > hold.id());
+        for hold in inner.chain([hold.clone()]) {
+            executor::poll_here(locks.wait_for_release_within(&hold, until.since(locks.clock().now())));
         }
     }
+}
+
+/// Awaits `request`, but fails instead of waiting for a thread that a fork has left behind.
+async fn unless_forked(
+    locks: Option<&Locks>,
+    request: impl Future<Output = Result<Call, Error>>,
+) -> Result<Call, Error> {
+    let mut request = pin!(request);
+    poll_fn(|context| match request.as_mut().poll(context) {
+        Poll::Pending if locks.is_some_and(Locks::has_lost_store_in_fork) => {
+            Poll::Ready(Err(Error::config(INHERITED)))
+        }
+        polled => polled,
+    })
+    .await
+}
+
+/// Shortens `limit` for a call inside other locks, so that a silent store does not use up their time. Returns
+/// `None` for an outermost call.
+fn inner_limit(limit: Duration) -> Option<Duration> {
+    let mut shortest = None;
+    chain::current()?.each_hold(|outer| {
+        shortest = Some(shortest.unwrap_or(limit).min(outer.valid_for() / INNER_DIVISOR));
+    });
+    shortest
 }
 
 /// Runs `body` on this thread, unless the lock of `call` has already ended.
@@ -90,11 +151,11 @@ pub fn run<R>(call: &Call, body: impl FnOnce() -> R) -> Result<R, Interrupted> {
 }
 
 /// Blocks until `future` has finished. `reentry` says whether the future may re-enter the locks that this
-/// thread already holds.
-pub(crate) fn block_on<F: IntoFuture>(reentry: Reentry, future: F) -> F::Output {
-    let _runtime = executor::enter_runtime();
+/// thread already holds. Fails without polling `future` if this thread cannot block.
+pub(crate) fn block_on<F: IntoFuture>(reentry: Reentry, future: F) -> Result<F::Output, Error> {
+    let _runtime = executor::enter_runtime()?;
     if chain::current().is_none() {
-        return executor::poll_here(future.into_future());
+        return Ok(executor::poll_here(future.into_future()));
     }
-    executor::poll_here(Frame::boundary(reentry).run(future.into_future()))
+    Ok(executor::poll_here(Frame::boundary(reentry).run(future.into_future())))
 }
