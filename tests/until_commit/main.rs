@@ -8,6 +8,7 @@ mod concurrent;
 mod joined;
 mod libraries;
 mod limits;
+mod mixed_use;
 mod own_type;
 mod process;
 mod reentry;

@@ -31,7 +31,7 @@ impl Lock {
     ///
     /// The lock always excludes other `until_commit` calls and fenced `transactional` calls. It also
     /// excludes plain guards if the locks are stored in the PostgreSQL database of `tx`, for up to 16
-    /// paths per transaction.
+    /// paths per transaction. **Otherwise a plain lock does not wait for the commit, and can lose an update.**
     ///
     /// On PostgreSQL, [`timeout`](Self::timeout) (5 seconds by default) sets the server's time limits
     /// for the rest of the transaction, so zklock logs a warning if you have not chosen it.

@@ -10,8 +10,6 @@ use std::{
 
 use tokio::sync::{Notify, futures::Notified};
 
-#[cfg(feature = "sqlx")]
-use crate::transaction::own::commit_work::WorkLedger;
 use crate::{
     background::{clock::Clock, thread::Background},
     error::Error,
@@ -22,6 +20,8 @@ use crate::{
     path::LockPath,
     store::{QueueEntry, Store, lazy::Lazy},
 };
+#[cfg(feature = "sqlx")]
+use crate::{handle::mixed_use::MixedUse, transaction::own::commit_work::WorkLedger};
 
 /// A connection to a lock store, and the set of locks that this process holds there.
 ///
@@ -81,6 +81,8 @@ pub(crate) struct Inner {
     waiting_rooms: crate::sync::Mutex<super::waiting_room::WaitingRooms>,
     #[cfg(feature = "sqlx")]
     work_ledger: Arc<WorkLedger>,
+    #[cfg(feature = "sqlx")]
+    mixed_use: MixedUse,
 }
 
 /// The `timeout` and `wait` for calls that do not specify their own.
@@ -153,6 +155,8 @@ impl Locks {
             waiting_rooms: crate::sync::Mutex::new(super::waiting_room::WaitingRooms::new()),
             #[cfg(feature = "sqlx")]
             work_ledger: Arc::default(),
+            #[cfg(feature = "sqlx")]
+            mixed_use: MixedUse::default(),
         }));
         locks.start_reporting();
         locks
@@ -347,6 +351,11 @@ impl Locks {
     #[cfg(feature = "sqlx")]
     pub(crate) fn databases(&self) -> &crate::transaction::Databases {
         &self.0.databases
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn mixed_use(&self) -> &MixedUse {
+        &self.0.mixed_use
     }
 
     #[cfg(feature = "sqlx")]

@@ -221,6 +221,10 @@ impl Future for Enter<'_> {
             Entering::Unstarted { kind, spec, locks, paths } => {
                 let request = spec.request(kind, locks, paths)?;
                 #[cfg(feature = "sqlx")]
+                if let Some(template) = spec.template {
+                    request.locks.mixed_use().on_plain_request(spec.function, template);
+                }
+                #[cfg(feature = "sqlx")]
                 if transactional::borrow::may_wait_for_writers(&request) {
                     self.0 = Entering::Repeatable(Box::pin(transactional::acquire(request, Via::Join)));
                     return self.poll(context);
@@ -330,6 +334,8 @@ fn release_if_held(call: Call) -> Result<(), BoxFuture<Error>> {
     if let Err(error) = hold.check().map_err(|reason| hold.error(reason)) {
         return Err(end(call, error));
     }
+    #[cfg(feature = "sqlx")]
+    call.guard.locks().mixed_use().on_plain_return(hold);
     observe::outcome(call.guard.span(), "released");
     Ok(())
 }

@@ -9,7 +9,12 @@ use crate::{
 /// Logs the warnings for a `call` that has given its locks to `tx`. `has_timeout` says that the user has
 /// written a `timeout` other than "none".
 #[cfg_attr(not(feature = "mysql"), expect(clippy::unused_async, reason = "only MySQL has a limit to read"))]
-pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: bool) {
+pub(super) async fn warn(
+    call: &Call,
+    tx: &mut dyn DynTransaction,
+    has_timeout: bool,
+    template: Option<&'static str>,
+) {
     let (caveats, path) = (call.guard.locks().databases().caveats(), call.guard.path());
     let connection = match tx.connection() {
         #[cfg(feature = "mysql")]
@@ -22,6 +27,7 @@ pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: 
     if call.frame.with_transaction_on(connection, |_, _| ()).is_some() {
         return;
     }
+    call.guard.locks().mixed_use().on_fence_only(call.guard.hold(), template);
     if call.guard.hold().kind() == Kind::Write {
         caveats.warn(Caveat::ReadersAdmitted, path);
     }

@@ -61,12 +61,18 @@ pub(crate) fn lock(
             )));
         }
         chain::check_reentry(&request.locks, &request.paths)?;
+        // This comes first, so that it also covers a call that fails to get its lock.
+        if let Some(frame) = chain::current() {
+            request.paths.iter().for_each(|path| frame.note_fenced_call(path));
+        }
         let turn = match tx.shared_id() {
             Some(transaction) => Some(take_turn(&request, transaction).await?),
             None => None,
         };
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
         let has_timeout = !request.written.timeout_is_default && request.options.timeout.is_some();
+        #[cfg(any(feature = "mysql", feature = "sqlite"))]
+        let template = request.written.template;
         let call = match UntilCommitRoute::choose(tx) {
             #[cfg(feature = "postgres")]
             UntilCommitRoute::TakeOver => postgres::lock(request, tx, purpose).await,
@@ -85,7 +91,7 @@ pub(crate) fn lock(
         call.frame.set_turn(turn);
         call.frame.mark_as_transactional();
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
-        caveats::warn(&call, tx, has_timeout).await;
+        caveats::warn(&call, tx, has_timeout, template).await;
         Ok(call)
     })
 }

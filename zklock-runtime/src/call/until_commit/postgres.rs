@@ -313,6 +313,9 @@ impl Locking<'_> {
                 if may_lock {
                     list(is_local).write(self.tx).await.map_err(|error| self.failed(error))?;
                 }
+                if !is_local {
+                    locks.mixed_use().on_fence_only(hold, self.request.written.template);
+                }
                 Ok(None)
             }
             Outcome::Busy(path) => Ok(Some(path)),
