@@ -1,16 +1,18 @@
 //! The functions that the macro calls for `until_commit = tx`: `enter`, and with `once` also `claim`
 //! before the body and `finish` after it.
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::{marker::PhantomData, ops::ControlFlow, sync::Arc};
 
 use super::{Answers, Boxed, Call, Interrupted, Kind, Locks, Once, Paths, Spec};
 use crate::{
+    api::blocking::wait,
+    call::chain,
     call::until_commit::{
         Purpose, lock,
         once::{self, ClaimedKey},
     },
     error::Error,
-    transaction::SqlTransaction,
+    transaction::{Backend, SqlTransaction},
 };
 
 /// Returns a future that gives the call's locks to `tx`.
@@ -65,6 +67,50 @@ pub fn without_lock<'f, R: 'f>(
         once::replay_without_lock(&locks, tx, &once, answers).await.unwrap_or(Err(busy))
     })
 }
+
+/// Lets the library of `tx` notice a closed connection, if the lock of the running `blocking` body has ended.
+///
+/// PostgreSQL closes the connection of a body that overruns. Unless diesel knows that, it sends ROLLBACK, and
+/// returns the error of that statement instead of `Error::Overrun`.
+pub fn check_connection(tx: &mut impl SqlTransaction) {
+    let has_ended = chain::current().is_some_and(|frame| frame.has_ended_lock());
+    if has_ended && matches!(tx.backend(), Backend::OtherLibrary) {
+        drop(wait(async { tx.query_text("SELECT WHERE false", &[]).await }));
+    }
+}
+
+/// Lends a `&mut` argument to a `blocking` body. `F` is `fn(&()) -> R`, where `R` is the function's return type.
+#[derive(Debug)]
+pub struct Lender<F>(PhantomData<F>);
+
+// This bound holds only if `R` has no elided lifetime, through which the body could return the argument. The
+// macro cannot tell that from the tokens, because a type can hide its lifetime.
+impl<F: Fn(&()) -> R, R> Lender<F> {
+    /// Calls `body` and then `after`.
+    pub fn zklock_lend<T: ?Sized, O>(
+        argument: &mut T,
+        body: impl FnOnce(&mut T) -> O,
+        after: fn(&mut T),
+    ) -> O {
+        let output = body(argument);
+        after(argument);
+        output
+    }
+}
+
+/// The fallback of [`Lender`] for a body that may return its argument. The inherent method takes precedence.
+pub trait GiveAway {
+    /// Calls only `body`.
+    fn zklock_lend<'a, T: ?Sized, O>(
+        argument: &'a mut T,
+        body: impl FnOnce(&'a mut T) -> O,
+        _: fn(&mut T),
+    ) -> O {
+        body(argument)
+    }
+}
+
+impl<F> GiveAway for Lender<F> {}
 
 /// Borrows a transaction exclusively. The macro emits `tx.as_zklock_transaction()`, because a method
 /// call also finds the transaction behind references, boxes and pooled connections.
