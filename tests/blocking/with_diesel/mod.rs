@@ -1,5 +1,6 @@
 //! `until_commit` and `once` in the transactions of synchronous diesel.
 
+pub(crate) mod migration;
 mod recipe;
 
 use std::sync::Barrier;
@@ -12,15 +13,46 @@ use diesel::{
 };
 use zklock::{Error, Locks, blocking::wait, is_retryable, zk_lock};
 use zklock_fixtures::{Outcome, World, empty, with_long_limits};
-use zklock_testkit::{Direction, Proxy};
+use zklock_testkit::{Direction, Postgres, Proxy};
 
 use self::recipe::{Db, accounts};
 use crate::on_threads;
 
 #[test]
-fn the_guide_shows_the_tested_payment() {
-    let (_, code) = include_str!("recipe.rs").split_once("\n\n").unwrap();
-    assert!(include_str!("../../../docs/guides/blocking.md").contains(code));
+fn the_guide_shows_the_tested_recipes() {
+    for recipe in [include_str!("recipe.rs"), include_str!("migration/recipe.rs")] {
+        let (_, code) = recipe.split_once("\n\n").unwrap();
+        assert!(include_str!("../../../docs/guides/blocking.md").contains(code));
+    }
+}
+
+#[tokio::test]
+async fn a_task_connects_and_pays_with_a_password() -> Outcome {
+    let (plain_url, _) = empty::postgres().await?;
+    let url = Postgres::shared().await?.with_password(&plain_url).await?;
+    assert!(PgConnection::establish(&url.replace(":example@", ":wrong@")).is_err());
+    let pool = wait(zklock::sqlx::PgPool::connect(&url))?;
+    let locks = [wait(with_long_limits(&url))?, wait(with_long_limits(&url).pool(pool))?];
+    let bank = Bank { db: create_accounts(&url)?, locks };
+    assert_eq!([bank.pay(0, 1, "a")?, bank.pay(1, 1, "a")?, bank.pay(1, 1, "b")?], [99, 99, 98]);
+    Ok(bank.locks[0].mutex("/accounts/1").timeout(None).run_blocking(|_| ())?)
+}
+
+#[test]
+fn a_lock_around_a_serializable_transaction_avoids_conflicts() -> Outcome {
+    on_each_store(|bank| {
+        let subtract_one = |conn: &mut PgConnection| {
+            let balance: i64 = accounts::table.find(1).select(accounts::balance).first(conn)?;
+            set_balance(conn, 1, balance - 1)
+        };
+        let results = on_threads(16, |thread| {
+            let lock = bank.locks[thread % 2].mutex("/accounts/1").timeout(None);
+            lock.run_blocking(|_| bank.db.get()?.build_transaction().serializable().run(subtract_one))?
+        });
+        results.into_iter().collect::<Result<()>>()?;
+        assert_eq!(bank.pay(0, 1, "last")?, 83);
+        Ok(())
+    })
 }
 
 #[test]
@@ -177,14 +209,19 @@ fn on_each_store(case: fn(&Bank) -> Result<()>) -> Outcome {
     let zookeeper = wait(World::zookeeper())?;
     for store in [None, Some(zookeeper.url())] {
         let (url, _) = wait(empty::postgres())?;
-        let db = Db::builder().max_size(8).min_idle(Some(0)).build(ConnectionManager::new(&url))?;
-        db.get()?.batch_execute(
-            "CREATE TABLE accounts AS SELECT generate_series(1, 2)::bigint AS id, 100::bigint AS balance",
-        )?;
+        let db = create_accounts(&url)?;
         let connect = || wait(with_long_limits(store.as_ref().unwrap_or(&url)).grace(zklock_fixtures::GRACE));
         case(&Bank { db, locks: [connect()?, connect()?] })?;
     }
     Ok(())
+}
+
+fn create_accounts(url: &str) -> Result<Db> {
+    let db = Db::builder().max_size(8).min_idle(Some(0)).build(ConnectionManager::new(url))?;
+    db.get()?.batch_execute(
+        "CREATE TABLE accounts AS SELECT generate_series(1, 2)::bigint AS id, 100::bigint AS balance",
+    )?;
+    Ok(db)
 }
 
 type Pooled = PooledConnection<ConnectionManager<PgConnection>>;
