@@ -1,22 +1,31 @@
 //! Runs the released tests of the API that the last two releases added. They share one binary to save
 //! build time.
 //!
-//! The tests of 345a5cc cover expressions in `keep`, optional keys, `is_retryable`, the stored results
-//! of `until_commit`, and the recipes for Spring users. The tests of f9b4b86 cover `at_least` and the
-//! rewritten example of an idempotency key. Its example `first` is only compiled.
+//! The tests of f9b4b86 cover `at_least` and the rewritten example of an idempotency key. Those of 10cb625
+//! cover `retry`, on SQLite and MariaDB, and the shapes of `blocking` functions. The examples `first` and
+//! `plain_threads` are only compiled.
+//!
+//! The feature `all-releases` adds the tests of 345a5cc, which cover expressions in `keep`, optional keys,
+//! `is_retryable`, the stored results of `until_commit`, and the recipes for Spring users.
 
 #![allow(dead_code, reason = "the selected tests use only a part of their helpers")]
 
+#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/345a5cc/tests/service/axum_types.rs"]
 mod axum_types;
+#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/345a5cc/tests/transactions/nested/inner_commits.rs"]
 mod inner_commits;
+#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/345a5cc/tests/once/keep.rs"]
 mod keep;
+#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/345a5cc/tests/until_commit/results.rs"]
 mod results;
+#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/345a5cc/tests/until_commit/retrying.rs"]
 mod retrying;
+#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/345a5cc/tests/service/spring/mod.rs"]
 mod spring;
 
@@ -33,12 +42,31 @@ mod first;
 #[path = "../../../target/released/f9b4b86/tests/once/idempotency_key.rs"]
 mod idempotency_key;
 
+#[path = "../../../target/released/10cb625/tests/attribute/blocking.rs"]
+mod blocking_shapes;
+#[path = "../../../target/released/10cb625/examples/plain_threads.rs"]
+mod plain_threads;
+#[path = "../../../target/released/10cb625/tests/transactions/cases/retry.rs"]
+mod retry_on_mariadb;
+#[path = "../../../target/released/10cb625/tests/attribute/retry.rs"]
+mod retry_shapes;
+
 // The tests above import these helpers.
+#[path = "../../../target/released/10cb625/tests/transactions/cases/bank.rs"]
+mod bank;
+#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/8911db0/tests/until_commit/libraries.rs"]
 mod libraries;
 mod sqlite;
+#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/8911db0/tests/until_commit/world.rs"]
 mod world;
+
+// `bank` and `retry_on_mariadb` import their database from their parent module.
+use zklock::sqlx::{MySql as Database, MySqlConnection as Connection};
+use zklock_fixtures::empty::mariadb as database;
+
+const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
 
 /// Runs cases of the released conformance suite on ZooKeeper.
 macro_rules! on_zookeeper {

@@ -6,8 +6,8 @@
 /// The last two releases.
 macro_rules! recent_releases {
     ($each:ident $(, $argument:tt)*) => {
-        $each!(v345a5cc, zklock_345a5cc $(, $argument)*);
         $each!(vf9b4b86, zklock_f9b4b86 $(, $argument)*);
+        $each!(v10cb625, zklock_10cb625 $(, $argument)*);
     };
 }
 
@@ -18,6 +18,7 @@ macro_rules! older_releases {
         $each!(v16cb9a2, zklock_16cb9a2 $(, $argument)*);
         $each!(v16f22fa, zklock_16f22fa $(, $argument)*);
         $each!(v8911db0, zklock_8911db0 $(, $argument)*);
+        $each!(v345a5cc, zklock_345a5cc $(, $argument)*);
     };
 }
 

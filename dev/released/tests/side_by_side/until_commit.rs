@@ -1,6 +1,6 @@
 //! `until_commit` on every supported library excludes the `transactional` calls of 16f22fa.
 
-#[path = "../../../../target/released/f9b4b86/tests/until_commit/libraries.rs"]
+#[path = "../../../../target/released/10cb625/tests/until_commit/libraries.rs"]
 #[allow(dead_code, reason = "these tests use only a part of the module")]
 mod libraries;
 
