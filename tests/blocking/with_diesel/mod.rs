@@ -1,6 +1,7 @@
 //! `until_commit` and `once` in the transactions of synchronous diesel.
 
 pub(crate) mod migration;
+mod overrun;
 mod recipe;
 
 use std::sync::Barrier;

@@ -138,7 +138,8 @@ impl Expansion<'_> {
             }
             (None, _) => {
                 let lend_guard = self.lend_guard();
-                let run = self.run(&self.body(brace, &quote!(#bind_guard), body));
+                let body = self.checking_connection(brace, body);
+                let run = self.run(&self.body(brace, &quote!(#bind_guard), &body));
                 let released = self.wait(&quote!(#error));
                 self.check_snapshots(
                     &call,

@@ -1,11 +1,14 @@
 //! Generates the code for `until_commit = tx`, which gives the lock to the caller's transaction.
 
 use proc_macro2::{TokenStream, TokenTree};
-use quote::quote;
-use syn::{spanned::Spanned, token::Brace};
+use quote::{ToTokens, quote};
+use syn::{FnArg, Pat, Type, spanned::Spanned, token::Brace};
 
 use super::{Expansion, local, respan};
-use crate::until_commit::{Given, Passing};
+use crate::{
+    connections::mentions,
+    until_commit::{Given, Passing, UntilCommit},
+};
 
 impl Expansion<'_> {
     /// Generates the call that acquires the lock for the transaction.
@@ -67,6 +70,37 @@ impl Expansion<'_> {
                 }
                 #result::Err(#error) => #abandon,
             }
+        }
+    }
+
+    /// Makes a `blocking` body check its transaction's connection afterwards. A body that could keep the
+    /// argument with that transaction stays as it is.
+    pub(super) fn checking_connection(&self, brace: Brace, body: &TokenStream) -> TokenStream {
+        let Self { plan, rt, sig, .. } = self;
+        let (Some(_), Some(UntilCommit::Given(given))) = (plan.blocking, &plan.until_commit) else {
+            return body.clone();
+        };
+        let lent = sig.inputs.iter().find_map(|input| {
+            let FnArg::Typed(param) = input else { return None };
+            let (Pat::Ident(pat), Type::Reference(reference)) = (&*param.pat, &*param.ty) else {
+                return None;
+            };
+            let is_lent = reference.mutability.is_some() && reference.lifetime.is_none();
+            let is_plain = pat.mutability.is_none() && pat.by_ref.is_none();
+            (pat.ident == given.argument && is_lent && is_plain).then_some(&pat.ident)
+        });
+        let output = plan.shape.output().0;
+        let is_nameable = !["impl", "!"].into_iter().any(|word| mentions(output.to_token_stream(), word));
+        let Some(name) = lent.filter(|_| is_nameable) else { return body.clone() };
+        let (hint, tx, mut block) = (self.return_type_hint(), self.borrow(given), TokenStream::new());
+        brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
+        quote! {
+            use #rt::until_commit::GiveAway as _;
+            #rt::until_commit::Lender::<fn(&()) -> #output>::zklock_lend(
+                #name,
+                move |#name| { #hint _ = &#name; #[allow(unused_braces)] #block },
+                |#name| #rt::until_commit::check_connection(#tx),
+            )
         }
     }
 
