@@ -19,11 +19,6 @@ pub(crate) fn is_read_only_transaction(error: &sqlx::Error) -> bool {
         || code(error).is_some_and(|code| code.parse() == Ok(sqlite::READONLY))
 }
 
-/// Returns whether the server or the account has reached its limit of connections.
-pub(crate) fn is_connection_limit(error: &sqlx::Error) -> bool {
-    pg::is(error, &["53300"]) || matches!(my::number(error), Some(1040 | 1203 | 1226))
-}
-
 /// PostgreSQL's SQLSTATE codes.
 pub(crate) mod pg {
     #[cfg(feature = "postgres")]
