@@ -5,7 +5,7 @@ use std::future::pending;
 use tokio::sync::Notify;
 use zklock::{
     Locks,
-    sqlx::{self, PgConnection, PgPool},
+    sqlx::{self, MySqlConnection, MySqlPool, PgConnection, PgPool},
 };
 use zklock_fixtures::{Outcome, log};
 use zklock_testkit::{MariaDb, Postgres, Proxy, Request};
@@ -33,6 +33,40 @@ fn the_log_names_an_idle_runtime_as_a_cause_of_a_missing_rollback() -> Outcome {
     main.block_on(until("the release", || locks.snapshot().held.is_empty()));
     let errors = log::lines_with(&["ERROR", "/idle/rollback"]);
     assert!(matches!(&*errors, [error] if error.contains("outside `block_on`")), "{errors:?}");
+    Ok(())
+}
+
+/// The reply to the update of the fence row carries the id of the connection. While that reply is unread,
+/// zklock cannot end the transaction with `KILL`.
+#[test]
+fn g05_an_idle_runtime_keeps_no_fence_row_on_mariadb() -> Outcome {
+    async fn connect(url: &str) -> Outcome<Locks> {
+        let pool = MySqlPool::connect(url).await?;
+        Ok(Locks::database(pool).transaction_locks(false).default_timeout(None).await?)
+    }
+    async fn call(locks: &Locks) -> Outcome {
+        soon(locks.mutex("/idle/fence").transaction(async |_: &mut MySqlConnection| Ok(()))).await
+    }
+    let main = threaded()?;
+    let url = main.block_on(async { MariaDb::shared().await?.create_database("idle").await })?;
+    let other = main.block_on(connect(&url))?;
+    for starts_clean_up in [false, true] {
+        let (worker, proxy) = (worker()?, main.block_on(Proxy::start(&url))?);
+        let locks = worker.block_on(connect(&proxy.url(&url)))?;
+        worker.block_on(call(&locks))?;
+        let reply = proxy.hold_reply("UPDATE zklock_fence SET token", 1);
+        worker.block_on(async {
+            tokio::select! {
+                result = call(&locks) => panic!("the call has ended without its reply: {result:?}"),
+                fired = reply.fired() => fired,
+            }
+        })?;
+        if starts_clean_up {
+            worker.block_on(tokio::task::yield_now());
+        }
+        reply.release();
+        main.block_on(call(&other))?;
+    }
     Ok(())
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn roll_back_in_background<DB: Database>(session: Box<OwnTransaction<
 impl<DB: Database> OwnTransaction<DB> {
     /// Rolls back, and returns whether all of the transaction's writes are known to be undone. Pass
     /// `verify = false` to skip the extra queries if the result is not needed.
-    async fn roll_back(mut self: Box<Self>, verify: bool) -> bool {
+    pub(super) async fn roll_back(mut self: Box<Self>, verify: bool) -> bool {
         match self.phase {
             Phase::Idle => {
                 self.conclude();

@@ -162,6 +162,11 @@ impl<DB: Database> OwnTransaction<DB> {
 /// shutting down, this also aborts it from zklock's background thread.
 impl<DB: Database> Drop for OwnTransaction<DB> {
     fn drop(&mut self) {
+        if self.attached.is_some() && !DB::IN_PROCESS {
+            // Close the socket now. `cut` leaves that to a task, which an idle runtime never polls.
+            let _context = self.handle.enter();
+            drop(self.connection.take().map(PoolConnection::detach));
+        }
         self.cut();
         let Some(attached) = self.attached.take() else { return };
         attached.commit_is_over();

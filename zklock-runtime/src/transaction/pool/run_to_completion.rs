@@ -46,7 +46,6 @@ impl<T> RunToCompletion<T> {
     }
 
     /// Makes a drop of this future continue the work with [`spawn_watched`].
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn watched_by(mut self, background: Handle) -> Self {
         self.watcher = Some(background);
         self

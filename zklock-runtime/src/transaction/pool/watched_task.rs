@@ -15,7 +15,7 @@ const LIFETIME: Duration = Duration::from_secs(2);
 
 /// Spawns `work` on `runtime`, and drops it on the `background` runtime if it is unfinished after [`LIFETIME`].
 ///
-/// This is for work that may have a transaction lock which the reaper does not watch. A single-threaded
+/// This is for work that may have a database lock which the reaper cannot release. A single-threaded
 /// runtime neither polls nor aborts its tasks outside `block_on`, so such a lock could stay taken forever.
 pub(crate) fn spawn_watched(runtime: &Handle, background: &Handle, work: BoxFuture<'static, ()>) {
     let slot = Arc::new(Mutex::new(Some(work)));

@@ -31,6 +31,7 @@ use super::{
 };
 use crate::{
     background::thread::Background,
+    boxed::boxed,
     error::{Error, code::is_outage},
     hold::Hold,
     transaction::{
@@ -74,8 +75,11 @@ impl<DB: Database> Begin<DB> {
     /// been rolled back. If BEGIN were cancelled halfway, the connection could return to the pool with
     /// an open transaction that nothing would end.
     pub(crate) async fn on<'a>(self, connected: Connected<DB>) -> Result<Tx<'a, DB>, Error> {
-        let hold = self.hold.clone();
-        let begun = RunToCompletion::new(Handle::current(), |reply| self.run(connected, reply)).await;
+        let (hold, background) = (self.hold.clone(), self.background.handle().clone());
+        let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, reply));
+        // On MySQL, the reaper cannot abort the transaction until this work has read the id of the
+        // connection. If the runtime stops polling before that, only dropping the work frees the fence rows.
+        let begun = if DB::IN_PROCESS { work } else { work.watched_by(background) }.await;
         begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
     }
 
@@ -135,16 +139,17 @@ impl<DB: Database> Begin<DB> {
             }
         };
         let begun = tokio::select! {
-            biased;
-            begun = start => begun,
-            reason = limits::over(&self.hold) => {
-                // The lock was lost or timed out. Send the error first, so that the caller does not
-                // have to wait for the rollback. The lock is not released until the rollback has
-                // finished.
-                let _ = reply.send(Err(self.hold.error(reason)));
-                return rollback::clean_up(session).await;
-            }
-        };
+                    biased;
+                    begun = start => begun,
+                    reason = limits::over(&self.hold) => {
+                        // The lock was lost or timed out. Send the error first, so that the caller does not
+                        // have to wait for the rollback. The lock is not released until the rollback has
+                        // finished. A separate task for the rollback would not be watched.
+                        let _ = reply.send(Err(self.hold.error(reason)));
+                        boxed(session.roll_back(false)).await;
+        return;
+                    }
+                };
         match begun {
             Ok(()) => {
                 debug_assert!(session.phase == Phase::Open && session.claim.is_some() == self.once.is_some());
