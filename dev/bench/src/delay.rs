@@ -18,20 +18,22 @@ const DELAY: Duration = Duration::from_micros(500);
 pub(crate) fn start(port: u16) -> io::Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let own_port = listener.local_addr()?.port();
-    thread::spawn(move || -> io::Result<()> {
-        loop {
-            let (client, _) = listener.accept()?;
-            let server = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-            client.set_nodelay(true)?;
-            server.set_nodelay(true)?;
-            delay_replies(server.try_clone()?, client.try_clone()?);
-            thread::spawn(move || {
-                let _ = io::copy(&mut &client, &mut &server);
-                server.shutdown(Shutdown::Both)
-            });
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            // An overloaded server can be slow to accept a connection, or refuse it.
+            thread::spawn(move || forward(&client, port));
         }
     });
     Ok(own_port)
+}
+
+fn forward(mut client: &TcpStream, port: u16) -> io::Result<()> {
+    let server = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    delay_replies(server.try_clone()?, client.try_clone()?);
+    let _ = io::copy(&mut client, &mut &server);
+    server.shutdown(Shutdown::Both)
 }
 
 /// Reads and writes on separate threads, so that the parts of a pipelined reply do not add their

@@ -75,6 +75,8 @@ macro_rules! measure_on {
         let pool = $service.connect::<$database>().await?;
         sqlx::raw_sql("CREATE TABLE payments (id bigint NOT NULL)").execute(&pool).await?;
         $service.measure(|order| pay($service.way, pool.clone(), order)).await?;
+        // The server may still be busy with abandoned connections, so this pool has sqlx's long timeout.
+        let pool = Pool::<$database>::connect(&$service.database).await?;
         sqlx::query_scalar("SELECT count(*) FROM payments").fetch_one(&pool).await?
     }};
 }
