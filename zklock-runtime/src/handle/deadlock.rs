@@ -10,6 +10,8 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use tokio::sync::Notify;
+
 use crate::{background::clock::Tick, error::Error, hold::Hold, path::LockPath, store::Store, sync::Mutex};
 
 /// The waiting calls of one `Locks`, and the holders of its paths.
@@ -17,6 +19,8 @@ use crate::{background::clock::Tick, error::Error, hold::Hold, path::LockPath, s
 pub(crate) struct WaitGraph {
     store: Arc<dyn Store>,
     graph: Mutex<Graph>,
+    /// Notified when a waiting call is counted in `Graph::connections`.
+    connection_counted: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +82,7 @@ impl EnclosingLock {
 
 impl WaitGraph {
     pub(crate) fn new(store: Arc<dyn Store>) -> Arc<Self> {
-        Arc::new(Self { store, graph: Mutex::default() })
+        Arc::new(Self { store, graph: Mutex::default(), connection_counted: Notify::new() })
     }
 
     /// Registers a call as waiting for `path` until the returned value is dropped. `enclosing` has
@@ -142,6 +146,12 @@ impl WaitGraph {
     #[cfg(feature = "sqlx")]
     pub(crate) fn waiters_with_connections(&self) -> usize {
         self.graph.lock().connections.values().sum()
+    }
+
+    /// Waits until a call occupies a database connection while it waits for any path.
+    #[cfg(feature = "sqlx")]
+    pub(crate) async fn wait_for_waiter_with_connection(&self) {
+        crate::sync::wait_until(&self.connection_counted, || !self.graph.lock().connections.is_empty()).await;
     }
 
     pub(crate) fn waiting_count(&self) -> usize {
@@ -218,6 +228,7 @@ impl Registration {
     pub(crate) fn note_connection(&mut self, path: &LockPath) {
         if self.counted_at.replace(path.clone()).is_none() {
             *self.wait_graph.graph.lock().connections.entry(path.clone()).or_default() += 1;
+            self.wait_graph.connection_counted.notify_waiters();
         }
     }
 

@@ -49,6 +49,8 @@ async fn measure(
             let url = create_database().await?.replace(&format!(":{port}/"), &format!(":{proxy}/"));
             let mut service = Command::new(std::env::current_exe()?);
             service.args(["service", way, connections, &url]).kill_on_drop(true).stdout(Stdio::piped());
+            // anyhow would otherwise capture a backtrace for each rejected call.
+            service.env("RUST_LIB_BACKTRACE", "0");
             if is_on_zookeeper {
                 service.arg(zookeeper.chroot("bench").await?.url());
             }

@@ -174,6 +174,8 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
 /// other locks may do so indirectly, because the holders of those may need a connection in another process.
 async fn starved_by_waiters<DB: Database>(call: &Call, pool: &Pool<DB>) {
     let (waiters, mut crowded_checks) = (call.guard.locks().wait_graph(), 0);
+    // Under overload, thousands of calls wait here, and their checks alone would keep a processor busy.
+    waiters.wait_for_waiter_with_connection().await;
     loop {
         sleep(CHECK_INTERVAL).await;
         if transaction::pool::has_room(pool) {

@@ -94,7 +94,7 @@ impl Overload {
         self.acquire(pool, until.remaining(), sleep(until.remaining())).await.ok()
     }
 
-    fn is_overloaded(&self) -> bool {
+    pub(crate) fn is_overloaded(&self) -> bool {
         self.last_timeout.lock().is_some_and(|timeout| timeout.elapsed() < OVERLOAD_PERIOD)
     }
 

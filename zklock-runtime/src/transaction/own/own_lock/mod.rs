@@ -35,7 +35,7 @@ use crate::{
     transaction::{
         Isolation,
         once::Once,
-        pool::{databases::Databases, run_to_completion::RunToCompletion, state::PoolState},
+        pool::{databases::Databases, has_room, run_to_completion::RunToCompletion, state::PoolState},
     },
 };
 
@@ -107,6 +107,10 @@ impl Wanted {
         let background = databases.background.clone()?;
         let state = databases.pool_states().of(&pool);
         if state.lacks_function() || paths.iter().count() > MAX_PATHS {
+            return None;
+        }
+        // An attempt waits only briefly for its connection, so it would fail.
+        if !has_room(&pool) && state.shortage.overload.is_overloaded() {
             return None;
         }
         if state.idle_limit.allows(needed_idle_time(options)) == Some(false) {
