@@ -182,12 +182,17 @@ impl Remote {
         (self.key == 0).then(|| self.pool.clone()).context("the directory is down")
     }
 
-    /// `fault` is not `Sync`, which must not keep the future from being `Send`.
+    /// `fault` is not `Sync`, which must not keep the future from being `Send`. `convert` can be used only once.
     #[zk_lock(
-        path = "/orders/1", locks = self.bank.locks, once, retry = 3,
+        path = "/orders/1", locks = self.bank.locks, once, retry = 3, on_error = convert,
         transactional(pool = self.look_up_pool()?, unfenced)
     )]
-    async fn with_question_mark(&mut self, fault: Cell<Fault>, #[tx] tx: &mut Connection) -> Result<u32> {
+    async fn with_question_mark(
+        &mut self,
+        fault: Cell<Fault>,
+        convert: impl FnOnce(Error) -> Result<u32>,
+        #[tx] tx: &mut Connection,
+    ) -> Result<u32> {
         self.body(&[fault.into_inner()], tx).await
     }
 }
@@ -217,7 +222,7 @@ async fn g12_a_failed_lookup_of_the_pool_does_not_hide_an_unknown_outcome() -> R
             let call = if has_macro {
                 remote.with_macro(fault)
             } else {
-                Box::pin(remote.with_question_mark(fault.into()))
+                Box::pin(remote.with_question_mark(fault.into(), |error| Err(error.into())))
             };
             call.await
         };

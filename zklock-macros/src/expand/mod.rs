@@ -13,6 +13,7 @@
 mod arguments;
 mod copies;
 mod options;
+mod pool_exits;
 mod retry;
 mod steps;
 mod transaction;
@@ -183,7 +184,7 @@ impl Expansion<'_> {
             let attempt = self.attempt(self.with_period(enter), &given_locks, &held);
             quote!(#bind_kind #bind_via #bind_outer #attempt)
         };
-        self.catch_return_from_pool(quote! {
+        quote! {
             #warnings
             #descriptions
             let #path = #key;
@@ -196,7 +197,7 @@ impl Expansion<'_> {
                 #ok(#out) => #out,
                 #err(#error) => return #fail,
             }
-        })
+        }
     }
 
     /// Generates the statements that await `enter`, run `held` under the lock, and bind the result to `out`.

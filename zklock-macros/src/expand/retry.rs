@@ -7,9 +7,8 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
 use syn::spanned::Spanned;
 
-use super::{Expansion, local, respan};
+use super::{Expansion, local, pool_exits::loop_label, respan};
 use crate::{
-    connections::mentions,
     plan::{Source, Transaction},
     retry::Retry,
 };
@@ -43,18 +42,13 @@ impl Expansion<'_> {
         let given_locks = quote!(#locks.as_ref());
         let (bind_kind, bind_via) = (self.bind_kind(), self.bind_via(transaction, &given_locks));
         let (attempt, cause) = (self.attempt(enter, &given_locks, held), self.retryable_cause(retry));
-        let store_attempts = self.may_return_from_pool().then(|| {
-            let stored = local("stored_attempts");
-            quote!(let #attempts = #stored.insert(#attempts);)
-        });
-        let mutable = store_attempts.is_none().then(|| quote!(mut));
+        let label = self.checked_pool().map(|_| loop_label()).map(|label| quote!(#label:));
         quote! {
             #bind_kind
             let #limit: #rt::core::primitive::u32 = #written_limit;
-            let (#mutable #attempts, #locks) = #rt::retry::Attempts::new(#rt::request(#kind, #arguments), #limit);
-            #store_attempts
+            let (mut #attempts, #locks) = #rt::retry::Attempts::new(#rt::request(#kind, #arguments), #limit);
             #bind_source
-            let #out = loop {
+            let #out = #label loop {
                 #next_key
                 #next_source
                 #bind_via
@@ -68,40 +62,6 @@ impl Expansion<'_> {
                 break #attempts.finish(#out);
             };
         }
-    }
-
-    /// Wraps the code of the whole `call`, so that a return from `pool` cannot hide the unknown outcome of an
-    /// earlier attempt. A block around only the loop would have to borrow the arguments, which must then be `Sync`.
-    pub(super) fn catch_return_from_pool(&self, call: TokenStream) -> TokenStream {
-        if !self.may_return_from_pool() {
-            return call;
-        }
-        let [stored, out, error] = ["stored_attempts", "out", "error"].map(local);
-        let (rt, hint, fail) = (&self.rt, self.return_type_hint(), self.convert_error(&error));
-        quote! {
-            let mut #stored = #rt::core::option::Option::<#rt::retry::Attempts>::None;
-            let #out = {
-                let #stored = &mut #stored;
-                async move { #hint #call }.await
-            };
-            match #rt::retry::finish_early(#stored, #out) {
-                #rt::core::result::Result::Ok(#out) => #out,
-                #rt::core::result::Result::Err(#error) => return #fail,
-            }
-        }
-    }
-
-    /// Returns whether `pool` may leave the function after an unknown outcome, through `?`, `return` or a macro.
-    /// Only a call with `once` makes another attempt after such an outcome.
-    fn may_return_from_pool(&self) -> bool {
-        let Some(Transaction { source: Source::Pool(pool) | Source::Reference(pool), .. }) =
-            &self.plan.transaction
-        else {
-            return false;
-        };
-        self.plan.retry.is_some()
-            && self.plan.once.is_some()
-            && ["?", "return", "!"].iter().any(|exit| mentions(quote!(#pool), exit))
     }
 
     /// Generates the closure that describes the body's error if that error is retryable.

@@ -1,8 +1,8 @@
 //! Generates the code for the function's own transaction.
 
 use proc_macro2::{Ident, Span, TokenStream};
-use quote::quote;
-use syn::{spanned::Spanned, token::Brace};
+use quote::{ToTokens, quote};
+use syn::{Expr, spanned::Spanned, token::Brace};
 
 use super::{Expansion, bind, local, respan};
 use crate::{
@@ -197,12 +197,16 @@ impl Expansion<'_> {
     /// that a type error about the pool can point at that expression.
     fn source(&self, source: &Source) -> (TokenStream, Option<Span>) {
         let rt = &self.rt;
+        let checked = |written: &Expr| self.checked_pool().as_ref().unwrap_or(written).to_token_stream();
         match source {
             Source::Installed => (quote!(#rt::Installed), None),
-            Source::Reference(source) => (quote!(#source), Some(source.span())),
+            Source::Reference(source) => (checked(source), Some(source.span())),
             Source::Generic(source) => (quote!(#source), Some(source.span())),
             Source::Join(source) => (respan(&quote!(&mut *#source), source.span()), Some(source.span())),
-            Source::Pool(source) => (respan(&quote!(&(#source)), source.span()), Some(source.span())),
+            Source::Pool(source) => {
+                let pool = checked(source);
+                (respan(&quote!(&(#pool)), source.span()), Some(source.span()))
+            }
         }
     }
 }

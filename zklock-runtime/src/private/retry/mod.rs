@@ -1,10 +1,12 @@
 //! Adapts `call::retry` to the loop that the macro generates for the option `retry`.
 
 mod body_error;
+mod pool_exit;
 
 use std::{future::ready, mem};
 
 pub use self::body_error::{Described, Returned, is_retryable, methods};
+pub use self::pool_exit::check_exit;
 use super::{
     Boxed, Call, Locks, Via,
     transaction::{Connections, Request, Tx, TxParam},
@@ -82,15 +84,6 @@ impl Attempts {
     /// Returns the result of the call, given that of its last attempt.
     pub fn finish<R>(&mut self, last: Result<R, Error>) -> Result<R, Error> {
         (*self.0).as_mut().ok().and_then(Retry::take_unknown).map_or(last, Err)
-    }
-}
-
-/// Returns the result of a call whose `pool` expression may have returned `value` from the function, and so
-/// skipped [`Attempts::finish`].
-pub fn finish_early<R>(attempts: Option<Attempts>, value: R) -> Result<R, Error> {
-    match attempts {
-        Some(mut attempts) => attempts.finish(Ok(value)),
-        None => Ok(value),
     }
 }
 
