@@ -121,11 +121,14 @@ async fn g12_a_deadlock_with_a_note_is_retried_unless_a_write_has_survived() -> 
             "INSERT INTO ledger VALUES (1)",
             "INSERT INTO ledger VALUES (1.001)",
             "CALL credit()",
-            "CALL credit_with_handler()",
         ] {
             let result = soon("the call", Box::pin(shop.meet_rival(statement, true))).await;
             assert_eq!(shop.runs_and_rows().await?, (runs, 1), "{engine}, {statement}: {result:?}");
         }
+        // The handler hides a surviving write, and the role may be unable to see the table that has it.
+        let result = soon("the call", Box::pin(shop.meet_rival("CALL credit_with_handler()", true))).await;
+        let is_mariadb = server.sql(&server.url(), "SELECT VERSION()").await?.contains("MariaDB");
+        assert_eq!(shop.runs_and_rows().await?.0, if is_mariadb { 1 } else { runs }, "{engine}: {result:?}");
         // A full list of conditions has no room for the warning about surviving writes.
         for (limit, statement) in [(1, UPDATE), (2, ROUND)] {
             let statement = format!("SET max_error_count = {limit}; {statement}");

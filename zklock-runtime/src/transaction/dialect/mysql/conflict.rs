@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
-use super::{NONTRANSACTIONAL_TABLE, message::send};
+use super::message::send;
 use crate::{error::code::my, transaction::driver::Conflict};
 
 /// Saves the connection's last error for [`last`]. These statements precede a rollback to a savepoint, whose
@@ -13,6 +13,11 @@ use crate::{error::code::my, transaction::driver::Conflict};
 const SAVE_LAST_ERROR: &str = "GET DIAGNOSTICS @zklock_conditions = NUMBER; \
     GET DIAGNOSTICS CONDITION 1 @zklock_first = MYSQL_ERRNO; \
     GET DIAGNOSTICS CONDITION @zklock_conditions @zklock_last = MYSQL_ERRNO; SET @zklock_listed = NULL";
+
+/// An expression for MariaDB that is true if no handler of this session can have passed an error on. A search for
+/// non-transactional tables would not do, because a stored program can write to tables that its caller cannot see.
+const NO_SIGNAL: &str = "(SELECT SUM(VARIABLE_VALUE) = 0 FROM information_schema.SESSION_STATUS \
+                         WHERE VARIABLE_NAME IN ('COM_SIGNAL', 'COM_RESIGNAL'))";
 
 /// A savepoint that exists only in the read-only transaction of [`replace_transaction`]. It therefore proves
 /// that the connection has written nothing since, and that `@zklock_conflict` is current.
@@ -62,16 +67,16 @@ fn listed_conflict(codes: &[u16]) -> Option<String> {
         None => return None,
     };
     // A handler in a trigger or procedure can pass the error on, and drop the warning about surviving writes.
-    if codes.contains(&my::IN_STORED_PROGRAM) {
-        conditions.push(format!("NOT EXISTS ({NONTRANSACTIONAL_TABLE})"));
-    }
-    Some(format!("IF({}, {code}, NULL)", conditions.join(" AND ")))
+    // Without `sql_notes`, the list does not show whether such a program has run.
+    let is_direct = if codes.contains(&my::IN_STORED_PROGRAM) { "FALSE" } else { "@@sql_notes" };
+    Some(format!("IF({} /*M! AND ({is_direct} OR {NO_SIGNAL}) */, {code}, NULL)", conditions.join(" AND ")))
 }
 
 pub(super) async fn last(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
-    // A full list may lack the warning that writes to a non-transactional table have survived. MariaDB can list
-    // an error twice.
-    let saved = "IF(@zklock_conditions < @@max_error_count, COALESCE(@zklock_listed, \
+    // A full list may lack the warning that writes to a non-transactional table have survived, so a call with
+    // `retry` does not accept it. MariaDB can list an error twice.
+    let saved = "IF(@zklock_conditions < @@max_error_count OR @zklock_autocommit IS NULL, \
+                 COALESCE(@zklock_listed, \
                  IF(@zklock_conditions IN (1, 2) AND @zklock_last = @zklock_first, @zklock_first, NULL)), NULL)";
     let saved = select(connection, "", saved).await?;
     if saved.is_some_and(Conflict::is_confirmed) {
