@@ -242,7 +242,8 @@ impl IntoResponse for Problem {
             Self::Query(error) if zklock::is_retryable(&error) => (503, "conflict".to_owned(), true),
             Self::Query(error) => {
                 tracing::error!(%error, "a query failed");
-                (500, "internal error".to_owned(), false)
+                // The idempotency key makes a repeat safe even after a broken connection.
+                (500, "internal error".to_owned(), matches!(error, sqlx::Error::Io(_)))
             }
         };
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
