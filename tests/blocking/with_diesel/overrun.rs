@@ -56,9 +56,26 @@ fn a_body_can_keep_its_connection() -> Outcome {
         all.push(conn);
         Ok(())
     }
+    trait Repository {
+        type Row<'a>
+        where
+            Self: 'a;
+        fn read(&self, conn: &mut PgConnection) -> Result<Self::Row<'_>>;
+    }
+    impl<T> Repository for Option<T> {
+        type Row<'a>
+            = Option<&'a T>
+        where
+            T: 'a;
+        #[zk_lock(path = "/a", until_commit = conn, timeout = "1m", blocking)]
+        fn read(&self, conn: &mut PgConnection) -> Result<Self::Row<'_>> {
+            Ok(self.as_ref())
+        }
+    }
 
     on_each_store(|bank| {
         let calls = |conn: &mut Pooled| {
+            assert_eq!(Some(1).read(conn)?, Some(&1));
             field(&mut hidden(conn)?)?;
             opaque(returned(conn)?)?;
             stored(conn, &mut Vec::new())

@@ -90,7 +90,10 @@ impl Expansion<'_> {
             (pat.ident == given.argument && is_lent && is_plain).then_some(&pat.ident)
         });
         let output = plan.shape.output().0;
-        let is_nameable = !["impl", "!"].into_iter().any(|word| mentions(output.to_token_stream(), word));
+        // `fn(&()) -> R` cannot contain `impl Trait` or the never type, and would give an elided lifetime
+        // another meaning.
+        let is_nameable =
+            !["impl", "!", "_", "&"].into_iter().any(|word| mentions(output.to_token_stream(), word));
         let Some(name) = lent.filter(|_| is_nameable) else { return body.clone() };
         let (hint, tx, mut block) = (self.return_type_hint(), self.borrow(given), TokenStream::new());
         brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
