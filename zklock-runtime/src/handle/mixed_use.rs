@@ -8,7 +8,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use crate::{hold::Hold, observe::log, sync::Mutex};
+use crate::{hold::Hold, kind::Kind, observe::log, sync::Mutex};
 
 /// What a `Locks` knows about its annotated functions. Only the first call of each function takes a mutex or
 /// allocates.
@@ -43,6 +43,10 @@ impl MixedUse {
 
     /// Records that the body under the plain lock `hold` has returned.
     pub(crate) fn on_plain_return(&self, hold: &Arc<Hold>) {
+        // A reader overwrites nothing, and `until_commit` has its own warning about readers.
+        if hold.kind() == Kind::Read {
+            return;
+        }
         // An enclosing call answers for a lock that is re-entered, or that its transaction keeps.
         let is_own = || hold.parts().iter().any(|part| !part.is_nested() && part.transaction().is_none());
         self.undecided(hold).filter(|_| is_own()).for_each(|function| self.compare(function, hold));
