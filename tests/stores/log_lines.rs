@@ -4,9 +4,9 @@ use std::{pin::pin, time::Duration};
 
 use zklock::{
     Error, Locks,
-    sqlx::{MySqlPool, PgConnection, postgres::PgPoolOptions},
+    sqlx::{MySqlConnection, MySqlPool, PgConnection, postgres::PgPoolOptions},
 };
-use zklock_fixtures::{Outcome, PATIENCE, empty, log, until, with_long_limits};
+use zklock_fixtures::{Outcome, PATIENCE, empty, log, with_long_limits};
 use zklock_testkit::MariaDb;
 
 const SHORT: Duration = Duration::from_millis(100);
@@ -58,10 +58,13 @@ async fn galera_is_reported_if_the_locks_are_in_another_store() -> Outcome {
         .option("--binlog-format=ROW")
         .start()
         .await?;
-    let (pool, chroot) = (MySqlPool::connect_lazy(&server.url())?, empty::chroot().await?);
-    let builder = || Locks::builder(&chroot.url()).connect_timeout(PATIENCE).pool(pool.clone());
-    let _both = (builder().await?, builder().connect_lazy()?);
-    until("both warnings", async || log::count(&["several writers", "wsrep_on"]) == 2).await?;
-    assert_eq!(pool.size(), 0);
+    let pool = MySqlPool::connect(&server.create_database("galera").await?).await?;
+    let chroot = empty::chroot().await?;
+    let locks =
+        Locks::builder(&chroot.url()).connect_timeout(PATIENCE).default_timeout(None).pool(pool).await?;
+    for _ in 0..2 {
+        locks.mutex("/galera").transaction(async |_: &mut MySqlConnection| Ok::<_, Error>(())).await?;
+    }
+    assert_eq!(log::count(&["several writers", "wsrep_on"]), 1);
     Ok(())
 }

@@ -250,6 +250,11 @@ pub trait Driver: sqlx::Database {
         async { Ok(true) }
     }
 
+    /// Logs a warning if the server is one of several writers of a cluster. Errors are ignored.
+    fn warn_about_cluster(_connection: &mut Self::Connection) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Returns whether the server has any non-transactional user tables. Writes to them survive a
     /// rollback, and once a connection is lost there is no way to learn whether its body made any.
     fn has_nontransactional_tables(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {

@@ -52,12 +52,7 @@ impl LocksBuilder {
         let attempt = self.attempt()?;
         let background = start_background()?;
         match attempt(background.clone(), false).await {
-            Ok(store) => {
-                let locks = Locks::assemble(store, None, background, self.take_parts());
-                #[cfg(feature = "mysql")]
-                warnings::cluster::check(&locks, &self.url).await;
-                Ok(locks)
-            }
+            Ok(store) => Ok(Locks::assemble(store, None, background, self.take_parts())),
             Err(error) => {
                 background.stop_after(async {});
                 Err(error)
@@ -110,8 +105,6 @@ impl LocksBuilder {
             last_cause: self.server.last_cause.clone(),
         };
         let background = start_background()?;
-        #[cfg(feature = "mysql")]
-        warnings::cluster::start_check(&parts.databases, &self.url, &background);
         let thread = background.clone();
         let lazy = Lazy::start(&background, settings, move |is_idle| match self.attempt() {
             Ok(attempt) => attempt(thread.clone(), is_idle),

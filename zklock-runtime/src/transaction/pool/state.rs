@@ -47,6 +47,8 @@ pub struct PoolState {
     pub(crate) is_fence_forbidden: AtomicBool,
     /// Whether an inner lock has warned that its fence row belongs to another lock store.
     pub(crate) has_reported_foreign_row: AtomicBool,
+    /// Whether a call has asked the server if it belongs to a cluster.
+    pub(crate) has_checked_cluster: AtomicBool,
     pub(crate) next_fence_sweep: Mutex<Option<Tick>>,
     pub(crate) last_once_sweep: Mutex<Option<Tick>>,
     pub(crate) shortage: Shortage,

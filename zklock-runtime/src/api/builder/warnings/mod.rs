@@ -3,11 +3,8 @@
 //!
 //! Such a setting is neither refused nor corrected, because processes of an earlier release may hold
 //! locks with it (G1). `server` checks the parts of a server's address, `sqlite` checks a database
-//! file, and `environment` checks the variables that the drivers read. `cluster` asks the database of the pool.
-//! No warning quotes a credential.
+//! file, and `environment` checks the variables that the drivers read. No warning quotes a credential.
 
-#[cfg(feature = "mysql")]
-pub(super) mod cluster;
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
 pub(super) mod environment;
 mod server;

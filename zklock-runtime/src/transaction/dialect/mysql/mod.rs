@@ -24,7 +24,9 @@ use self::{
 use crate::{
     background::clock::Tick,
     error::code::my,
+    observe::log,
     store::mysql::Hex,
+    store::mysql::cluster_settings,
     sync::Mutex,
     transaction::{
         driver::{Conflict, Driver, GUARD, Limits, MayRun, is_named},
@@ -207,6 +209,14 @@ impl Driver for MySql {
             }
         }
         Ok(true)
+    }
+
+    async fn warn_about_cluster(connection: &mut MySqlConnection) {
+        for sign in cluster_settings(connection).await {
+            log!(warn: sign, "the pool's server belongs to a cluster that can have several writers. A holder on \
+                one node may not see the previous holder's commit on another; connect all services to the same \
+                node");
+        }
     }
 
     async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {

@@ -1,7 +1,10 @@
 //! The statements of one attempt to begin a transaction: those that prepare the fence rows before
 //! BEGIN, and those that advance the rows and claim the `once` key after it.
 
-use std::sync::Arc;
+use std::{
+    any::TypeId,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{Begin, errors::not_ready};
 use crate::{
@@ -48,6 +51,12 @@ impl<DB: Database> Begin<DB> {
         let connection = session.connection()?;
         let searched = self.state.search_for_lock_tables::<DB>(connection, row.ensemble).await;
         searched.map_err(|error| self.to_error(error))?;
+        // A lock store in a database checks its own server when it connects.
+        if self.state.common.store.get() != Some(&TypeId::of::<DB>())
+            && !self.state.has_checked_cluster.swap(true, Ordering::Relaxed)
+        {
+            DB::warn_about_cluster(connection).await;
+        }
         let not_ready = |error| not_ready::<DB>(&self.hold, error);
         let function = if may_call {
             self.state.function::<DB>(connection, row).await.map_err(not_ready)?
