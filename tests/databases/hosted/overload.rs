@@ -9,15 +9,14 @@ use std::{
 };
 
 use anyhow::Result;
-use futures_util::{future::join_all, poll};
+use futures_util::future::join_all;
 use tokio::{
-    task::{JoinSet, yield_now},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 use zklock::{
-    Error, Locks,
-    sqlx::{PgConnection, PgPool, postgres::PgPoolOptions},
-    zk_lock,
+    Locks,
+    sqlx::{PgPool, postgres::PgPoolOptions},
 };
 use zklock_fixtures::{PATIENCE, soon};
 use zklock_testkit::{Postgres, wait_until};
@@ -115,34 +114,6 @@ async fn a_burst_keeps_its_positions_in_an_overloaded_pool() -> Result<()> {
     let (calls, position) = tokio::join!(join_all((1..=8).map(|id| touch(&locks, id, PATIENCE))), query);
     assert!(calls.iter().all(Result::is_ok), "{calls:?}");
     assert_eq!(position?, 9);
-    Ok(())
-}
-
-#[zk_lock(path = "/account", once = "{key}", wait = "0s", locks = locks, transactional)]
-async fn pay(locks: &Locks, key: u32, #[tx] _tx: &mut PgConnection) -> Result<()> {
-    Ok(())
-}
-
-#[tokio::test]
-async fn lookups_of_stored_results_do_not_crowd_an_overloaded_pool() -> Result<()> {
-    let (pool, tests) = counting_pool().await?;
-    let locks = in_memory(&pool).await?;
-    // A failed lookup would replace the connection, and the pool does not test a new one.
-    pay(&locks, 0).await?;
-    let (_guard, only_connection) = (locks.mutex("/account").acquire().await?, pool.acquire().await?);
-    assert!(error_of(touch(&locks, 0, BRIEFLY).await).is_retryable());
-    let before = tests.load(SeqCst);
-    let mut calls = join_all((1..=20).map(|key| pay(&locks, key)));
-    assert!(poll!(&mut calls).is_pending());
-    // Each lookup is a task, which now asks for its connection.
-    yield_now().await;
-    drop(only_connection);
-    let connection = pool.acquire().await?;
-    let position = tests.load(SeqCst) - before;
-    // One lookup and the sweeps of the first call may be ahead.
-    assert!(position <= 4, "{position}");
-    drop(connection);
-    assert!(calls.await.into_iter().all(|result| matches!(error_of(result), Error::Busy { .. })));
     Ok(())
 }
 

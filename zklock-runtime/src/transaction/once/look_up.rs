@@ -8,7 +8,10 @@
 use std::{sync::Arc, time::Duration};
 
 use sqlx::Pool;
-use tokio::{runtime::Handle, time::timeout};
+use tokio::{
+    runtime::Handle,
+    time::{sleep, timeout},
+};
 
 use super::{Once, Record, UNFINISHED, in_flight::InFlight};
 use crate::{
@@ -39,7 +42,8 @@ pub(crate) async fn finished_record<DB: Database>(
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
     let task = Handle::try_current().ok()?.spawn(boxed(async move {
-        let mut connection = state.shortage.overload.acquire_optional(&pool, STEP_TIMEOUT).await?;
+        let mut connection =
+            state.shortage.overload.acquire(&pool, STEP_TIMEOUT, sleep(STEP_TIMEOUT)).await.ok()?;
         let read = async {
             let names =
                 state.tables.locate::<DB>(&mut *connection, Needs { fence: false, once: true }).await?;

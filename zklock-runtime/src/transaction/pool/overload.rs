@@ -26,9 +26,9 @@ const SLACK: Duration = Duration::from_millis(20);
 #[derive(Debug, Default)]
 pub(crate) struct Overload {
     last_timeout: Mutex<Option<Tick>>,
-    setup_time: Mutex<Option<SetupTime>>,
-    /// Under overload, only the holder of this mutex may queue for optional work.
-    optional_work: tokio::sync::Mutex<()>,
+    /// The time to test an idle connection, and the much longer time to open a new one.
+    test_time: SetupTime,
+    open_time: SetupTime,
 }
 
 /// The reason why a request got no connection.
@@ -55,11 +55,11 @@ impl Overload {
         let (had_to_queue, mut turn_taken) = (request.had_to_queue, None);
         let connection = async {
             if request.wait_for_turn().await {
-                if self.is_too_late(asked.elapsed(), limit.min(acquire_timeout)) {
+                if self.is_too_late(self.setup_time(pool), asked.elapsed(), limit.min(acquire_timeout)) {
                     request = Request::new(pool);
                     request.wait_for_turn().await;
                 }
-                turn_taken = Some(Tick::now());
+                turn_taken = Some((Tick::now(), self.setup_time(pool)));
             }
             request.connection().await
         };
@@ -69,29 +69,13 @@ impl Overload {
             () = timed_out => Err(Some(sqlx::Error::PoolTimedOut)),
             () = give_up => Err(None),
         };
-        if let Some(turn_taken) = turn_taken {
-            self.record_setup(turn_taken.elapsed());
+        if let Some((turn_taken, setup_time)) = turn_taken {
+            setup_time.record(turn_taken.elapsed());
         }
         if had_to_queue && matches!(result, Err(None | Some(sqlx::Error::PoolTimedOut))) {
             *self.last_timeout.lock() = Some(Tick::now());
         }
         result.map_err(|error| Missed { error, had_to_queue })
-    }
-
-    /// Waits for up to `limit` for a connection that the caller can do without. Under overload, such
-    /// requests queue one at a time, because they could otherwise crowd out the holders of locks.
-    pub(crate) async fn acquire_optional<DB: Driver>(
-        &self,
-        pool: &Pool<DB>,
-        limit: Duration,
-    ) -> Option<PoolConnection<DB>> {
-        let until = Tick::now() + limit;
-        let mut _permit = None;
-        if self.is_overloaded() {
-            // The oldest waiter gets the mutex, and must still have time to use it.
-            _permit = Some(tokio::time::timeout(limit / 2, self.optional_work.lock()).await.ok()?);
-        }
-        self.acquire(pool, until.remaining(), sleep(until.remaining())).await.ok()
     }
 
     pub(crate) fn is_overloaded(&self) -> bool {
@@ -100,31 +84,56 @@ impl Overload {
 
     /// Returns whether a request that has `waited` for its turn would probably exceed its `limit`. A turn
     /// in the first half of the limit is never too late, so that a slow server still gets requests.
-    fn is_too_late(&self, waited: Duration, limit: Duration) -> bool {
-        let needed = 2 * self.setup_time.lock().map_or(Duration::ZERO, SetupTime::current) + SLACK;
-        self.is_overloaded() && waited > limit / 2 && waited + needed > limit
+    fn is_too_late(&self, setup_time: &SetupTime, waited: Duration, limit: Duration) -> bool {
+        self.is_overloaded() && waited > limit / 2 && waited + 2 * setup_time.current() + SLACK > limit
     }
 
-    /// Records how long a request took after its turn. A request that ran out of time counts too, so each
-    /// such failure doubles the time that the next request must have left.
-    fn record_setup(&self, duration: Duration) {
-        let mut longest = self.setup_time.lock();
-        if longest.is_none_or(|longest| longest.current() < duration) {
-            *longest = Some(SetupTime { duration, measured: Tick::now() });
+    /// Returns the time that applies to a request whose turn has just come.
+    fn setup_time<DB: Driver>(&self, pool: &Pool<DB>) -> &SetupTime {
+        if pool.num_idle() > 0 { &self.test_time } else { &self.open_time }
+    }
+}
+
+/// The longest time that a request has recently needed after its turn, and when that was measured.
+#[derive(Debug, Default)]
+struct SetupTime(Mutex<Option<(Duration, Tick)>>);
+
+impl SetupTime {
+    /// Returns the duration, halved for each second since it was measured.
+    fn current(&self) -> Duration {
+        let Some((duration, measured)) = *self.0.lock() else { return Duration::ZERO };
+        duration.mul_f64(0.5_f64.powf(measured.elapsed().as_secs_f64()))
+    }
+
+    /// Records the time of one request. A request that ran out of time counts too, so each such failure
+    /// doubles the time that the next request must have left.
+    fn record(&self, duration: Duration) {
+        if duration > self.current() {
+            *self.0.lock() = Some((duration, Tick::now()));
         }
     }
 }
 
-/// The longest time that the pool has recently needed to test or open a connection.
-#[derive(Clone, Copy, Debug)]
-struct SetupTime {
-    duration: Duration,
-    measured: Tick,
-}
+#[cfg(all(test, feature = "sqlite"))]
+mod tests {
+    use sqlx::SqlitePool;
 
-impl SetupTime {
-    /// Returns the duration, halved for each second since it was measured.
-    fn current(self) -> Duration {
-        self.duration.mul_f64(0.5_f64.powf(self.measured.elapsed().as_secs_f64()))
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(100);
+
+    #[tokio::test]
+    async fn slow_logins_do_not_make_a_request_pass_an_idle_connection_on() {
+        let empty = SqlitePool::connect_lazy("sqlite::memory:").unwrap();
+        let idle = SqlitePool::connect("sqlite::memory:").await.unwrap();
+        let overload = Overload::default();
+        let is_too_late = |pool, seconds| {
+            overload.is_too_late(overload.setup_time(pool), Duration::from_secs(seconds), LIMIT)
+        };
+        overload.setup_time(&empty).record(Duration::from_hours(24));
+        assert!(!is_too_late(&empty, 100), "no request has timed out");
+        *overload.last_timeout.lock() = Some(Tick::now());
+        assert_eq!([50, 51, 100].map(|seconds| is_too_late(&empty, seconds)), [false, true, true]);
+        assert_eq!([50, 99, 100].map(|seconds| is_too_late(&idle, seconds)), [false, false, true]);
     }
 }
