@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// How long a watched task may exist. This exceeds the time limit of an attempt to take transaction locks,
-/// so on a runtime that is running, the attempt ends by itself first.
+/// so on a runtime that is running, the attempt ends by itself first. A cancelled BEGIN rolls back at once.
 const LIFETIME: Duration = Duration::from_secs(2);
 
 /// Spawns `work` on `runtime`, and drops it on the `background` runtime if it is unfinished after [`LIFETIME`].

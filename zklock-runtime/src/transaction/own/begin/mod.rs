@@ -73,7 +73,8 @@ impl<DB: Database> Begin<DB> {
     ///
     /// The work continues if the caller is dropped, and the lock is then held until the transaction has
     /// been rolled back. If BEGIN were cancelled halfway, the connection could return to the pool with
-    /// an open transaction that nothing would end.
+    /// an open transaction that nothing would end. Work that is unfinished 2 s after that drop is dropped
+    /// too, and its connection is closed.
     pub(crate) async fn on<'a>(self, connected: Connected<DB>) -> Result<Tx<'a, DB>, Error> {
         let (hold, background) = (self.hold.clone(), self.background.handle().clone());
         let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, reply));
@@ -139,17 +140,17 @@ impl<DB: Database> Begin<DB> {
             }
         };
         let begun = tokio::select! {
-                    biased;
-                    begun = start => begun,
-                    reason = limits::over(&self.hold) => {
-                        // The lock was lost or timed out. Send the error first, so that the caller does not
-                        // have to wait for the rollback. The lock is not released until the rollback has
-                        // finished. A separate task for the rollback would not be watched.
-                        let _ = reply.send(Err(self.hold.error(reason)));
-                        boxed(session.roll_back(false)).await;
-        return;
-                    }
-                };
+            biased;
+            begun = start => begun,
+            reason = limits::over(&self.hold) => {
+                // The lock was lost or timed out. Send the error first, so that the caller does not
+                // have to wait for the rollback. The lock is not released until the rollback has
+                // finished. A separate task for the rollback would not be watched.
+                let _ = reply.send(Err(self.hold.error(reason)));
+                boxed(session.roll_back(false)).await;
+                return;
+            }
+        };
         match begun {
             Ok(()) => {
                 debug_assert!(session.phase == Phase::Open && session.claim.is_some() == self.once.is_some());
