@@ -11,11 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use anyhow::Context as _;
+
 const DELAY: Duration = Duration::from_micros(500);
 
-/// Starts a proxy for the local server at `port`, and returns the proxy's port. The proxy runs until
-/// the process exits.
-pub(crate) fn start(port: u16) -> io::Result<u16> {
+/// Starts a proxy for the local server at `port`, and returns `url` with the proxy's port. The proxy runs
+/// until the process exits.
+pub(crate) fn proxied(url: &str, port: Option<u16>) -> anyhow::Result<String> {
+    let port = port.context("the server has no local port")?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let own_port = listener.local_addr()?.port();
     thread::spawn(move || {
@@ -24,7 +27,7 @@ pub(crate) fn start(port: u16) -> io::Result<u16> {
             thread::spawn(move || forward(&client, port));
         }
     });
-    Ok(own_port)
+    Ok(url.replace(&format!(":{port}/"), &format!(":{own_port}/")))
 }
 
 fn forward(mut client: &TcpStream, port: u16) -> io::Result<()> {

@@ -84,7 +84,7 @@ impl VisitMut for Exits<'_> {
     fn visit_stmt_mut(&mut self, statement: &mut Stmt) {
         match statement {
             Stmt::Macro(call) if is_bail(&call.mac) => {
-                *statement = Stmt::Expr(self.before(&quote!(#call)), None)
+                *statement = Stmt::Expr(self.before(&quote!(#call)), None);
             }
             _ => visit_mut::visit_stmt_mut(self, statement),
         }

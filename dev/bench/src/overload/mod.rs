@@ -7,7 +7,7 @@ mod service;
 
 use std::process::Stdio;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use tokio::process::Command;
 use zklock_testkit::{MariaDb, Postgres};
 
@@ -21,22 +21,28 @@ const COLUMNS: [&str; 7] =
     ["calls", "pool", "calm, commits/s", "load × 5", "load × 50", "new connections", "MB at × 50"];
 
 pub(crate) async fn postgres() -> anyhow::Result<()> {
-    let server = Postgres::builder().fsync(true).start().await?;
-    measure("PostgreSQL", server.port(), async || Ok(server.create_database("bench").await?)).await
+    measure("PostgreSQL", async || {
+        let server = Postgres::builder().fsync(true).start().await?;
+        Ok((server.create_database("bench").await?, server.port(), server))
+    })
+    .await
 }
 
 pub(crate) async fn mariadb() -> anyhow::Result<()> {
-    let server = MariaDb::builder().fsync(true).start().await?;
-    measure("MariaDB", server.port(), async || Ok(server.create_database("bench").await?)).await
+    measure("MariaDB", async || {
+        let server = MariaDb::builder().fsync(true).start().await?;
+        Ok((server.create_database("bench").await?, server.port(), server))
+    })
+    .await
 }
 
-async fn measure(
+/// `start` returns the URL, the port and the owner of a new server. Each row needs its own, because an
+/// overload can leave thousands of connection attempts behind.
+async fn measure<S>(
     database: &str,
-    port: Option<u16>,
-    create_database: impl AsyncFn() -> anyhow::Result<String>,
+    start: impl AsyncFn() -> anyhow::Result<(String, Option<u16>, S)>,
 ) -> anyhow::Result<()> {
-    let port = port.context("the server has no local port")?;
-    let (proxy, zookeeper) = (delay::start(port)?, curator::start_server().await?);
+    let zookeeper = curator::start_server().await?;
     print_header(&format!("Overload on {database}"), &COLUMNS);
     for connections in ["4", "32"] {
         for (name, way, is_on_zookeeper) in [
@@ -46,7 +52,8 @@ async fn measure(
             ("locks on ZooKeeper", "plain", true),
             ("the same with `retry` and `once`", "retry-and-once", true),
         ] {
-            let url = create_database().await?.replace(&format!(":{port}/"), &format!(":{proxy}/"));
+            let (url, port, _server) = start().await?;
+            let url = delay::proxied(&url, port)?;
             let mut service = Command::new(std::env::current_exe()?);
             service.args(["service", way, connections, &url]).kill_on_drop(true).stdout(Stdio::piped());
             // anyhow would otherwise capture a backtrace for each rejected call.

@@ -91,9 +91,7 @@ impl Hosting {
         if self == Self::Local {
             return Ok((name.to_owned(), url));
         }
-        let port = port.context("the server has no local port")?;
-        let url = url.replace(&format!(":{port}/"), &format!(":{}/", delay::start(port)?));
-        Ok((format!("hosted {name}"), url))
+        Ok((format!("hosted {name}"), delay::proxied(&url, port)?))
     }
 }
 
