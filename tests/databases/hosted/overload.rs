@@ -9,14 +9,15 @@ use std::{
 };
 
 use anyhow::Result;
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::join_all};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
 use zklock::{
-    Locks,
-    sqlx::{PgPool, postgres::PgPoolOptions},
+    Error, Locks,
+    sqlx::{PgConnection, PgPool, postgres::PgPoolOptions},
+    zk_lock,
 };
 use zklock_fixtures::{PATIENCE, soon};
 use zklock_testkit::{Postgres, wait_until};
@@ -114,6 +115,34 @@ async fn a_burst_keeps_its_positions_in_an_overloaded_pool() -> Result<()> {
     let (calls, position) = tokio::join!(join_all((1..=8).map(|id| touch(&locks, id, PATIENCE))), query);
     assert!(calls.iter().all(Result::is_ok), "{calls:?}");
     assert_eq!(position?, 9);
+    Ok(())
+}
+
+#[zk_lock(path = "/account", once = "{key}", wait = "0s", locks = locks, transactional)]
+async fn pay(locks: &Locks, key: u32, #[tx] _tx: &mut PgConnection) -> Result<()> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn lookups_queue_for_an_overloaded_pool_only_while_they_find_results() -> Result<()> {
+    let (pool, _) = counting_pool().await?;
+    let locks = in_memory(&pool).await?;
+    pay(&locks, 0).await?;
+    let _guard = locks.mutex("/account").timeout(None).acquire().await?;
+    // This overloads the pool, and returns the result of a call that does not wait for a lookup.
+    let immediate_result = async || {
+        let _only_connection = pool.acquire().await.unwrap();
+        assert!(error_of(touch(&locks, 0, BRIEFLY).await).is_retryable());
+        pay(&locks, 1).now_or_never()
+    };
+    assert!(immediate_result().await.is_none());
+    let is_skipped = async || {
+        join_all((1..=16).map(|key| pay(&locks, key))).await;
+        immediate_result().await.is_some_and(|result| matches!(error_of(result), Error::Busy { .. }))
+    };
+    wait_until(PATIENCE, "a skipped lookup", is_skipped).await?;
+    wait_until(PATIENCE, "the stored result", async || pay(&locks, 0).await.is_ok()).await?;
+    assert!(immediate_result().await.is_none());
     Ok(())
 }
 

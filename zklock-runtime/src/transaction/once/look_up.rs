@@ -31,7 +31,8 @@ use crate::{
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the record of `once` if an earlier call with its key has finished. Returns `None` if
-/// there is no such record, or if the database fails or does not respond within `time_limit`.
+/// there is no such record, if the pool is too busy, or if the database fails or does not respond
+/// within `time_limit`.
 pub(crate) async fn finished_record<DB: Database>(
     pool: Pool<DB>,
     states: &PoolStates,
@@ -39,6 +40,9 @@ pub(crate) async fn finished_record<DB: Database>(
     time_limit: Duration,
 ) -> Option<Record> {
     let state = states.of(&pool);
+    if !state.shortage.overload.admits_lookup(&pool) {
+        return None;
+    }
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
     let task = Handle::try_current().ok()?.spawn(boxed(async move {
@@ -50,6 +54,7 @@ pub(crate) async fn finished_record<DB: Database>(
             DB::read_committed(&mut connection, &names.once, &once).await
         };
         if let Ok(Ok(record)) = timeout(STEP_TIMEOUT, read).await {
+            state.shortage.overload.record_lookup(record.is_some());
             return record;
         }
         // The query failed or timed out, so close the connection in case a transaction is still

@@ -8,12 +8,16 @@
 //! and joins the back of the queue for the rest of its time. All other requests keep their positions
 //! among the application's own queries, and no request gives up early.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::Duration,
+};
 
 use sqlx::{Pool, pool::PoolConnection};
 use tokio::time::sleep;
 
-use super::request::Request;
+use super::request::{Request, has_room};
 use crate::{background::clock::Tick, sync::Mutex, transaction::driver::Driver};
 
 /// How long a pool counts as overloaded after a queued request has timed out.
@@ -22,6 +26,9 @@ const OVERLOAD_PERIOD: Duration = Duration::from_secs(10);
 /// The time that a request needs in addition to twice the [`SetupTime`], to allow for busy threads.
 const SLACK: Duration = Duration::from_millis(20);
 
+/// After this many lookups of a stored result in a row have found none, an overloaded pool queues no more.
+const MOST_FRUITLESS_LOOKUPS: u32 = 16;
+
 /// What the recent requests have shown about the load on one pool.
 #[derive(Debug, Default)]
 pub(crate) struct Overload {
@@ -29,6 +36,8 @@ pub(crate) struct Overload {
     /// The time to test an idle connection, and the much longer time to open a new one.
     test_time: SetupTime,
     open_time: SetupTime,
+    /// The number of lookups in a row that have found nothing since the overload began.
+    fruitless_lookups: AtomicU32,
 }
 
 /// The reason why a request got no connection.
@@ -73,6 +82,9 @@ impl Overload {
             setup_time.record(turn_taken.elapsed());
         }
         if had_to_queue && matches!(result, Err(None | Some(sqlx::Error::PoolTimedOut))) {
+            if !self.is_overloaded() {
+                self.fruitless_lookups.store(0, Relaxed);
+            }
             *self.last_timeout.lock() = Some(Tick::now());
         }
         result.map_err(|error| Missed { error, had_to_queue })
@@ -80,6 +92,22 @@ impl Overload {
 
     pub(crate) fn is_overloaded(&self) -> bool {
         self.last_timeout.lock().is_some_and(|timeout| timeout.elapsed() < OVERLOAD_PERIOD)
+    }
+
+    /// Returns whether a call that did not get its lock may look up a stored result. If the calls have new
+    /// keys, their lookups only take connections from the holders, which makes even more calls fail.
+    pub(crate) fn admits_lookup<DB: Driver>(&self, pool: &Pool<DB>) -> bool {
+        has_room(pool)
+            || !self.is_overloaded()
+            || self.fruitless_lookups.load(Relaxed) < MOST_FRUITLESS_LOOKUPS
+    }
+
+    pub(crate) fn record_lookup(&self, has_found: bool) {
+        if has_found {
+            self.fruitless_lookups.store(0, Relaxed);
+        } else {
+            self.fruitless_lookups.fetch_add(1, Relaxed);
+        }
     }
 
     /// Returns whether a request that has `waited` for its turn would probably exceed its `limit`. A turn
