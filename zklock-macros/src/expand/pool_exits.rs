@@ -1,14 +1,15 @@
 //! Keeps a `pool` expression that leaves the function from hiding an unknown outcome.
 //!
 //! With `retry`, each attempt evaluates `pool` again. If an earlier attempt may have committed, a `?`,
-//! a `return` or a `bail!` in that expression ends the loop with that attempt's error instead. An async
-//! block around the loop would also catch the exits of other macros, but it would have to capture the
+//! `return`, `bail!` or `ensure!` in that expression ends the loop with that attempt's error instead. An
+//! async block around the loop would also catch the exits of other macros, but it would have to capture the
 //! arguments, which changes the order in which they are dropped.
 
 use proc_macro2::{Span, TokenStream};
 use quote::quote;
 use syn::{
-    Expr, Item, Lifetime, Macro, Stmt,
+    Expr, Item, Lifetime, Macro, Stmt, Token,
+    punctuated::Punctuated,
     visit_mut::{self, VisitMut},
 };
 
@@ -47,7 +48,7 @@ impl Exits<'_> {
         let (rt, label) = (self.rt, loop_label());
         let [attempts, value, error] = ["attempts", "value", "error"].map(local);
         quote! {
-            match #rt::retry::check_exit(#operand, &mut #attempts) {
+            match #rt::retry::check_exit((#operand,), &mut #attempts) {
                 #rt::core::result::Result::Ok(#value) => #value,
                 #rt::core::result::Result::Err(#error) => break #label #rt::core::result::Result::Err(#error),
             }
@@ -70,29 +71,47 @@ impl VisitMut for Exits<'_> {
             Expr::Try(tried) => {
                 let operand = &mut *tried.expr;
                 self.visit_expr_mut(operand);
-                // The compiler would warn about the user's parentheses around an argument.
-                let bare = if let Expr::Paren(inner) = &*operand { &*inner.expr } else { &*operand };
-                let checked = self.checked(&quote!(#bare));
+                let checked = self.checked(&quote!(#operand));
                 *operand = Expr::Verbatim(quote!((#checked)));
             }
             Expr::Return(_) => *expr = self.before(&quote!(#expr)),
-            Expr::Macro(call) if is_bail(&call.mac) => *expr = self.before(&quote!(#expr)),
+            Expr::Macro(call) if is_named(&call.mac, "bail") => *expr = self.before(&quote!(#expr)),
             _ => visit_mut::visit_expr_mut(self, expr),
         }
     }
 
     fn visit_stmt_mut(&mut self, statement: &mut Stmt) {
         match statement {
-            Stmt::Macro(call) if is_bail(&call.mac) => {
+            Stmt::Macro(call) if is_named(&call.mac, "bail") => {
                 *statement = Stmt::Expr(self.before(&quote!(#call)), None);
             }
             _ => visit_mut::visit_stmt_mut(self, statement),
         }
     }
 
+    /// Other macros stay unchanged, because they may put an argument into a closure. So does an `ensure!`
+    /// without a message, which prints the text of its condition.
+    fn visit_macro_mut(&mut self, call: &mut Macro) {
+        let Ok(mut arguments) = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated) else {
+            return;
+        };
+        if is_named(call, "format") {
+            arguments.iter_mut().for_each(|argument| self.visit_expr_mut(argument));
+        } else if is_named(call, "ensure") && arguments.len() > 1 {
+            let (rt, condition) = (self.rt, &mut arguments[0]);
+            self.visit_expr_mut(condition);
+            // The negations also accept a `&bool`, as `ensure!` does.
+            let checked = self.checked(&quote!(#rt::core::primitive::bool::then_some(!!(#condition), ())));
+            *condition = Expr::Verbatim(quote!((#checked).is_some()));
+        } else {
+            return;
+        }
+        call.tokens = quote!(#arguments);
+    }
+
     fn visit_item_mut(&mut self, _: &mut Item) {}
 }
 
-fn is_bail(call: &Macro) -> bool {
-    call.path.segments.last().is_some_and(|name| name.ident == "bail")
+fn is_named(call: &Macro, name: &str) -> bool {
+    call.path.segments.last().is_some_and(|last| last.ident == name)
 }

@@ -86,7 +86,7 @@ impl Expansion<'_> {
                 return None;
             };
             let is_lent = reference.mutability.is_some() && reference.lifetime.is_none();
-            let is_plain = pat.mutability.is_none() && pat.by_ref.is_none();
+            let is_plain = pat.mutability.is_none() && pat.by_ref.is_none() && param.attrs.is_empty();
             (pat.ident == given.argument && is_lent && is_plain).then_some(&pat.ident)
         });
         let output = plan.shape.output().0;

@@ -6,8 +6,9 @@ use super::Attempts;
 use crate::error::Error;
 
 /// Returns the `operand` of a `?`. If that `?` would leave the function while an earlier attempt has an
-/// unknown outcome, this returns the error of that attempt instead.
-pub fn check_exit<T: Operand>(operand: T, attempts: &mut Attempts) -> Result<T, Error> {
+/// unknown outcome, this returns the error of that attempt instead. The tuple prevents a warning about the
+/// braces or parentheses that the user has written around the operand.
+pub fn check_exit<T: Operand>((operand,): (T,), attempts: &mut Attempts) -> Result<T, Error> {
     if operand.exits() { attempts.finish(Ok(operand)) } else { Ok(operand) }
 }
 
