@@ -137,7 +137,10 @@ async fn lookups_queue_for_an_overloaded_pool_only_while_they_find_results() -> 
     };
     assert!(immediate_result().await.is_none());
     let is_skipped = async || {
-        join_all((1..=16).map(|key| pay(&locks, key))).await;
+        // The lookups count only if they have waited for more than half a second.
+        let only_connection = pool.acquire().await.unwrap();
+        let slow_query = sleep(2 * BRIEFLY).map(|()| drop(only_connection));
+        tokio::join!(join_all((1..=16).map(|key| pay(&locks, key))), slow_query);
         immediate_result().await.is_some_and(|result| matches!(error_of(result), Error::Busy { .. }))
     };
     wait_until(PATIENCE, "a skipped lookup", is_skipped).await?;

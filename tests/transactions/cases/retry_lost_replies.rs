@@ -3,7 +3,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use zklock::{
     Error,
     sqlx::{self, Pool, Transaction},
@@ -182,18 +182,14 @@ impl Remote {
         (self.key == 0).then(|| self.pool.clone()).context("the directory is down")
     }
 
-    /// `exit` selects the macro that fails.
     #[zk_lock(
         path = "/orders/3", locks = self.bank.locks, once, retry = 3,
         transactional(unfenced, pool = {
-            if exit == "format" {
-                drop(format!("{:?}", { self.look_up_pool() }?));
-            }
-            ensure!(self.key == 0, "the directory is down");
+            drop(format!("{:?}", { self.look_up_pool() }?));
             self.pool.clone()
         })
     )]
-    async fn with_block(&mut self, exit: &str, fault: Fault, #[tx] tx: &mut Connection) -> Result<u32> {
+    async fn with_block(&mut self, fault: Fault, #[tx] tx: &mut Connection) -> Result<u32> {
         self.body(&[fault], tx).await
     }
 
@@ -230,14 +226,14 @@ impl Tenant for Remote {
 
 #[tokio::test]
 async fn g12_a_failed_lookup_of_the_pool_does_not_hide_an_unknown_outcome() -> Result<()> {
-    for exit in ["?", "bail", "ensure", "format"] {
+    for exit in ["?", "bail", "format"] {
         let mut remote = Remote::open(Store::Database).await?;
         let pay = async |remote: &mut Remote| {
             let fault = Fault::LostReply;
             let call = match exit {
                 "bail" => remote.with_macro(fault),
                 "?" => Box::pin(remote.with_question_mark(fault.into(), |error| Err(error.into()))),
-                _ => Box::pin(remote.with_block(exit, fault)),
+                _ => Box::pin(remote.with_block(fault)),
             };
             call.await
         };

@@ -1,7 +1,7 @@
 //! Keeps a `pool` expression that leaves the function from hiding an unknown outcome.
 //!
 //! With `retry`, each attempt evaluates `pool` again. If an earlier attempt may have committed, a `?`,
-//! `return`, `bail!` or `ensure!` in that expression ends the loop with that attempt's error instead. An
+//! a `return` or a `bail!` in that expression ends the loop with that attempt's error instead. An
 //! async block around the loop would also catch the exits of other macros, but it would have to capture the
 //! arguments, which changes the order in which they are dropped.
 
@@ -89,24 +89,15 @@ impl VisitMut for Exits<'_> {
         }
     }
 
-    /// Other macros stay unchanged, because they may put an argument into a closure. So does an `ensure!`
-    /// without a message, which prints the text of its condition.
+    /// Checks the exits in `format!`. An unknown macro stays unchanged, because it may print an argument or
+    /// put it into a closure.
     fn visit_macro_mut(&mut self, call: &mut Macro) {
-        let Ok(mut arguments) = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated) else {
-            return;
-        };
-        if is_named(call, "format") {
+        if is_named(call, "format")
+            && let Ok(mut arguments) = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated)
+        {
             arguments.iter_mut().for_each(|argument| self.visit_expr_mut(argument));
-        } else if is_named(call, "ensure") && arguments.len() > 1 {
-            let (rt, condition) = (self.rt, &mut arguments[0]);
-            self.visit_expr_mut(condition);
-            // The negations also accept a `&bool`, as `ensure!` does.
-            let checked = self.checked(&quote!(#rt::core::primitive::bool::then_some(!!(#condition), ())));
-            *condition = Expr::Verbatim(quote!((#checked).is_some()));
-        } else {
-            return;
+            call.tokens = quote!(#arguments);
         }
-        call.tokens = quote!(#arguments);
     }
 
     fn visit_item_mut(&mut self, _: &mut Item) {}

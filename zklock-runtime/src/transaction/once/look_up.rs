@@ -15,6 +15,7 @@ use tokio::{
 
 use super::{Once, Record, UNFINISHED, in_flight::InFlight};
 use crate::{
+    background::clock::Tick,
     boxed::boxed,
     transaction::{
         OuterOwner, PoolStates, connection_id,
@@ -46,15 +47,17 @@ pub(crate) async fn finished_record<DB: Database>(
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
     let task = Handle::try_current().ok()?.spawn(boxed(async move {
+        let asked = Tick::now();
         let mut connection =
             state.shortage.overload.acquire(&pool, STEP_TIMEOUT, sleep(STEP_TIMEOUT)).await.ok()?;
+        let is_slow = asked.elapsed() > STEP_TIMEOUT.min(pool.options().get_acquire_timeout()) / 2;
         let read = async {
             let names =
                 state.tables.locate::<DB>(&mut *connection, Needs { fence: false, once: true }).await?;
             DB::read_committed(&mut connection, &names.once, &once).await
         };
         if let Ok(Ok(record)) = timeout(STEP_TIMEOUT, read).await {
-            state.shortage.overload.record_lookup(record.is_some());
+            state.shortage.overload.record_lookup(record.is_some(), is_slow);
             return record;
         }
         // The query failed or timed out, so close the connection in case a transaction is still

@@ -26,7 +26,8 @@ const OVERLOAD_PERIOD: Duration = Duration::from_secs(10);
 /// The time that a request needs in addition to twice the [`SetupTime`], to allow for busy threads.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// After this many lookups of a stored result in a row have found none, an overloaded pool queues no more.
+/// After this many slow lookups of a stored result have found none, calls skip their lookups while an
+/// overloaded pool is full.
 const MOST_FRUITLESS_LOOKUPS: u32 = 16;
 
 /// What the recent requests have shown about the load on one pool.
@@ -36,7 +37,7 @@ pub(crate) struct Overload {
     /// The time to test an idle connection, and the much longer time to open a new one.
     test_time: SetupTime,
     open_time: SetupTime,
-    /// The number of lookups in a row that have found nothing since the overload began.
+    /// The number of slow lookups that have found nothing since the overload began or a lookup succeeded.
     fruitless_lookups: AtomicU32,
 }
 
@@ -102,10 +103,11 @@ impl Overload {
             || self.fruitless_lookups.load(Relaxed) < MOST_FRUITLESS_LOOKUPS
     }
 
-    pub(crate) fn record_lookup(&self, has_found: bool) {
+    /// Records the result of a lookup. A quick one shows that the queue still leaves the holders enough time.
+    pub(crate) fn record_lookup(&self, has_found: bool, is_slow: bool) {
         if has_found {
             self.fruitless_lookups.store(0, Relaxed);
-        } else {
+        } else if is_slow {
             self.fruitless_lookups.fetch_add(1, Relaxed);
         }
     }
