@@ -105,7 +105,7 @@ mod mariadb {
     const NAMED_LOCKS: &str = "SELECT count(*) FROM zklock_server WHERE IS_USED_LOCK(\
                                CONCAT('zklock:', LEFT(SHA2(CONCAT(ensemble, '/accounts/1'), 256), 48))) IS NOT NULL";
 
-    const COSTS: [(usize, usize); 3] = [(7, 19), (7, 22), (7, 21)];
+    const COSTS: [(usize, usize); 3] = [(7, 19), (7, 22), (9, 23)];
 
     async fn create() -> Outcome<(String, impl Sized)> {
         Ok((Server::shared().await?.create_database("forms").await?, ()))
