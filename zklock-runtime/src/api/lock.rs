@@ -15,6 +15,24 @@ use crate::{
 ///
 /// Create one with [`Locks::mutex`], [`Locks::read`], [`Locks::write`] or [`Locks::semaphore`], or
 /// with [`Locks::all`] for several paths.
+///
+/// # Examples
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// # use zklock_runtime as zklock;
+/// # let locks = zklock::Locks::memory();
+/// use std::time::Duration;
+///
+/// let lock = locks.mutex("/reports/daily");
+/// let lock = lock.wait(Duration::from_secs(2)).timeout(Duration::from_mins(1));
+///
+/// // A request can be cloned, to take the same lock again later.
+/// let guard = lock.clone().acquire().await?;
+/// assert!(lock.try_acquire().await?.is_none());
+/// guard.release().await?;
+/// # Ok::<_, zklock::Error>(()) }).unwrap();
+/// ```
 #[must_use = "nothing is locked until `acquire` is awaited"]
 #[derive(Clone)]
 pub struct Lock {
@@ -296,6 +314,23 @@ impl Lock {
     ///
     /// This method is cancel safe. Dropping the future removes the request from the queue, and
     /// releases the lock if it was granted at that moment.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// use std::time::Duration;
+    /// use zklock::Error;
+    ///
+    /// let guard = locks.mutex("/orders/42").acquire().await?;
+    ///
+    /// let second = locks.mutex("/orders/42").wait(Duration::ZERO).acquire().await;
+    /// assert!(matches!(second, Err(Error::Busy { .. })));
+    /// guard.release().await?;
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub async fn acquire(self) -> Result<Guard, Error> {
         let period = self.period();
         let finish = move |result: Result<Guard, Error>| {

@@ -24,6 +24,22 @@ impl Locks {
     ///
     /// Panics if a different `Locks` is already installed and has not been closed. A forked child may
     /// replace a `Locks` that its parent has connected to a store.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// use std::time::Duration;
+    ///
+    /// let locks = zklock::Locks::connect("memory:").await?;
+    /// locks.install();
+    ///
+    /// // The service runs here, and its `#[zk_lock]` functions use `locks`.
+    ///
+    /// locks.shutdown(Duration::from_secs(10)).await;
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub fn install(&self) {
         let mut installed = INSTALLED.write().unwrap_or_else(PoisonError::into_inner);
         // A forked child can neither use nor close the session of its parent.

@@ -69,6 +69,21 @@ impl Guard {
     /// the [`path`](Self::path). Pass it to the resource that the lock protects.
     ///
     /// The tokens of readers or permit holders that share the path are in no particular order.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let first = locks.mutex("/files/report").acquire().await?;
+    /// let old_token = first.fencing_token();
+    /// first.release().await?;
+    ///
+    /// let second = locks.mutex("/files/report").acquire().await?;
+    /// assert!(second.fencing_token() > old_token);
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub fn fencing_token(&self) -> FencingToken {
         self.hold().token()
     }
@@ -92,6 +107,21 @@ impl Guard {
     ///
     /// Returns [`Error::Overrun`] if the `timeout` has elapsed, or [`Error::Lost`] if the lock
     /// ended for another reason.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// # fn print_label(_order: u32) {}
+    /// let guard = locks.mutex("/printer").acquire().await?;
+    /// for order in [41, 42, 43] {
+    ///     guard.check()?;
+    ///     print_label(order);
+    /// }
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub fn check(&self) -> Result<(), Error> {
         self.hold().check().map_err(|reason| self.hold().error(reason))
     }
@@ -111,11 +141,43 @@ impl Guard {
     ///   been set in the database.
     /// - [`Error::Config`] if this guard re-entered a lock and the new deadline is later than that
     ///   of the outer call.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// # async fn import(_file: &str) {}
+    /// use std::time::Duration;
+    ///
+    /// let guard = locks.mutex("/imports").acquire().await?;
+    /// for file in ["orders.csv", "refunds.csv"] {
+    ///     // Each file gets one minute, however many files there are.
+    ///     guard.extend(Duration::from_mins(1))?;
+    ///     guard.run(import(file)).await?;
+    /// }
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub fn extend(&self, after: Duration) -> Result<(), Error> {
         self.hold().extend(after)
     }
 
     /// Waits until the lock is no longer held, and returns the reason. This method is cancel safe.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let guard = locks.mutex("/consumers/orders").timeout(None).acquire().await?;
+    /// # guard.extend(std::time::Duration::from_millis(1))?;
+    /// let reason = guard.lost().await;
+    /// eprintln!("this instance must stop consuming: {reason:?}");
+    /// assert!(!guard.is_held());
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub async fn lost(&self) -> LostReason {
         self.hold().ended().await
     }
@@ -161,6 +223,18 @@ impl Guard {
     /// # Cancel safety
     ///
     /// This method is cancel safe. The lock is released even if the future is dropped.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let guard = locks.mutex("/orders/42").acquire().await?;
+    /// guard.release().await?;
+    /// assert!(locks.mutex("/orders/42").try_acquire().await?.is_some());
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub async fn release(self) -> Result<(), Error> {
         let verdict = self.check();
         if verdict.is_ok() {

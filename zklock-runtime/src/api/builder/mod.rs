@@ -36,6 +36,23 @@ const LONGEST_IDENTITY: usize = 255;
 ///
 /// Create a builder with [`Locks::builder`] or [`Locks::database`]. Then await it, or call
 /// [`connect`](Self::connect).
+///
+/// # Examples
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// # use zklock_runtime as zklock;
+/// use std::time::Duration;
+/// use zklock::Locks;
+///
+/// # let url = "memory:";
+/// let locks = Locks::builder(url)
+///     .default_wait(Duration::from_secs(3))
+///     .default_timeout(Duration::from_secs(10))
+///     .await?;
+/// locks.install();
+/// # Ok::<_, zklock::Error>(()) }).unwrap();
+/// ```
 #[must_use = "nothing happens until it is awaited"]
 pub struct LocksBuilder {
     url: String,
@@ -77,6 +94,18 @@ impl Locks {
 
     /// Connects to the lock store at `url` with the default options. [`builder`](Self::builder)
     /// lists the supported URLs, and [`LocksBuilder::connect`] lists the errors.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// // A service passes the URL of a shared store, such as "zk://10.0.0.1:2181/shop".
+    /// let locks = zklock::Locks::connect("memory:").await?;
+    /// locks.mutex("/orders/42").acquire().await?.release().await?;
+    /// locks.close().await;
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub async fn connect(url: &str) -> Result<Self, Error> {
         Self::builder(url).connect().await
     }
@@ -100,6 +129,17 @@ impl Locks {
     /// server, and is used literally, without percent escapes. The only query options are those for
     /// secured servers: `tls_ca`, `tls_cert` and `tls_key` name PEM files and need the feature
     /// `zookeeper-tls`, and `sasl_user` and `sasl_password` need the feature `zookeeper-sasl`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let url = "memory:";
+    /// // Operators see the identity next to each lock that this instance holds.
+    /// let locks = zklock::Locks::builder(url).identity("shop-1").await?;
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub fn builder(url: &str) -> LocksBuilder {
         LocksBuilder {
             url: url.to_owned(),

@@ -38,6 +38,25 @@ impl Guard {
     /// # Cancel safety
     ///
     /// Dropping the returned future drops `future`. The guard keeps the lock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// use std::{future, time::Duration};
+    /// use zklock::Error;
+    ///
+    /// let guard = locks.mutex("/reports/daily").acquire().await?;
+    /// assert_eq!(guard.run(async { 41 + 1 }).await?, 42);
+    ///
+    /// // Work that hangs is stopped at the deadline.
+    /// guard.extend(Duration::from_millis(10))?;
+    /// let result = guard.run(future::pending::<()>()).await;
+    /// assert!(matches!(result, Err(Error::Overrun { .. })));
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
     pub fn run<F: Future>(&self, future: F) -> impl Future<Output = Result<F::Output, Error>> {
         let run = self.supervise(future);
         let hold = self.hold().clone();
