@@ -76,11 +76,14 @@ pub mod operating {
     }
 }
 
-/// The attribute, the errors, the command, the known limits and the performance.
+/// The attribute, the errors, the rules for rare cases, the command and the performance.
 pub mod reference {
     pages! {
         attribute: "reference/attribute.md",
         errors: "reference/errors.md",
+        retry_rules: "reference/retry-rules.md",
+        nested_failures: "reference/nested-failures.md",
+        blocking_calls: "reference/blocking-calls.md",
         command: "reference/command.md",
         limits: "reference/limits.md",
         performance: "reference/performance.md",
