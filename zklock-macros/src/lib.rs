@@ -14,33 +14,21 @@
 //! The first two steps collect errors instead of stopping at the first one. If there are any, the
 //! macro emits them next to a version of the function without locking, so that they cause no
 //! follow-up errors in the body or its callers.
-mod args;
-mod at_least;
-mod blocking;
-mod boxed;
-mod connections;
-mod duration;
 mod errors;
 mod expand;
-mod function;
 #[cfg(test)]
 mod golden;
-mod injected;
-mod java;
-mod kind;
 mod manual;
-mod once;
-mod path;
+mod parse;
 mod plan;
-mod retry;
-mod template;
-mod unmarked;
-mod until_commit;
-mod values;
 
 use proc_macro2::TokenStream;
 
-use crate::{args::Args, errors::Errors, function::Function, injected::Injected, plan::Plan};
+use crate::{
+    errors::Errors,
+    parse::{args::Args, function::Function, injected::Injected, java},
+    plan::{Plan, unmarked},
+};
 
 /// Runs an async function under a distributed lock and, optionally, in a database transaction.
 ///

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../zklock-macros/src/duration.rs"]
+#[path = "../../../zklock-macros/src/parse/duration.rs"]
 mod attribute;
 #[path = "../../../zklock-cli/src/duration.rs"]
 mod command_line;

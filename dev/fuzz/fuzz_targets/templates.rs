@@ -4,14 +4,14 @@
 
 #[path = "../../../zklock-macros/src/errors.rs"]
 mod errors;
-#[path = "../../../zklock-macros/src/template/mod.rs"]
+#[path = "../../../zklock-macros/src/plan/template/mod.rs"]
 mod template;
 
 use proc_macro2::Span;
 use syn::{LitStr, Signature, parse_quote};
 use zklock_runtime::LockPath;
 
-use self::{errors::Errors, injected::Injected, template::Template};
+use self::{errors::Errors, parse::injected::Injected, template::Template};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let signature: Signature = parse_quote!(async fn pay(&self, id: u64, order: &Order));
@@ -30,19 +30,21 @@ libfuzzer_sys::fuzz_target!(|text: &str| {
 
 /// Describes a function without `#[tx]` and `#[guard]` parameters. The real module depends on most of
 /// the macro crate.
-mod injected {
-    pub(crate) struct Injected;
-    pub(crate) enum Param {}
+mod parse {
+    pub(crate) mod injected {
+        pub(crate) struct Injected;
+        pub(crate) enum Param {}
 
-    impl Injected {
-        pub(crate) fn params(&self) -> impl Iterator<Item = &Param> {
-            std::iter::empty()
+        impl Injected {
+            pub(crate) fn params(&self) -> impl Iterator<Item = &Param> {
+                std::iter::empty()
+            }
         }
-    }
 
-    impl Param {
-        pub(crate) fn binds(&self, _name: &syn::Ident) -> bool {
-            match *self {}
+        impl Param {
+            pub(crate) fn binds(&self, _name: &syn::Ident) -> bool {
+                match *self {}
+            }
         }
     }
 }

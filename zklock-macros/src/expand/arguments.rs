@@ -6,8 +6,8 @@ use syn::Type;
 
 use super::{Expansion, local};
 use crate::{
-    connections::{Candidate, mentions},
-    until_commit::UntilCommit,
+    expand::connections::{Candidate, mentions},
+    parse::until_commit::UntilCommit,
 };
 
 impl Expansion<'_> {

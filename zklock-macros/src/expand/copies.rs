@@ -14,7 +14,7 @@ use syn::{
 
 use super::{Expansion, respan};
 use crate::{
-    injected::{is_mutable, ungrouped},
+    parse::injected::{is_mutable, ungrouped},
     plan::Source,
 };
 

@@ -11,6 +11,7 @@
 //! can cause a type error get the span of the user's tokens, so the error points at its cause.
 
 mod arguments;
+pub(crate) mod connections;
 mod copies;
 mod options;
 mod pool_exits;
@@ -30,13 +31,14 @@ use syn::{
 };
 
 use crate::{
-    boxed::Boxed,
-    connections::{Candidate, candidates},
     errors::Warning,
-    function::{Body, Function},
-    injected::{Injected, Param},
-    plan::{Path, Plan, Shape, Source, Transaction},
-    until_commit::UntilCommit,
+    expand::connections::{Candidate, candidates},
+    parse::{
+        function::{Body, Function},
+        injected::{Injected, Param},
+        until_commit::UntilCommit,
+    },
+    plan::{Path, Plan, Shape, Source, Transaction, boxed::Boxed},
 };
 
 /// Generates the annotated function, with its body wrapped in the locking code.

@@ -8,12 +8,12 @@ use syn::spanned::Spanned;
 
 use super::{Expansion, local, respan};
 use crate::{
-    connections::mentions,
-    once::Once,
-    path::Repeat,
-    plan::Path,
-    template::{Part, Template},
-    values::Limit,
+    expand::connections::mentions,
+    parse::{once::Once, path::Repeat, values::Limit},
+    plan::{
+        Path,
+        template::{Part, Template},
+    },
 };
 
 impl Expansion<'_> {

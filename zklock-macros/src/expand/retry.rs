@@ -9,8 +9,8 @@ use syn::spanned::Spanned;
 
 use super::{Expansion, local, pool_exits::loop_label, respan};
 use crate::{
+    parse::retry::Retry,
     plan::{Source, Transaction},
-    retry::Retry,
 };
 
 impl Expansion<'_> {

@@ -6,8 +6,8 @@ use syn::{Expr, spanned::Spanned, token::Brace};
 
 use super::{Expansion, bind, local, respan};
 use crate::{
+    parse::until_commit::UntilCommit,
     plan::{Source, Transaction},
-    until_commit::UntilCommit,
 };
 
 impl Expansion<'_> {

@@ -7,7 +7,7 @@ use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::{Attribute, FnArg, Pat, ReceiverKind, Signature, Type, parse_quote};
 
-use crate::injected::{is_mutable, ungrouped};
+use crate::parse::injected::{is_mutable, ungrouped};
 
 /// The names of common types that cannot borrow a connection. Leaving them out only shortens the
 /// generated code.

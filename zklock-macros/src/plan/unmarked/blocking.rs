@@ -8,9 +8,9 @@ use syn::{FnArg, Signature, Type, spanned::Spanned};
 
 use super::{EARLY_RELEASE, has_bound, hides_connection, is_connection, name, optional};
 use crate::{
-    connections::mentions,
     errors::Warning,
-    injected::{is_mutable, ungrouped},
+    expand::connections::mentions,
+    parse::injected::{is_mutable, ungrouped},
 };
 
 /// The traits of diesel, `diesel_migrations` and postgres that accept a connection.

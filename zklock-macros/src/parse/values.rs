@@ -6,7 +6,7 @@ use proc_macro2::{Ident, Span};
 use quote::ToTokens;
 use syn::{Expr, ExprLit, ExprPath, ExprUnary, Lit, LitBool, LitStr, Token, UnOp, parse::ParseStream};
 
-use crate::duration;
+use crate::parse::duration;
 
 #[derive(Default)]
 pub(crate) enum Limit {

@@ -10,16 +10,18 @@ use syn::{
 };
 
 use crate::{
-    at_least::AtLeast,
-    blocking::Blocking,
     errors::{Errors, suggestion},
-    java,
-    kind::KindArg,
-    once::OnceArgs,
-    path::PathArg,
-    retry::RetryArgs,
-    until_commit::UntilCommit,
-    values::{Limit, equals, flag, function, limit, string, timeout, ungrouped, value},
+    parse::{
+        at_least::AtLeast,
+        blocking::Blocking,
+        java,
+        kind::KindArg,
+        once::OnceArgs,
+        path::PathArg,
+        retry::RetryArgs,
+        until_commit::UntilCommit,
+        values::{Limit, equals, flag, function, limit, string, timeout, ungrouped, value},
+    },
 };
 
 const OPTIONS: [&str; 21] = [

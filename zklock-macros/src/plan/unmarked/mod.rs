@@ -10,10 +10,12 @@ use syn::{
 };
 
 use crate::{
-    args::Args,
-    connections::mentions,
     errors::{Errors, Warning},
-    injected::{is_mutable, ungrouped},
+    expand::connections::mentions,
+    parse::{
+        args::Args,
+        injected::{is_mutable, ungrouped},
+    },
 };
 
 /// The names of sqlx's connection and transaction types.

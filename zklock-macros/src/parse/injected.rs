@@ -11,7 +11,7 @@ use syn::{
 
 use crate::{
     errors::Errors,
-    unmarked::{ORM_TX, is_foreign_to_orm, is_named},
+    plan::unmarked::{ORM_TX, is_foreign_to_orm, is_named},
 };
 
 /// The parameters marked `#[tx]` or `#[guard]`. The generated code supplies their values, so

@@ -5,8 +5,10 @@ use syn::parse::ParseStream;
 
 use crate::{
     errors::Errors,
-    until_commit::UntilCommit,
-    values::{Limit, limit},
+    parse::{
+        until_commit::UntilCommit,
+        values::{Limit, limit},
+    },
 };
 
 pub(crate) struct AtLeast {

@@ -3,7 +3,10 @@
 use proc_macro2::{Ident, Span};
 use syn::{Token, parenthesized, parse::ParseStream, token::Paren};
 
-use crate::{args::Args, errors::Errors, until_commit::UntilCommit};
+use crate::{
+    errors::Errors,
+    parse::{args::Args, until_commit::UntilCommit},
+};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Blocking {

@@ -7,7 +7,7 @@ use syn::{Expr, ExprLit, Lit, Token, parse::ParseStream};
 
 use crate::{
     errors::Errors,
-    values::{Limit, limit, value},
+    parse::values::{Limit, limit, value},
 };
 
 pub(crate) struct KindArg {

@@ -1,25 +1,29 @@
 //! Checks the options against each other and against the annotated function.
 
+pub(crate) mod boxed;
+pub(crate) mod template;
+pub(crate) mod unmarked;
+
 use proc_macro2::{Ident, Span};
 use quote::ToTokens;
 use syn::{Expr, ExprPath, FnArg, Pat, ReturnType, Signature, Type, parse_quote_spanned, spanned::Spanned};
 
 use crate::{
-    args::{Args, Isolation, Transactional},
-    blocking::Blocking,
-    boxed::Boxed,
-    connections::mentions,
     errors::{Errors, Warning},
-    function::Function,
-    injected::{Injected, Param, is_mutable, ungrouped},
-    kind::KindArg,
-    once::Once,
-    path::{PathArg, Repeat},
-    retry::Retry,
-    template::Template,
-    unmarked,
-    until_commit::UntilCommit,
-    values::Limit,
+    expand::connections::mentions,
+    parse::{
+        args::{Args, Isolation, Transactional},
+        blocking::Blocking,
+        function::Function,
+        injected::{Injected, Param, is_mutable, ungrouped},
+        kind::KindArg,
+        once::Once,
+        path::{PathArg, Repeat},
+        retry::Retry,
+        until_commit::UntilCommit,
+        values::Limit,
+    },
+    plan::{boxed::Boxed, template::Template},
 };
 
 /// The validated input of the code generator. Only errors that need type information remain, and

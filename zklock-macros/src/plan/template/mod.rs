@@ -12,7 +12,7 @@ use syn::{Expr, FnArg, LitStr, Pat, Signature, parse::Parse};
 
 use crate::{
     errors::{Errors, Warning, suggestion},
-    injected::Injected,
+    parse::injected::Injected,
 };
 
 /// A path with placeholders, such as `/orders/{order.id}`.

@@ -5,10 +5,12 @@ use syn::{Expr, FnArg, LitBool, Pat, ReceiverKind, Signature, Token, Type, parse
 
 use crate::{
     errors::Errors,
-    injected,
-    kind::KindArg,
+    parse::{
+        injected,
+        kind::KindArg,
+        values::{flag, ungrouped, value},
+    },
     plan::Transaction,
-    values::{flag, ungrouped, value},
 };
 
 /// The value of `until_commit`. Without the option, zklock guesses from the types of the arguments.

@@ -5,9 +5,11 @@ use syn::{Expr, ExprLit, ExprPath, ExprUnary, Lit, UnOp, parse::ParseStream};
 
 use crate::{
     errors::Errors,
+    parse::{
+        until_commit::UntilCommit,
+        values::{function, ungrouped, value},
+    },
     plan::Transaction,
-    until_commit::UntilCommit,
-    values::{function, ungrouped, value},
 };
 
 /// The two options as the user wrote them. Each span is that of the option's name.

@@ -7,9 +7,11 @@ use syn::{LitStr, Signature, Token, parse::ParseStream, token::Paren};
 
 use crate::{
     errors::Errors,
-    injected::Injected,
-    template::{self, Part},
-    values::{self, Limit},
+    parse::{
+        injected::Injected,
+        values::{self, Limit},
+    },
+    plan::template::{self, Part},
 };
 
 /// The options `once`, `same`, `keep` and `name`, as the user wrote them.
