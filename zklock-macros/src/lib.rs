@@ -21,6 +21,7 @@ mod golden;
 mod manual;
 mod parse;
 mod plan;
+mod syntax;
 
 use proc_macro2::TokenStream;
 

@@ -5,10 +5,7 @@ use quote::{ToTokens, quote};
 use syn::Type;
 
 use super::{Expansion, local};
-use crate::{
-    expand::connections::{Candidate, mentions},
-    parse::until_commit::UntilCommit,
-};
+use crate::{expand::connections::Candidate, parse::until_commit::UntilCommit, syntax::mentions};
 
 impl Expansion<'_> {
     /// Generates the statements that describe the arguments whose type has no name. They come before

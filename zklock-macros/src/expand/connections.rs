@@ -3,11 +3,11 @@
 //! The body may write through such a parameter in a transaction that ends after the call returns. A
 //! macro cannot resolve types, so the generated code describes each candidate to the runtime.
 
-use proc_macro2::{Ident, TokenStream, TokenTree};
+use proc_macro2::{Ident, TokenStream};
 use quote::ToTokens;
 use syn::{Attribute, FnArg, Pat, ReceiverKind, Signature, Type, parse_quote};
 
-use crate::parse::injected::{is_mutable, ungrouped};
+use crate::syntax::{is_mutable, mentions, ungrouped};
 
 /// The names of common types that cannot borrow a connection. Leaving them out only shortens the
 /// generated code.
@@ -69,14 +69,4 @@ fn is_plain(ty: &Type) -> bool {
         Type::Path(path) => PLAIN.iter().any(|name| path.path.is_ident(name)),
         _ => false,
     }
-}
-
-/// Returns `true` if `tokens` contain the identifier or punctuation mark `word`, at any depth.
-pub(crate) fn mentions(tokens: TokenStream, word: &str) -> bool {
-    tokens.into_iter().any(|token| match token {
-        TokenTree::Ident(name) => name == word,
-        TokenTree::Punct(mark) => word.chars().eq([mark.as_char()]),
-        TokenTree::Group(group) => mentions(group.stream(), word),
-        TokenTree::Literal(_) => false,
-    })
 }

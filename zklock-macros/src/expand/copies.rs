@@ -14,8 +14,8 @@ use syn::{
 
 use super::{Expansion, respan};
 use crate::{
-    parse::injected::{is_mutable, ungrouped},
     plan::Source,
+    syntax::{is_mutable, ungrouped},
 };
 
 impl Expansion<'_> {

@@ -11,7 +11,7 @@
 //! can cause a type error get the span of the user's tokens, so the error points at its cause.
 
 mod arguments;
-pub(crate) mod connections;
+mod connections;
 mod copies;
 mod options;
 mod pool_exits;

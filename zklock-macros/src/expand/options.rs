@@ -8,12 +8,12 @@ use syn::spanned::Spanned;
 
 use super::{Expansion, local, respan};
 use crate::{
-    expand::connections::mentions,
     parse::{once::Once, path::Repeat, values::Limit},
     plan::{
         Path,
         template::{Part, Template},
     },
+    syntax::mentions,
 };
 
 impl Expansion<'_> {

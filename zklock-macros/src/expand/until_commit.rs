@@ -6,8 +6,8 @@ use syn::{FnArg, Pat, Type, spanned::Spanned, token::Brace};
 
 use super::{Expansion, local, respan};
 use crate::{
-    expand::connections::mentions,
     parse::until_commit::{Given, Passing, UntilCommit},
+    syntax::mentions,
 };
 
 impl Expansion<'_> {

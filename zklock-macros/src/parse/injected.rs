@@ -11,7 +11,8 @@ use syn::{
 
 use crate::{
     errors::Errors,
-    plan::unmarked::{ORM_TX, is_foreign_to_orm, is_named},
+    parse::sea_orm::{ORM_TX, is_foreign_to_orm},
+    syntax::{is_mutable, is_named},
 };
 
 /// The parameters marked `#[tx]` or `#[guard]`. The generated code supplies their values, so
@@ -133,19 +134,6 @@ impl Param {
     /// Returns `true` if the pattern of the parameter is the identifier `name`.
     pub(crate) fn binds(&self, name: &Ident) -> bool {
         matches!(&self.pat, Pat::Ident(pat) if pat.ident == *name)
-    }
-}
-
-/// Returns `true` if `reference` is a `&mut` reference.
-pub(crate) fn is_mutable(reference: &TypeReference) -> bool {
-    reference.mutability.is_some()
-}
-
-/// Strips the invisible group that `macro_rules!` puts around a `$t:ty` fragment.
-pub(crate) fn ungrouped(ty: &Type) -> &Type {
-    match ty {
-        Type::Group(group) => ungrouped(&group.elem),
-        ty => ty,
     }
 }
 

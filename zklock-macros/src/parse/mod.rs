@@ -11,5 +11,6 @@ pub(crate) mod kind;
 pub(crate) mod once;
 pub(crate) mod path;
 pub(crate) mod retry;
+pub(crate) mod sea_orm;
 pub(crate) mod until_commit;
 pub(crate) mod values;

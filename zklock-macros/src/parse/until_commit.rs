@@ -6,11 +6,11 @@ use syn::{Expr, FnArg, LitBool, Pat, ReceiverKind, Signature, Token, Type, parse
 use crate::{
     errors::Errors,
     parse::{
-        injected,
         kind::KindArg,
         values::{flag, ungrouped, value},
     },
     plan::Transaction,
+    syntax,
 };
 
 /// The value of `until_commit`. Without the option, zklock guesses from the types of the arguments.
@@ -121,8 +121,8 @@ impl Given {
             }),
             FnArg::Typed(param) => {
                 let Pat::Ident(pat) = &*param.pat else { return None };
-                (pat.ident == self.argument).then(|| match injected::ungrouped(&param.ty) {
-                    Type::Reference(reference) if injected::is_mutable(reference) => {
+                (pat.ident == self.argument).then(|| match syntax::ungrouped(&param.ty) {
+                    Type::Reference(reference) if syntax::is_mutable(reference) => {
                         Passing::Exclusive(pat.ident.clone())
                     }
                     Type::Reference(_) => Passing::Shared,

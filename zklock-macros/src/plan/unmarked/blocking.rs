@@ -9,8 +9,7 @@ use syn::{FnArg, Signature, Type, spanned::Spanned};
 use super::{EARLY_RELEASE, has_bound, hides_connection, is_connection, name, optional};
 use crate::{
     errors::Warning,
-    expand::connections::mentions,
-    parse::injected::{is_mutable, ungrouped},
+    syntax::{is_mutable, mentions, ungrouped},
 };
 
 /// The traits of diesel, `diesel_migrations` and postgres that accept a connection.

@@ -11,11 +11,11 @@ use syn::{
 
 use crate::{
     errors::{Errors, Warning},
-    expand::connections::mentions,
     parse::{
         args::Args,
-        injected::{is_mutable, ungrouped},
+        sea_orm::{ORM_TRAITS, ORM_TX},
     },
+    syntax::{is_mutable, is_named, last_segment, mentions, ungrouped},
 };
 
 /// The names of sqlx's connection and transaction types.
@@ -31,12 +31,6 @@ const CONNECTIONS: [&str; 7] = [
 
 /// The sqlx traits that accept either a connection or a pool.
 const EXECUTORS: [&str; 5] = ["Acquire", "Executor", "PgExecutor", "MySqlExecutor", "SqliteExecutor"];
-
-/// The SeaORM traits that accept either a transaction or a pool.
-const ORM_TRAITS: [&str; 2] = ["ConnectionTrait", "TransactionTrait"];
-
-/// The name of zklock's SeaORM connection.
-pub(crate) const ORM_TX: &str = "SeaOrmTx";
 
 /// Whether SeaORM's types are diagnosed. A program without the feature `sea-orm` cannot follow the
 /// advice, and a new warning would break its build under `-D warnings`.
@@ -154,19 +148,6 @@ fn hides_connection(ty: &Type, sig: &Signature) -> bool {
     has_bound(ty, sig, &EXECUTORS)
 }
 
-/// Returns `true` if `ty` is a type for a SeaORM connection that a `#[tx]` parameter cannot have.
-pub(crate) fn is_foreign_to_orm(ty: &Type) -> bool {
-    let ty = match ungrouped(ty) {
-        // `DbConn` may be the user's own alias for an sqlx connection.
-        Type::Reference(reference) if is_mutable(reference) => return false,
-        Type::Reference(reference) => &reference.elem,
-        ty => ty,
-    };
-    ["DatabaseConnection", "DatabaseTransaction", "DbConn", ORM_TRAITS[0], ORM_TRAITS[1]]
-        .iter()
-        .any(|name| mentions(ty.to_token_stream(), name))
-}
-
 /// Returns `true` if `ty` can carry a transaction that SeaORM began: `&DatabaseTransaction`, a
 /// `DatabaseExecutor`, an `impl IntoDatabaseExecutor`, or a reference to a type with a bound such as
 /// `ConnectionTrait`. The runtime cannot see when such a transaction ends.
@@ -234,17 +215,6 @@ fn is_connection(ty: &Type) -> bool {
     match ungrouped(ty) {
         Type::Reference(reference) => is_connection(&reference.elem),
         ty => last_segment(ty).is_some_and(|name| CONNECTIONS.contains(&&*name)),
-    }
-}
-
-pub(crate) fn is_named(ty: &Type, name: &str) -> bool {
-    last_segment(ty).is_some_and(|last| last == name)
-}
-
-fn last_segment(ty: &Type) -> Option<String> {
-    match ungrouped(ty) {
-        Type::Path(path) => path.path.segments.last().map(|last| last.ident.to_string()),
-        _ => None,
     }
 }
 

@@ -1,0 +1,83 @@
+//! Checks the path of the lock, or each path of a list.
+
+use syn::{Expr, Pat, Signature};
+
+use super::template::Template;
+use crate::{
+    errors::{Errors, Warning},
+    parse::{
+        injected::Injected,
+        path::{PathArg, Repeat},
+    },
+};
+
+pub(crate) enum Path {
+    Template(Template),
+    Expression(Expr),
+    List(Vec<(Path, Option<Repeat>)>),
+}
+
+impl Path {
+    /// `item` is the pattern of the `for` that follows the path in a list, if there is one.
+    pub(super) fn new(
+        path: PathArg,
+        item: Option<&Pat>,
+        sig: &Signature,
+        injected: &Injected,
+        errors: &mut Errors,
+    ) -> Self {
+        match path {
+            PathArg::Template(text) => Self::Template(Template::parse(&text, item, sig, injected, errors)),
+            PathArg::Expression(path) => Self::Expression(path),
+            PathArg::List(paths) => {
+                let mut seen = Vec::new();
+                for path in &paths {
+                    let (PathArg::Template(text), None) = path else { continue };
+                    if seen.contains(&text.value()) {
+                        errors.at(
+                            text,
+                            "this path appears twice in the list; remove it or use a \
+                             different argument in it",
+                        );
+                    }
+                    seen.push(text.value());
+                }
+                let element = |(path, repeat): (_, Option<Repeat>)| {
+                    (
+                        Self::new(path, repeat.as_ref().map(|repeat| &repeat.pat), sig, injected, errors),
+                        repeat,
+                    )
+                };
+                Self::List(paths.into_iter().map(element).collect())
+            }
+        }
+    }
+
+    /// Returns the template with `{}` for each placeholder, or `None` if an expression builds the
+    /// path.
+    ///
+    /// The templates of a list are sorted, so reordering the list in the attribute does not change
+    /// the result.
+    pub(super) fn without_values(&self) -> Option<String> {
+        match self {
+            Self::Template(template) => Some(template.without_values()),
+            Self::Expression(_) => None,
+            Self::List(paths) => {
+                let mut all =
+                    paths.iter().map(|(path, _)| path.without_values()).collect::<Option<Vec<_>>>()?;
+                all.sort_unstable();
+                // Each template starts with `/`, so the separator becomes `//`. The result is
+                // unambiguous because no valid path contains `//`.
+                Some(all.join("/"))
+            }
+        }
+    }
+
+    pub(super) fn take_warnings(&mut self, warnings: &mut Vec<Warning>) {
+        match self {
+            Self::Template(template) => warnings.extend(template.warning.take()),
+            Self::Expression(_) => {}
+            Self::List(paths) => paths.iter_mut().for_each(|(path, _)| path.take_warnings(warnings)),
+        }
+    }
+}
