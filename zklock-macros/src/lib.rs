@@ -1,13 +1,9 @@
 //! The `#[zk_lock]` attribute. Depend on the `zklock` crate, which re-exports it.
 //!
-//! The macro works in three steps:
+//! The macro works in three steps. Each has a folder, and none imports from a later one.
 //!
-//! 1. **Parse.** `args` parses the options, with help from `path`, `values`, `duration`, `kind`, `once`, `retry`
-//!    and `blocking`. `function` parses the signature and leaves the body as tokens. `injected` removes the `#[tx]`
-//!    and `#[guard]` parameters from the signature. `java` explains what replaces Java's options.
-//! 2. **Plan.** `plan` checks the options against each other and against the function. It uses
-//!    `template` for paths and keys, `boxed` for `#[async_trait]` methods, and `unmarked` for
-//!    connections that lack `#[tx]`.
+//! 1. **Parse.** `parse` reads the options and the function.
+//! 2. **Plan.** `plan` checks the options against each other and against the function.
 //! 3. **Expand.** `expand` generates a new body, which calls into `zklock::__private`. All locking
 //!    and transaction logic lives in the runtime.
 //!
@@ -27,7 +23,7 @@ use proc_macro2::TokenStream;
 
 use crate::{
     errors::Errors,
-    parse::{args::Args, function::Function, injected::Injected, java},
+    parse::{function::Function, injected::Injected, java, options},
     plan::{Plan, unmarked},
 };
 
@@ -91,7 +87,7 @@ pub fn manual_page(page: proc_macro::TokenStream) -> proc_macro::TokenStream {
 /// Implements the attribute on `proc_macro2` tokens, so that unit tests can call it.
 fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = Errors::default();
-    let args = Args::parse(args, &mut errors);
+    let args = options::parse(args, &mut errors);
     let mut function: Function = match syn::parse2(item.clone()) {
         Ok(function) => function,
         Err(error) => {

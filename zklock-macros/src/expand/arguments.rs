@@ -4,8 +4,8 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, quote};
 use syn::Type;
 
-use super::{Expansion, local};
-use crate::{expand::connections::Candidate, parse::until_commit::UntilCommit, syntax::mentions};
+use super::{Expansion, connections::Candidate, local};
+use crate::{plan::UntilCommit, syntax::mentions};
 
 impl Expansion<'_> {
     /// Generates the statements that describe the arguments whose type has no name. They come before
@@ -35,7 +35,7 @@ impl Expansion<'_> {
                 return block(TokenStream::new());
             }
             Some(UntilCommit::Enclosing) => return block(quote!(#rt::keep_until_commit();)),
-            Some(UntilCommit::Never(_)) => return block(quote!(#rt::release_on_return();)),
+            Some(UntilCommit::Never) => return block(quote!(#rt::release_on_return();)),
             Some(UntilCommit::Given(_)) => return block(TokenStream::new()),
             None if self.candidates.is_empty() => return block(TokenStream::new()),
             None => {}

@@ -30,15 +30,14 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
+use self::connections::{Candidate, candidates};
 use crate::{
     errors::Warning,
-    expand::connections::{Candidate, candidates},
     parse::{
         function::{Body, Function},
         injected::{Injected, Param},
-        until_commit::UntilCommit,
     },
-    plan::{Path, Plan, Shape, Source, Transaction, boxed::Boxed},
+    plan::{Path, Plan, Shape, Source, Transaction, UntilCommit, boxed::Boxed},
 };
 
 /// Generates the annotated function, with its body wrapped in the locking code.
@@ -63,7 +62,7 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> Token
     match plan.until_commit {
         // zklock guesses nothing, but still checks the snapshot of a `&mut` connection.
         Some(UntilCommit::Enclosing) => candidates.retain(|each| each.is_mutable && each.ty.is_some()),
-        Some(UntilCommit::Never(_) | UntilCommit::Given(_)) => candidates.clear(),
+        Some(UntilCommit::Never | UntilCommit::Given(_)) => candidates.clear(),
         None => {}
     }
     let name = function.sig.ident.unraw().to_string();
@@ -247,8 +246,8 @@ impl Expansion<'_> {
             let [kind, via] = ["kind", "via"].map(local);
             return quote!(#rt::enter_transaction(#kind, #arguments, #via));
         }
-        if let Some(kind) = &plan.kind {
-            let kind = kind.expand(rt);
+        if plan.kind.is_some() {
+            let kind = self.kind();
             return quote!(#rt::enter_as(#kind, #arguments));
         }
         quote!(#rt::enter(#arguments))

@@ -8,9 +8,9 @@ use syn::spanned::Spanned;
 
 use super::{Expansion, local, respan};
 use crate::{
-    parse::{once::Once, path::Repeat, values::Limit},
+    parse::{kind::Kind, path::Repeat, values::Limit},
     plan::{
-        Path,
+        Once, Path,
         template::{Part, Template},
     },
     syntax::mentions,
@@ -176,6 +176,20 @@ impl Expansion<'_> {
             return (quote!(let #spec = #value;), quote!(&#spec));
         }
         (quote!(let #spec = const { &#value };), quote!(#spec))
+    }
+
+    /// Generates the lock's value of the runtime's `Kind` enum.
+    pub(super) fn kind(&self) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        match &plan.kind {
+            None if plan.fair => quote!(#rt::Kind::Fair),
+            None => quote!(#rt::Kind::Unfair),
+            Some(Kind::Read) => quote!(#rt::Kind::Read),
+            Some(Kind::Write) => quote!(#rt::Kind::Write),
+            Some(Kind::Permits(permits)) => quote!(#rt::Kind::Permit(#permits)),
+            Some(Kind::Ttl(millis)) => quote!(#rt::Kind::Ttl(#millis)),
+            Some(Kind::TtlExpression(ttl)) => quote!(#rt::Kind::ttl(#ttl)),
+        }
     }
 
     /// Generates the two statements of `at_least`. The first evaluates the period before the lock is

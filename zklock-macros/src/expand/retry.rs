@@ -8,10 +8,7 @@ use quote::quote;
 use syn::spanned::Spanned;
 
 use super::{Expansion, local, pool_exits::loop_label, respan};
-use crate::{
-    parse::retry::Retry,
-    plan::{Source, Transaction},
-};
+use crate::plan::{Retry, Source, Transaction};
 
 impl Expansion<'_> {
     /// Generates the statements that make the attempts, and bind the result of the call to `out`. `arguments`

@@ -4,7 +4,7 @@ use proc_macro2::TokenStream;
 use quote::quote;
 
 use super::{Expansion, local};
-use crate::parse::until_commit::UntilCommit;
+use crate::plan::UntilCommit;
 
 impl Expansion<'_> {
     /// Generates the expression that yields the output of `future`.

@@ -5,10 +5,7 @@ use quote::{ToTokens, quote};
 use syn::{Expr, spanned::Spanned, token::Brace};
 
 use super::{Expansion, bind, local, respan};
-use crate::{
-    parse::until_commit::UntilCommit,
-    plan::{Source, Transaction},
-};
+use crate::plan::{Source, Transaction, UntilCommit};
 
 impl Expansion<'_> {
     /// Generates the code that begins the transaction, runs `body`, commits or rolls back, and
@@ -120,12 +117,7 @@ impl Expansion<'_> {
 
     /// Generates the statement that evaluates the kind of the lock.
     pub(super) fn bind_kind(&self) -> TokenStream {
-        let (Self { plan, rt, .. }, kind) = (self, local("kind"));
-        let given_kind = match &plan.kind {
-            Some(kind) => kind.expand(rt),
-            None if plan.fair => quote!(#rt::Kind::Fair),
-            None => quote!(#rt::Kind::Unfair),
-        };
+        let (kind, given_kind) = (local("kind"), self.kind());
         quote!(let #kind = #given_kind;)
     }
 

@@ -6,7 +6,7 @@ use syn::{FnArg, Pat, Type, spanned::Spanned, token::Brace};
 
 use super::{Expansion, local, respan};
 use crate::{
-    parse::until_commit::{Given, Passing, UntilCommit},
+    plan::{Given, Passing, UntilCommit},
     syntax::mentions,
 };
 
@@ -14,8 +14,7 @@ impl Expansion<'_> {
     /// Generates the call that acquires the lock for the transaction.
     pub(super) fn enter_given(&self, given: &Given, arguments: &TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;
-        let mutex = if plan.fair { quote!(#rt::Kind::Fair) } else { quote!(#rt::Kind::Unfair) };
-        let kind = plan.kind.as_ref().map_or(mutex, |kind| kind.expand(rt));
+        let kind = self.kind();
         let (tx, has_key) = (self.borrow(given), plan.once.is_some());
         quote!(#rt::until_commit::enter(#kind, #arguments, #tx, #has_key))
     }

@@ -9,9 +9,9 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
+use super::sea_orm::{ORM_TX, is_foreign_to_orm};
 use crate::{
     errors::Errors,
-    parse::sea_orm::{ORM_TX, is_foreign_to_orm},
     syntax::{is_mutable, is_named},
 };
 

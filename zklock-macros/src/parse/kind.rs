@@ -1,21 +1,17 @@
 //! Parses the options that select a lock kind other than the mutex: `read`, `write`, `permits` and
 //! `ttl`.
 
-use proc_macro2::{Ident, Span, TokenStream};
-use quote::quote;
+use proc_macro2::Ident;
 use syn::{Expr, ExprLit, Lit, Token, parse::ParseStream};
 
-use crate::{
-    errors::Errors,
-    parse::values::{Limit, limit, value},
-};
+use super::values::{Limit, limit, value};
 
 pub(crate) struct KindArg {
-    key: Ident,
-    kind: Kind,
+    pub(crate) key: Ident,
+    pub(crate) kind: Kind,
 }
 
-enum Kind {
+pub(crate) enum Kind {
     Read,
     Write,
     Permits(Box<Expr>),
@@ -44,41 +40,6 @@ impl KindArg {
             _ => Kind::Write,
         };
         Ok(Self { key: key.clone(), kind })
-    }
-
-    /// Reports options that conflict with this lock kind. `fenced` is the span of `transactional`
-    /// if the function has a fenced transaction.
-    pub(crate) fn check(&self, fair: Option<bool>, fenced: Option<Span>, errors: &mut Errors) {
-        let key = &self.key;
-        if fair == Some(false) {
-            errors.at(key, format!("a lock with `{key}` is always fair; remove `fair = false`"));
-        }
-        if matches!(self.kind, Kind::Read | Kind::Permits(_))
-            && let Some(transactional) = fenced
-        {
-            errors.on(
-                transactional,
-                format!(
-                    "`{key}` lets several calls hold the lock at once, but fencing allows \
-                     only one transaction at a time; write `transactional(unfenced)`"
-                ),
-            );
-        }
-    }
-
-    pub(crate) fn is_write(&self) -> bool {
-        matches!(self.kind, Kind::Write)
-    }
-
-    /// Generates the matching value of the runtime's `Kind` enum.
-    pub(crate) fn expand(&self, rt: &TokenStream) -> TokenStream {
-        match &self.kind {
-            Kind::Read => quote!(#rt::Kind::Read),
-            Kind::Write => quote!(#rt::Kind::Write),
-            Kind::Permits(permits) => quote!(#rt::Kind::Permit(#permits)),
-            Kind::Ttl(millis) => quote!(#rt::Kind::Ttl(#millis)),
-            Kind::TtlExpression(ttl) => quote!(#rt::Kind::ttl(#ttl)),
-        }
     }
 }
 

@@ -1,16 +1,25 @@
-//! Parses the options and the annotated function.
+//! The first step, which parses the options and the function separately.
+//!
+//! `options` has the table of all options, and fills the `Args` of `args`. `values` and `duration`
+//! parse the common kinds of value, and an option with a syntax of its own has a file of its own.
+//! `java` explains what replaces the options of Java's annotations.
+//!
+//! `function` parses the signature and leaves the body as tokens. `injected` then removes the
+//! `#[tx]` and `#[guard]` parameters from the signature.
 
 pub(crate) mod args;
-pub(crate) mod at_least;
 pub(crate) mod blocking;
-pub(crate) mod duration;
+mod duration;
 pub(crate) mod function;
 pub(crate) mod injected;
 pub(crate) mod java;
 pub(crate) mod kind;
+mod list;
 pub(crate) mod once;
+pub(crate) mod options;
 pub(crate) mod path;
 pub(crate) mod retry;
 pub(crate) mod sea_orm;
+pub(crate) mod transactional;
 pub(crate) mod until_commit;
 pub(crate) mod values;

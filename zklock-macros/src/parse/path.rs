@@ -3,7 +3,7 @@
 use proc_macro2::Ident;
 use syn::{Expr, LitStr, Pat, Token, bracketed, parse::ParseStream, spanned::Spanned, token::Bracket};
 
-use crate::parse::values::{equals, string};
+use super::values::{equals, string};
 
 const WHAT: &str = "`path` takes a string such as `\"/orders/{id}\"`, or an expression of type `LockPath`";
 

@@ -6,9 +6,9 @@ use proc_macro2::{Ident, Span};
 use quote::ToTokens;
 use syn::{Expr, ExprLit, ExprPath, ExprUnary, Lit, LitBool, LitStr, Token, UnOp, parse::ParseStream};
 
-use crate::parse::duration;
+use super::duration;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) enum Limit {
     #[default]
     Default,
@@ -124,6 +124,12 @@ pub(crate) fn function(key: &Ident, input: ParseStream<'_>) -> syn::Result<ExprP
     }
 }
 
+pub(crate) fn crate_path(key: &Ident, input: ParseStream<'_>) -> syn::Result<syn::Path> {
+    const WHAT: &str = "`crate` takes the path of zklock, such as `crate = my_crate::zklock`";
+    let span = equals(key, input, WHAT)?;
+    input.call(syn::Path::parse_mod_style).map_err(|_| syn::Error::new(span, WHAT))
+}
+
 pub(crate) fn value(key: &Ident, input: ParseStream<'_>, what: &str) -> syn::Result<Expr> {
     let what = format!("`{key}` takes {what}");
     let span = equals(key, input, &what)?;
@@ -138,4 +144,22 @@ pub(crate) fn equals(key: &Ident, input: ParseStream<'_>, what: &str) -> syn::Re
     };
     input.parse::<Token![=]>().map_err(|_| syn::Error::new(error_span(input), what))?;
     Ok(error_span(input))
+}
+
+#[cfg(test)]
+mod tests {
+    use syn::parse::Parser;
+
+    use super::*;
+
+    #[test]
+    fn no_message_offers_none_as_an_unlimited_period() {
+        for value in ["= \"99999999999999999999h\"", "= none"] {
+            for key in ["at_least", "wait"] {
+                let parse = |input: ParseStream<'_>| limit(&Ident::new(key, Span::call_site()), input);
+                let message = parse.parse_str(value).map(drop).unwrap_err().to_string();
+                assert_eq!(message.ends_with("for no limit"), key == "wait", "{message}");
+            }
+        }
+    }
 }

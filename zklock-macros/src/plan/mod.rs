@@ -1,19 +1,29 @@
-//! Checks the options against each other and against the annotated function.
+//! The second step, which checks the options against each other and against the function.
+//!
+//! `conflicts` has the combinations of options that are refused. `path`, `once`, `transaction` and
+//! `until_commit` resolve their options to the function's parameters, and `template` does so for
+//! placeholders. `shape` and `boxed` find the body to lock, and `unmarked` diagnoses connections
+//! that lack `#[tx]`.
 
 pub(crate) mod boxed;
+mod conflicts;
+mod once;
 mod path;
 mod shape;
 pub(crate) mod template;
 mod transaction;
 pub(crate) mod unmarked;
+mod until_commit;
 
 use proc_macro2::Span;
 use syn::{Expr, ExprPath};
 
 pub(crate) use self::{
+    once::Once,
     path::Path,
     shape::Shape,
     transaction::{Source, Transaction},
+    until_commit::{Given, Passing, UntilCommit},
 };
 use crate::{
     errors::{Errors, Warning},
@@ -22,10 +32,7 @@ use crate::{
         blocking::Blocking,
         function::Function,
         injected::{Injected, Param},
-        kind::KindArg,
-        once::Once,
-        retry::Retry,
-        until_commit::UntilCommit,
+        kind::Kind,
         values::Limit,
     },
 };
@@ -37,7 +44,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) path: Path,
     pub(crate) fair: bool,
     /// The lock kind, or `None` for a mutex.
-    pub(crate) kind: Option<KindArg>,
+    pub(crate) kind: Option<Kind>,
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
     pub(crate) at_least: Option<Limit>,
@@ -53,61 +60,49 @@ pub(crate) struct Plan<'a> {
     pub(crate) warnings: Vec<Warning>,
 }
 
+pub(crate) struct Retry {
+    /// The number of attempts that may follow the first one.
+    pub(crate) limit: Expr,
+    /// The value of `retry_if`.
+    pub(crate) predicate: Option<ExprPath>,
+}
+
 impl<'a> Plan<'a> {
     /// Builds the plan, or adds every problem to `errors` and returns `None`.
     pub(crate) fn new(
-        args: Args,
+        mut args: Args,
         function: &Function,
         injected: &'a Injected,
         errors: &mut Errors,
     ) -> Option<Self> {
-        if args.blocking.is_some_and(|blocking| !blocking.check(&args, errors)) {
+        if !conflicts::blocking(&args, errors) {
             return None;
         }
-        let Args {
-            path,
-            path_seen,
-            fair,
-            kind,
-            timeout,
-            wait,
-            timeout_seen: _,
-            at_least,
-            blocking,
-            transactional,
-            retry,
-            mut until_commit,
-            once,
-            locks,
-            on_error,
-            krate,
-        } = args;
-        if path.is_none() && !path_seen {
+        if args.path.is_none() && !args.path_seen {
             errors.on(
                 Span::call_site(),
                 "the `path` option is missing; name the path to lock, as in `#[zk_lock(path = \
                  \"/orders/{id}\")]`",
             );
         }
-        let mut path = path.map(|path| Path::new(path, None, &function.sig, injected, errors));
+        let sig = &function.sig;
+        let mut path = args.path.take().map(|path| Path::new(path, None, sig, injected, errors));
+        conflicts::at_least(&args, errors);
+        let until_commit = match &args.until_commit {
+            Some(option) if conflicts::until_commit(&args, errors) => until_commit::plan(option, sig, errors),
+            _ => None,
+        };
+        conflicts::once(&args, errors);
         let template = path.as_ref().and_then(Path::without_values);
-        let mut has_transaction = transactional.is_some();
-        let at_least = at_least.map(|option| option.plan(has_transaction, until_commit.as_ref(), errors));
-        if let Some(UntilCommit::Given(given)) = &mut until_commit {
-            given.plan(&function.sig, kind.as_ref(), has_transaction, errors);
-            has_transaction = true;
-        }
-        let once = once.plan(template, has_transaction, &function.sig, injected, errors);
-        if let Some(kind) = &kind {
-            let fenced = transactional.as_ref().filter(|transactional| !transactional.unfenced);
-            kind.check(fair, fenced.map(|transactional| transactional.span), errors);
-        }
-        let shape = shape::plan(function, blocking, on_error.is_some(), errors);
-        let transaction = transaction::plan(transactional, injected, &function.sig, errors);
-        if let Some(until_commit) = &until_commit {
-            until_commit.check(transaction.as_ref(), errors);
-        }
-        let retry = retry.plan(has_transaction, transaction.as_ref(), until_commit.as_ref(), errors);
+        let once = once::plan(&args.once, template, sig, injected, errors);
+        conflicts::kind(&args, errors);
+        let shape = shape::plan(function, args.blocking, args.on_error.is_some(), errors);
+        let transaction = transaction::plan(args.transactional.as_ref(), injected, sig, errors);
+        let joins = transaction.as_ref().is_some_and(|transaction| transaction.source.joins());
+        let has_commit_if = transaction.as_ref().is_some_and(|transaction| transaction.commit_if.is_some());
+        conflicts::early_release(&args, joins, errors);
+        conflicts::retry(&args, joins, has_commit_if, errors);
+
         let mut warnings = Vec::new();
         if let Some(path) = &mut path {
             path.take_warnings(&mut warnings);
@@ -117,25 +112,26 @@ impl<'a> Plan<'a> {
         };
         // The bare `until_commit` does not protect a transaction that the application began.
         if matches!(until_commit, None | Some(UntilCommit::Enclosing)) {
-            match blocking {
-                Some(_) => warnings.extend(unmarked::blocking::warnings(&function.sig)),
-                None => warnings.extend(unmarked::warnings(&function.sig, is_joined)),
+            match args.blocking {
+                Some(_) => warnings.extend(unmarked::blocking::warnings(sig)),
+                None => warnings.extend(unmarked::warnings(sig, is_joined)),
             }
         }
+        let predicate = args.retry.predicate.map(|(_, path)| path);
         let plan = Self {
-            krate,
+            krate: args.krate,
             path: path?,
-            fair: fair.unwrap_or(true),
-            kind,
-            timeout,
-            wait,
-            at_least,
-            blocking,
-            locks,
-            on_error,
+            fair: args.fair.unwrap_or(true),
+            kind: args.kind.map(|option| option.kind),
+            timeout: args.timeout,
+            wait: args.wait,
+            at_least: args.at_least.map(|(_, period)| period),
+            blocking: args.blocking,
+            locks: args.locks,
+            on_error: args.on_error,
             guard: injected.guard.as_ref(),
             transaction,
-            retry,
+            retry: args.retry.limit.map(|limit| Retry { limit, predicate }),
             until_commit,
             once,
             shape: shape?,

@@ -4,11 +4,12 @@ use proc_macro2::Ident;
 use quote::ToTokens;
 use syn::{Expr, ExprPath, FnArg, Pat, Signature, Type};
 
+use super::conflicts;
 use crate::{
     errors::Errors,
     parse::{
-        args::{Isolation, Transactional},
         injected::{Injected, Param},
+        transactional::{Isolation, Transactional},
     },
     syntax::{is_mutable, mentions, ungrouped},
 };
@@ -77,12 +78,12 @@ impl Source {
 
 /// Checks that the option `transactional` and the `#[tx]` parameter appear together.
 pub(super) fn plan<'a>(
-    transactional: Option<Transactional>,
+    transactional: Option<&Transactional>,
     injected: &'a Injected,
     sig: &Signature,
     errors: &mut Errors,
 ) -> Option<Transaction<'a>> {
-    if let Some(transactional) = transactional.as_ref()
+    if let Some(transactional) = transactional
         && !cfg!(any(test, feature = "transactional"))
     {
         errors.on(
@@ -115,13 +116,13 @@ pub(super) fn plan<'a>(
 }
 
 fn transaction<'a>(
-    args: Transactional,
+    args: &Transactional,
     param: &'a Param,
     sig: &Signature,
     errors: &mut Errors,
 ) -> Option<Transaction<'a>> {
     let Transactional { span: _, pool, isolation, unfenced, requires_new, commit_if } = args;
-    let source = match pool {
+    let source = match pool.clone() {
         None => Source::Installed,
         Some(pool @ Expr::Reference(_)) => Source::Reference(pool),
         Some(pool) => match name(&pool) {
@@ -139,20 +140,8 @@ fn transaction<'a>(
             _ => Source::Pool(pool),
         },
     };
-    let joins = source.joins();
-    if joins && let Some(requires_new) = &requires_new {
-        errors.at(
-            requires_new,
-            "`requires_new` begins a new transaction, but `pool` names a transaction to join; \
-             pass a pool or remove `requires_new`",
-        );
-    }
-    if joins && let Some(isolation) = &isolation {
-        errors.on(
-            isolation.span,
-            "the isolation level of a joined transaction cannot be changed; set `isolation` \
-             on the outer transaction instead",
-        );
+    if source.joins() {
+        conflicts::joined(args, errors);
     }
     let connection = match &param.ty {
         Type::Reference(reference) => (*reference.elem).clone(),
@@ -163,10 +152,10 @@ fn transaction<'a>(
         param,
         connection,
         source,
-        isolation,
-        unfenced,
+        isolation: *isolation,
+        unfenced: *unfenced,
         requires_new: requires_new.is_some(),
-        commit_if,
+        commit_if: commit_if.clone(),
     })
 }
 

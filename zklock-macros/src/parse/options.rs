@@ -1,0 +1,217 @@
+//! The table of all options. The parser, the suggestions for typos and the editor's hints read it.
+
+use proc_macro2::{Ident, TokenStream};
+use syn::{
+    LitStr, Token, parenthesized,
+    parse::{ParseStream, Parser},
+    token::Paren,
+};
+
+use super::{
+    args::Args,
+    blocking::Blocking,
+    java,
+    kind::KindArg,
+    list::{Key, entries},
+    once,
+    path::PathArg,
+    transactional::{Isolation, Transactional},
+    until_commit::UntilCommitArg,
+    values::{crate_path, flag, function, limit, timeout, value},
+};
+use crate::errors::{Errors, suggestion};
+
+/// An option whose value is stored in a `T`.
+pub(crate) struct Definition<T> {
+    pub(crate) name: &'static str,
+    /// Parses the tokens that follow the name.
+    parse: fn(&mut T, &Ident, ParseStream<'_>, &mut Errors) -> syn::Result<()>,
+}
+
+/// The options of the attribute, in the order in which error messages list them.
+pub(crate) const OPTIONS: &[Definition<Args>] = &[
+    Definition {
+        name: "path",
+        parse: |args, key, input, _| {
+            args.path_seen = true;
+            set(&mut args.path, PathArg::parse(key, input)?)
+        },
+    },
+    Definition { name: "fair", parse: |args, key, input, _| set(&mut args.fair, flag(key, input)?) },
+    Definition { name: "read", parse: kind },
+    Definition { name: "write", parse: kind },
+    Definition { name: "permits", parse: kind },
+    Definition { name: "ttl", parse: kind },
+    Definition {
+        name: "timeout",
+        parse: |args, key, input, _| {
+            args.timeout_seen = true;
+            set(&mut args.timeout, timeout(key, input)?)
+        },
+    },
+    Definition { name: "wait", parse: |args, key, input, _| set(&mut args.wait, limit(key, input)?) },
+    Definition {
+        name: "at_least",
+        parse: |args, key, input, _| set(&mut args.at_least, (key.span(), limit(key, input)?)),
+    },
+    Definition {
+        name: "blocking",
+        parse: |args, key, input, _| args.blocking.insert(Blocking::new(key)).parse(input),
+    },
+    Definition { name: "transactional", parse: transactional },
+    Definition { name: "retry", parse: |args, key, input, _| args.retry.parse_limit(key, input) },
+    Definition {
+        name: "retry_if",
+        parse: |args, key, input, _| set(&mut args.retry.predicate, (key.span(), function(key, input)?)),
+    },
+    Definition {
+        name: "until_commit",
+        parse: |args, key, input, _| set(&mut args.until_commit, UntilCommitArg::parse(key, input)?),
+    },
+    Definition {
+        name: "once",
+        parse: |args, key, input, _| set(&mut args.once.once, (key.span(), once::key(key, input)?)),
+    },
+    Definition {
+        name: "same",
+        parse: |args, key, input, _| set(&mut args.once.same, once::same(key, input)?),
+    },
+    Definition {
+        name: "keep",
+        parse: |args, key, input, _| set(&mut args.once.keep, (key.span(), once::keep(key, input)?)),
+    },
+    Definition {
+        name: "name",
+        parse: |args, key, input, _| set(&mut args.once.name, once::name(key, input)?),
+    },
+    Definition {
+        name: "locks",
+        parse: |args, key, input, _| {
+            set(&mut args.locks, value(key, input, "the `Locks` to use, such as `self.locks`")?)
+        },
+    },
+    Definition {
+        name: "on_error",
+        parse: |args, key, input, _| set(&mut args.on_error, function(key, input)?),
+    },
+    Definition { name: "crate", parse: |args, key, input, _| set(&mut args.krate, crate_path(key, input)?) },
+];
+
+/// The options inside `transactional(..)`.
+pub(crate) const TRANSACTIONAL: &[Definition<Transactional>] = &[
+    Definition {
+        name: "pool",
+        parse: |args, key, input, _| {
+            set(
+                &mut args.pool,
+                value(key, input, "the pool that provides the connection, such as `self.db`")?,
+            )
+        },
+    },
+    Definition {
+        name: "isolation",
+        parse: |args, key, input, _| set(&mut args.isolation, Isolation::parse(key, input)?),
+    },
+    Definition { name: "unfenced", parse: |args, key, input, _| set(&mut args.unfenced, flag(key, input)?) },
+    Definition {
+        name: "requires_new",
+        parse: |args, key, input, _| set(&mut args.requires_new, flag(key, input)?.then(|| key.clone())),
+    },
+    Definition {
+        name: "commit_if",
+        parse: |args, key, input, _| set(&mut args.commit_if, function(key, input)?),
+    },
+];
+
+/// Parses the tokens in the parentheses of `#[zk_lock(..)]`.
+pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Args {
+    let mut args = Args::default();
+    let parser = |input: ParseStream<'_>| {
+        entries(input, errors, |key, input, errors| option(&mut args, key, input, errors))
+    };
+    if let Err(error) = parser.parse2(tokens) {
+        errors.push(error);
+    }
+    args
+}
+
+fn option(args: &mut Args, key: &Key, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
+    let Key::Word(key) = key else {
+        if !input.peek(LitStr) {
+            return Err(input.error(format!("expected one of `{}`", names(OPTIONS).join("`, `"))));
+        }
+        args.path_seen = true;
+        return Err(input.error("the path is missing its option name; write `path = \"/orders/{id}\"`"));
+    };
+    if let Some(option) = OPTIONS.iter().find(|option| key == option.name) {
+        return (option.parse)(args, key, input, errors);
+    }
+    let message = if TRANSACTIONAL.iter().any(|option| key == option.name) {
+        let value = if key == "unfenced" || key == "requires_new" { "" } else { " = .." };
+        format!("`{key}` is an option of `transactional`; write `transactional({key}{value})`")
+    } else {
+        args.path_seen |= java::PATH_OPTIONS.iter().any(|name| key == name);
+        format!("unknown option `{key}`{}", correction(key, OPTIONS))
+    };
+    Err(syn::Error::new(key.span(), message))
+}
+
+fn kind(args: &mut Args, key: &Ident, input: ParseStream<'_>, _: &mut Errors) -> syn::Result<()> {
+    args.kind = Some(KindArg::parse(key, input, args.kind.as_ref())?);
+    Ok(())
+}
+
+fn transactional(
+    args: &mut Args,
+    key: &Ident,
+    input: ParseStream<'_>,
+    errors: &mut Errors,
+) -> syn::Result<()> {
+    let args = args.transactional.insert(Transactional::new(key));
+    if input.peek(Paren) {
+        let content;
+        parenthesized!(content in input);
+        entries(&content, errors, |key, input, errors| transactional_option(args, key, input, errors))?;
+    } else if input.peek(Token![=]) {
+        return Err(input.error(
+            "`transactional` takes no value; write `transactional`, or `transactional(..)` with options",
+        ));
+    }
+    Ok(())
+}
+
+fn transactional_option(
+    args: &mut Transactional,
+    key: &Key,
+    input: ParseStream<'_>,
+    errors: &mut Errors,
+) -> syn::Result<()> {
+    let Key::Word(key) = key else {
+        return Err(input.error(format!("expected one of `{}`", names(TRANSACTIONAL).join("`, `"))));
+    };
+    if let Some(option) = TRANSACTIONAL.iter().find(|option| key == option.name) {
+        return (option.parse)(args, key, input, errors);
+    }
+    let message = if key == "retry" || key == "retry_if" {
+        format!("`{key}` is not an option of `transactional`; write `{key} = .., transactional`")
+    } else {
+        format!("unknown option `{key}` of `transactional`{}", correction(key, TRANSACTIONAL))
+    };
+    Err(syn::Error::new(key.span(), message))
+}
+
+/// Returns the end of the error message about the option `unknown`.
+fn correction<T>(unknown: &Ident, known: &[Definition<T>]) -> String {
+    let unknown = unknown.to_string();
+    java::advice(&unknown).map_or_else(|| suggestion(&unknown, &names(known)), str::to_owned)
+}
+
+pub(crate) fn names<T>(options: &[Definition<T>]) -> Vec<&'static str> {
+    options.iter().map(|option| option.name).collect()
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the parsers in the table return this result")]
+fn set<T>(field: &mut T, value: impl Into<T>) -> syn::Result<()> {
+    *field = value.into();
+    Ok(())
+}

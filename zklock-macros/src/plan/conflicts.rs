@@ -1,0 +1,194 @@
+//! Refuses the options that cannot be combined, and those that need another option.
+//!
+//! The plan calls these checks between its other steps, which sets the order of the errors. Only a
+//! second kind of lock is refused by the parser instead, because `Args` has room for one kind.
+
+use crate::{
+    errors::Errors,
+    parse::{
+        args::Args,
+        kind::{Kind, KindArg},
+        transactional::Transactional,
+        until_commit::UntilCommitArg,
+    },
+};
+
+/// Reports a missing `timeout`, and the options that only an async function can have. Returns
+/// `false` if there is such an option, because the other checks would give advice for async code.
+pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
+    let Some(blocking) = args.blocking else { return true };
+    if !args.timeout_seen {
+        errors.on(
+            blocking.span,
+            "`blocking` needs a `timeout`, because zklock cannot stop a thread, and the next holder would run \
+             beside a slow body; allow ample time, as in `timeout = \"10m\"`, or write `timeout = \"none\"`",
+        );
+    }
+    let (span, problem) = if let Some(transactional) = &args.transactional {
+        (
+            transactional.span,
+            "`transactional` cannot be combined with `blocking`, because its transaction is async; begin the \
+             transaction yourself, pass its connection, and write `until_commit = conn`",
+        )
+    } else if let Some(span) = args.retry.span() {
+        (
+            span,
+            "`retry` cannot be combined with `blocking`, because zklock cannot roll the body back; repeat your \
+             own transaction in a loop while `zklock::is_retryable` allows it",
+        )
+    } else if let Some(UntilCommitArg::Enclosing) = args.until_commit {
+        (blocking.span, "a `blocking` function must name its transaction; write `until_commit = conn`")
+    } else if let Some(span) = args.once.span().filter(|_| !has_transaction(args)) {
+        (
+            span,
+            "`once` needs a transaction, because it commits the key together with the body's writes; add \
+             `until_commit = conn`",
+        )
+    } else {
+        return true;
+    };
+    errors.on(span, problem);
+    false
+}
+
+/// Reports an option that ties the lock of `at_least` to a transaction.
+pub(super) fn at_least(args: &Args, errors: &mut Errors) {
+    let Some((span, _)) = args.at_least else { return };
+    let conflict = if args.transactional.is_some() {
+        "transactional"
+    } else if keeps_until_commit(args) {
+        "until_commit"
+    } else {
+        return;
+    };
+    let message = format!(
+        "`at_least` cannot be combined with `{conflict}`, whose lock ends with the transaction; to commit \
+         at most once in a period, use `once` and `keep`, as in `once, keep = \"30s\"`"
+    );
+    errors.on(span, message);
+}
+
+/// Reports what rules out `until_commit = tx`, and returns `false` if anything does.
+pub(super) fn until_commit(args: &Args, errors: &mut Errors) -> bool {
+    let Some(UntilCommitArg::Given { tx, .. }) = &args.until_commit else { return true };
+    let problem = if !cfg!(any(test, feature = "transactional")) {
+        "`until_commit = ..` needs a database driver; enable the feature of zklock for your database library"
+    } else if args.transactional.is_some() {
+        "`until_commit = ..` uses the caller's transaction, so the function needs none of its own; remove \
+         `transactional` and `#[tx]`"
+    } else if args.kind.as_ref().is_some_and(|option| !matches!(option.kind, Kind::Write)) {
+        "`until_commit = ..` needs an exclusive lock that can end with its transaction; remove `read`, \
+         `permits` or `ttl`"
+    } else {
+        return true;
+    };
+    errors.at(tx, problem);
+    false
+}
+
+/// Reports `once` without a transaction, and the options that have no effect without `once`.
+pub(super) fn once(args: &Args, errors: &mut Errors) {
+    let Some(span) = args.once.span() else {
+        if let Some(same) = &args.once.same {
+            errors.at(same, "`same` has no effect without an idempotency key; add `once = \"{key}\"`");
+        }
+        if let Some((keep, _)) = args.once.keep {
+            errors.on(keep, "`keep` has no effect without an idempotency key; add `once = \"{key}\"`");
+        }
+        if let Some(name) = &args.once.name {
+            errors.at(name, "`name` has no effect without an idempotency key; add `once = \"{key}\"`");
+        }
+        return;
+    };
+    if !has_transaction(args) {
+        errors.on(
+            span,
+            "`once` needs a transaction, because it commits the key together with the \
+             body's writes; add `transactional` or `until_commit = tx`",
+        );
+    }
+}
+
+/// Reports the options that do not fit the kind of the lock.
+pub(super) fn kind(args: &Args, errors: &mut Errors) {
+    let Some(KindArg { key, kind }) = &args.kind else { return };
+    if args.fair == Some(false) {
+        errors.at(key, format!("a lock with `{key}` is always fair; remove `fair = false`"));
+    }
+    if matches!(kind, Kind::Read | Kind::Permits(_))
+        && let Some(transactional) = &args.transactional
+        && !transactional.unfenced
+    {
+        errors.on(
+            transactional.span,
+            format!(
+                "`{key}` lets several calls hold the lock at once, but fencing allows \
+                 only one transaction at a time; write `transactional(unfenced)`"
+            ),
+        );
+    }
+}
+
+/// Reports the options of `transactional` that a call cannot have if it joins a transaction.
+pub(super) fn joined(args: &Transactional, errors: &mut Errors) {
+    if let Some(requires_new) = &args.requires_new {
+        errors.at(
+            requires_new,
+            "`requires_new` begins a new transaction, but `pool` names a transaction to join; \
+             pass a pool or remove `requires_new`",
+        );
+    }
+    if let Some(isolation) = &args.isolation {
+        errors.on(
+            isolation.span,
+            "the isolation level of a joined transaction cannot be changed; set `isolation` \
+             on the outer transaction instead",
+        );
+    }
+}
+
+/// Reports `until_commit = false` in a call that `joins` a transaction.
+pub(super) fn early_release(args: &Args, joins: bool, errors: &mut Errors) {
+    if joins && let Some(UntilCommitArg::Never(span)) = args.until_commit {
+        errors.on(
+            span,
+            "a call that joins a transaction must keep its lock until the commit; remove `until_commit = false`",
+        );
+    }
+}
+
+/// Reports the options with which zklock could not repeat a call safely. `joins` and `has_commit_if`
+/// describe the planned transaction, and are `false` if that has an error of its own.
+pub(super) fn retry(args: &Args, joins: bool, has_commit_if: bool, errors: &mut Errors) {
+    let Some(span) = args.retry.span else {
+        if let Some((span, _)) = args.retry.predicate {
+            errors.on(span, "`retry_if` needs the number of further attempts; add `retry = 3`");
+        }
+        return;
+    };
+    let problem = if keeps_until_commit(args) {
+        "`retry` cannot be combined with `until_commit`, because only the caller can begin its transaction \
+         again; move `retry` to the outer `transactional` function, or repeat your own transaction in a loop"
+    } else if args.transactional.is_none() {
+        "`retry` needs `transactional`, because zklock repeats only a body that it has rolled back; add \
+         `transactional` and a `#[tx]` parameter, or write `wait = \"10s\"` to keep trying to get the lock"
+    } else if joins {
+        "`retry` cannot repeat a call that joins its caller's transaction, because it would fail again on \
+         the same snapshot; move `retry` to the function that begins the transaction"
+    } else if has_commit_if {
+        "`retry` cannot be combined with `commit_if`, which can commit an error; remove `commit_if`, and \
+         return an outcome that must be committed as `Ok`"
+    } else {
+        return;
+    };
+    errors.on(span, problem);
+}
+
+/// Returns `true` if the body runs in a transaction that zklock can write to.
+fn has_transaction(args: &Args) -> bool {
+    args.transactional.is_some() || matches!(args.until_commit, Some(UntilCommitArg::Given { .. }))
+}
+
+fn keeps_until_commit(args: &Args) -> bool {
+    matches!(args.until_commit, Some(UntilCommitArg::Enclosing | UntilCommitArg::Given { .. }))
+}
