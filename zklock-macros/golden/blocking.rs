@@ -42,17 +42,20 @@ impl Service {
                 let out = ::zklock::__private::blocking::run(
                     &call,
                     move || {
-                        #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                        if let ::zklock::__private::core::option::Option::Some(ret) = ::zklock::__private::core::option::Option::None::<
-                            Result<Report, AppError>,
-                        > {
-                            return ret;
-                        }
-                        let guard: &Guard = ::zklock::__private::guard(guard);
-                        #[allow(unused_braces)]
                         {
-                            guard.check()?;
-                            Ok(Report)
+                            if let ::zklock::__private::core::option::Option::Some(
+                                ret,
+                            ) = ::zklock::__private::core::option::Option::None::<
+                                Result<Report, AppError>,
+                            > {
+                                return ret;
+                            }
+                            let guard: &Guard = ::zklock::__private::guard(guard);
+                            #[allow(unused_braces)]
+                            {
+                                guard.check()?;
+                                Ok(Report)
+                            }
                         }
                     },
                 );

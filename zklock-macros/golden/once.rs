@@ -139,21 +139,22 @@ impl Service {
                                         let out = ::zklock::__private::run(
                                                 &call,
                                                 async move {
-                                                    #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                                                    if let ::zklock::__private::core::option::Option::Some(
-                                                        ret,
-                                                    ) = ::zklock::__private::core::option::Option::None::<
-                                                        Result<Receipt, AppError>,
-                                                    > {
-                                                        return ret;
-                                                    }
-                                                    let tx: &mut PgConnection = ::zklock::__private::param::<
-                                                        PgConnection,
-                                                    >(lent);
-                                                    #[allow(unused_braces)]
                                                     {
-                                                        tx.execute("..").await?;
-                                                        Ok(Receipt)
+                                                        if let ::zklock::__private::core::option::Option::Some(
+                                                            ret,
+                                                        ) = ::zklock::__private::core::option::Option::None::<
+                                                            Result<Receipt, AppError>,
+                                                        > {
+                                                            return ret;
+                                                        }
+                                                        let tx: &mut PgConnection = ::zklock::__private::param::<
+                                                            PgConnection,
+                                                        >(lent);
+                                                        #[allow(unused_braces)]
+                                                        {
+                                                            tx.execute("..").await?;
+                                                            Ok(Receipt)
+                                                        }
                                                     }
                                                 },
                                             )

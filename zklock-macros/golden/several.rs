@@ -135,32 +135,33 @@ impl Service {
                                                     ::zklock::__private::Returning::<
                                                         Result<(), AppError>,
                                                     >::watched(async move {
-                                                        #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                                                        if let ::zklock::__private::core::option::Option::Some(
-                                                            ret,
-                                                        ) = ::zklock::__private::core::option::Option::None::<
-                                                            Result<(), AppError>,
-                                                        > {
-                                                            return ret;
-                                                        }
                                                         {
-                                                            use ::zklock::__private::Fallback as _;
-                                                            ::zklock::__private::keep_lock(
-                                                                &[
-                                                                    ::zklock::__private::Argument::of_type::<
-                                                                        &[u64],
-                                                                    >(::zklock::__private::Probe::<&[u64]>::IS_READ_ONLY),
-                                                                ],
-                                                            );
+                                                            if let ::zklock::__private::core::option::Option::Some(
+                                                                ret,
+                                                            ) = ::zklock::__private::core::option::Option::None::<
+                                                                Result<(), AppError>,
+                                                            > {
+                                                                return ret;
+                                                            }
+                                                            {
+                                                                use ::zklock::__private::Fallback as _;
+                                                                ::zklock::__private::keep_lock(
+                                                                    &[
+                                                                        ::zklock::__private::Argument::of_type::<
+                                                                            &[u64],
+                                                                        >(::zklock::__private::Probe::<&[u64]>::IS_READ_ONLY),
+                                                                    ],
+                                                                );
+                                                            }
+                                                            ::zklock::__private::Returning::<
+                                                                Result<(), AppError>,
+                                                            >::start_watching()
+                                                                .await;
+                                                            let tx: &mut PgConnection = ::zklock::__private::param::<
+                                                                PgConnection,
+                                                            >(lent);
+                                                            #[allow(unused_braces)] { charge(to, tx).await }
                                                         }
-                                                        ::zklock::__private::Returning::<
-                                                            Result<(), AppError>,
-                                                        >::start_watching()
-                                                            .await;
-                                                        let tx: &mut PgConnection = ::zklock::__private::param::<
-                                                            PgConnection,
-                                                        >(lent);
-                                                        #[allow(unused_braces)] { charge(to, tx).await }
                                                     })
                                                 },
                                             )

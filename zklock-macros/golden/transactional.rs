@@ -82,32 +82,33 @@ impl Service {
                                 let out = ::zklock::__private::run(
                                         &call,
                                         async move {
-                                            #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                                            if let ::zklock::__private::core::option::Option::Some(
-                                                ret,
-                                            ) = ::zklock::__private::core::option::Option::None::<
-                                                Result<_, AppError>,
-                                            > {
-                                                return ret;
-                                            }
                                             {
-                                                use ::zklock::__private::Fallback as _;
-                                                ::zklock::__private::keep_lock(
-                                                    &[
-                                                        ::zklock::__private::Argument::of_type::<
-                                                            &Self,
-                                                        >(::zklock::__private::Probe::<&Self>::IS_READ_ONLY),
-                                                    ],
-                                                );
-                                            }
-                                            let tx: &mut Transaction<'_, Postgres> = ::zklock::__private::param::<
-                                                Transaction<'_, Postgres>,
-                                            >(lent);
-                                            let guard: &Guard = ::zklock::__private::guard(guard);
-                                            #[allow(unused_braces)]
-                                            {
-                                                tx.execute("..").await?;
-                                                Ok(guard.fencing_token())
+                                                if let ::zklock::__private::core::option::Option::Some(
+                                                    ret,
+                                                ) = ::zklock::__private::core::option::Option::None::<
+                                                    Result<_, AppError>,
+                                                > {
+                                                    return ret;
+                                                }
+                                                {
+                                                    use ::zklock::__private::Fallback as _;
+                                                    ::zklock::__private::keep_lock(
+                                                        &[
+                                                            ::zklock::__private::Argument::of_type::<
+                                                                &Self,
+                                                            >(::zklock::__private::Probe::<&Self>::IS_READ_ONLY),
+                                                        ],
+                                                    );
+                                                }
+                                                let tx: &mut Transaction<'_, Postgres> = ::zklock::__private::param::<
+                                                    Transaction<'_, Postgres>,
+                                                >(lent);
+                                                let guard: &Guard = ::zklock::__private::guard(guard);
+                                                #[allow(unused_braces)]
+                                                {
+                                                    tx.execute("..").await?;
+                                                    Ok(guard.fencing_token())
+                                                }
                                             }
                                         },
                                     )

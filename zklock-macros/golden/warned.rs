@@ -58,35 +58,36 @@ impl Service {
                                 ::zklock::__private::Returning::<
                                     Result<(), AppError>,
                                 >::watched(async move {
-                                    #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                                    if let ::zklock::__private::core::option::Option::Some(
-                                        ret,
-                                    ) = ::zklock::__private::core::option::Option::None::<
-                                        Result<(), AppError>,
-                                    > {
-                                        return ret;
-                                    }
                                     {
-                                        use ::zklock::__private::Fallback as _;
-                                        ::zklock::__private::keep_lock(
-                                            &[
-                                                ::zklock::__private::Argument::of_type::<
-                                                    &Config,
-                                                >(::zklock::__private::Probe::<&Config>::IS_READ_ONLY),
-                                                ::zklock::__private::Argument::at(
+                                        if let ::zklock::__private::core::option::Option::Some(
+                                            ret,
+                                        ) = ::zklock::__private::core::option::Option::None::<
+                                            Result<(), AppError>,
+                                        > {
+                                            return ret;
+                                        }
+                                        {
+                                            use ::zklock::__private::Fallback as _;
+                                            ::zklock::__private::keep_lock(
+                                                &[
                                                     ::zklock::__private::Argument::of_type::<
-                                                        &mut PgConnection,
-                                                    >(::zklock::__private::Probe::<PgConnection>::IS_READ_ONLY),
-                                                    ::zklock::__private::Referent(&*outer).address(),
-                                                ),
-                                            ],
-                                        );
+                                                        &Config,
+                                                    >(::zklock::__private::Probe::<&Config>::IS_READ_ONLY),
+                                                    ::zklock::__private::Argument::at(
+                                                        ::zklock::__private::Argument::of_type::<
+                                                            &mut PgConnection,
+                                                        >(::zklock::__private::Probe::<PgConnection>::IS_READ_ONLY),
+                                                        ::zklock::__private::Referent(&*outer).address(),
+                                                    ),
+                                                ],
+                                            );
+                                        }
+                                        ::zklock::__private::Returning::<
+                                            Result<(), AppError>,
+                                        >::start_watching()
+                                            .await;
+                                        #[allow(unused_braces)] { mark(seat, outer).await }
                                     }
-                                    ::zklock::__private::Returning::<
-                                        Result<(), AppError>,
-                                    >::start_watching()
-                                        .await;
-                                    #[allow(unused_braces)] { mark(seat, outer).await }
                                 })
                             },
                         )

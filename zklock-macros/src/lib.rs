@@ -85,9 +85,10 @@ pub fn manual_page(page: proc_macro::TokenStream) -> proc_macro::TokenStream {
 }
 
 /// Implements the attribute on `proc_macro2` tokens, so that unit tests can call it.
-fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
+fn expand(written: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = Errors::default();
-    let args = options::parse(args, &mut errors);
+    let args = options::parse(written.clone(), &mut errors);
+    let hints = expand::editor::hints(written, &args);
     let mut function: Function = match syn::parse2(item.clone()) {
         Ok(function) => function,
         Err(error) => {
@@ -102,8 +103,8 @@ fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     let is_stacked = java::report_stack(&mut function.attrs, &mut errors);
     let plan = if is_stacked { None } else { Plan::new(args, &function, &injected, &mut errors) };
     match (plan, &function.body) {
-        (Some(plan), Some(body)) => expand::expand(&plan, &function, body),
-        _ => errors.append_to(expand::without_lock(krate.as_ref(), &function, &injected)),
+        (Some(plan), Some(body)) => expand::expand(&plan, &function, body, &hints),
+        _ => errors.append_to(expand::without_lock(krate.as_ref(), &function, &injected, &hints)),
     }
 }
 

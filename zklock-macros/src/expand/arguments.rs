@@ -2,9 +2,9 @@
 
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, quote};
-use syn::Type;
+use syn::{Type, token::Brace};
 
-use super::{Expansion, connections::Candidate, local};
+use super::{Expansion, connections::Candidate, spans::local};
 use crate::{plan::UntilCommit, syntax::mentions};
 
 impl Expansion<'_> {
@@ -23,12 +23,14 @@ impl Expansion<'_> {
     /// call keeps the lock. `return_type_hint` must come first in that block.
     pub(super) fn keeping_lock(
         &self,
+        brace: Brace,
         return_type_hint: &TokenStream,
         statements: &TokenStream,
     ) -> TokenStream {
         let rt = &self.rt;
-        let block =
-            |first: TokenStream| self.deferred(&quote!(move), &quote!(#return_type_hint #first #statements));
+        let block = |first: TokenStream| {
+            self.deferred(brace, &quote!(move), &quote!(#return_type_hint #first #statements))
+        };
         match &self.plan.until_commit {
             // Without a database feature, no enclosing call has a transaction. A blocking function cannot use one.
             _ if !cfg!(feature = "transactional") || self.plan.blocking.is_some() => {

@@ -12,7 +12,10 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
-use super::{Expansion, respan};
+use super::{
+    Expansion,
+    spans::{for_errors, local, respan},
+};
 use crate::{
     plan::Source,
     syntax::{is_mutable, ungrouped},
@@ -46,7 +49,10 @@ impl Expansion<'_> {
         let value = match mutable_reference {
             Some(false) => return None,
             Some(true) => quote!(&mut *#self_token),
-            None => self.cloned(&quote_spanned!(self_token.span=> &#mutability #self_token), self_token.span),
+            None => self.cloned(
+                &quote_spanned!(for_errors(self_token.span)=> &#mutability #self_token),
+                self_token.span,
+            ),
         };
         let name = self_copy(self_token.span);
         Some(quote!(#[allow(unused_mut, unused_variables)] let #mutability #name = #value;))
@@ -61,7 +67,7 @@ impl Expansion<'_> {
         let copy = |PatIdent { by_ref, mutability, ident, .. }| {
             let mutability: Option<_> = mutability.filter(|_| by_ref.is_none());
             // A mutable borrow keeps the compiler from calling the `mut` of the parameter unused.
-            let borrowed = quote_spanned!(ident.span()=> &#mutability #ident);
+            let borrowed = quote_spanned!(for_errors(ident.span())=> &#mutability #ident);
             let value = if is_borrowed {
                 // The check for a caller's connection uses this parameter even if the body does not.
                 mutability.map_or_else(|| quote!(&mut *#ident), |_| quote!(&mut **#borrowed))
@@ -155,7 +161,9 @@ fn rename_self(tokens: TokenStream) -> TokenStream {
 }
 
 fn self_copy(span: Span) -> Ident {
-    Ident::new("self_", Span::mixed_site().located_at(span))
+    let mut copy = local("self_");
+    copy.set_span(copy.span().located_at(span));
+    copy
 }
 
 fn is_punct(token: &TokenTree, mark: char) -> bool {

@@ -5,6 +5,8 @@
 //! `transaction` generates the steps from BEGIN to COMMIT, and `arguments` the handling of a
 //! transaction that the caller passes in. `retry` puts a loop around the call, and `copies` gives each
 //! of its attempts the arguments. `steps` has the differences of a `blocking` function.
+//! `connections` finds the arguments that may have a transaction. `spans` decides where errors
+//! point, and `editor` adds what only rust-analyzer needs.
 //! The files in `golden/` show the output.
 //!
 //! The generated code uses hygienic names, so it cannot collide with the user's code. Calls that
@@ -13,14 +15,16 @@
 mod arguments;
 mod connections;
 mod copies;
+pub(crate) mod editor;
 mod options;
 mod pool_exits;
 mod retry;
+mod spans;
 mod steps;
 mod transaction;
 mod until_commit;
 
-use proc_macro2::{Ident, Span, TokenStream};
+use proc_macro2::{Ident, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::{
     Signature, Token, Type, TypeInfer,
@@ -30,7 +34,10 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
-use self::connections::{Candidate, candidates};
+use self::{
+    connections::{Candidate, candidates},
+    spans::{for_errors, local, local_at, respan},
+};
 use crate::{
     errors::Warning,
     parse::{
@@ -40,8 +47,9 @@ use crate::{
     plan::{Path, Plan, Shape, Source, Transaction, UntilCommit, boxed::Boxed},
 };
 
-/// Generates the annotated function, with its body wrapped in the locking code.
-pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> TokenStream {
+/// Generates the annotated function, with its body wrapped in the locking code. `hints` are the
+/// statements from [`editor::hints`].
+pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body, hints: &TokenStream) -> TokenStream {
     // Without a database feature, no parameter can be a connection. Nor can a blocking function use the
     // async transaction of an enclosing call.
     let mut candidates = if cfg!(feature = "transactional") && plan.blocking.is_none() {
@@ -69,12 +77,15 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> Token
     let expansion =
         Expansion { plan, sig: &function.sig, name, candidates, rt: runtime(plan.krate.as_ref()) };
     let body = match &plan.shape {
-        Shape::Plain { .. } => expansion.locked(body.brace, &body.tokens),
+        Shape::Plain { .. } => {
+            let locked = expansion.locked(body.brace, &body.tokens);
+            quote!(#hints #locked)
+        }
         Shape::Boxed(boxed) => {
             let Boxed { before, pin, inner, .. } = &**boxed;
             let (attrs, stmts) = (&inner.attrs, &inner.block.stmts);
             let locked = expansion.locked(inner.block.brace_token, &quote!(#(#stmts)*));
-            quote!(#(#before)* #pin(#(#attrs)* async move { #locked }))
+            quote!(#(#before)* #pin(#(#attrs)* async move { #hints #locked }))
         }
     };
     function.with_body(&body)
@@ -88,11 +99,12 @@ pub(crate) fn without_lock(
     krate: Option<&syn::Path>,
     function: &Function,
     injected: &Injected,
+    hints: &TokenStream,
 ) -> TokenStream {
     let rt = runtime(krate);
     let binds = injected.params().map(|param| bind(param, &quote!(#rt::missing())));
     let tokens = function.body.as_ref().map(|body| &body.tokens);
-    function.with_body(&quote!(#(#binds)* #tokens))
+    function.with_body(&quote!(#hints #(#binds)* #tokens))
 }
 
 struct Expansion<'a> {
@@ -260,7 +272,7 @@ impl Expansion<'_> {
     fn body(&self, brace: Brace, binds: &TokenStream, body: &TokenStream) -> TokenStream {
         let mut block = TokenStream::new();
         brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
-        self.keeping_lock(&self.return_type_hint(), &quote!(#binds #[allow(unused_braces)] #block))
+        self.keeping_lock(brace, &self.return_type_hint(), &quote!(#binds #[allow(unused_braces)] #block))
     }
 
     /// Generates an unreachable `return` that fixes the output type of the async block.
@@ -274,11 +286,10 @@ impl Expansion<'_> {
         }
         let mut output = output.clone();
         InferImplTrait.visit_type_mut(&mut output);
-        let ret = Ident::new("ret", Span::mixed_site().located_at(span));
+        let ret = local_at("ret", span);
         let rt = &self.rt;
         let core = self.at_output(&quote!(#rt::core));
-        quote_spanned! {span=>
-            #[allow(unreachable_code, clippy::diverging_sub_expression)]
+        quote_spanned! {for_errors(span)=>
             if let #core::option::Option::Some(#ret) = #core::option::Option::None::<#output> {
                 return #ret;
             }
@@ -292,7 +303,7 @@ impl Expansion<'_> {
     /// scope.
     fn warnings(&self) -> TokenStream {
         let warn = |Warning { name, span, message, is_deniable }: &Warning| {
-            let name = Ident::new(name, Span::mixed_site().located_at(*span));
+            let name = local_at(name, *span);
             let level = (!is_deniable).then(|| quote!(#[warn(warnings)]));
             quote!({ #[deprecated(note = #message)] const fn #name() {} #level #name(); })
         };
@@ -306,10 +317,10 @@ impl Expansion<'_> {
     fn convert_error(&self, error: &Ident) -> TokenStream {
         let rt = &self.rt;
         if let Some(on_error) = &self.plan.on_error {
-            return quote_spanned!(on_error.span()=> #on_error(#error));
+            return quote_spanned!(for_errors(on_error.span())=> #on_error(#error));
         }
         let convert = self.at_output(&quote!(#rt::FromLockError::from_lock_error));
-        quote_spanned!(self.plan.shape.output().1=> #convert(#error))
+        quote_spanned!(for_errors(self.plan.shape.output().1)=> #convert(#error))
     }
 
     /// Gives every token the location of the return type, so that type errors point there. If one
@@ -323,27 +334,11 @@ fn runtime(krate: Option<&syn::Path>) -> TokenStream {
     krate.map_or_else(|| quote!(::zklock::__private), |krate| quote!(#krate::__private))
 }
 
-/// Returns a hygienic identifier, which the user's code can neither see nor shadow.
-fn local(name: &str) -> Ident {
-    Ident::new(name, Span::mixed_site())
-}
-
 /// Generates the `let` statement that binds an injected parameter to `value`, with the type that
 /// the user declared.
 fn bind(param: &Param, value: &TokenStream) -> TokenStream {
     let Param { attrs, pat, ty, .. } = param;
     quote!(#(#attrs)* let #pat: #ty = #value;)
-}
-
-fn respan(tokens: &TokenStream, span: Span) -> TokenStream {
-    tokens
-        .clone()
-        .into_iter()
-        .map(|mut token| {
-            token.set_span(token.span().located_at(span));
-            token
-        })
-        .collect()
 }
 
 /// Replaces each `impl Trait` in a type with `_`, because `impl Trait` is not allowed in the types

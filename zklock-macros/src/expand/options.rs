@@ -6,7 +6,10 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
 
-use super::{Expansion, local, respan};
+use super::{
+    Expansion,
+    spans::{for_errors, local, local_at, respan},
+};
 use crate::{
     parse::{kind::Kind, path::Repeat, values::Limit},
     plan::{
@@ -117,7 +120,7 @@ impl Expansion<'_> {
         let texts = parts.iter().filter_map(|part| {
             let Part::Value { value, .. } = part else { return None };
             let same = respan(&quote!(#rt::Same), span);
-            let here = Span::mixed_site().located_at(span);
+            let here = Span::mixed_site().located_at(for_errors(span));
             let text = quote_spanned!(here=> (&&&&&#same(&#value)).compared_text());
             Some(quote!({ use #rt::same::*; #text }))
         });
@@ -138,8 +141,7 @@ impl Expansion<'_> {
         // predicate would break builds that deny warnings, so only `is_err` imports that trait.
         let commits_errors = commit_if.path.segments.last().is_some_and(|last| last.ident == "is_err");
         let warning = commits_errors.then(|| quote!(ZklockStoresOk as _));
-        let method =
-            Ident::new("stored_result_of_commit_if", Span::mixed_site().located_at(commit_if.span()));
+        let method = local_at("stored_result_of_commit_if", commit_if.span());
         quote!({
             use #rt::returns::{ZklockReplays as _, ZklockStoresErrors as _, #warning};
             (&&&#rt::Returns::<#output>(#rt::core::marker::PhantomData)).#method()
@@ -222,7 +224,7 @@ impl Expansion<'_> {
         match limit {
             Limit::Expression(limit) => {
                 let convert = respan(&quote!(#rt::limit), limit.span());
-                quote_spanned!(limit.span()=> #convert(#limit))
+                quote_spanned!(for_errors(limit.span())=> #convert(#limit))
             }
             Limit::Default => quote!(#rt::Limit::Default),
             Limit::None => quote!(#rt::Limit::None),
@@ -271,7 +273,7 @@ fn template(path: &Path) -> Option<String> {
 fn values<'a>(parts: impl IntoIterator<Item = &'a Part>, span: Span) -> TokenStream {
     let values = parts.into_iter().filter_map(|part| match part {
         Part::Text(_) => None,
-        Part::Value { value, .. } => Some(quote_spanned!(span=> &#value)),
+        Part::Value { value, .. } => Some(quote_spanned!(for_errors(span)=> &#value)),
     });
     quote!(&[#(#values),*])
 }

@@ -13,7 +13,7 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
-use super::{Expansion, local};
+use super::{Expansion, spans::local};
 use crate::plan::Source;
 
 impl Expansion<'_> {

@@ -3,11 +3,15 @@
 //! The path, the idempotency key and the limits are evaluated once, before the loop. An attempt that changes
 //! `&mut self` could otherwise give the next attempt another key, and both would commit.
 
-use proc_macro2::{Ident, Span, TokenStream};
+use proc_macro2::TokenStream;
 use quote::quote;
 use syn::spanned::Spanned;
 
-use super::{Expansion, local, pool_exits::loop_label, respan};
+use super::{
+    Expansion,
+    pool_exits::loop_label,
+    spans::{local, local_at, respan},
+};
 use crate::plan::{Retry, Source, Transaction};
 
 impl Expansion<'_> {
@@ -66,7 +70,7 @@ impl Expansion<'_> {
         let (rt, out) = (&self.rt, local("out"));
         // An error about the types points at `retry_if`, or else at the return type.
         let span = retry.predicate.as_ref().map_or_else(|| self.plan.shape.output().1, Spanned::span);
-        let error = Ident::new("error", Span::mixed_site().located_at(span));
+        let error = local_at("error", span);
         let predicate =
             retry.predicate.as_ref().map_or_else(|| quote!(#rt::retry::is_retryable), |path| quote!(#path));
         let is_retryable = respan(&quote!(#predicate(#error)), span);

@@ -2,8 +2,12 @@
 
 use proc_macro2::TokenStream;
 use quote::quote;
+use syn::token::Brace;
 
-use super::{Expansion, local};
+use super::{
+    Expansion,
+    spans::{covered_block, local},
+};
 use crate::plan::UntilCommit;
 
 impl Expansion<'_> {
@@ -36,11 +40,19 @@ impl Expansion<'_> {
     }
 
     /// Wraps `statements` in an async block or a closure. `capture` is `move` or empty.
-    pub(super) fn deferred(&self, capture: &TokenStream, statements: &TokenStream) -> TokenStream {
+    pub(super) fn deferred(
+        &self,
+        brace: Brace,
+        capture: &TokenStream,
+        statements: &TokenStream,
+    ) -> TokenStream {
+        let block = covered_block(brace, statements);
         if self.plan.blocking.is_some() {
-            quote!(#capture || { #statements })
+            // The compiler reports a missing final `Ok` at the start of the closure.
+            let start = self.at_output(&quote!(#capture ||));
+            quote!(#start #block)
         } else {
-            quote!(async #capture { #statements })
+            quote!(async #capture #block)
         }
     }
 

@@ -4,7 +4,10 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote};
 use syn::{Expr, spanned::Spanned, token::Brace};
 
-use super::{Expansion, bind, local, respan};
+use super::{
+    Expansion, bind,
+    spans::{local, local_at, respan},
+};
 use crate::plan::{Source, Transaction, UntilCommit};
 
 impl Expansion<'_> {
@@ -29,7 +32,7 @@ impl Expansion<'_> {
         // once.
         let commits = {
             let span = commit_if.as_ref().map_or_else(|| self.plan.shape.output().1, Spanned::span);
-            let out = Ident::new("out", Span::mixed_site().located_at(span));
+            let out = local_at("out", span);
             let commits =
                 commit_if.as_ref().map_or_else(|| quote!(#rt::Commits::commits), |path| quote!(#path));
             respan(&quote!(|#out| #commits(#out)), span)

@@ -4,7 +4,10 @@ use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::{FnArg, Pat, Type, spanned::Spanned, token::Brace};
 
-use super::{Expansion, local, respan};
+use super::{
+    Expansion,
+    spans::{covered_block, local, respan},
+};
 use crate::{
     plan::{Given, Passing, UntilCommit},
     syntax::mentions,
@@ -47,7 +50,8 @@ impl Expansion<'_> {
             if let Passing::ExclusiveSelf = given.passing { reborrow_self(body) } else { body.clone() };
         brace.surround(&mut block, |tokens| tokens.extend(body));
         let claim = self.wait(&quote!(#rt::until_commit::claim(&mut #call, #tx, #once, &#answers)));
-        let run = self.run(&self.deferred(&capture, &quote!(#hint #binds #[allow(unused_braces)] #block)));
+        let run =
+            self.run(&self.deferred(brace, &capture, &quote!(#hint #binds #[allow(unused_braces)] #block)));
         let finish =
             self.wait(&quote!(#rt::until_commit::finish(#call, #tx, #key, &#answers, #out, #commits)));
         let abandon = self.wait(&quote!(#rt::abandon(#call, #error)));
@@ -96,11 +100,12 @@ impl Expansion<'_> {
         let Some(name) = lent.filter(|_| is_nameable) else { return body.clone() };
         let (hint, tx, mut block) = (self.return_type_hint(), self.borrow(given), TokenStream::new());
         brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
+        let block = covered_block(brace, &quote!(#hint _ = &#name; #[allow(unused_braces)] #block));
         quote! {
             use #rt::until_commit::GiveAway as _;
             #rt::until_commit::Lender::<fn(&()) -> #output>::zklock_lend(
                 #name,
-                move |#name| { #hint _ = &#name; #[allow(unused_braces)] #block },
+                move |#name| #block,
                 |#name| #rt::until_commit::check_connection(#tx),
             )
         }

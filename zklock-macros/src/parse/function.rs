@@ -63,6 +63,11 @@ impl Parse for Function {
 
 impl Parse for Body {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
+        // rust-analyzer replaces a body that it cannot parse with one identifier, and restores the
+        // body in the expansion.
+        if let Some(stand_in) = input.parse::<Option<syn::Ident>>()? {
+            return Ok(Self { brace: Brace::default(), attrs: Vec::new(), tokens: quote!(#stand_in) });
+        }
         let content;
         let brace = braced!(content in input);
         Ok(Self { brace, attrs: content.call(Attribute::parse_inner)?, tokens: content.parse()? })

@@ -24,6 +24,8 @@ use crate::errors::{Errors, suggestion};
 /// An option whose value is stored in a `T`.
 pub(crate) struct Definition<T> {
     pub(crate) name: &'static str,
+    /// The text that an editor shows for the option.
+    pub(crate) summary: &'static str,
     /// Parses the tokens that follow the name.
     parse: fn(&mut T, &Ident, ParseStream<'_>, &mut Errors) -> syn::Result<()>,
 }
@@ -32,75 +34,116 @@ pub(crate) struct Definition<T> {
 pub(crate) const OPTIONS: &[Definition<Args>] = &[
     Definition {
         name: "path",
+        summary: "Names the lock, as in `path = \"/orders/{id}\"`. It is the only required option.",
         parse: |args, key, input, _| {
             args.path_seen = true;
             set(&mut args.path, PathArg::parse(key, input)?)
         },
     },
-    Definition { name: "fair", parse: |args, key, input, _| set(&mut args.fair, flag(key, input)?) },
-    Definition { name: "read", parse: kind },
-    Definition { name: "write", parse: kind },
-    Definition { name: "permits", parse: kind },
-    Definition { name: "ttl", parse: kind },
+    Definition {
+        name: "fair",
+        summary: "With `fair = false`, serves waiters in order only within each process.",
+        parse: |args, key, input, _| set(&mut args.fair, flag(key, input)?),
+    },
+    Definition { name: "read", summary: "Takes the shared side of a read-write lock.", parse: kind },
+    Definition { name: "write", summary: "Takes the exclusive side of a read-write lock.", parse: kind },
+    Definition {
+        name: "permits",
+        summary: "Takes one permit of a semaphore of this size, as in `permits = 3`.",
+        parse: kind,
+    },
+    Definition {
+        name: "ttl",
+        summary: "On ZooKeeper, lets the lock outlive its process, as in `ttl = \"30s\"`.",
+        parse: kind,
+    },
     Definition {
         name: "timeout",
+        summary: "Limits how long the lock is held, as in `timeout = \"5s\"`.",
         parse: |args, key, input, _| {
             args.timeout_seen = true;
             set(&mut args.timeout, timeout(key, input)?)
         },
     },
-    Definition { name: "wait", parse: |args, key, input, _| set(&mut args.wait, limit(key, input)?) },
+    Definition {
+        name: "wait",
+        summary: "Limits the wait for the lock, as in `wait = \"2s\"`. `\"0s\"` tries once.",
+        parse: |args, key, input, _| set(&mut args.wait, limit(key, input)?),
+    },
     Definition {
         name: "at_least",
+        summary: "Keeps the lock taken this long from the grant, as in `at_least = \"30s\"`.",
         parse: |args, key, input, _| set(&mut args.at_least, (key.span(), limit(key, input)?)),
     },
     Definition {
         name: "blocking",
+        summary: "Locks a plain `fn`, and needs an explicit `timeout`.",
         parse: |args, key, input, _| args.blocking.insert(Blocking::new(key)).parse(input),
     },
-    Definition { name: "transactional", parse: transactional },
-    Definition { name: "retry", parse: |args, key, input, _| args.retry.parse_limit(key, input) },
+    Definition {
+        name: "transactional",
+        summary: "Runs the body in a transaction, which the `#[tx]` parameter receives.",
+        parse: transactional,
+    },
+    Definition {
+        name: "retry",
+        summary: "Repeats a `transactional` call after a conflict, as in `retry = 3`.",
+        parse: |args, key, input, _| args.retry.parse_limit(key, input),
+    },
     Definition {
         name: "retry_if",
+        summary: "Names the function that decides which errors `retry` repeats.",
         parse: |args, key, input, _| set(&mut args.retry.predicate, (key.span(), function(key, input)?)),
     },
     Definition {
         name: "until_commit",
+        summary: "Gives the lock to the caller's transaction, as in `until_commit = tx`.",
         parse: |args, key, input, _| set(&mut args.until_commit, UntilCommitArg::parse(key, input)?),
     },
     Definition {
         name: "once",
+        summary: "Commits the body at most once per idempotency key, as in `once = \"{key}\"`.",
         parse: |args, key, input, _| set(&mut args.once.once, (key.span(), once::key(key, input)?)),
     },
     Definition {
         name: "same",
+        summary: "Lists values that a repeat must share with the first call, as in `same = \"{amount}\"`.",
         parse: |args, key, input, _| set(&mut args.once.same, once::same(key, input)?),
     },
     Definition {
         name: "keep",
+        summary: "Sets how long an idempotency key is remembered, as in `keep = \"24h\"`.",
         parse: |args, key, input, _| set(&mut args.once.keep, (key.span(), once::keep(key, input)?)),
     },
     Definition {
         name: "name",
+        summary: "Sets the function name that is stored with each idempotency key.",
         parse: |args, key, input, _| set(&mut args.once.name, once::name(key, input)?),
     },
     Definition {
         name: "locks",
+        summary: "Selects a `Locks` instead of the installed one, as in `locks = self.locks`.",
         parse: |args, key, input, _| {
             set(&mut args.locks, value(key, input, "the `Locks` to use, such as `self.locks`")?)
         },
     },
     Definition {
         name: "on_error",
+        summary: "Names the function that converts a `zklock::Error` into the return type.",
         parse: |args, key, input, _| set(&mut args.on_error, function(key, input)?),
     },
-    Definition { name: "crate", parse: |args, key, input, _| set(&mut args.krate, crate_path(key, input)?) },
+    Definition {
+        name: "crate",
+        summary: "Names the zklock crate, for macros that re-export it.",
+        parse: |args, key, input, _| set(&mut args.krate, crate_path(key, input)?),
+    },
 ];
 
 /// The options inside `transactional(..)`.
 pub(crate) const TRANSACTIONAL: &[Definition<Transactional>] = &[
     Definition {
         name: "pool",
+        summary: "Selects a pool or a transaction to join, as in `pool = self.db`.",
         parse: |args, key, input, _| {
             set(
                 &mut args.pool,
@@ -110,15 +153,22 @@ pub(crate) const TRANSACTIONAL: &[Definition<Transactional>] = &[
     },
     Definition {
         name: "isolation",
+        summary: "Sets the isolation level, as in `isolation = \"serializable\"`.",
         parse: |args, key, input, _| set(&mut args.isolation, Isolation::parse(key, input)?),
     },
-    Definition { name: "unfenced", parse: |args, key, input, _| set(&mut args.unfenced, flag(key, input)?) },
+    Definition {
+        name: "unfenced",
+        summary: "Skips the fence row, so a call that has lost its lock can still commit.",
+        parse: |args, key, input, _| set(&mut args.unfenced, flag(key, input)?),
+    },
     Definition {
         name: "requires_new",
+        summary: "Begins a separate transaction although the caller has one open.",
         parse: |args, key, input, _| set(&mut args.requires_new, flag(key, input)?.then(|| key.clone())),
     },
     Definition {
         name: "commit_if",
+        summary: "Names the function that decides from the return value whether to commit.",
         parse: |args, key, input, _| set(&mut args.commit_if, function(key, input)?),
     },
 ];
