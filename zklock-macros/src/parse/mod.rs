@@ -20,6 +20,8 @@ pub(crate) mod options;
 pub(crate) mod path;
 pub(crate) mod retry;
 pub(crate) mod sea_orm;
+#[cfg(test)]
+mod tests;
 pub(crate) mod transactional;
 pub(crate) mod until_commit;
 pub(crate) mod values;
