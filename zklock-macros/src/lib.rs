@@ -1,46 +1,31 @@
 //! The `#[zk_lock]` attribute. Depend on the `zklock` crate, which re-exports it.
 //!
-//! The macro works in three steps:
+//! The macro works in three steps. Each has a folder, and none imports from a later one.
 //!
-//! 1. **Parse.** `args` parses the options, with help from `path`, `values`, `duration`, `kind`, `once`, `retry`
-//!    and `blocking`. `function` parses the signature and leaves the body as tokens. `injected` removes the `#[tx]`
-//!    and `#[guard]` parameters from the signature. `java` explains what replaces Java's options.
-//! 2. **Plan.** `plan` checks the options against each other and against the function. It uses
-//!    `template` for paths and keys, `boxed` for `#[async_trait]` methods, and `unmarked` for
-//!    connections that lack `#[tx]`.
+//! 1. **Parse.** `parse` reads the options and the function.
+//! 2. **Plan.** `plan` checks the options against each other and against the function.
 //! 3. **Expand.** `expand` generates a new body, which calls into `zklock::__private`. All locking
 //!    and transaction logic lives in the runtime.
 //!
 //! The first two steps collect errors instead of stopping at the first one. If there are any, the
 //! macro emits them next to a version of the function without locking, so that they cause no
 //! follow-up errors in the body or its callers.
-mod args;
-mod at_least;
-mod blocking;
-mod boxed;
-mod connections;
-mod duration;
 mod errors;
 mod expand;
-mod function;
 #[cfg(test)]
 mod golden;
-mod injected;
-mod java;
-mod kind;
 mod manual;
-mod once;
-mod path;
+mod parse;
 mod plan;
-mod retry;
-mod template;
-mod unmarked;
-mod until_commit;
-mod values;
+mod syntax;
 
 use proc_macro2::TokenStream;
 
-use crate::{args::Args, errors::Errors, function::Function, injected::Injected, plan::Plan};
+use crate::{
+    errors::Errors,
+    parse::{function::Function, injected::Injected, java, options},
+    plan::{Plan, unmarked},
+};
 
 /// Runs an async function under a distributed lock and, optionally, in a database transaction.
 ///
@@ -100,9 +85,10 @@ pub fn manual_page(page: proc_macro::TokenStream) -> proc_macro::TokenStream {
 }
 
 /// Implements the attribute on `proc_macro2` tokens, so that unit tests can call it.
-fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
+fn expand(written: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = Errors::default();
-    let args = Args::parse(args, &mut errors);
+    let args = options::parse(written.clone(), &mut errors);
+    let hints = expand::editor::hints(written, &args);
     let mut function: Function = match syn::parse2(item.clone()) {
         Ok(function) => function,
         Err(error) => {
@@ -117,8 +103,8 @@ fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     let is_stacked = java::report_stack(&mut function.attrs, &mut errors);
     let plan = if is_stacked { None } else { Plan::new(args, &function, &injected, &mut errors) };
     match (plan, &function.body) {
-        (Some(plan), Some(body)) => expand::expand(&plan, &function, body),
-        _ => errors.append_to(expand::without_lock(krate.as_ref(), &function, &injected)),
+        (Some(plan), Some(body)) => expand::expand(&plan, &function, body, &hints),
+        _ => errors.append_to(expand::without_lock(krate.as_ref(), &function, &injected, &hints)),
     }
 }
 

@@ -2,13 +2,10 @@
 
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, quote};
-use syn::Type;
+use syn::{Type, token::Brace};
 
-use super::{Expansion, local};
-use crate::{
-    connections::{Candidate, mentions},
-    until_commit::UntilCommit,
-};
+use super::{Expansion, connections::Candidate, spans::local};
+use crate::{plan::UntilCommit, syntax::mentions};
 
 impl Expansion<'_> {
     /// Generates the statements that describe the arguments whose type has no name. They come before
@@ -26,19 +23,21 @@ impl Expansion<'_> {
     /// call keeps the lock. `return_type_hint` must come first in that block.
     pub(super) fn keeping_lock(
         &self,
+        brace: Brace,
         return_type_hint: &TokenStream,
         statements: &TokenStream,
     ) -> TokenStream {
         let rt = &self.rt;
-        let block =
-            |first: TokenStream| self.deferred(&quote!(move), &quote!(#return_type_hint #first #statements));
+        let block = |first: TokenStream| {
+            self.deferred(brace, &quote!(move), &quote!(#return_type_hint #first #statements))
+        };
         match &self.plan.until_commit {
             // Without a database feature, no enclosing call has a transaction. A blocking function cannot use one.
             _ if !cfg!(feature = "transactional") || self.plan.blocking.is_some() => {
                 return block(TokenStream::new());
             }
             Some(UntilCommit::Enclosing) => return block(quote!(#rt::keep_until_commit();)),
-            Some(UntilCommit::Never(_)) => return block(quote!(#rt::release_on_return();)),
+            Some(UntilCommit::Never) => return block(quote!(#rt::release_on_return();)),
             Some(UntilCommit::Given(_)) => return block(TokenStream::new()),
             None if self.candidates.is_empty() => return block(TokenStream::new()),
             None => {}

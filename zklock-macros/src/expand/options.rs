@@ -6,14 +6,17 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
 
-use super::{Expansion, local, respan};
+use super::{
+    Expansion,
+    spans::{for_errors, local, local_at, respan},
+};
 use crate::{
-    connections::mentions,
-    once::Once,
-    path::Repeat,
-    plan::Path,
-    template::{Part, Template},
-    values::Limit,
+    parse::{kind::Kind, path::Repeat, values::Limit},
+    plan::{
+        Once, Path,
+        template::{Part, Template},
+    },
+    syntax::mentions,
 };
 
 impl Expansion<'_> {
@@ -117,7 +120,7 @@ impl Expansion<'_> {
         let texts = parts.iter().filter_map(|part| {
             let Part::Value { value, .. } = part else { return None };
             let same = respan(&quote!(#rt::Same), span);
-            let here = Span::mixed_site().located_at(span);
+            let here = Span::mixed_site().located_at(for_errors(span));
             let text = quote_spanned!(here=> (&&&&&#same(&#value)).compared_text());
             Some(quote!({ use #rt::same::*; #text }))
         });
@@ -138,8 +141,7 @@ impl Expansion<'_> {
         // predicate would break builds that deny warnings, so only `is_err` imports that trait.
         let commits_errors = commit_if.path.segments.last().is_some_and(|last| last.ident == "is_err");
         let warning = commits_errors.then(|| quote!(ZklockStoresOk as _));
-        let method =
-            Ident::new("stored_result_of_commit_if", Span::mixed_site().located_at(commit_if.span()));
+        let method = local_at("stored_result_of_commit_if", commit_if.span());
         quote!({
             use #rt::returns::{ZklockReplays as _, ZklockStoresErrors as _, #warning};
             (&&&#rt::Returns::<#output>(#rt::core::marker::PhantomData)).#method()
@@ -178,6 +180,20 @@ impl Expansion<'_> {
         (quote!(let #spec = const { &#value };), quote!(#spec))
     }
 
+    /// Generates the lock's value of the runtime's `Kind` enum.
+    pub(super) fn kind(&self) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        match &plan.kind {
+            None if plan.fair => quote!(#rt::Kind::Fair),
+            None => quote!(#rt::Kind::Unfair),
+            Some(Kind::Read) => quote!(#rt::Kind::Read),
+            Some(Kind::Write) => quote!(#rt::Kind::Write),
+            Some(Kind::Permits(permits)) => quote!(#rt::Kind::Permit(#permits)),
+            Some(Kind::Ttl(millis)) => quote!(#rt::Kind::Ttl(#millis)),
+            Some(Kind::TtlExpression(ttl)) => quote!(#rt::Kind::ttl(#ttl)),
+        }
+    }
+
     /// Generates the two statements of `at_least`. The first evaluates the period before the lock is
     /// requested, and the second starts the period once the lock is granted.
     pub(super) fn at_least(&self) -> Option<(TokenStream, TokenStream)> {
@@ -208,7 +224,7 @@ impl Expansion<'_> {
         match limit {
             Limit::Expression(limit) => {
                 let convert = respan(&quote!(#rt::limit), limit.span());
-                quote_spanned!(limit.span()=> #convert(#limit))
+                quote_spanned!(for_errors(limit.span())=> #convert(#limit))
             }
             Limit::Default => quote!(#rt::Limit::Default),
             Limit::None => quote!(#rt::Limit::None),
@@ -257,7 +273,7 @@ fn template(path: &Path) -> Option<String> {
 fn values<'a>(parts: impl IntoIterator<Item = &'a Part>, span: Span) -> TokenStream {
     let values = parts.into_iter().filter_map(|part| match part {
         Part::Text(_) => None,
-        Part::Value { value, .. } => Some(quote_spanned!(span=> &#value)),
+        Part::Value { value, .. } => Some(quote_spanned!(for_errors(span)=> &#value)),
     });
     quote!(&[#(#values),*])
 }

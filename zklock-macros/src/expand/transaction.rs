@@ -4,11 +4,11 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote};
 use syn::{Expr, spanned::Spanned, token::Brace};
 
-use super::{Expansion, bind, local, respan};
-use crate::{
-    plan::{Source, Transaction},
-    until_commit::UntilCommit,
+use super::{
+    Expansion, bind,
+    spans::{local, local_at, respan},
 };
+use crate::plan::{Source, Transaction, UntilCommit};
 
 impl Expansion<'_> {
     /// Generates the code that begins the transaction, runs `body`, commits or rolls back, and
@@ -32,7 +32,7 @@ impl Expansion<'_> {
         // once.
         let commits = {
             let span = commit_if.as_ref().map_or_else(|| self.plan.shape.output().1, Spanned::span);
-            let out = Ident::new("out", Span::mixed_site().located_at(span));
+            let out = local_at("out", span);
             let commits =
                 commit_if.as_ref().map_or_else(|| quote!(#rt::Commits::commits), |path| quote!(#path));
             respan(&quote!(|#out| #commits(#out)), span)
@@ -120,12 +120,7 @@ impl Expansion<'_> {
 
     /// Generates the statement that evaluates the kind of the lock.
     pub(super) fn bind_kind(&self) -> TokenStream {
-        let (Self { plan, rt, .. }, kind) = (self, local("kind"));
-        let given_kind = match &plan.kind {
-            Some(kind) => kind.expand(rt),
-            None if plan.fair => quote!(#rt::Kind::Fair),
-            None => quote!(#rt::Kind::Unfair),
-        };
+        let (kind, given_kind) = (local("kind"), self.kind());
         quote!(let #kind = #given_kind;)
     }
 

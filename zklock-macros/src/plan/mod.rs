@@ -1,0 +1,142 @@
+//! The second step, which checks the options against each other and against the function.
+//!
+//! `conflicts` has the combinations of options that are refused. `path`, `once`, `transaction` and
+//! `until_commit` resolve their options to the function's parameters, and `template` does so for
+//! placeholders. `shape` and `boxed` find the body to lock, and `unmarked` diagnoses connections
+//! that lack `#[tx]`.
+
+pub(crate) mod boxed;
+mod conflicts;
+mod once;
+mod path;
+mod shape;
+pub(crate) mod template;
+mod transaction;
+pub(crate) mod unmarked;
+mod until_commit;
+
+use proc_macro2::Span;
+use syn::{Expr, ExprPath};
+
+pub(crate) use self::{
+    once::Once,
+    path::Path,
+    shape::Shape,
+    transaction::{Source, Transaction},
+    until_commit::{Given, Passing, UntilCommit},
+};
+use crate::{
+    errors::{Errors, Warning},
+    parse::{
+        args::Args,
+        blocking::Blocking,
+        function::Function,
+        injected::{Injected, Param},
+        kind::Kind,
+        values::Limit,
+    },
+};
+
+/// The validated input of the code generator. Only errors that need type information remain, and
+/// the compiler reports those.
+pub(crate) struct Plan<'a> {
+    pub(crate) krate: Option<syn::Path>,
+    pub(crate) path: Path,
+    pub(crate) fair: bool,
+    /// The lock kind, or `None` for a mutex.
+    pub(crate) kind: Option<Kind>,
+    pub(crate) timeout: Limit,
+    pub(crate) wait: Limit,
+    pub(crate) at_least: Option<Limit>,
+    pub(crate) blocking: Option<Blocking>,
+    pub(crate) locks: Option<Expr>,
+    pub(crate) on_error: Option<ExprPath>,
+    pub(crate) guard: Option<&'a Param>,
+    pub(crate) transaction: Option<Transaction<'a>>,
+    pub(crate) retry: Option<Retry>,
+    pub(crate) until_commit: Option<UntilCommit>,
+    pub(crate) once: Option<Once>,
+    pub(crate) shape: Shape,
+    pub(crate) warnings: Vec<Warning>,
+}
+
+pub(crate) struct Retry {
+    /// The number of attempts that may follow the first one.
+    pub(crate) limit: Expr,
+    /// The value of `retry_if`.
+    pub(crate) predicate: Option<ExprPath>,
+}
+
+impl<'a> Plan<'a> {
+    /// Builds the plan, or adds every problem to `errors` and returns `None`.
+    pub(crate) fn new(
+        mut args: Args,
+        function: &Function,
+        injected: &'a Injected,
+        errors: &mut Errors,
+    ) -> Option<Self> {
+        if !conflicts::blocking(&args, errors) {
+            return None;
+        }
+        if args.path.is_none() && !args.path_seen {
+            errors.on(
+                Span::call_site(),
+                "the `path` option is missing; name the path to lock, as in `#[zk_lock(path = \
+                 \"/orders/{id}\")]`",
+            );
+        }
+        let sig = &function.sig;
+        let mut path = args.path.take().map(|path| Path::new(path, None, sig, injected, errors));
+        conflicts::at_least(&args, errors);
+        let until_commit = match &args.until_commit {
+            Some(option) if conflicts::until_commit(&args, errors) => until_commit::plan(option, sig, errors),
+            _ => None,
+        };
+        conflicts::once(&args, errors);
+        let template = path.as_ref().and_then(Path::without_values);
+        let once = once::plan(&args.once, template, sig, injected, errors);
+        conflicts::kind(&args, errors);
+        let shape = shape::plan(function, args.blocking, args.on_error.is_some(), errors);
+        let transaction = transaction::plan(args.transactional.as_ref(), injected, sig, errors);
+        let joins = transaction.as_ref().is_some_and(|transaction| transaction.source.joins());
+        let has_commit_if = transaction.as_ref().is_some_and(|transaction| transaction.commit_if.is_some());
+        conflicts::early_release(&args, joins, errors);
+        conflicts::retry(&args, joins, has_commit_if, errors);
+
+        let mut warnings = Vec::new();
+        if let Some(path) = &mut path {
+            path.take_warnings(&mut warnings);
+        }
+        let is_joined = |name: &str| {
+            transaction.as_ref().is_some_and(|transaction| transaction.source.joins_parameter(name))
+        };
+        // The bare `until_commit` does not protect a transaction that the application began.
+        if matches!(until_commit, None | Some(UntilCommit::Enclosing)) {
+            match args.blocking {
+                Some(_) => warnings.extend(unmarked::blocking::warnings(sig)),
+                None => warnings.extend(unmarked::warnings(sig, is_joined)),
+            }
+        }
+        let predicate = args.retry.predicate.map(|(_, path)| path);
+        let plan = Self {
+            krate: args.krate,
+            path: path?,
+            fair: args.fair.unwrap_or(true),
+            kind: args.kind.map(|option| option.kind),
+            timeout: args.timeout,
+            wait: args.wait,
+            at_least: args.at_least.map(|(_, period)| period),
+            blocking: args.blocking,
+            locks: args.locks,
+            on_error: args.on_error,
+            guard: injected.guard.as_ref(),
+            transaction,
+            retry: args.retry.limit.map(|limit| Retry { limit, predicate }),
+            until_commit,
+            once,
+            shape: shape?,
+            warnings,
+        };
+        errors.is_empty().then_some(plan)
+    }
+}
