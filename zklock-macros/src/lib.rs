@@ -17,6 +17,8 @@ mod golden;
 mod manual;
 mod parse;
 mod plan;
+#[cfg(test)]
+mod rustdoc;
 mod syntax;
 
 use proc_macro2::TokenStream;
@@ -27,50 +29,8 @@ use crate::{
     plan::{Plan, unmarked},
 };
 
-/// Runs an async function under a distributed lock and, optionally, in a database transaction.
-///
-/// ```
-/// use zklock::{Error, Locks, zk_lock};
-///
-/// #[zk_lock(path = "/reports/{day}", timeout = "30s", wait = "2s")]
-/// async fn build_report(day: u32) -> Result<u32, Error> {
-///     // For each `day`, only one call at a time runs this body.
-///     Ok(day)
-/// }
-///
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Error> {
-/// // A service connects to a shared store instead, so that all its instances share the locks.
-/// Locks::memory().install();
-/// assert_eq!(build_report(365).await?, 365);
-/// # Ok(()) }
-/// ```
-///
-/// Each call goes through these steps, always in this order:
-///
-/// 1. It acquires the lock. If the lock is not granted, the body does not run.
-/// 2. It begins the transaction, if the function is `transactional`.
-/// 3. It runs the body.
-/// 4. It commits if the body returned `Ok`, and rolls back otherwise.
-/// 5. It releases the lock and returns the body's result.
-///
-/// The transaction is also rolled back, and the lock released, if the body panics or the caller
-/// drops the future.
-///
-/// | Argument | Purpose |
-/// |---|---|
-/// | `path` | Names the lock. It is the only required argument. |
-/// | `wait`, `timeout` | Limit the wait for the lock, and the time for which it is held. |
-/// | `at_least` | Keeps the lock taken for a minimum time, even after the function has returned. |
-/// | `transactional` | Runs the body in a transaction, which the `#[tx]` parameter receives. |
-/// | `retry`, `retry_if` | Repeat a `transactional` call after a conflict, if that is safe. |
-/// | `once`, `same`, `keep`, `name` | Commit the body at most once per idempotency key. |
-/// | `blocking` | Locks a plain `fn`. zklock cannot stop its thread, so it needs an explicit `timeout`. |
-/// | `read`, `write`, `permits`, `fair`, `ttl` | Select the kind of lock. |
-/// | `locks`, `on_error`, `crate` | Select the `Locks`, convert errors, and name the zklock crate. |
-///
-/// **[The reference of the attribute](../zklock/manual/reference/attribute/index.html)** describes
-/// each argument. It is `docs/reference/attribute.md` in the `zklock` crate.
+// The following text is copied from docs/reference/attribute.md. Edit that page, and then run
+// `UPDATE_GOLDEN=1 cargo test -p zklock-macros --lib`.
 #[proc_macro_attribute]
 pub fn zk_lock(args: proc_macro::TokenStream, item: proc_macro::TokenStream) -> proc_macro::TokenStream {
     expand(args.into(), item.into()).into()

@@ -20,8 +20,13 @@ pub(crate) fn page(input: TokenStream) -> syn::Result<TokenStream> {
 }
 
 /// Points links to other pages at their modules. rustdoc cannot show any other file, so a link to
-/// one becomes text that names the file. Code blocks stay as they are.
+/// one becomes text that names the file.
 fn rewrite_links(page: &str, text: &str) -> String {
+    map_links(text, |label, target| rewrite_link(page, label, target))
+}
+
+/// Replaces each link outside of code blocks with the result of `replace(label, target)`.
+pub(crate) fn map_links(text: &str, replace: impl Fn(&str, &str) -> String) -> String {
     let mut output = String::new();
     for (index, mut rest) in text.split_inclusive("```").enumerate() {
         while index % 2 == 0
@@ -29,7 +34,7 @@ fn rewrite_links(page: &str, text: &str) -> String {
             && let Some((before, label)) = before.rsplit_once('[')
             && let Some((target, after)) = link.split_once(')')
         {
-            output.extend([before, &rewrite_link(page, label, target)]);
+            output.extend([before, &replace(label, target)]);
             rest = after;
         }
         output.push_str(rest);
