@@ -24,7 +24,9 @@ use sqlx::Transaction;
 
 use self::{
     joined::Joined,
+    once::Claim,
     own::{commit, rollback, transaction::OwnTransaction},
+    pool::state::PoolStates,
 };
 pub(crate) use crate::boxed::BoxFuture;
 use crate::{
@@ -59,7 +61,7 @@ pub(crate) use self::{
         sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     },
     once::{
-        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, digest, digest_of_option, error_text,
+        NOTHING, NotStorable, Record, State, UNFINISHED, digest, digest_of_option, error_text,
         finished_record, finished_record_beside, json_if_equal, keep, replay, serialize, stored_error,
     },
     own::{
@@ -70,7 +72,7 @@ pub(crate) use self::{
     },
     pool::{
         databases::Databases,
-        state::{PoolStates, pool_id},
+        state::pool_id,
         test_transaction::{OuterConnection, WeakTestTransaction},
     },
     stale_reads::Detector,

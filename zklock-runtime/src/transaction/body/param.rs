@@ -6,10 +6,12 @@ use sqlx::Transaction;
 use sqlx_core::transaction::TransactionManager;
 
 use crate::{
+    boxed::BoxFuture,
     error::{Cause, Error},
     hold::Hold,
     transaction::{
-        BoxFuture, Database, Tx,
+        Tx,
+        driver::Database,
         joined::conflict,
         limits,
         own::{

@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use sqlx::{Pool, Transaction};
 
-use crate::{
-    error::Error,
-    transaction::{BoxFuture, driver::Database},
-};
+use crate::{boxed::BoxFuture, error::Error, transaction::driver::Database};
 
 /// The source of a call's connection: a pool, or an open transaction to join.
 ///

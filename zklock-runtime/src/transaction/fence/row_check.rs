@@ -9,14 +9,15 @@ use uuid::Uuid;
 
 use super::Row;
 use crate::{
+    boxed::BoxFuture,
     hold::Hold,
     transaction::{
-        BoxFuture, Database, PoolStates,
+        driver::Database,
         pool::{
             self,
             run_to_completion::RunToCompletion,
             second_connection::{self, IfPoolIsFull},
-            state::PoolState,
+            state::{PoolState, PoolStates},
         },
     },
 };

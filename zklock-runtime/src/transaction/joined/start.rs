@@ -14,7 +14,9 @@ use crate::{
     error::{Cause, Error},
     hold::Hold,
     transaction::{
-        Database, Once, OuterConnection, PoolStates, Running, TxSpec, failed,
+        TxSpec,
+        driver::Database,
+        failed,
         fence::{
             Row,
             list::SHORT_LIST,
@@ -22,10 +24,12 @@ use crate::{
             row_wait::{Creation, RowWait, TimeLeft},
         },
         limits,
-        own::rollback,
+        once::Once,
+        own::{abort::Running, rollback},
         pool::{
-            state::PoolState,
+            state::{PoolState, PoolStates},
             tables::{Names, Needs},
+            test_transaction::OuterConnection,
         },
     },
 };

@@ -11,9 +11,9 @@ use super::Joined;
 use crate::{
     error::Error,
     transaction::{
-        Running,
         driver::Database,
         fence::Row,
+        own::abort::Running,
         stale_reads::{SnapshotTime, Visibility},
     },
 };

@@ -18,11 +18,12 @@ use crate::{
     background::clock::Tick,
     boxed::boxed,
     transaction::{
-        OuterOwner, PoolStates, connection_id,
+        connection_id,
         driver::Database,
-        joined::conflict::keep_failing,
+        joined::{OuterOwner, conflict::keep_failing},
         pool::{
             second_connection::{self, IfPoolIsFull},
+            state::PoolStates,
             tables::{Needs, ONCE_TABLE},
         },
     },
@@ -95,7 +96,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     // PostgreSQL reads in the transaction itself, which has the right database, schema and role.
     #[cfg(feature = "postgres")]
     if let Some(connection) = (connection as &mut dyn std::any::Any).downcast_mut::<sqlx::PgConnection>() {
-        use crate::transaction::until_commit::once::{look_up, reads_latest_data};
+        use crate::transaction::dialect::postgres::until_commit::once::{look_up, reads_latest_data};
         // A first read would fix the snapshot before the caller holds any lock.
         if !is_ours && !has_snapshot && !reads_latest_data(connection).await {
             return None;

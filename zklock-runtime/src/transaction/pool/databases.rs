@@ -9,11 +9,14 @@ use std::{
 use sqlx::Pool;
 use tokio::sync::Semaphore;
 
-use super::caveats::Caveats;
-use crate::{
-    store::Store,
-    transaction::{Database, PoolStates, WeakTestTransaction, pool_id},
+use super::{
+    caveats::Caveats,
+    state::{PoolStates, pool_id},
+    test_transaction::WeakTestTransaction,
 };
+#[cfg(feature = "postgres")]
+use crate::transaction::dialect::postgres::until_commit::Context;
+use crate::{store::Store, transaction::driver::Database};
 
 /// The database state of a `Locks`: the installed pools, which `transactional` uses by default, any
 /// test transactions, and what it has learned about all pools.
@@ -35,7 +38,7 @@ pub(crate) struct Databases {
     pub(crate) background: Option<tokio::runtime::Handle>,
     caveats: Arc<Caveats>,
     #[cfg(feature = "postgres")]
-    until_commit: Arc<crate::transaction::until_commit::Context>,
+    until_commit: Arc<Context>,
 }
 
 impl Default for Databases {
@@ -126,16 +129,11 @@ impl Databases {
     /// Records the identity of this process and the URL of its lock store, for `until_commit`.
     #[cfg(feature = "postgres")]
     pub(crate) fn set_process(&mut self, identity: &str, url: &str) {
-        self.until_commit = Arc::new(crate::transaction::until_commit::Context::new(
-            identity,
-            url,
-            self.pool().as_ref(),
-            self.caveats.clone(),
-        ));
+        self.until_commit = Arc::new(Context::new(identity, url, self.pool().as_ref(), self.caveats.clone()));
     }
 
     #[cfg(feature = "postgres")]
-    pub(crate) fn until_commit(&self) -> &crate::transaction::until_commit::Context {
+    pub(crate) fn until_commit(&self) -> &Context {
         &self.until_commit
     }
 

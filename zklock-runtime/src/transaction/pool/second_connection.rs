@@ -13,9 +13,9 @@ use sqlx::{
 use tokio::sync::Semaphore;
 
 use crate::{
-    boxed::{boxed, outlined},
+    boxed::{BoxFuture, boxed, outlined},
     sync::Mutex,
-    transaction::{BoxFuture, driver::Driver, pool},
+    transaction::{driver::Driver, pool},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);

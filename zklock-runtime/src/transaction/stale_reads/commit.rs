@@ -14,7 +14,7 @@ use crate::{
     error::Error,
     hold::{Certainty, Hold},
     observe::log,
-    transaction::{Database, Tx},
+    transaction::{Tx, driver::Database},
 };
 
 impl<DB: Database> Detector<'_, DB> {

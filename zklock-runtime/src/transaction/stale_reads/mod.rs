@@ -50,7 +50,9 @@ pub(super) use self::{
     state::InnerLocks,
     verdict::stale_read_error,
 };
-use super::{Database, JoinStart, PoolStates, Running, failed, limits};
+use super::{
+    driver::Database, failed, joined::JoinStart, limits, own::abort::Running, pool::state::PoolStates,
+};
 use crate::{boxed::outlined, error::Error, hold::Hold, store::Store};
 
 /// Compares the snapshot of the transaction `outer` with the locks of inner calls.

@@ -11,10 +11,11 @@ use crate::{
     hold::Hold,
     observe::log,
     transaction::{
-        Database, JoinStart, OuterConnection, OuterOwner, TxSpec,
+        TxSpec,
+        driver::Database,
         fence::{Row, list::ROWS_PER_MESSAGE, row_wait::BRIEF_WAIT},
-        joined::create_ahead,
-        pool::state::PoolState,
+        joined::{JoinStart, OuterOwner, create_ahead},
+        pool::{state::PoolState, test_transaction::OuterConnection},
     },
 };
 

@@ -7,7 +7,7 @@ use crate::{
     boxed::boxed,
     error::Error,
     hold::{Certainty, Hold},
-    transaction::{Database, Inner, Tx, joined::conflict, limits, own::commit::not_committed},
+    transaction::{Inner, Tx, driver::Database, joined::conflict, limits, own::commit::not_committed},
 };
 
 impl<DB: Database> Tx<'_, DB> {

@@ -16,7 +16,8 @@ use super::{
 use crate::{
     error::{Error, LostReason},
     transaction::{
-        Origin, Tx,
+        Tx,
+        body::source::Origin,
         own::rollback::{TIMEOUT, TIMEOUT_AFTER_CANCEL},
     },
 };

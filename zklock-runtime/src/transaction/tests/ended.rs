@@ -12,7 +12,7 @@ use super::{
 use crate::{
     error::{Error, LostReason},
     hold::Hold,
-    transaction::{Isolation, TxParam, TxSpec},
+    transaction::{Isolation, TxSpec, body::param::TxParam},
 };
 
 on_each_database!(
@@ -469,7 +469,7 @@ fn begin_reports_a_missing_runtime() {
     let lab = runtime.block_on(Lab::<sqlx::Sqlite>::new());
     let (hold, _) = lab.hold("/a");
     let begin = crate::transaction::Tx::begin(
-        crate::transaction::Origin::Pool(lab.pool.clone()),
+        crate::transaction::body::source::Origin::Pool(lab.pool.clone()),
         &hold,
         FENCED,
         &lab.background,

@@ -11,7 +11,10 @@ use crate::{
     error::Error,
     hold::{Hold, Lease},
     token::Ensemble,
-    transaction::{Isolation, TxSpec, adopt, clean_up},
+    transaction::{
+        Isolation, TxSpec,
+        fence::{adopt, clean_up},
+    },
 };
 
 on_each_database!(
@@ -233,7 +236,7 @@ async fn a_clean_up_leaves_rows_that_are_in_use<DB: TestDatabase>() {
 
 async fn a_missing_fence_table_is_reported_if_migration_is_off<DB: TestDatabase>() {
     let mut lab = Lab::<DB>::new().await;
-    lab.states = crate::transaction::PoolStates::new(false);
+    lab.states = crate::transaction::pool::state::PoolStates::new(false);
     let (hold, mut released) = lab.hold("/a");
     let error = lab.begin(&hold).await.unwrap_err();
     assert!(matches!(error, Error::Config { .. }) && !error.is_retryable(), "{error}");

@@ -12,7 +12,10 @@ use super::{
 use crate::{
     error::Error,
     hold::Hold,
-    transaction::{Origin, Tx, TxParam},
+    transaction::{
+        Tx,
+        body::{param::TxParam, source::Origin},
+    },
 };
 
 on_each_database!(

@@ -25,7 +25,12 @@ use crate::{
     path::LockPath,
     token::{Ensemble, FencingToken},
     transaction::{
-        Begin, Connected, Origin, OuterConnection, OuterOwner, PoolStates, Tx, TxSpec, driver::Options,
+        Tx, TxSpec,
+        body::source::Origin,
+        driver::Options,
+        joined::OuterOwner,
+        own::begin::{Begin, Connected},
+        pool::{state::PoolStates, test_transaction::OuterConnection},
     },
 };
 
@@ -229,7 +234,7 @@ pub(super) async fn dropped_after<F: Future>(steps: usize, future: F) -> bool {
     false
 }
 
-impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
+impl<'a, DB: crate::transaction::driver::Database> Tx<'a, DB> {
     /// Begins or joins a transaction without an idempotency key, and without a limit at its fence rows.
     pub(crate) fn begin<'f>(
         origin: Origin<'a, DB>,
@@ -238,7 +243,7 @@ impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
         background: &'f Arc<Background>,
         states: &'f PoolStates,
         grace: Duration,
-    ) -> crate::transaction::BoxFuture<'f, Result<Self, Error>>
+    ) -> crate::boxed::BoxFuture<'f, Result<Self, Error>>
     where
         'a: 'f,
     {

@@ -14,7 +14,8 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        Inner, Origin, Tx, TxParam,
+        Inner, Tx,
+        body::{param::TxParam, source::Origin},
         driver::{Abort, Driver, Options},
     },
 };
@@ -548,7 +549,7 @@ async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
 async fn g12_sqlite_distinguishes_a_rollback_from_a_swept_commit() {
     use crate::{
         token::Ensemble,
-        transaction::{clean_up, driver::CommitOutcome},
+        transaction::{driver::CommitOutcome, fence::clean_up},
     };
 
     let lab = Lab::<sqlx::Sqlite>::new().await;

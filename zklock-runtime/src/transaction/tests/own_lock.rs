@@ -15,10 +15,17 @@ use super::{
 };
 use crate::{
     LockDatabase, Locks,
+    boxed::BoxFuture,
     call::transactional,
     path::LockPath,
     private::{self, Call, Kind, Limit, Spec, Via},
-    transaction::{AfterConflict, BoxFuture, Once, Origin, State, Tx, pool::tables::TABLE},
+    transaction::{
+        Tx,
+        body::source::Origin,
+        joined::conflict::AfterConflict,
+        once::{Once, State},
+        pool::tables::TABLE,
+    },
 };
 
 on_each_server!(

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     error::{Error, LostReason},
     hold::Hold,
-    transaction::{Isolation, Origin, Tx, TxSpec},
+    transaction::{Isolation, Tx, TxSpec, body::source::Origin},
 };
 
 on_each_database!(

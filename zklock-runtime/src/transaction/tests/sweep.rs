@@ -22,7 +22,7 @@ use crate::{
     kind::Kind,
     options::LockOptions,
     path::LockPath,
-    transaction::{AfterConflict, Origin, fence::BATCH, pool::tables::TABLE},
+    transaction::{body::source::Origin, fence::BATCH, joined::conflict::AfterConflict, pool::tables::TABLE},
 };
 
 on_each_database!(

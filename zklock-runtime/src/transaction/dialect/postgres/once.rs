@@ -14,10 +14,10 @@ use super::{
 use crate::{
     error::code::pg,
     transaction::{
-        DynTransaction, SqlError, UNFINISHED,
         driver::{Driver, GUARD},
         fence::Row,
-        once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
+        joined::sql_transaction::{DynTransaction, SqlError},
+        once::{BATCH, Claimed, Once, PendingResult, Record, Records, UNFINISHED, not_written},
     },
 };
 

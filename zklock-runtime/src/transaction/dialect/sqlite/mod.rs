@@ -364,8 +364,8 @@ mod tests {
             .unwrap();
         create_table::<Sqlite>(&mut pool.acquire().await.unwrap(), Table::Fence, TABLE).await.unwrap();
         let ensemble = crate::token::Ensemble::MEMORY;
-        crate::transaction::clean_up(&pool, ensemble, Duration::ZERO).await.unwrap();
-        crate::transaction::adopt(&pool, ensemble, None).await.unwrap();
+        crate::transaction::fence::clean_up(&pool, ensemble, Duration::ZERO).await.unwrap();
+        crate::transaction::fence::adopt(&pool, ensemble, None).await.unwrap();
         assert!(Sqlite::read_row(&mut pool.acquire().await.unwrap(), TABLE, "/a").await.unwrap().is_none());
     }
 }

@@ -16,9 +16,9 @@ mod with_tokio_postgres;
 use std::{error::Error as StdError, fmt};
 
 use crate::{
+    boxed::BoxFuture,
     error::{Cause, Error, code::pg},
     path::LockPath,
-    transaction::BoxFuture,
 };
 
 /// An open transaction that can own a lock. See [`Lock::until_commit`](crate::Lock::until_commit).

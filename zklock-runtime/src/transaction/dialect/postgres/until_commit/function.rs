@@ -19,7 +19,10 @@ use crate::{
         postgres::{Keys, label},
     },
     token::{Ensemble, FencingToken},
-    transaction::{DynTransaction, SqlError, fence},
+    transaction::{
+        fence,
+        joined::sql_transaction::{DynTransaction, SqlError},
+    },
 };
 
 /// The SQL that creates the function. Processes of different releases share the function, so a

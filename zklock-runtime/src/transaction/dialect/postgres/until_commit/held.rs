@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::{
     path::LockPath,
     token::{Ensemble, FencingToken},
-    transaction::{DynTransaction, SqlError},
+    transaction::joined::sql_transaction::{DynTransaction, SqlError},
 };
 
 /// The number of paths per transaction that are listed and get advisory locks. Each takes up to three

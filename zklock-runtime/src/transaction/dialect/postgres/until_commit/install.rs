@@ -11,9 +11,12 @@ use crate::{
     store::postgres::companions,
     token::Ensemble,
     transaction::{
-        Databases, DynTransaction, SqlError,
         dialect::postgres::schemas::find_tables_sql,
-        pool::tables::{ONCE_TABLE, TABLE},
+        joined::sql_transaction::{DynTransaction, SqlError},
+        pool::{
+            databases::Databases,
+            tables::{ONCE_TABLE, TABLE},
+        },
     },
 };
 

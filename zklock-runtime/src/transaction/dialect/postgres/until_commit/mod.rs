@@ -28,7 +28,7 @@ use crate::{
     path::LockPath,
     store::sql::tls::lacks_tls,
     transaction::{
-        DynTransaction, SqlError,
+        joined::sql_transaction::{DynTransaction, SqlError, no_transaction, unsupported_database},
         pool::caveats::{Caveat, Caveats},
     },
 };
@@ -146,9 +146,9 @@ pub(crate) async fn check_transaction(tx: &mut dyn DynTransaction, path: &LockPa
         return Ok(());
     };
     Err(match error.sqlstate() {
-        Some(pg::NO_ACTIVE_TRANSACTION) => crate::transaction::no_transaction(path),
+        Some(pg::NO_ACTIVE_TRANSACTION) => no_transaction(path),
         // These are the codes for a syntax error on MySQL and on SQLite.
-        Some("42000" | "1") => crate::transaction::unsupported_database(path, "another database"),
+        Some("42000" | "1") => unsupported_database(path, "another database"),
         _ => error.before_the_body(path),
     })
 }

@@ -12,8 +12,9 @@ use super::{super::plans::FRESH_PLAN, from_json, outside, unexpected_reply};
 use crate::{
     error::code::pg,
     transaction::{
-        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, once::CLAIM_TRIES,
-        pool::tables::ONCE_TABLE,
+        joined::sql_transaction::{DynTransaction, SqlError},
+        once::{CLAIM_TRIES, Once, Record, UNFINISHED},
+        pool::{databases::Databases, tables::ONCE_TABLE},
     },
 };
 

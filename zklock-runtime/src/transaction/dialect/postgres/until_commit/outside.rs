@@ -10,7 +10,7 @@ use sqlx::{PgPool, Postgres, Transaction, postgres::PgPoolOptions};
 use super::Survey;
 use crate::{
     token::Ensemble,
-    transaction::{Databases, DynTransaction as _, fence},
+    transaction::{fence, joined::sql_transaction::DynTransaction as _, pool::databases::Databases},
 };
 
 const TIME_LIMIT: Duration = Duration::from_secs(2);

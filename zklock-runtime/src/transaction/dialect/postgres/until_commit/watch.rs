@@ -9,7 +9,10 @@ use super::{
     super::{plans::FRESH_PLAN, row_wait::millis},
     function::array,
 };
-use crate::transaction::{DynTransaction, SqlError, fence};
+use crate::transaction::{
+    fence,
+    joined::sql_transaction::{DynTransaction, SqlError},
+};
 
 /// Passes the arguments of `watch.sql` as settings, because a DO block has no parameters. The statement
 /// yields no row if the role may not run such a block.
