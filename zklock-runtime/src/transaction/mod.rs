@@ -25,7 +25,7 @@ use sqlx::Transaction;
 use self::{
     joined::Joined,
     once::Claim,
-    own::{commit, rollback, transaction::OwnTransaction},
+    own::{commit, commit_work::TrackedWork, rollback, transaction::OwnTransaction},
     pool::state::PoolStates,
 };
 pub(crate) use crate::boxed::BoxFuture;
@@ -205,6 +205,24 @@ impl<'a, DB: Database> Tx<'a, DB> {
         })
     }
 
+    /// Commits the call's own transaction, and spawns `work` if the commit is known to have succeeded.
+    /// Dropping the future cancels neither, except in a `TestTransaction`, where the release of a savepoint
+    /// stands in for the commit.
+    pub(crate) async fn commit_and_spawn(
+        mut self,
+        tracked: TrackedWork,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), Error> {
+        let tracked = Arc::new(tracked);
+        let Inner::Own(session) = &mut *self.inner else {
+            self.commit().await?;
+            commit::spawn_work(tracked, work);
+            return Ok(());
+        };
+        let session = session.take().ok_or(Error::Closed)?;
+        commit::commit_and_spawn(session, tracked, work).await
+    }
+
     /// Rolls back, and returns whether all of the transaction's writes are known to be undone.
     /// Dropping the future does not cancel the rollback.
     pub(crate) fn rollback(mut self) -> BoxFuture<'a, bool> {
@@ -294,7 +312,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         Self::new(Inner::Joined(Box::new(joined)))
     }
 
-    fn own(session: Box<OwnTransaction<DB>>) -> Self {
+    pub(crate) fn own(session: Box<OwnTransaction<DB>>) -> Self {
         Self::new(Inner::Own(Some(session)))
     }
 

@@ -119,7 +119,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                 once: self.once.cloned(),
                 row_wait: wait.filter(|_| self.waits_for_rows() || self.once.is_some()),
             };
-            match boxed(begin.on(connected)).await {
+            match boxed(begin.on(connected, Tx::own)).await {
                 Err(Error::Busy { holder: None, .. }) => return Ok(Attempted::Blocked),
                 Err(Error::Busy { .. }) => return Ok(Attempted::KeyInUse),
                 result => self.tx = Some(result.map_err(before_the_body)?),

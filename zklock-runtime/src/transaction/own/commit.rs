@@ -31,7 +31,6 @@ use crate::{
     },
     hold::Hold,
     transaction::{
-        Inner, Tx,
         driver::{CommitOutcome, Database, GUARD},
         once::{Claim, PendingResult},
         pool::run_to_completion::RunToCompletion,
@@ -83,39 +82,28 @@ pub(crate) async fn commit<DB: Database>(session: Box<OwnTransaction<DB>>) -> Re
     response.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
 }
 
-impl<DB: Database> Tx<'_, DB> {
-    /// Commits the call's own transaction, and spawns `work` if the commit is known to have succeeded.
-    /// Dropping the future cancels neither, except in a `TestTransaction`, where the release of a savepoint
-    /// stands in for the commit.
-    pub(crate) async fn commit_and_spawn(
-        mut self,
-        tracked: TrackedWork,
-        work: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<(), Error> {
-        let tracked = Arc::new(tracked);
-        let Inner::Own(session) = &mut *self.inner else {
-            self.commit().await?;
-            spawn_work(tracked, work);
-            return Ok(());
-        };
-        let mut session = session.take().ok_or(Error::Closed)?;
-        session.work = Arc::downgrade(&tracked);
-        let (hold, runtime) = (session.hold().clone(), session.handle().clone());
-        let response = RunToCompletion::new(runtime, |reply| async move {
-            let committed = commit(session).await;
-            match &committed {
-                Ok(()) => spawn_work(tracked, work),
-                // If COMMIT was sent, this reports the work as lost.
-                Err(Error::CommitUnknown { .. }) => drop(tracked),
-                Err(_) => tracked.settle(),
-            }
-            let _ = reply.send(committed);
-        });
-        response.await.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
-    }
+/// Does the same as [`commit`], and spawns `work` if the commit is known to have succeeded.
+pub(crate) async fn commit_and_spawn<DB: Database>(
+    mut session: Box<OwnTransaction<DB>>,
+    tracked: Arc<TrackedWork>,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> Result<(), Error> {
+    session.work = Arc::downgrade(&tracked);
+    let (hold, runtime) = (session.hold().clone(), session.handle().clone());
+    let response = RunToCompletion::new(runtime, |reply| async move {
+        let committed = commit(session).await;
+        match &committed {
+            Ok(()) => spawn_work(tracked, work),
+            // If COMMIT was sent, this reports the work as lost.
+            Err(Error::CommitUnknown { .. }) => drop(tracked),
+            Err(_) => tracked.settle(),
+        }
+        let _ = reply.send(committed);
+    });
+    response.await.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
 }
 
-fn spawn_work(tracked: Arc<TrackedWork>, work: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn spawn_work(tracked: Arc<TrackedWork>, work: impl Future<Output = ()> + Send + 'static) {
     tracked.owe(Commit::Confirmed);
     tokio::spawn(boxed(async move {
         work.await;

@@ -256,7 +256,7 @@ impl<'a, DB: crate::transaction::driver::Database> Tx<'a, DB> {
                 let connected = Connected::to(&pool, hold, &state).await?;
                 let (hold, background) = (hold.clone(), background.clone());
                 Begin { pool, hold, spec, background, state, grace, once: None, row_wait: None }
-                    .on(connected)
+                    .on(connected, Tx::own)
                     .await
             }),
             Origin::Installed | Origin::Pending(_) => unreachable!("the tests name their connection"),

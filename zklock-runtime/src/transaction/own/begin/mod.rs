@@ -35,7 +35,7 @@ use crate::{
     error::{Error, code::is_outage},
     hold::Hold,
     transaction::{
-        Tx, TxSpec,
+        TxSpec,
         driver::Database,
         failed,
         fence::row_wait::RowWait,
@@ -64,9 +64,12 @@ pub(crate) struct Begin<DB: Database> {
     pub(crate) row_wait: Option<RowWait>,
 }
 
-/// The channel that carries the new transaction to the caller. If the caller is gone, the `Tx` is
+/// The channel that carries the new transaction to the caller. If the caller is gone, the `T` is
 /// dropped in the channel and rolls back.
-type Reply<DB> = Sender<Result<Tx<'static, DB>, Error>>;
+type Reply<T> = Sender<Result<T, Error>>;
+
+/// Gives the new transaction to an owner, which must roll it back when that owner is dropped.
+type Wrap<DB, T> = fn(Box<OwnTransaction<DB>>) -> T;
 
 impl<DB: Database> Begin<DB> {
     /// Begins the transaction, advances the fence rows and claims the `once` key.
@@ -75,16 +78,20 @@ impl<DB: Database> Begin<DB> {
     /// been rolled back. If BEGIN were cancelled halfway, the connection could return to the pool with
     /// an open transaction that nothing would end. Work that is unfinished 2 s after that drop is dropped
     /// too, and its connection is closed.
-    pub(crate) async fn on<'a>(self, connected: Connected<DB>) -> Result<Tx<'a, DB>, Error> {
+    pub(crate) async fn on<T: Send + 'static>(
+        self,
+        connected: Connected<DB>,
+        wrap: Wrap<DB, T>,
+    ) -> Result<T, Error> {
         let (hold, background) = (self.hold.clone(), self.background.handle().clone());
-        let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, reply));
+        let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, wrap, reply));
         // On MySQL, the reaper cannot abort the transaction until this work has read the id of the
         // connection. If the runtime stops polling before that, only dropping the work frees the fence rows.
         let begun = if DB::IN_PROCESS { work } else { work.watched_by(background) }.await;
         begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
     }
 
-    async fn run(self, connected: Connected<DB>, reply: Reply<DB>) {
+    async fn run<T>(self, connected: Connected<DB>, wrap: Wrap<DB, T>, reply: Reply<T>) {
         let mut connection = match connected {
             Connected::Idle(connection) => connection,
             Connected::Begun(begun) => {
@@ -93,7 +100,7 @@ impl<DB: Database> Begin<DB> {
                 // The attempt that acquired the lock has already looked up the names of zklock's tables.
                 let names = self.state.tables.names();
                 let session = self.session(connection, &names, Some((writer, identity)));
-                return self.start_and_reply(session, &names, Some(is_claimed), reply).await;
+                return self.start_and_reply(session, &names, Some(is_claimed), wrap, reply).await;
             }
         };
         let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
@@ -104,7 +111,7 @@ impl<DB: Database> Begin<DB> {
         };
         match names {
             Ok(names) => {
-                self.start_and_reply(self.session(connection, &names, None), &names, None, reply).await;
+                self.start_and_reply(self.session(connection, &names, None), &names, None, wrap, reply).await;
             }
             Err(error) => {
                 connection.close_on_drop();
@@ -126,12 +133,13 @@ impl<DB: Database> Begin<DB> {
 
     /// Sets up the transaction, and sends it or the error to the caller. `is_claimed` is `Some` if
     /// the lock was acquired inside this transaction.
-    async fn start_and_reply(
+    async fn start_and_reply<T>(
         &self,
         mut session: Box<OwnTransaction<DB>>,
         names: &Names,
         is_claimed: Option<bool>,
-        reply: Reply<DB>,
+        wrap: Wrap<DB, T>,
+        reply: Reply<T>,
     ) {
         let start = async {
             match is_claimed {
@@ -160,7 +168,7 @@ impl<DB: Database> Begin<DB> {
                 if let Some(claim) = session.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
                     self.state.sweep_once_records(&self.pool, &claim.table);
                 }
-                let _ = reply.send(Ok(Tx::own(session)));
+                let _ = reply.send(Ok(wrap(session)));
             }
             Err(error) => {
                 // After a failover, this connection may stay on a standby while new ones reach the primary.
