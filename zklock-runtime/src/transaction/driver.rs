@@ -7,7 +7,6 @@ use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
 use super::{
-    Isolation,
     fence::{
         FenceTable, Row,
         function::{Arguments, Called, Version},
@@ -15,6 +14,7 @@ use super::{
     },
     once::Records,
     pool::{state::PoolState, tables::Found},
+    spec::Isolation,
     stale_reads::{Snapshots, Visibility},
 };
 
@@ -447,18 +447,6 @@ pub enum CommitOutcome {
     Unknown,
 }
 
-impl Isolation {
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    pub(crate) fn sql(self) -> &'static str {
-        match self {
-            Self::ReadUncommitted => "READ UNCOMMITTED",
-            Self::ReadCommitted => "READ COMMITTED",
-            Self::RepeatableRead => "REPEATABLE READ",
-            Self::Serializable => "SERIALIZABLE",
-        }
-    }
-}
-
 /// Rolls back one nesting level at a time until no transaction is open.
 pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
     let depth = DB::TransactionManager::get_transaction_depth(connection);
@@ -500,4 +488,9 @@ pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize
 pub(crate) fn is_named(message: &str, savepoint: &str) -> bool {
     let goes_on = |rest: &str| rest.starts_with(|next: char| next.is_ascii_digit());
     message.match_indices(savepoint).any(|(at, name)| !goes_on(&message[at + name.len()..]))
+}
+
+/// Identifies a connection by its address, which is unique while the connection is in use.
+pub(crate) fn connection_id<DB: Database>(connection: &DB::Connection) -> usize {
+    std::ptr::from_ref(connection).addr()
 }

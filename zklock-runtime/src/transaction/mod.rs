@@ -14,38 +14,23 @@
 //! This module keeps G2 (no stale commit), G12 (honest outcome) and G14 (once), and the
 //! transaction's part of G5 (release), G6 (overrun) and G7 (loss).
 
-use std::{
-    borrow::Cow,
-    mem::{self, ManuallyDrop},
-    sync::Arc,
-};
-
-use sqlx::Transaction;
-
-use self::{
-    joined::Joined,
-    once::Claim,
-    own::{commit, commit_work::TrackedWork, rollback, transaction::OwnTransaction},
-    pool::state::PoolStates,
-};
 pub(crate) use crate::boxed::BoxFuture;
-use crate::{
-    error::{Cause, Error},
-    hold::Hold,
-};
 
 mod body;
 mod dialect;
 mod driver;
+mod errors;
 pub(crate) mod fence;
 pub(crate) mod joined;
 mod limits;
 mod once;
 pub(crate) mod own;
 pub(crate) mod pool;
+mod spec;
 mod stale_reads;
 #[cfg(test)]
 mod tests;
+mod tx;
 
 #[cfg(feature = "mysql")]
 pub(crate) use self::dialect::mysql::release_and_store;
@@ -53,7 +38,8 @@ pub(crate) use self::dialect::mysql::release_and_store;
 pub(crate) use self::own::own_lock::Wanted;
 pub(crate) use self::{
     body::source::Origin,
-    driver::Conflict,
+    driver::{Conflict, connection_id},
+    errors::failed,
     fence::{adopt, clean_up, row_wait::RowWait},
     joined::{
         JoinStart, OuterOwner,
@@ -86,6 +72,8 @@ pub use self::{
     joined::sql_transaction::{SqlError, SqlTransaction},
     once::{Once, OnceSpec, Replay},
     pool::test_transaction::TestTransaction,
+    spec::{Isolation, TxSpec},
+    tx::Tx,
 };
 #[cfg(feature = "postgres")]
 pub(crate) use self::{dialect::postgres::until_commit, fence::row_wait::TimeLeft, once::not_written};
@@ -120,249 +108,3 @@ pub const fn once_table_sql<DB: Database>() -> &'static str {
 pub const fn begin_function_sql() -> &'static str {
     dialect::BEGIN_FUNCTION
 }
-
-/// The options of `transactional(..)`, which the macro emits as a constant.
-#[derive(Clone, Copy, Debug)]
-pub struct TxSpec {
-    /// The `isolation` option. `None` uses the connection's default level.
-    pub isolation: Option<Isolation>,
-    /// Whether `unfenced` was given, which skips the fence row.
-    pub unfenced: bool,
-    /// Whether `requires_new` was given, which allows a separate transaction inside another one.
-    pub requires_new: bool,
-}
-
-/// A transaction isolation level. SQLite ignores it and is always serializable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
-    /// `READ UNCOMMITTED`
-    ReadUncommitted,
-    /// `READ COMMITTED`
-    ReadCommitted,
-    /// `REPEATABLE READ`
-    RepeatableRead,
-    /// `SERIALIZABLE`
-    Serializable,
-}
-
-/// An open transaction. Dropping it starts a rollback in the background.
-pub struct Tx<'a, DB: Database> {
-    inner: ManuallyDrop<Inner<'a, DB>>,
-    /// Drops `inner`. With a direct call, each crate that drops a `Tx` would compile the rollback again.
-    drop: fn(&mut Inner<'_, DB>),
-}
-
-enum Inner<'a, DB: Database> {
-    /// The call's own transaction, on a connection from a pool.
-    Own(Option<Box<OwnTransaction<DB>>>),
-    /// A savepoint in the caller's transaction. It is boxed so that it does not enlarge the futures
-    /// of calls that have their own transaction.
-    Joined(Box<Joined<'a, DB>>),
-}
-
-impl<'a, DB: Database> Tx<'a, DB> {
-    fn new(inner: Inner<'a, DB>) -> Self {
-        let drop = |inner: &mut Inner<'_, DB>| {
-            if let Inner::Own(Some(session)) = mem::replace(inner, Inner::Own(None)) {
-                rollback::roll_back_in_background(session);
-            }
-        };
-        Self { inner: ManuallyDrop::new(inner), drop }
-    }
-
-    /// Joins the caller's transaction by setting a savepoint in it.
-    pub(crate) fn join<'f>(
-        connection: OuterConnection<'a, DB>,
-        hold: &'f Arc<Hold>,
-        spec: TxSpec,
-        states: &'f PoolStates,
-        outer_owner: OuterOwner<DB>,
-        once: Option<Arc<Once>>,
-    ) -> BoxFuture<'f, Result<Self, Error>>
-    where
-        'a: 'f,
-    {
-        Box::pin(async move {
-            let joined = Joined::begin(connection, hold, spec, states, outer_owner, once).await;
-            joined.map(Self::joined)
-        })
-    }
-
-    /// Commits, and returns `Ok` only if the commit is known to have succeeded. Dropping the future
-    /// does not cancel the COMMIT.
-    pub(crate) fn commit(mut self) -> BoxFuture<'a, Result<(), Error>> {
-        if let Inner::Own(session) = &mut *self.inner
-            && let Some(session) = session.take()
-        {
-            return Box::pin(commit::commit(session));
-        }
-        Box::pin(async move {
-            match &mut *self.inner {
-                Inner::Joined(joined) => joined.commit().await,
-                // Only the methods that consume `self` take the session, so this cannot happen.
-                Inner::Own(_) => Err(Error::Closed),
-            }
-        })
-    }
-
-    /// Commits the call's own transaction, and spawns `work` if the commit is known to have succeeded.
-    /// Dropping the future cancels neither, except in a `TestTransaction`, where the release of a savepoint
-    /// stands in for the commit.
-    pub(crate) async fn commit_and_spawn(
-        mut self,
-        tracked: TrackedWork,
-        work: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<(), Error> {
-        let tracked = Arc::new(tracked);
-        let Inner::Own(session) = &mut *self.inner else {
-            self.commit().await?;
-            commit::spawn_work(tracked, work);
-            return Ok(());
-        };
-        let session = session.take().ok_or(Error::Closed)?;
-        commit::commit_and_spawn(session, tracked, work).await
-    }
-
-    /// Rolls back, and returns whether all of the transaction's writes are known to be undone.
-    /// Dropping the future does not cancel the rollback.
-    pub(crate) fn rollback(mut self) -> BoxFuture<'a, bool> {
-        match &mut *self.inner {
-            Inner::Own(session) => match session.take() {
-                Some(session) => Box::pin(rollback::roll_back(session)),
-                None => Box::pin(std::future::ready(false)),
-            },
-            Inner::Joined(_) => Box::pin(async move {
-                match &mut *self.inner {
-                    Inner::Joined(joined) => joined.undo().await,
-                    Inner::Own(_) => false,
-                }
-            }),
-        }
-    }
-
-    /// Does the same as [`rollback`](Self::rollback), and also returns the conflict for which the database had
-    /// already rolled back the whole transaction, if there was one.
-    pub(crate) async fn rollback_after_body(mut self) -> (bool, Option<Conflict>) {
-        if let Inner::Joined(joined) = &mut *self.inner {
-            return joined.undo_after_error().await;
-        }
-        let running = self.running().cloned();
-        (self.rollback().await, running.and_then(|running| running.conflict()))
-    }
-
-    /// Makes a rollback after a conflict certain, on which the option `retry` depends. The rollback gets the time
-    /// to confirm the conflict, and also covers the writes of a body that has ignored an earlier one.
-    ///
-    /// With `checks_tables`, this fails if an earlier attempt may have written to a non-transactional table.
-    pub(crate) async fn prepare_for_retry(&mut self, checks_tables: bool) -> Result<(), Error> {
-        let Inner::Own(Some(session)) = &mut *self.inner else { return Ok(()) };
-        session.has_retry = true;
-        let (running, hold) = (session.running().clone(), session.hold().clone());
-        let connection = session.connection()?;
-        let prepare = async {
-            let to_error = |error| failed(&hold, error);
-            if checks_tables && DB::has_nontransactional_tables(connection).await.map_err(to_error)? {
-                let reason =
-                    "an earlier attempt has an unknown outcome, and the server has non-transactional tables";
-                return Err(own::commit::interrupted(&hold, reason));
-            }
-            DB::suspend_autocommit(connection, &running.identity).await.map_err(to_error)
-        };
-        tokio::select! {
-            biased;
-            prepared = prepare => prepared,
-            reason = limits::over(&hold) => Err(hold.error(reason)),
-        }
-    }
-
-    fn has_retry(&self) -> bool {
-        matches!(&*self.inner, Inner::Own(Some(session)) if session.has_retry)
-    }
-
-    /// Returns the claim on the idempotency key, if the call has `once`.
-    pub(crate) fn claim(&mut self) -> Option<&mut Claim> {
-        match &mut *self.inner {
-            Inner::Own(session) => session.as_mut()?.claim.as_mut(),
-            Inner::Joined(joined) => joined.claim.as_mut(),
-        }
-    }
-
-    /// Returns `true` if the call runs in a savepoint of its caller's transaction, so that the
-    /// caller decides whether the work commits. Returns `false` inside a `TestTransaction`, where a
-    /// savepoint stands in for a real transaction.
-    pub(crate) fn is_joined(&self) -> bool {
-        matches!(&*self.inner, Inner::Joined(joined) if !joined.is_test_transaction())
-    }
-
-    /// Returns the transaction's shared state, or `None` if this is a savepoint in another
-    /// transaction.
-    pub(crate) fn running(&self) -> Option<&Arc<Running<DB>>> {
-        match &*self.inner {
-            Inner::Own(session) => session.as_ref().map(|session| session.running()),
-            Inner::Joined(_) => None,
-        }
-    }
-
-    /// Returns the [`connection_id`] of this transaction's connection.
-    pub(crate) fn connection_id(&mut self) -> Option<usize> {
-        self.connection().ok().map(|connection| connection_id::<DB>(connection))
-    }
-
-    pub(crate) fn joined(joined: Joined<'a, DB>) -> Self {
-        Self::new(Inner::Joined(Box::new(joined)))
-    }
-
-    pub(crate) fn own(session: Box<OwnTransaction<DB>>) -> Self {
-        Self::new(Inner::Own(Some(session)))
-    }
-
-    pub(crate) fn connection(&mut self) -> Result<&mut DB::Connection, Error> {
-        match &mut *self.inner {
-            Inner::Own(Some(session)) => session.connection(),
-            Inner::Own(None) => Err(Error::Closed),
-            Inner::Joined(joined) => Ok(joined.connection()),
-        }
-    }
-
-    /// Begins a `sqlx::Transaction` nested in this transaction.
-    async fn nested(&mut self) -> Result<sqlx::Result<Transaction<'_, DB>>, Error> {
-        Ok(match &mut *self.inner {
-            Inner::Own(Some(session)) => DB::nested(session.connection()?).await,
-            Inner::Own(None) => return Err(Error::Closed),
-            Inner::Joined(joined) => joined.nested().await,
-        })
-    }
-
-    /// Returns the name of the savepoint that was set before the body started.
-    fn savepoint(&self) -> Cow<'static, str> {
-        match &*self.inner {
-            Inner::Own(_) => Cow::Borrowed(driver::GUARD),
-            Inner::Joined(joined) => Cow::Owned(joined.savepoint()),
-        }
-    }
-
-    pub(crate) fn hold(&self) -> Option<&Arc<Hold>> {
-        match &*self.inner {
-            Inner::Own(session) => session.as_ref().map(|session| session.hold()),
-            Inner::Joined(joined) => Some(joined.hold()),
-        }
-    }
-}
-
-/// Returns the error for a statement that has failed before the body of the call under `hold`.
-pub(crate) fn failed(hold: &Hold, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-    Error::Database { path: hold.path().clone(), source: Cause::new(error) }
-}
-
-/// Identifies a connection by its address, which is unique while the connection is in use.
-pub(crate) fn connection_id<DB: Database>(connection: &DB::Connection) -> usize {
-    std::ptr::from_ref(connection).addr()
-}
-
-impl<DB: Database> Drop for Tx<'_, DB> {
-    fn drop(&mut self) {
-        (self.drop)(&mut self.inner);
-    }
-}
-
-impl_debug!([DB: Database] Tx<'_, DB>, |tx| hold: tx.hold());

@@ -10,7 +10,6 @@ use crate::{
     error::{Cause, Error},
     hold::Hold,
     transaction::{
-        Tx,
         driver::Database,
         joined::conflict,
         limits,
@@ -19,6 +18,7 @@ use crate::{
             rollback,
             savepoint::{SavepointState, probe_savepoint},
         },
+        tx::Tx,
     },
 };
 

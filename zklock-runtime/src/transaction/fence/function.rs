@@ -11,10 +11,10 @@ use crate::{
     background::clock::Tick,
     boxed::outlined,
     transaction::{
-        Isolation,
         driver::Database,
         once::{Claimed, Once},
         pool::{create_table::NotReady, state::PoolState, tables::Function},
+        spec::Isolation,
     },
 };
 

@@ -19,9 +19,8 @@ use uuid::Uuid;
 pub(crate) use self::start::JoinStart;
 pub(super) use self::start::create_ahead;
 use super::{
-    TxSpec,
     driver::{Conflict, Database, unwind},
-    failed,
+    errors::failed,
     fence::{self, CreateIn, Row},
     limits,
     once::{self, Claim, Once},
@@ -36,6 +35,7 @@ use super::{
         state::{PoolState, PoolStates},
         test_transaction::OuterConnection,
     },
+    spec::TxSpec,
     stale_reads::{ReadCounters, Visibility, stale_read_error},
 };
 use crate::{

@@ -14,9 +14,8 @@ use crate::{
     error::{Cause, Error},
     hold::Hold,
     transaction::{
-        TxSpec,
         driver::Database,
-        failed,
+        errors::failed,
         fence::{
             Row,
             list::SHORT_LIST,
@@ -31,6 +30,7 @@ use crate::{
             tables::{Names, Needs},
             test_transaction::OuterConnection,
         },
+        spec::TxSpec,
     },
 };
 

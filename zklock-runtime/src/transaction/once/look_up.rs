@@ -18,8 +18,7 @@ use crate::{
     background::clock::Tick,
     boxed::boxed,
     transaction::{
-        connection_id,
-        driver::Database,
+        driver::{Database, connection_id},
         joined::{OuterOwner, conflict::keep_failing},
         pool::{
             second_connection::{self, IfPoolIsFull},

@@ -6,8 +6,7 @@ use sqlx::{ColumnIndex, Decode, Type};
 
 use super::{CLAIM_TRIES, Once, in_flight::InFlight};
 use crate::transaction::{
-    connection_id,
-    driver::{Database, Driver, SqlFuture},
+    driver::{Database, Driver, SqlFuture, connection_id},
     fence::Row,
 };
 

@@ -17,7 +17,7 @@ use crate::{
     boxed::outlined,
     error::{Error, LostReason},
     hold::{Attached, Hold, Stop, Unstoppable},
-    transaction::{driver::Database, failed, limits},
+    transaction::{driver::Database, errors::failed, limits},
 };
 
 /// A transaction that a test shares with the transactional functions it calls. Dropping it rolls

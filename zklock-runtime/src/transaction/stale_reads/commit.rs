@@ -14,7 +14,7 @@ use crate::{
     error::Error,
     hold::{Certainty, Hold},
     observe::log,
-    transaction::{Tx, driver::Database},
+    transaction::{driver::Database, tx::Tx},
 };
 
 impl<DB: Database> Detector<'_, DB> {

@@ -51,7 +51,7 @@ pub(super) use self::{
     verdict::stale_read_error,
 };
 use super::{
-    driver::Database, failed, joined::JoinStart, limits, own::abort::Running, pool::state::PoolStates,
+    driver::Database, errors::failed, joined::JoinStart, limits, own::abort::Running, pool::state::PoolStates,
 };
 use crate::{boxed::outlined, error::Error, hold::Hold, store::Store};
 

@@ -11,11 +11,11 @@ use crate::{
     hold::Hold,
     observe::log,
     transaction::{
-        TxSpec,
         driver::Database,
         fence::{Row, list::ROWS_PER_MESSAGE, row_wait::BRIEF_WAIT},
         joined::{JoinStart, OuterOwner, create_ahead},
         pool::{state::PoolState, test_transaction::OuterConnection},
+        spec::TxSpec,
     },
 };
 

@@ -7,7 +7,13 @@ use crate::{
     boxed::boxed,
     error::Error,
     hold::{Certainty, Hold},
-    transaction::{Inner, Tx, driver::Database, joined::conflict, limits, own::commit::not_committed},
+    transaction::{
+        driver::Database,
+        joined::conflict,
+        limits,
+        own::commit::not_committed,
+        tx::{Inner, Tx},
+    },
 };
 
 impl<DB: Database> Tx<'_, DB> {

@@ -16,9 +16,9 @@ use super::{
 use crate::{
     error::{Error, LostReason},
     transaction::{
-        Tx,
         body::source::Origin,
         own::rollback::{TIMEOUT, TIMEOUT_AFTER_CANCEL},
+        tx::Tx,
     },
 };
 
@@ -121,7 +121,7 @@ async fn a_dropped_body_without_a_fence_is_stopped<DB: TestDatabase>() {
     dropped_with_a_statement::<DB>(UNFENCED).await;
 }
 
-async fn dropped_with_a_statement<DB: TestDatabase>(spec: crate::transaction::TxSpec) {
+async fn dropped_with_a_statement<DB: TestDatabase>(spec: crate::transaction::spec::TxSpec) {
     let lab = Lab::<DB>::new().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin_as(&hold, spec).await.unwrap();
@@ -373,7 +373,7 @@ async fn a_body_that_does_not_yield_is_stopped_on_mariadb() {
     does_not_yield::<sqlx::MySql>(UNFENCED).await;
 }
 
-async fn does_not_yield<DB: TestDatabase>(spec: crate::transaction::TxSpec) {
+async fn does_not_yield<DB: TestDatabase>(spec: crate::transaction::spec::TxSpec) {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin_as(&hold, spec).await.unwrap();

@@ -12,7 +12,10 @@ use super::{
 use crate::{
     error::{Error, LostReason},
     hold::Hold,
-    transaction::{Isolation, TxSpec, body::param::TxParam},
+    transaction::{
+        body::param::TxParam,
+        spec::{Isolation, TxSpec},
+    },
 };
 
 on_each_database!(
@@ -468,7 +471,7 @@ fn begin_reports_a_missing_runtime() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let lab = runtime.block_on(Lab::<sqlx::Sqlite>::new());
     let (hold, _) = lab.hold("/a");
-    let begin = crate::transaction::Tx::begin(
+    let begin = crate::transaction::tx::Tx::begin(
         crate::transaction::body::source::Origin::Pool(lab.pool.clone()),
         &hold,
         FENCED,

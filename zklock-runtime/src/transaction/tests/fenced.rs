@@ -12,8 +12,8 @@ use crate::{
     hold::{Hold, Lease},
     token::Ensemble,
     transaction::{
-        Isolation, TxSpec,
         fence::{adopt, clean_up},
+        spec::{Isolation, TxSpec},
     },
 };
 

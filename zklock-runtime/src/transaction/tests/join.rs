@@ -13,8 +13,8 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        Tx,
         body::{param::TxParam, source::Origin},
+        tx::Tx,
     },
 };
 

@@ -25,12 +25,13 @@ use crate::{
     path::LockPath,
     token::{Ensemble, FencingToken},
     transaction::{
-        Tx, TxSpec,
         body::source::Origin,
         driver::Options,
         joined::OuterOwner,
         own::begin::{Begin, Connected},
         pool::{state::PoolStates, test_transaction::OuterConnection},
+        spec::TxSpec,
+        tx::Tx,
     },
 };
 

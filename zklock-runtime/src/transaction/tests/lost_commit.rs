@@ -14,9 +14,9 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        Inner, Tx,
         body::{param::TxParam, source::Origin},
         driver::{Abort, Driver, Options},
+        tx::{Inner, Tx},
     },
 };
 

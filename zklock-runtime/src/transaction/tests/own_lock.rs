@@ -20,11 +20,11 @@ use crate::{
     path::LockPath,
     private::{self, Call, Kind, Limit, Spec, Via},
     transaction::{
-        Tx,
         body::source::Origin,
         joined::conflict::AfterConflict,
         once::{Once, State},
         pool::tables::TABLE,
+        tx::Tx,
     },
 };
 

@@ -10,7 +10,11 @@ use super::{
 use crate::{
     error::{Error, LostReason},
     hold::Hold,
-    transaction::{Isolation, Tx, TxSpec, body::source::Origin},
+    transaction::{
+        body::source::Origin,
+        spec::{Isolation, TxSpec},
+        tx::Tx,
+    },
 };
 
 on_each_database!(

@@ -55,13 +55,13 @@ use crate::{
     store::postgres::{companions, transaction_key},
     sync::Mutex,
     transaction::{
-        Isolation,
         driver::{Driver, GUARD, Limits, MayRun, is_named, roll_back_all, unwind},
         fence::{
             Row,
             function::{Arguments, Called, Version},
         },
         pool::{state::PoolState, tables::Found},
+        spec::Isolation,
         stale_reads::Visibility,
     },
 };

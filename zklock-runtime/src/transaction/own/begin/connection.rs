@@ -12,7 +12,7 @@ use crate::{
     hold::Hold,
     transaction::{
         driver::{Database, Driver},
-        failed,
+        errors::failed,
         pool::state::PoolState,
     },
 };

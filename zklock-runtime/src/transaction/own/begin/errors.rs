@@ -5,7 +5,7 @@ use crate::{
     hold::Hold,
     transaction::{
         driver::Database,
-        failed,
+        errors::failed,
         fence::{CLOSED, Row, Stored},
         pool::create_table::{NotReady, Table},
     },

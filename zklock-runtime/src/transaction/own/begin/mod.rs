@@ -35,9 +35,8 @@ use crate::{
     error::{Error, code::is_outage},
     hold::Hold,
     transaction::{
-        TxSpec,
         driver::Database,
-        failed,
+        errors::failed,
         fence::row_wait::RowWait,
         limits,
         once::{self, Claim, Once},
@@ -46,6 +45,7 @@ use crate::{
             state::PoolState,
             tables::{Names, Needs},
         },
+        spec::TxSpec,
     },
 };
 

@@ -16,7 +16,7 @@ use crate::{
     hold::Hold,
     transaction::{
         driver::{Database, Limits},
-        failed,
+        errors::failed,
         fence::{
             Row,
             function::Called,

@@ -33,9 +33,9 @@ use crate::{
     path::list::Paths,
     store::{Granting, Request, Reservation, ReservationStep, Store},
     transaction::{
-        Isolation,
         once::Once,
         pool::{databases::Databases, has_room, run_to_completion::RunToCompletion, state::PoolState},
+        spec::Isolation,
     },
 };
 
