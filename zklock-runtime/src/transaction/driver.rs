@@ -8,10 +8,11 @@ use uuid::Uuid;
 
 use super::{
     fence::{
-        FenceTable, Row,
+        FenceTable,
         function::{Arguments, Called, Version},
         row_wait::RowLocks,
     },
+    fence_row::Row,
     once::Records,
     pool::{state::PoolState, tables::Found},
     spec::Isolation,

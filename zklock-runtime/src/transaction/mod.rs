@@ -21,9 +21,11 @@ mod dialect;
 mod driver;
 mod errors;
 pub(crate) mod fence;
+mod fence_row;
 pub(crate) mod joined;
 mod limits;
 mod once;
+mod once_key;
 pub(crate) mod own;
 pub(crate) mod pool;
 mod spec;
@@ -70,7 +72,8 @@ pub use self::{
     },
     driver::Database,
     joined::sql_transaction::{SqlError, SqlTransaction},
-    once::{Once, OnceSpec, Replay},
+    once::Replay,
+    once_key::{Once, OnceSpec},
     pool::test_transaction::TestTransaction,
     spec::{Isolation, TxSpec},
     tx::Tx,

@@ -3,11 +3,11 @@
 
 use sqlx::Pool;
 
-use super::CLOSED;
 use crate::{
     token::Ensemble,
     transaction::{
         driver::Database,
+        fence_row::{self, CLOSED},
         pool::{maintenance::Borrowed, tables::TABLE},
     },
 };
@@ -26,8 +26,8 @@ pub(crate) async fn adopt<DB: Database>(
 ) -> sqlx::Result<u64> {
     let mut borrowed = Borrowed::<DB>::of(pool).await?;
     let connection = &mut borrowed.connection;
-    let (floor, ensemble) = (super::floor(ensemble), ensemble.to_bytes());
-    let key = fence_key.map(super::key);
+    let (floor, ensemble) = (fence_row::floor(ensemble), ensemble.to_bytes());
+    let key = fence_key.map(fence_row::key);
     DB::create_floor(connection, TABLE, &floor, &ensemble).await?;
     if let Some(own) = DB::read_row(connection, TABLE, &floor).await? {
         // The locks may be moving back to a store that was used before. Its fence rows may then

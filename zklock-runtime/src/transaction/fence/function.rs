@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use super::Row;
 use crate::{
     background::clock::Tick,
     boxed::outlined,
     transaction::{
         driver::Database,
-        once::{Claimed, Once},
+        fence_row::Row,
+        once::Claimed,
+        once_key::Once,
         pool::{create_table::NotReady, state::PoolState, tables::Function},
         spec::Isolation,
     },

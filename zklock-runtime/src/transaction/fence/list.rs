@@ -3,9 +3,10 @@
 //! The statements in this module only do the common case in bulk. If a row turns out to be missing
 //! or rejects our token, the caller handles that row in the same way as the row of a single path.
 
-use super::{CreateIn, Row, create};
+use super::{CreateIn, create};
 use crate::transaction::{
     driver::Database,
+    fence_row::Row,
     pool::{create_table::NotReady, state::PoolState},
 };
 

@@ -7,12 +7,12 @@ use sqlx::Pool;
 use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
 use uuid::Uuid;
 
-use super::Row;
 use crate::{
     boxed::BoxFuture,
     hold::Hold,
     transaction::{
         driver::Database,
+        fence_row::Row,
         pool::{
             self,
             run_to_completion::RunToCompletion,

@@ -8,13 +8,13 @@ use std::{sync::Arc, time::Duration};
 
 use sqlx::Pool;
 
-use super::Row;
 use crate::{
     background::clock::Tick,
     error::Error,
     hold::Hold,
     transaction::{
         driver::{Driver, SqlFuture},
+        fence_row::Row,
         pool::{NEGLIGIBLE_WAIT, state::PoolState},
     },
 };

@@ -11,7 +11,7 @@ use std::{collections::HashSet, fmt::Display, future::ready, sync::Arc, time::Du
 
 use sqlx::Pool;
 
-use super::{BATCH, CLOSED, Old, Row, floor};
+use super::{BATCH, Old};
 use crate::{
     background::clock::Tick,
     boxed::boxed,
@@ -19,6 +19,7 @@ use crate::{
     token::Ensemble,
     transaction::{
         driver::Database,
+        fence_row::{CLOSED, Row, floor},
         pool::{
             maintenance::{Borrowed, within_time_limit},
             state::PoolState,

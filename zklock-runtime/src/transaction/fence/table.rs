@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use super::{Row, Stored};
-use crate::transaction::driver::{Driver, SqlFuture};
+use crate::transaction::{
+    driver::{Driver, SqlFuture},
+    fence_row::{Row, Stored},
+};
 
 /// The database-specific statements that create, read and delete fence rows. Advancing a row is
 /// part of a transaction, so it is in [`Driver`].

@@ -4,8 +4,10 @@
 //! rollback. A test with locks in memory would then fail the service on its database with `ForeignFence`.
 //! Such a row has only the token of its floor row, so deleting it admits no stale holder.
 
-use super::{Row, Stored};
-use crate::transaction::driver::Database;
+use crate::transaction::{
+    driver::Database,
+    fence_row::{Row, Stored},
+};
 
 /// The `writer` of such a row. An empty `attempt` would not identify the row, because an adopted row has
 /// one too, and must keep rejecting its previous store.

@@ -17,7 +17,7 @@ use crate::{
     hold::Hold,
     transaction::{
         driver::{CommitOutcome, Conflict, Database},
-        fence::Row,
+        fence_row::Row,
         own::savepoint::{SavepointState, probe_savepoint_with_retries},
     },
 };

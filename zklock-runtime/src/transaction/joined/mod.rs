@@ -21,9 +21,11 @@ pub(super) use self::start::create_ahead;
 use super::{
     driver::{Conflict, Database, unwind},
     errors::failed,
-    fence::{self, CreateIn, Row},
+    fence::{self, CreateIn},
+    fence_row::Row,
     limits,
-    once::{self, Claim, Once},
+    once::{self, Claim},
+    once_key::Once,
     own::{
         begin::{not_ready, refused},
         commit::{IgnoredFailure, ended, interrupted, undone},

@@ -17,13 +17,13 @@ use crate::{
         driver::Database,
         errors::failed,
         fence::{
-            Row,
             list::SHORT_LIST,
             row_check,
             row_wait::{Creation, RowWait, TimeLeft},
         },
+        fence_row::Row,
         limits,
-        once::Once,
+        once_key::Once,
         own::{abort::Running, rollback},
         pool::{
             state::{PoolState, PoolStates},

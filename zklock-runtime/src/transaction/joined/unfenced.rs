@@ -12,7 +12,7 @@ use crate::{
     error::Error,
     transaction::{
         driver::Database,
-        fence::Row,
+        fence_row::Row,
         own::abort::Running,
         stale_reads::{SnapshotTime, Visibility},
     },

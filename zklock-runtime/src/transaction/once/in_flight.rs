@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Once;
-use crate::sync::Mutex;
+use crate::{sync::Mutex, transaction::once_key::Once};
 
 /// The idempotency keys of the `once` calls that are running in this process. Each key is paired with
 /// the id of the connection that its transaction uses. The list is process-wide, because a nested

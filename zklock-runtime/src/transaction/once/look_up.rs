@@ -13,13 +13,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Once, Record, UNFINISHED, in_flight::InFlight};
+use super::{Record, UNFINISHED, in_flight::InFlight};
 use crate::{
     background::clock::Tick,
     boxed::boxed,
     transaction::{
         driver::{Database, connection_id},
         joined::{OuterOwner, conflict::keep_failing},
+        once_key::Once,
         pool::{
             second_connection::{self, IfPoolIsFull},
             state::PoolStates,

@@ -12,7 +12,6 @@
 
 mod digest;
 mod in_flight;
-mod key;
 mod look_up;
 mod record;
 mod result;
@@ -20,16 +19,13 @@ mod round_trip;
 mod sweep;
 mod vanished;
 
+pub use self::result::Replay;
 pub(crate) use self::{
     digest::{digest, digest_of_option},
     look_up::{finished_record, finished_record_beside},
     record::{Claim, Claimed, PendingResult, Record, Records, State, claim, finish_claim, not_written},
     result::{NOTHING, error_text, json_if_equal, keep, replay, serialize, stored_error},
     round_trip::NotStorable,
-};
-pub use self::{
-    key::{Once, OnceSpec},
-    result::Replay,
 };
 
 /// The number of expired records that are deleted at a time.

@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use sqlx::{ColumnIndex, Decode, Type};
 
-use super::{CLAIM_TRIES, Once, in_flight::InFlight};
+use super::{CLAIM_TRIES, in_flight::InFlight};
 use crate::transaction::{
     driver::{Database, Driver, SqlFuture, connection_id},
-    fence::Row,
+    fence_row::Row,
+    once_key::Once,
 };
 
 /// The database-specific statements for `once` records. Methods return plain sqlx errors. `table`

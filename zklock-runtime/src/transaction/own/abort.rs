@@ -19,7 +19,7 @@ use crate::{
     sync::{Mutex, wait_until},
     transaction::{
         driver::{Conflict, Database, Options},
-        fence::Row,
+        fence_row::Row,
         pool::state::PoolState,
         stale_reads::InnerLocks,
     },

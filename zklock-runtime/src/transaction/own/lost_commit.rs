@@ -9,7 +9,7 @@ use crate::{
     boxed::boxed,
     transaction::{
         driver::{CommitOutcome, Database},
-        fence::{Row, Stored},
+        fence_row::{Row, Stored},
     },
 };
 

@@ -145,7 +145,7 @@ mod tests {
     use crate::{
         token::Ensemble,
         transaction::{
-            fence::Row,
+            fence_row::Row,
             pool::tables::{Found, TABLE},
         },
     };

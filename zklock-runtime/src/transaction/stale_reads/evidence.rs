@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::transaction::{
     driver::{Driver, SqlFuture},
-    fence::Row,
+    fence_row::Row,
 };
 
 /// The statements of the detector. The defaults describe a database without outdated snapshots.

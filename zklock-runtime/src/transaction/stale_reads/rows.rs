@@ -12,7 +12,8 @@ use crate::{
     observe::log,
     transaction::{
         driver::Database,
-        fence::{Row, list::ROWS_PER_MESSAGE, row_wait::BRIEF_WAIT},
+        fence::{list::ROWS_PER_MESSAGE, row_wait::BRIEF_WAIT},
+        fence_row::Row,
         joined::{JoinStart, OuterOwner, create_ahead},
         pool::{state::PoolState, test_transaction::OuterConnection},
         spec::TxSpec,

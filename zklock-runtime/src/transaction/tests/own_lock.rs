@@ -20,11 +20,8 @@ use crate::{
     path::LockPath,
     private::{self, Call, Kind, Limit, Spec, Via},
     transaction::{
-        body::source::Origin,
-        joined::conflict::AfterConflict,
-        once::{Once, State},
-        pool::tables::TABLE,
-        tx::Tx,
+        body::source::Origin, joined::conflict::AfterConflict, once::State, once_key::Once,
+        pool::tables::TABLE, tx::Tx,
     },
 };
 

@@ -15,7 +15,7 @@ use crate::{
     store::mysql::SETTINGS,
     transaction::{
         driver::{Abort, CommitOutcome, Driver, Options},
-        fence::{Row, Stored},
+        fence_row::{Row, Stored},
     },
 };
 

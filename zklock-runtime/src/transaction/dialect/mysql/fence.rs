@@ -17,7 +17,8 @@ use crate::{
     store::mysql::{SETTING_NAMES, SETTINGS},
     transaction::{
         driver::Driver,
-        fence::{FLOOR, FenceTable, Old, Row, Stored, next_page, unused},
+        fence::{FenceTable, Old, next_page, unused},
+        fence_row::{FLOOR, Row, Stored},
     },
 };
 

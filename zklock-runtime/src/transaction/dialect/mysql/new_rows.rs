@@ -26,11 +26,12 @@ use super::{
 };
 use crate::transaction::{
     fence::{
-        CLOSED, FenceTable, Row,
+        FenceTable,
         list::ROWS_PER_MESSAGE,
         row_wait::{BRIEF_WAIT, Creation},
         unused,
     },
+    fence_row::{CLOSED, Row},
     pool::{
         second_connection::{self, IfPoolIsFull},
         state::PoolState,

@@ -22,8 +22,9 @@ use crate::{
     store::mysql::SETTINGS,
     transaction::{
         driver::Driver,
-        fence::Row,
-        once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
+        fence_row::Row,
+        once::{BATCH, Claimed, PendingResult, Record, Records, not_written},
+        once_key::Once,
     },
 };
 

@@ -35,7 +35,7 @@ use crate::{
     },
     transaction::{
         driver::{Driver, GUARD},
-        fence::{Row, Stored},
+        fence_row::{Row, Stored},
         own::own_lock::{Attempt, OwnLock, TakeOutcome, Target},
     },
 };

@@ -17,10 +17,10 @@ use crate::{
     error::code::my,
     transaction::{
         fence::{
-            Row,
             list::ROWS_PER_MESSAGE,
             row_wait::{BRIEF_WAIT, Creation, RowLocks},
         },
+        fence_row::Row,
         pool::{
             second_connection::{self, IfPoolIsFull},
             state::PoolState,

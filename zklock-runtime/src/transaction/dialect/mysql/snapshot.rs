@@ -22,7 +22,8 @@ use super::{
 };
 use crate::transaction::{
     driver::Driver as _,
-    fence::{Row, list::ROWS_PER_MESSAGE},
+    fence::list::ROWS_PER_MESSAGE,
+    fence_row::Row,
     stale_reads::{Dependency, ReadCounters, Reads, SnapshotTime, Snapshots, Visibility},
 };
 

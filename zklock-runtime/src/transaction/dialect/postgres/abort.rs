@@ -14,7 +14,8 @@ use crate::{
     store::postgres::signal::{Delivery, Signal},
     transaction::{
         driver::{Abort, CommitOutcome, Options},
-        fence::{FenceTable, Row, Stored},
+        fence::FenceTable,
+        fence_row::{Row, Stored},
     },
 };
 

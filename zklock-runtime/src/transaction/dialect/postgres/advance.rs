@@ -16,7 +16,7 @@ use super::{
     plans::FRESH_PLAN,
     schemas::{IS_SPLIT, lock_key},
 };
-use crate::transaction::fence::Row;
+use crate::transaction::fence_row::Row;
 
 pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
 

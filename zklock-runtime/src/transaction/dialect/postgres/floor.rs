@@ -10,7 +10,7 @@
 use sqlx::{AssertSqlSafe, PgConnection, Row as _, raw_sql};
 
 use super::fence::{Bytes, Text, from_hex};
-use crate::transaction::fence::Row;
+use crate::transaction::fence_row::Row;
 
 /// The floor row, as a transaction has read it after its insert.
 pub(super) struct Floor {

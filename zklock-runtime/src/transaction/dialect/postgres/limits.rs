@@ -89,10 +89,8 @@ mod tests {
         token::Ensemble,
         transaction::{
             driver::Driver,
-            fence::{
-                Row,
-                function::{Arguments, Version},
-            },
+            fence::function::{Arguments, Version},
+            fence_row::Row,
             pool::tables::TABLE,
         },
     };

@@ -56,10 +56,8 @@ use crate::{
     sync::Mutex,
     transaction::{
         driver::{Driver, GUARD, Limits, MayRun, is_named, roll_back_all, unwind},
-        fence::{
-            Row,
-            function::{Arguments, Called, Version},
-        },
+        fence::function::{Arguments, Called, Version},
+        fence_row::Row,
         pool::{state::PoolState, tables::Found},
         spec::Isolation,
         stale_reads::Visibility,

@@ -15,9 +15,10 @@ use crate::{
     error::code::pg,
     transaction::{
         driver::{Driver, GUARD},
-        fence::Row,
+        fence_row::Row,
         joined::sql_transaction::{DynTransaction, SqlError},
-        once::{BATCH, Claimed, Once, PendingResult, Record, Records, UNFINISHED, not_written},
+        once::{BATCH, Claimed, PendingResult, Record, Records, UNFINISHED, not_written},
+        once_key::Once,
     },
 };
 

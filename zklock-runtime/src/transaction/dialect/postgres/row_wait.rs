@@ -15,7 +15,8 @@ use crate::{
     error::code::pg,
     observe::log,
     transaction::{
-        fence::{Row, row_wait::RowLocks},
+        fence::row_wait::RowLocks,
+        fence_row::Row,
         pool::{
             second_connection::{self, IfPoolIsFull},
             state::PoolState,

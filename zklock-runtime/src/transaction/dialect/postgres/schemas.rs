@@ -16,7 +16,7 @@ use super::{
     fence::{Bytes, Text},
 };
 use crate::transaction::{
-    fence::Row,
+    fence_row::Row,
     pool::tables::{Found, ONCE_TABLE, TABLE},
 };
 

@@ -13,7 +13,8 @@ use super::{
     row_wait::{self, RowState, Waiter},
 };
 use crate::transaction::{
-    fence::{Row, row_wait::BRIEF_WAIT},
+    fence::row_wait::BRIEF_WAIT,
+    fence_row::Row,
     stale_reads::{ReadCounters, Snapshots, Visibility},
 };
 

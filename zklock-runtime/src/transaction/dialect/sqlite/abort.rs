@@ -9,7 +9,8 @@ use crate::{
     boxed::outlined,
     transaction::{
         driver::{Abort, CommitOutcome, Driver, Options},
-        fence::{FenceTable, Row},
+        fence::FenceTable,
+        fence_row::Row,
     },
 };
 

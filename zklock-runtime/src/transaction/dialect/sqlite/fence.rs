@@ -5,7 +5,8 @@ use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query, query_as, raw_sql};
 use super::Identity;
 use crate::transaction::{
     driver::Driver,
-    fence::{FLOOR, FenceTable, Old, Row, Stored, next_page},
+    fence::{FenceTable, Old, next_page},
+    fence_row::{FLOOR, Row, Stored},
 };
 
 impl FenceTable for Sqlite {

@@ -47,7 +47,7 @@ use crate::{
     sync::Mutex,
     transaction::{
         driver::{Driver, GUARD, Limits, MayRun, Options, is_named},
-        fence::Row,
+        fence_row::Row,
         pool::state::PoolState,
         stale_reads::Snapshots,
     },

@@ -4,8 +4,9 @@ use sqlx::{Row as _, Sqlite, SqliteConnection, query, query_scalar, raw_sql};
 
 use super::{Identity, bind_advance};
 use crate::transaction::{
-    fence::Row,
-    once::{BATCH, Claimed, Once, Record, Records, UNFINISHED, not_written},
+    fence_row::Row,
+    once::{BATCH, Claimed, Record, Records, UNFINISHED, not_written},
+    once_key::Once,
 };
 
 /// The current time in milliseconds since 1970, the format of all timestamps in these tables.

@@ -6,7 +6,7 @@ use crate::{
     transaction::{
         driver::Database,
         errors::failed,
-        fence::{CLOSED, Row, Stored},
+        fence_row::{CLOSED, Row, Stored},
         pool::create_table::{NotReady, Table},
     },
 };

@@ -39,7 +39,8 @@ use crate::{
         errors::failed,
         fence::row_wait::RowWait,
         limits,
-        once::{self, Claim, Once},
+        once::{self, Claim},
+        once_key::Once,
         pool::{
             run_to_completion::RunToCompletion,
             state::PoolState,

@@ -18,11 +18,11 @@ use crate::{
         driver::{Database, Limits},
         errors::failed,
         fence::{
-            Row,
             function::Called,
             row_wait::{RowWait, TimeLeft},
             unused,
         },
+        fence_row::Row,
         once::Claim,
         own::transaction::{OwnTransaction, Phase},
         pool::create_table::{NotReady, Table, create_table},

@@ -13,10 +13,11 @@ use crate::{
     transaction::{
         driver::Database,
         fence::{
-            self, Row,
+            self,
             function::{Arguments, Called, Version},
             row_wait::RowWait,
         },
+        fence_row::Row,
         once::{self, Claimed},
         own::{
             abort::Running,

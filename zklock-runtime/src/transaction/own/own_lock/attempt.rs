@@ -24,11 +24,9 @@ use crate::{
     token::FencingToken,
     transaction::{
         driver::{Database, Limits},
-        fence::{
-            Row,
-            function::{Called, Version},
-        },
-        once::Once,
+        fence::function::{Called, Version},
+        fence_row::Row,
+        once_key::Once,
         own::begin::Begun,
         pool::{self, idle_limit::IdleLimit, tables::Needs},
     },

@@ -33,7 +33,7 @@ use crate::{
     path::list::Paths,
     store::{Granting, Request, Reservation, ReservationStep, Store},
     transaction::{
-        once::Once,
+        once_key::Once,
         pool::{databases::Databases, has_room, run_to_completion::RunToCompletion, state::PoolState},
         spec::Isolation,
     },

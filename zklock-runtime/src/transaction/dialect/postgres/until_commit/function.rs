@@ -20,7 +20,7 @@ use crate::{
     },
     token::{Ensemble, FencingToken},
     transaction::{
-        fence,
+        fence_row,
         joined::sql_transaction::{DynTransaction, SqlError},
     },
 };
@@ -125,7 +125,7 @@ impl Arguments<'_> {
         let session_id = session.as_ref().map(|expected| expected.session);
         [
             array(targets.iter().map(|target| target.path.as_str())),
-            array(targets.iter().map(|target| fence::key(&target.fence_key))),
+            array(targets.iter().map(|target| fence_row::key(&target.fence_key))),
             array(targets.iter().filter_map(|target| target.token).map(|token| format!("\\x{token}"))),
             array(targets.iter().map(|target| bytea(target.attempt))),
             bytea(Uuid::from_bytes(self.ensemble.to_bytes())),
@@ -173,7 +173,7 @@ impl Arguments<'_> {
         let store = Ensemble::new(store.parse().ok()?);
         let theirs = if store != self.ensemble && Some(store) != self.alias {
             store.to_string()
-        } else if parse_token(store, token)?.to_bytes() == fence::CLOSED {
+        } else if parse_token(store, token)?.to_bytes() == fence_row::CLOSED {
             "(the ensemble that adopted all fence rows)".to_owned()
         } else {
             return Some(Error::Fenced { path });

@@ -28,6 +28,7 @@ use crate::{
     path::LockPath,
     store::sql::tls::lacks_tls,
     transaction::{
+        fence_row,
         joined::sql_transaction::{DynTransaction, SqlError, no_transaction, unsupported_database},
         pool::caveats::{Caveat, Caveats},
     },
@@ -160,7 +161,7 @@ pub(crate) async fn holder(tx: &mut dyn DynTransaction, key: &str) -> Result<Opt
     if tx.query(MAY_LOOK, &["pg_stat_get_activity(integer)"]).await?.is_none() {
         return Ok(None);
     }
-    tx.query(include_str!("holder.sql"), &[&crate::transaction::fence::key(key)]).await
+    tx.query(include_str!("holder.sql"), &[&fence_row::key(key)]).await
 }
 
 fn from_json<T: DeserializeOwned>(reply: &str) -> Result<T, SqlError> {

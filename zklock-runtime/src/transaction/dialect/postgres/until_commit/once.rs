@@ -13,7 +13,8 @@ use crate::{
     error::code::pg,
     transaction::{
         joined::sql_transaction::{DynTransaction, SqlError},
-        once::{CLAIM_TRIES, Once, Record, UNFINISHED},
+        once::{CLAIM_TRIES, Record, UNFINISHED},
+        once_key::Once,
         pool::{databases::Databases, tables::ONCE_TABLE},
     },
 };

@@ -10,7 +10,7 @@ use sqlx::{PgPool, Postgres, Transaction, postgres::PgPoolOptions};
 use super::Survey;
 use crate::{
     token::Ensemble,
-    transaction::{fence, joined::sql_transaction::DynTransaction as _, pool::databases::Databases},
+    transaction::{fence_row, joined::sql_transaction::DynTransaction as _, pool::databases::Databases},
 };
 
 const TIME_LIMIT: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ pub(crate) async fn floor(databases: &Databases, survey: &Survey, ensemble: Ense
     }
     within_time_limit(async {
         let mut own = begin(databases, survey).await?;
-        Some((*own).query(READ, &[&fence::floor(ensemble)]).await.ok()?.unwrap_or_default())
+        Some((*own).query(READ, &[&fence_row::floor(ensemble)]).await.ok()?.unwrap_or_default())
     })
     .await
 }

@@ -10,7 +10,7 @@ use super::{
     function::array,
 };
 use crate::transaction::{
-    fence,
+    fence_row,
     joined::sql_transaction::{DynTransaction, SqlError},
 };
 
@@ -35,7 +35,7 @@ pub(crate) async fn watch(
     keys: &[String],
     limit: Duration,
 ) -> Result<Watched, SqlError> {
-    let (keys, limit) = (array(keys.iter().map(|key| fence::key(key))), millis(limit).to_string());
+    let (keys, limit) = (array(keys.iter().map(|key| fence_row::key(key))), millis(limit).to_string());
     if tx.query(ARGUMENTS, &[&keys, &limit]).await?.is_none() {
         return Ok(Watched::Free);
     }
@@ -67,5 +67,5 @@ pub(crate) async fn last_writer(
         "SELECT coalesce(sum(hashtext(writer::text)), 0)::text AS value FROM zklock_fence \
          WHERE path = ANY ($1::text::text[]) AND {FRESH_PLAN}"
     );
-    Ok(tx.query(&text, &[&array(keys.iter().map(|key| fence::key(key)))]).await?.map(String::into_bytes))
+    Ok(tx.query(&text, &[&array(keys.iter().map(|key| fence_row::key(key)))]).await?.map(String::into_bytes))
 }
