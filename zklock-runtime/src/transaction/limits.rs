@@ -19,3 +19,7 @@ pub(crate) async fn over(hold: &Arc<Hold>) -> LostReason {
         }
     }
 }
+
+/// How long a check that the call has not asked for waits for a locked row. This outlasts another call's
+/// unsuccessful attempt at the row.
+pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(250);

@@ -40,7 +40,7 @@ pub(crate) use self::dialect::mysql::release_and_store;
 pub(crate) use self::own::own_lock::Wanted;
 pub(crate) use self::{
     body::source::Origin,
-    driver::{Conflict, connection_id},
+    driver::{Conflict, connection_id, records::Record},
     errors::failed,
     fence::{adopt, clean_up, row_wait::RowWait},
     joined::{
@@ -49,8 +49,8 @@ pub(crate) use self::{
         sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     },
     once::{
-        NOTHING, NotStorable, Record, State, UNFINISHED, digest, digest_of_option, error_text,
-        finished_record, finished_record_beside, json_if_equal, keep, replay, serialize, stored_error,
+        NOTHING, NotStorable, State, UNFINISHED, digest, digest_of_option, error_text, finished_record,
+        finished_record_beside, json_if_equal, keep, replay, serialize, stored_error,
     },
     own::{
         abort::Running,

@@ -21,13 +21,12 @@
 //! transaction still has locked, and `function` decides whether a PostgreSQL function advances the row.
 
 mod adopt;
-pub(super) mod function;
+mod function;
 pub(super) mod list;
 mod local;
 pub(crate) mod row_check;
 pub(super) mod row_wait;
 mod sweep;
-mod table;
 pub(super) mod unused;
 
 use std::{collections::HashSet, hash::BuildHasher, time::Duration};
@@ -39,15 +38,14 @@ pub(crate) use self::{
     list::{advance_all, advance_all_joined},
     local::LockTables,
     sweep::{clean_up, next_page},
-    table::{FenceTable, Old},
 };
 use super::{
-    driver::Database,
+    driver::{Database, Found},
     fence_row::Row,
     pool::{
         create_table::{Created, NotReady, Table, create_table},
         state::PoolState,
-        tables::{Found, TABLE},
+        tables::TABLE,
     },
 };
 use crate::{background::clock::Tick, boxed::outlined};

@@ -6,18 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sqlx::Pool;
-
-use crate::{
-    background::clock::Tick,
-    error::Error,
-    hold::Hold,
-    transaction::{
-        driver::{Driver, SqlFuture},
-        fence_row::Row,
-        pool::{NEGLIGIBLE_WAIT, state::PoolState},
-    },
-};
+use crate::{background::clock::Tick, error::Error, hold::Hold, transaction::pool::NEGLIGIBLE_WAIT};
 
 /// How one attempt to begin a transaction waits for its fence rows.
 #[derive(Clone, Copy, Debug)]
@@ -31,10 +20,6 @@ impl RowWait {
     /// The wait of a call that has already found a row locked.
     pub(crate) const AGAIN: Self = Self { limit: Duration::from_millis(5), was_locked: true };
 }
-
-/// How long a check that the call has not asked for waits for a locked row. This outlasts another call's
-/// unsuccessful attempt at the row.
-pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(250);
 
 /// The time that a lock had left before its call began to wait for fence rows or for a `once` key.
 pub(crate) struct TimeLeft {
@@ -60,130 +45,4 @@ impl TimeLeft {
         }
         Ok(())
     }
-}
-
-/// The result of [`RowLocks::create_ahead`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "the other databases lock no gaps"))]
-pub enum Creation {
-    /// All rows exist.
-    Done,
-    /// The pool leads to another database.
-    Impossible,
-    /// Some rows may still be missing, and a later call should try again.
-    Failed,
-}
-
-/// The statements that find out whether another transaction has locked a fence row.
-pub trait RowLocks: Driver {
-    /// Whether [`are_free`](Self::are_free) keeps the rows, or the gaps of missing rows, locked until
-    /// the open transaction ends.
-    const CHECK_KEEPS_LOCKS: bool;
-
-    /// Whether a search for a missing row can lock the gap around that row, and so block other paths.
-    const LOCKS_GAPS: bool = false;
-
-    /// How long the database waits for a locked row by default. A call without a `timeout` waits for at
-    /// least this long.
-    const USUAL_WAIT: Option<Duration>;
-
-    /// Waits for up to `limit` for each transaction that has written or inserted one of `rows`.
-    /// Returns `false` if such a transaction is still open. This changes no data and no setting, and
-    /// works inside and outside a transaction.
-    fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
-
-    /// Does the same as [`are_free`](Self::are_free) with a brief wait. This tries to avoid a deadlock, even if a row's
-    /// owner is waiting for this transaction.
-    fn are_free_soon(connection: &mut Self::Connection, rows: &[&Row]) -> impl SqlFuture<bool> {
-        Self::are_free(connection, rows, BRIEF_WAIT)
-    }
-
-    /// Does the same as [`are_free`](Self::are_free) for a shared lock, whose holders must not block each other.
-    /// If the fence table is missing or inaccessible, the rows count as free.
-    fn await_writers(
-        connection: &mut Self::Connection,
-        rows: &[&Row],
-        limit: Duration,
-    ) -> impl SqlFuture<bool> {
-        Self::are_free(connection, rows, limit)
-    }
-
-    /// Returns whether an inner reader must try [`are_free_beside`](Self::are_free_beside) first, because a check in
-    /// its own transaction would disturb other calls. `has_rows` says that its rows are known to exist.
-    fn must_check_beside(_identity: &Self::Identity, _has_rows: bool) -> bool {
-        false
-    }
-
-    /// Returns `true` if a second connection finds that no open transaction has written one of `rows`. The other
-    /// arguments are those of [`create_ahead`](Self::create_ahead).
-    fn are_free_beside(
-        _connection: &mut Self::Connection,
-        _pool: &Pool<Self>,
-        _state: &PoolState,
-        _rows: &[Row],
-        _remaining: Option<Duration>,
-    ) -> impl SqlFuture<bool> {
-        async { Ok(false) }
-    }
-
-    /// Removes those of `rows` that are missing, if a search for them on `connection` would lock a gap. The other
-    /// arguments are those of [`create_ahead`](Self::create_ahead).
-    fn without_gaps(
-        _connection: &mut Self::Connection,
-        _pool: &Pool<Self>,
-        rows: Vec<Row>,
-        _remaining: Option<Duration>,
-    ) -> impl SqlFuture<Vec<Row>> {
-        async { Ok(rows) }
-    }
-
-    /// Unlocks the rows that checks have locked since `savepoint`, as far as the database allows that.
-    fn unlock(_connection: &mut Self::Connection, _savepoint: &str) -> impl SqlFuture<()> {
-        async { Ok(()) }
-    }
-
-    /// Returns `false` if no other transaction can be waiting for the one on `connection`. The caller must have
-    /// written nothing since `savepoint`.
-    fn may_deadlock(_connection: &mut Self::Connection, _savepoint: &str) -> impl SqlFuture<bool> {
-        async { Ok(true) }
-    }
-
-    /// Creates the missing `rows` of a joined call outside the transaction on `connection`. The call's
-    /// lock times out after `remaining`, and `pool` probably leads to the same database.
-    fn create_ahead(
-        _connection: &mut Self::Connection,
-        _pool: &Pool<Self>,
-        _state: &PoolState,
-        _rows: Vec<Row>,
-        _remaining: Option<Duration>,
-    ) -> impl SqlFuture<Creation> {
-        async { Ok(Creation::Impossible) }
-    }
-
-    /// Does the same as [`are_free`](Self::are_free) in a joined transaction, but may insert missing rows
-    /// to avoid locking their gaps. The caller must hold the lock.
-    fn lock_or_create(
-        connection: &mut Self::Connection,
-        rows: &[&Row],
-        limit: Option<Duration>,
-    ) -> impl SqlFuture<bool> {
-        async move {
-            let Some(limit) = limit else { return Ok(true) };
-            Self::are_free(connection, rows, limit).await
-        }
-    }
-
-    /// Advances `row` in a joined transaction if that needs no wait, which saves the call of `are_free`.
-    /// Returns `false` if the row was not advanced, for any reason.
-    fn advance_if_free(_connection: &mut Self::Connection, _row: &Row) -> impl SqlFuture<bool> {
-        async { Ok(false) }
-    }
-
-    /// Returns the limit that an operator has set for each wait at a row, or `Duration::MAX` if there is none.
-    fn lock_timeout(_connection: &mut Self::Connection) -> impl SqlFuture<Duration> {
-        async { Ok(Duration::MAX) }
-    }
-
-    /// Returns whether `error` reports the end of a wait that `Limits::row_wait` has limited.
-    fn is_wait_over(error: &sqlx::Error) -> bool;
 }

@@ -11,14 +11,14 @@ use std::{collections::HashSet, fmt::Display, future::ready, sync::Arc, time::Du
 
 use sqlx::Pool;
 
-use super::{BATCH, Old};
+use super::BATCH;
 use crate::{
     background::clock::Tick,
     boxed::boxed,
     store::{InUse, Store},
     token::Ensemble,
     transaction::{
-        driver::Database,
+        driver::{Database, fence_table::Old},
         fence_row::{CLOSED, Row, floor},
         pool::{
             maintenance::{Borrowed, within_time_limit},

@@ -19,7 +19,11 @@ use uuid::Uuid;
 pub(crate) use self::start::JoinStart;
 pub(super) use self::start::create_ahead;
 use super::{
-    driver::{Conflict, Database, unwind},
+    driver::{
+        Conflict, Database,
+        snapshots::{ReadCounters, Visibility},
+        unwind,
+    },
     errors::failed,
     fence::{self, CreateIn},
     fence_row::Row,
@@ -38,7 +42,7 @@ use super::{
         test_transaction::OuterConnection,
     },
     spec::TxSpec,
-    stale_reads::{ReadCounters, Visibility, stale_read_error},
+    stale_reads::stale_read_error,
 };
 use crate::{
     boxed::boxed,

@@ -14,12 +14,12 @@ use crate::{
     error::{Cause, Error},
     hold::Hold,
     transaction::{
-        driver::Database,
+        driver::{Database, row_locks::Creation},
         errors::failed,
         fence::{
             list::SHORT_LIST,
             row_check,
-            row_wait::{Creation, RowWait, TimeLeft},
+            row_wait::{RowWait, TimeLeft},
         },
         fence_row::Row,
         limits,

@@ -11,10 +11,12 @@ use super::Joined;
 use crate::{
     error::Error,
     transaction::{
-        driver::Database,
+        driver::{
+            Database,
+            snapshots::{SnapshotTime, Visibility},
+        },
         fence_row::Row,
         own::abort::Running,
-        stale_reads::{SnapshotTime, Visibility},
     },
 };
 

@@ -13,12 +13,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Record, UNFINISHED, in_flight::InFlight};
+use super::{UNFINISHED, in_flight::InFlight};
 use crate::{
     background::clock::Tick,
     boxed::boxed,
     transaction::{
-        driver::{Database, connection_id},
+        driver::{Database, connection_id, records::Record},
         joined::{OuterOwner, conflict::keep_failing},
         once_key::Once,
         pool::{

@@ -23,7 +23,7 @@ pub use self::result::Replay;
 pub(crate) use self::{
     digest::{digest, digest_of_option},
     look_up::{finished_record, finished_record_beside},
-    record::{Claim, Claimed, PendingResult, Record, Records, State, claim, finish_claim, not_written},
+    record::{Claim, State, claim, finish_claim, not_written},
     result::{NOTHING, error_text, json_if_equal, keep, replay, serialize, stored_error},
     round_trip::NotStorable,
 };

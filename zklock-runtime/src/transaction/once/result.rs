@@ -2,11 +2,8 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    Record,
-    round_trip::{self, NotStorable},
-};
-use crate::collect;
+use super::round_trip::{self, NotStorable};
+use crate::{collect, transaction::driver::records::Record};
 
 /// A return type that a `once` call can store, so that a repeated call gets the first call's
 /// result.

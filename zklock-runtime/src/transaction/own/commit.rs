@@ -31,8 +31,8 @@ use crate::{
     },
     hold::Hold,
     transaction::{
-        driver::{CommitOutcome, Database, GUARD},
-        once::{Claim, PendingResult},
+        driver::{CommitOutcome, Database, GUARD, records::PendingResult},
+        once::Claim,
         pool::run_to_completion::RunToCompletion,
     },
 };

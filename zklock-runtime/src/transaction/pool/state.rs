@@ -144,10 +144,7 @@ mod tests {
     use super::*;
     use crate::{
         token::Ensemble,
-        transaction::{
-            fence_row::Row,
-            pool::tables::{Found, TABLE},
-        },
+        transaction::{driver::Found, fence_row::Row, pool::tables::TABLE},
     };
 
     /// Returns a pool that never connects.

@@ -14,7 +14,7 @@ use crate::{
     boxed::outlined,
     observe::log,
     sync::Mutex,
-    transaction::{driver::Driver, fence::function::Version},
+    transaction::driver::{Driver, Found, function::Version},
 };
 
 /// The unqualified name of the fence table.
@@ -57,25 +57,6 @@ pub(crate) struct Names {
     pub(crate) once: Arc<str>,
     /// `false` if the role is known to lack the INSERT privilege on the fence table.
     pub(crate) may_insert: bool,
-}
-
-/// The table locations that a connection found. Schema names are quoted.
-#[derive(Clone, Debug, Default)]
-pub struct Found {
-    pub(crate) database: String,
-    /// The search path that was used, as a PostgreSQL array literal.
-    pub(crate) search_path: String,
-    /// The schema in which new tables are created.
-    pub(crate) new: Option<String>,
-    /// The schema of the fence table, or `None` if the table does not exist. `once` is the same for
-    /// `zklock_once`.
-    pub(crate) fence: Option<String>,
-    pub(crate) once: Option<String>,
-    /// The other schemas in which services keep their `once` records, or can be expected to. They
-    /// only appear in a warning.
-    pub(crate) rivals: Option<String>,
-    /// Whether the fence table exists, and the role may not insert into it.
-    pub(crate) forbids_insert: bool,
 }
 
 /// The tables that a call is about to use.

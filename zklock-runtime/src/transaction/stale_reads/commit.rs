@@ -3,8 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use super::{
-    Detector, Visibility,
-    evidence::Dependency,
+    Detector,
     rows::Access,
     verdict::{after_the_body, hidden_read, stale_read},
     while_held,
@@ -14,7 +13,13 @@ use crate::{
     error::Error,
     hold::{Certainty, Hold},
     observe::log,
-    transaction::{driver::Database, tx::Tx},
+    transaction::{
+        driver::{
+            Database,
+            snapshots::{Dependency, Visibility},
+        },
+        tx::Tx,
+    },
 };
 
 impl<DB: Database> Detector<'_, DB> {

@@ -32,26 +32,27 @@
 //! [`Detector`] is the entry point. This file has its steps before an inner body, and `commit` those before COMMIT.
 //! `rows` reads and writes the fence rows, `state` is what a transaction remembers, and `verdict` builds the errors.
 //! A fenced joined call gets a [`Visibility`] from its own fence row, and needs only `verdict`. The SQL is in each
-//! dialect's `snapshot.rs`, behind the trait of `evidence`.
+//! dialect's `snapshot.rs`, behind the trait of `driver::snapshots`.
 
 mod commit;
-mod evidence;
 mod rows;
 mod state;
 mod verdict;
 
 use std::sync::Arc;
 
-#[cfg(feature = "mysql")]
-pub(super) use self::evidence::{Dependency, Reads};
 use self::rows::{Access, finish};
-pub(super) use self::{
-    evidence::{ReadCounters, SnapshotTime, Snapshots, Visibility},
-    state::InnerLocks,
-    verdict::stale_read_error,
-};
+pub(super) use self::{state::InnerLocks, verdict::stale_read_error};
 use super::{
-    driver::Database, errors::failed, joined::JoinStart, limits, own::abort::Running, pool::state::PoolStates,
+    driver::{
+        Database,
+        snapshots::{SnapshotTime, Visibility},
+    },
+    errors::failed,
+    joined::JoinStart,
+    limits,
+    own::abort::Running,
+    pool::state::PoolStates,
 };
 use crate::{boxed::outlined, error::Error, hold::Hold, store::Store};
 

@@ -4,17 +4,18 @@ use std::sync::{Arc, atomic::Ordering};
 
 use uuid::Uuid;
 
-use super::{Detector, Visibility, while_held};
+use super::{Detector, while_held};
 use crate::{
     boxed::outlined,
     error::{Error, code::is_outage},
     hold::Hold,
     observe::log,
     transaction::{
-        driver::Database,
-        fence::{list::ROWS_PER_MESSAGE, row_wait::BRIEF_WAIT},
+        driver::{Database, snapshots::Visibility},
+        fence::list::ROWS_PER_MESSAGE,
         fence_row::Row,
         joined::{JoinStart, OuterOwner, create_ahead},
+        limits::BRIEF_WAIT,
         pool::{state::PoolState, test_transaction::OuterConnection},
         spec::TxSpec,
     },

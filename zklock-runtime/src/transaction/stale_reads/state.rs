@@ -5,8 +5,13 @@ use std::{
     sync::{OnceLock, Weak},
 };
 
-use super::evidence::{Dependency, ReadCounters};
-use crate::{hold::Hold, path::LockPath, sync::Mutex, token::Ensemble};
+use crate::{
+    hold::Hold,
+    path::LockPath,
+    sync::Mutex,
+    token::Ensemble,
+    transaction::driver::snapshots::{Dependency, ReadCounters},
+};
 
 /// The detector's state for one transaction.
 #[derive(Default)]

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use super::ReadCounters;
 use crate::{
     boxed::boxed,
     error::Error,
     hold::{Certainty, Hold},
     transaction::{
-        driver::Database,
+        driver::{Database, snapshots::ReadCounters},
         joined::conflict,
         limits,
         own::commit::not_committed,

@@ -16,8 +16,11 @@ use super::{
 use crate::{
     store::mysql::{SETTING_NAMES, SETTINGS},
     transaction::{
-        driver::Driver,
-        fence::{FenceTable, Old, next_page, unused},
+        driver::{
+            Driver,
+            fence_table::{FenceTable, Old},
+        },
+        fence::{next_page, unused},
         fence_row::{FLOOR, Row, Stored},
     },
 };

@@ -10,7 +10,7 @@ use super::{
     Hex,
     snapshot::{MARKER, OURS},
 };
-use crate::transaction::stale_reads::Dependency;
+use crate::transaction::driver::snapshots::Dependency;
 
 /// Returns `None` unless `text` is a locking read, a query of the last insert id, or one of zklock's own SELECTs.
 /// Such a statement ignores the snapshot, unless one of the returned names is a view or a stored function.

@@ -28,10 +28,9 @@ use crate::{
     store::mysql::{Hex, cluster_settings},
     sync::Mutex,
     transaction::{
-        driver::{Conflict, Driver, GUARD, Limits, MayRun, is_named},
+        driver::{Conflict, Driver, GUARD, Limits, MayRun, is_named, snapshots::Visibility},
         fence_row::Row,
         pool::state::PoolState,
-        stale_reads::Visibility,
     },
 };
 

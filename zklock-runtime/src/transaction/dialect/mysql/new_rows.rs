@@ -25,13 +25,10 @@ use super::{
     snapshot::{MARKER, transaction_id},
 };
 use crate::transaction::{
-    fence::{
-        FenceTable,
-        list::ROWS_PER_MESSAGE,
-        row_wait::{BRIEF_WAIT, Creation},
-        unused,
-    },
+    driver::{fence_table::FenceTable, row_locks::Creation},
+    fence::{list::ROWS_PER_MESSAGE, unused},
     fence_row::{CLOSED, Row},
+    limits::BRIEF_WAIT,
     pool::{
         second_connection::{self, IfPoolIsFull},
         state::PoolState,

@@ -21,9 +21,12 @@ use crate::{
     error::code::my,
     store::mysql::SETTINGS,
     transaction::{
-        driver::Driver,
+        driver::{
+            Driver,
+            records::{Claimed, PendingResult, Record, Records},
+        },
         fence_row::Row,
-        once::{BATCH, Claimed, PendingResult, Record, Records, not_written},
+        once::{BATCH, not_written},
         once_key::Once,
     },
 };

@@ -16,11 +16,10 @@ use super::{
 use crate::{
     error::code::my,
     transaction::{
-        fence::{
-            list::ROWS_PER_MESSAGE,
-            row_wait::{BRIEF_WAIT, Creation, RowLocks},
-        },
+        driver::row_locks::{Creation, RowLocks},
+        fence::list::ROWS_PER_MESSAGE,
         fence_row::Row,
+        limits::BRIEF_WAIT,
         pool::{
             second_connection::{self, IfPoolIsFull},
             state::PoolState,

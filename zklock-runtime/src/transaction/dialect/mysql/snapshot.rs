@@ -21,10 +21,12 @@ use super::{
     new_rows::read_settings,
 };
 use crate::transaction::{
-    driver::Driver as _,
+    driver::{
+        Driver as _,
+        snapshots::{Dependency, ReadCounters, Reads, SnapshotTime, Snapshots, Visibility},
+    },
     fence::list::ROWS_PER_MESSAGE,
     fence_row::Row,
-    stale_reads::{Dependency, ReadCounters, Reads, SnapshotTime, Snapshots, Visibility},
 };
 
 /// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.

@@ -13,8 +13,7 @@ use crate::{
     error::code::pg,
     store::postgres::signal::{Delivery, Signal},
     transaction::{
-        driver::{Abort, CommitOutcome, Options},
-        fence::FenceTable,
+        driver::{Abort, CommitOutcome, Options, fence_table::FenceTable},
         fence_row::{Row, Stored},
     },
 };

@@ -17,7 +17,8 @@ use super::{
 use crate::{
     store::postgres::statements::check_none_left,
     transaction::{
-        fence::{FenceTable, Old, next_page},
+        driver::fence_table::{FenceTable, Old},
+        fence::next_page,
         fence_row::{CLOSED, FLOOR, Row, Stored},
         pool::tables::TABLE,
     },

@@ -33,9 +33,11 @@ use crate::{
     },
     token::FencingToken,
     transaction::{
-        driver::GUARD,
-        fence::function::{Arguments, Called, Version},
-        once::{Claimed, Records},
+        driver::{
+            GUARD,
+            function::{Arguments, Called, Version},
+            records::{Claimed, Records},
+        },
         own::own_lock::{Attempt, TakeOutcome, Target},
         pool::tables::TABLE,
     },

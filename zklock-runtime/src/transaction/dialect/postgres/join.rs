@@ -18,7 +18,7 @@ use super::{
     plans::FRESH_PLAN,
     schemas::{IS_SPLIT, lock_key},
 };
-use crate::transaction::{fence::FenceTable, fence_row::Row, pool::second_connection};
+use crate::transaction::{driver::fence_table::FenceTable, fence_row::Row, pool::second_connection};
 
 /// Writes the holder's token to its fence row. Returns `false` if the row is missing or rejects the
 /// token. `pool` probably leads to the same database, and the lock times out after `remaining`.

@@ -88,8 +88,10 @@ mod tests {
     use crate::{
         token::Ensemble,
         transaction::{
-            driver::Driver,
-            fence::function::{Arguments, Version},
+            driver::{
+                Driver,
+                function::{Arguments, Version},
+            },
             fence_row::Row,
             pool::tables::TABLE,
         },

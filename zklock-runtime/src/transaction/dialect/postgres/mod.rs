@@ -55,12 +55,16 @@ use crate::{
     store::postgres::{companions, transaction_key},
     sync::Mutex,
     transaction::{
-        driver::{Driver, GUARD, Limits, MayRun, is_named, roll_back_all, unwind},
-        fence::function::{Arguments, Called, Version},
+        driver::{
+            Driver, Found, GUARD, Limits, MayRun,
+            function::{Arguments, Called, Version},
+            is_named, roll_back_all,
+            snapshots::Visibility,
+            unwind,
+        },
         fence_row::Row,
-        pool::{state::PoolState, tables::Found},
+        pool::state::PoolState,
         spec::Isolation,
-        stale_reads::Visibility,
     },
 };
 

@@ -14,10 +14,13 @@ use super::{
 use crate::{
     error::code::pg,
     transaction::{
-        driver::{Driver, GUARD},
+        driver::{
+            Driver, GUARD,
+            records::{Claimed, PendingResult, Record, Records},
+        },
         fence_row::Row,
         joined::sql_transaction::{DynTransaction, SqlError},
-        once::{BATCH, Claimed, PendingResult, Record, Records, UNFINISHED, not_written},
+        once::{BATCH, UNFINISHED, not_written},
         once_key::Once,
     },
 };

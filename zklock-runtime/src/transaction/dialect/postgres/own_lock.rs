@@ -7,8 +7,10 @@ use super::function::{self, Reply};
 use crate::{
     error::code::{code, pg},
     transaction::{
-        driver::{Driver, Limits},
-        fence::function::{Arguments, Called},
+        driver::{
+            Driver, Limits,
+            function::{Arguments, Called},
+        },
         own::own_lock::{Attempt, OwnLock, TakeOutcome},
     },
 };

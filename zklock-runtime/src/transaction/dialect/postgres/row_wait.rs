@@ -15,7 +15,7 @@ use crate::{
     error::code::pg,
     observe::log,
     transaction::{
-        fence::row_wait::RowLocks,
+        driver::row_locks::RowLocks,
         fence_row::Row,
         pool::{
             second_connection::{self, IfPoolIsFull},

@@ -16,8 +16,9 @@ use super::{
     fence::{Bytes, Text},
 };
 use crate::transaction::{
+    driver::Found,
     fence_row::Row,
-    pool::tables::{Found, ONCE_TABLE, TABLE},
+    pool::tables::{ONCE_TABLE, TABLE},
 };
 
 /// An SQL condition that is true if several schemas have lock tables or a fence table.

@@ -13,9 +13,9 @@ use super::{
     row_wait::{self, RowState, Waiter},
 };
 use crate::transaction::{
-    fence::row_wait::BRIEF_WAIT,
+    driver::snapshots::{ReadCounters, Snapshots, Visibility},
     fence_row::Row,
-    stale_reads::{ReadCounters, Snapshots, Visibility},
+    limits::BRIEF_WAIT,
 };
 
 impl Snapshots for Postgres {

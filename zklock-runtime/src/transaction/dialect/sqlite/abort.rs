@@ -8,8 +8,7 @@ use super::Identity;
 use crate::{
     boxed::outlined,
     transaction::{
-        driver::{Abort, CommitOutcome, Driver, Options},
-        fence::FenceTable,
+        driver::{Abort, CommitOutcome, Driver, Options, fence_table::FenceTable},
         fence_row::Row,
     },
 };

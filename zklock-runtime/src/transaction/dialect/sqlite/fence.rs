@@ -4,8 +4,11 @@ use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query, query_as, raw_sql};
 
 use super::Identity;
 use crate::transaction::{
-    driver::Driver,
-    fence::{FenceTable, Old, next_page},
+    driver::{
+        Driver,
+        fence_table::{FenceTable, Old},
+    },
+    fence::next_page,
     fence_row::{FLOOR, Row, Stored},
 };
 

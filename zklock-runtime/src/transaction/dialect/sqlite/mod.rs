@@ -46,10 +46,9 @@ use crate::{
     error::code::{code, sqlite},
     sync::Mutex,
     transaction::{
-        driver::{Driver, GUARD, Limits, MayRun, Options, is_named},
+        driver::{Driver, GUARD, Limits, MayRun, Options, is_named, snapshots::Snapshots},
         fence_row::Row,
         pool::state::PoolState,
-        stale_reads::Snapshots,
     },
 };
 
@@ -298,7 +297,7 @@ mod tests {
 
     use super::*;
     use crate::transaction::{
-        fence::FenceTable,
+        driver::fence_table::FenceTable,
         pool::{
             create_table::{Table, create_table},
             tables::TABLE,

@@ -4,8 +4,9 @@ use sqlx::{Row as _, Sqlite, SqliteConnection, query, query_scalar, raw_sql};
 
 use super::{Identity, bind_advance};
 use crate::transaction::{
+    driver::records::{Claimed, Record, Records},
     fence_row::Row,
-    once::{BATCH, Claimed, Record, Records, UNFINISHED, not_written},
+    once::{BATCH, UNFINISHED, not_written},
     once_key::Once,
 };
 

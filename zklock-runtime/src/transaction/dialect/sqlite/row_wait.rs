@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query_scalar, raw_sql};
 
 use crate::{
     error::code::sqlite,
-    transaction::{fence::row_wait::RowLocks, fence_row::Row},
+    transaction::{driver::row_locks::RowLocks, fence_row::Row},
 };
 
 impl RowLocks for Sqlite {

@@ -15,10 +15,9 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        driver::{Database, Limits},
+        driver::{Database, Limits, function::Called},
         errors::failed,
         fence::{
-            function::Called,
             row_wait::{RowWait, TimeLeft},
             unused,
         },

@@ -11,14 +11,14 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        driver::Database,
-        fence::{
-            self,
+        driver::{
+            Database,
             function::{Arguments, Called, Version},
-            row_wait::RowWait,
+            records::Claimed,
         },
+        fence::{self, row_wait::RowWait},
         fence_row::Row,
-        once::{self, Claimed},
+        once,
         own::{
             abort::Running,
             transaction::{OwnTransaction, Phase},

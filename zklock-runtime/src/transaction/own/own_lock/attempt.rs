@@ -23,8 +23,10 @@ use crate::{
     store::Expected,
     token::FencingToken,
     transaction::{
-        driver::{Database, Limits},
-        fence::function::{Called, Version},
+        driver::{
+            Database, Limits,
+            function::{Called, Version},
+        },
         fence_row::Row,
         once_key::Once,
         own::begin::Begun,

@@ -12,8 +12,9 @@ use super::{super::plans::FRESH_PLAN, from_json, outside, unexpected_reply};
 use crate::{
     error::code::pg,
     transaction::{
+        driver::records::Record,
         joined::sql_transaction::{DynTransaction, SqlError},
-        once::{CLAIM_TRIES, Record, UNFINISHED},
+        once::{CLAIM_TRIES, UNFINISHED},
         once_key::Once,
         pool::{databases::Databases, tables::ONCE_TABLE},
     },

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use crate::transaction::{
-    driver::{Driver, SqlFuture},
-    fence_row::{Row, Stored},
-};
+use super::{Driver, SqlFuture};
+use crate::transaction::fence_row::{Row, Stored};
 
 /// The database-specific statements that create, read and delete fence rows. Advancing a row is
 /// part of a transaction, so it is in [`Driver`].
@@ -68,7 +66,7 @@ pub trait FenceTable: Driver {
     /// Reads the fence row with this `key`.
     fn read_row(connection: &mut Self::Connection, table: &str, key: &str) -> impl SqlFuture<Option<Stored>>;
 
-    /// Deletes the row if it is still marked as [`unused`](super::unused), and returns whether it did.
+    /// Deletes the row if it is still marked as unused (`fence::unused`), and returns whether it did.
     fn delete_unused(_connection: &mut Self::Connection, _row: &Row) -> impl SqlFuture<bool> {
         async { Ok(false) }
     }
@@ -114,7 +112,7 @@ pub trait FenceTable: Driver {
     }
 
     /// Returns the keys and tokens of the next rows behind the key `after` that match `old`. The last key may
-    /// lack a token, and then only says where to continue; see [`next_page`](super::next_page).
+    /// lack a token, and then only says where to continue; see `fence::next_page`.
     fn old_rows(
         connection: &mut Self::Connection,
         old: &Old<'_>,

@@ -1,4 +1,15 @@
-//! The `Driver` trait that each dialect implements, and helpers for sqlx's nested transactions.
+//! The traits that each dialect implements, and the types in their signatures.
+//!
+//! [`Database`] is the sum of those traits. This file has [`Driver`], [`Abort`] and helpers for
+//! sqlx's nested transactions. `fence_table` and `row_locks` declare the statements on fence rows,
+//! `records` those on idempotency keys, and `snapshots` those that detect stale reads. `function`
+//! has the types for calling zklock's database function.
+
+pub(super) mod fence_table;
+pub(super) mod function;
+pub(super) mod records;
+pub(super) mod row_locks;
+pub(super) mod snapshots;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -6,18 +17,14 @@ use sqlx::{Connection, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use super::{
-    fence::{
-        FenceTable,
-        function::{Arguments, Called, Version},
-        row_wait::RowLocks,
-    },
-    fence_row::Row,
-    once::Records,
-    pool::{state::PoolState, tables::Found},
-    spec::Isolation,
-    stale_reads::{Snapshots, Visibility},
+use self::{
+    fence_table::FenceTable,
+    function::{Arguments, Called, Version},
+    records::Records,
+    row_locks::RowLocks,
+    snapshots::{Snapshots, Visibility},
 };
+use super::{fence_row::Row, pool::state::PoolState, spec::Isolation};
 
 /// The connect options of a `DB` pool.
 pub(crate) type Options<DB> = <<DB as sqlx::Database>::Connection as Connection>::Options;
@@ -394,6 +401,25 @@ pub trait Abort: Driver {
         identity: &Self::Identity,
         row: &Row,
     ) -> impl SqlFuture<Option<CommitOutcome>>;
+}
+
+/// The table locations that a connection found. Schema names are quoted.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    pub(crate) database: String,
+    /// The search path that was used, as a PostgreSQL array literal.
+    pub(crate) search_path: String,
+    /// The schema in which new tables are created.
+    pub(crate) new: Option<String>,
+    /// The schema of the fence table, or `None` if the table does not exist. `once` is the same for
+    /// `zklock_once`.
+    pub(crate) fence: Option<String>,
+    pub(crate) once: Option<String>,
+    /// The other schemas in which services keep their `once` records, or can be expected to. They
+    /// only appear in a warning.
+    pub(crate) rivals: Option<String>,
+    /// Whether the fence table exists, and the role may not insert into it.
+    pub(crate) forbids_insert: bool,
 }
 
 /// The settings that BEGIN applies to a transaction.

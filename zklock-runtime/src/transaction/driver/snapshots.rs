@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::transaction::{
-    driver::{Driver, SqlFuture},
-    fence_row::Row,
-};
+use super::{Driver, SqlFuture};
+use crate::transaction::fence_row::Row;
 
-/// The statements of the detector. The defaults describe a database without outdated snapshots.
+/// The statements of the detector of stale reads. The defaults describe a database without outdated
+/// snapshots.
 pub trait Snapshots: Driver {
     /// Whether a transaction can overwrite a row that has changed since its snapshot.
     const OVERWRITES_NEWER_ROWS: bool = false;
