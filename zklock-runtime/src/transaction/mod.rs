@@ -5,11 +5,16 @@
 //! - `dialect` has the SQL and the error codes of each database.
 //! - `body` lends the connection to the body.
 //! - `stale_reads` detects reads from a snapshot that is older than an inner lock.
+//! - `tx` has [`Tx`] itself, which hides the difference between the next two parts.
 //! - `joined` runs a call in a savepoint of a transaction that its caller has begun.
 //! - `own` takes a call's own transaction from BEGIN to its outcome.
 //! - `once` claims idempotency keys, and `fence` writes the holder's token to the path's row.
 //! - `pool` supplies connections, and keeps what is known about their database.
-//! - `driver` declares what each dialect provides, and `limits` bounds the waits for the server.
+//! - `driver` declares what each dialect provides.
+//! - `spec`, `fence_row`, `once_key`, `limits` and `errors` have the values that all parts share.
+//!
+//! The re-exports in this file are for the modules above `transaction`. The parts import from each
+//! other directly.
 //!
 //! This module keeps G2 (no stale commit), G12 (honest outcome) and G14 (once), and the
 //! transaction's part of G5 (release), G6 (overrun) and G7 (loss).
@@ -46,11 +51,12 @@ pub(crate) use self::{
     joined::{
         JoinStart, OuterOwner,
         conflict::AfterConflict,
+        look_up::finished_record_beside,
         sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     },
     once::{
         NOTHING, NotStorable, State, UNFINISHED, digest, digest_of_option, error_text, finished_record,
-        finished_record_beside, json_if_equal, keep, replay, serialize, stored_error,
+        json_if_equal, keep, replay, serialize, stored_error,
     },
     own::{
         abort::Running,

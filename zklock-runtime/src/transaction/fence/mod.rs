@@ -15,28 +15,26 @@
 //! let a stale holder of the path commit.
 //!
 //! `sweep` deletes old rows and raises the floor to their tokens. `adopt` moves rows to another
-//! ensemble, `list` handles many rows at once, `local` knows which pools reach the lock tables,
-//! `unused` removes the rows that another ensemble has created but never written, and `table`
-//! declares the statements that each dialect provides. `row_wait` and `row_check` wait for a row that an earlier
-//! transaction still has locked, and `function` decides whether a PostgreSQL function advances the row.
+//! ensemble, `list` handles many rows at once, and `unused` removes the rows that another ensemble
+//! has created but never written. `row_wait` and `row_check` wait for a row that an earlier
+//! transaction still has locked, and `function` decides whether a PostgreSQL function advances the
+//! row.
 
 mod adopt;
 mod function;
 pub(super) mod list;
-mod local;
 pub(crate) mod row_check;
 pub(super) mod row_wait;
 mod sweep;
 pub(super) mod unused;
 
-use std::{collections::HashSet, hash::BuildHasher, time::Duration};
+use std::hash::BuildHasher;
 
 use sqlx::{ConnectOptions, Connection, Pool};
 
 pub(crate) use self::{
     adopt::adopt,
     list::{advance_all, advance_all_joined},
-    local::LockTables,
     sweep::{clean_up, next_page},
 };
 use super::{
@@ -48,7 +46,7 @@ use super::{
         tables::TABLE,
     },
 };
-use crate::{background::clock::Tick, boxed::outlined};
+use crate::boxed::outlined;
 
 impl PoolState {
     /// Creates the fence row unless it is already known to exist. This runs before BEGIN, because
@@ -233,67 +231,3 @@ async fn attempt<DB: Database>(
 /// The number of old fence rows that are deleted at a time. While a batch is being deleted, a call
 /// that has to create a new fence row waits.
 pub(super) const BATCH: usize = 500;
-
-/// A bounded set of the fence rows that are known to exist. New entries go into `young`. When
-/// `young` is full or has reached its age limit, `old` is discarded and `young` takes its place. This
-/// evicts the oldest entries without scanning.
-#[derive(Debug, Default)]
-pub(crate) struct KnownRows {
-    young: HashSet<u64>,
-    old: HashSet<u64>,
-    /// The time from which the age of `young` is counted.
-    since: Option<Tick>,
-}
-
-impl KnownRows {
-    const GENERATION: usize = 16 * 1024;
-    /// An entry must expire before a sweep may delete its row, which it does after a day. Otherwise a joined
-    /// call on MySQL would search for the deleted row, and lock the gap that other paths need for their rows.
-    const AGE_LIMIT: Duration = Duration::from_hours(6);
-
-    fn contains(&mut self, hash: u64) -> bool {
-        self.expire(Tick::now());
-        self.young.contains(&hash) || self.old.contains(&hash)
-    }
-
-    fn insert(&mut self, hash: u64) {
-        if self.young.len() >= Self::GENERATION {
-            self.old = std::mem::take(&mut self.young);
-        }
-        self.since.get_or_insert_with(Tick::now);
-        self.young.insert(hash);
-    }
-
-    fn expire(&mut self, now: Tick) {
-        let age = self.since.map_or(Duration::ZERO, |since| now.since(since));
-        if age >= 2 * Self::AGE_LIMIT {
-            *self = Self::default();
-        } else if age >= Self::AGE_LIMIT {
-            self.old = std::mem::take(&mut self.young);
-            self.since = Some(now);
-        }
-    }
-
-    fn remove(&mut self, hash: u64) {
-        self.young.remove(&hash);
-        self.old.remove(&hash);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_row_is_forgotten_before_a_sweep_may_delete_it() {
-        for step in 1..24 {
-            let (mut known, start) = (KnownRows::default(), Tick::now());
-            known.insert(1);
-            assert!(known.contains(1));
-            for hours in (0..23).step_by(step).chain([23]) {
-                known.expire(start + Duration::from_hours(hours));
-            }
-            assert!(!known.contains(1), "a call every {step} hours kept the row");
-        }
-    }
-}

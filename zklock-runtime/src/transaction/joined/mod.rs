@@ -3,9 +3,11 @@
 //! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
 //! `unfenced` only reads them.
 //! `conflict` recognizes a transaction that the database has already rolled back, and `sql_transaction` adapts the
-//! transactions of other libraries for `until_commit`.
+//! transactions of other libraries for `until_commit`. `look_up` finds the stored result of a call
+//! that did not get its lock.
 
 pub(crate) mod conflict;
+pub(super) mod look_up;
 pub(super) mod sql_transaction;
 mod start;
 mod unfenced;

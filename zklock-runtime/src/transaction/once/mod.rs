@@ -5,14 +5,14 @@
 //! running the body. A concurrent call with the same key blocks on that insert in the database, so
 //! the two calls need not hold the same lock.
 //!
-//! `key` builds the key, `record` claims it, and `in_flight` detects a nested call with the same
-//! key. `digest` hashes the values of `same`, `result` and `round_trip` serialize the result, and
-//! `sweep` deletes expired records.
-//! `look_up` reads the record of a call that did not get its lock, and `vanished` reports a dropped table.
+//! `record` claims the key that `once_key` has built, and `in_flight` detects a nested call with
+//! the same key. `digest` hashes the values of `same`, `result` and `round_trip` serialize the
+//! result, and `sweep` deletes expired records. `look_up` reads the record of a call that did not
+//! get its lock, and `vanished` reports a dropped table.
 
 mod digest;
-mod in_flight;
-mod look_up;
+pub(super) mod in_flight;
+pub(super) mod look_up;
 mod record;
 mod result;
 mod round_trip;
@@ -22,7 +22,7 @@ mod vanished;
 pub use self::result::Replay;
 pub(crate) use self::{
     digest::{digest, digest_of_option},
-    look_up::{finished_record, finished_record_beside},
+    look_up::finished_record,
     record::{Claim, State, claim, finish_claim, not_written},
     result::{NOTHING, error_text, json_if_equal, keep, replay, serialize, stored_error},
     round_trip::NotStorable,

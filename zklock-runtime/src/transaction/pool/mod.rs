@@ -1,9 +1,12 @@
 //! Connections, and what is known about their database.
 //!
-//! `databases` has the pools and the `test_transaction`s that are installed in a `Locks`, and `state` has what the
-//! `Locks` has learned about each pool, such as where its `tables` are. `acquire` takes the connection for a call's own
-//! transaction. `second_connection` and `maintenance` borrow connections for zklock's other statements. A `request` to
-//! the pool can be abandoned safely, and `overload` decides which requests use their turn in the pool's queue.
+//! `databases` has the pools and the `test_transaction`s that are installed in a `Locks`. `state`
+//! has what the `Locks` has learned about each pool, such as where its `tables` are, whether it
+//! reaches the `lock_tables`, and which fence rows exist (`known_rows`).
+//!
+//! `acquire` takes the connection for a call's own transaction. `second_connection` and
+//! `maintenance` borrow connections for zklock's other statements. A `request` to the pool can be
+//! abandoned safely, and `overload` decides which requests use their turn in the pool's queue.
 
 mod acquire;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -13,6 +16,8 @@ pub(super) mod create_table;
 pub(super) mod databases;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) mod idle_limit;
+mod known_rows;
+mod lock_tables;
 pub(super) mod maintenance;
 mod overload;
 mod request;

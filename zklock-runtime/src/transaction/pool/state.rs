@@ -1,7 +1,7 @@
 //! What a `Locks` has learned about each pool of the application, and about that pool's database.
 //!
 //! sqlx's pool has no room for the data of a library, so [`PoolStates`] keeps one [`PoolState`] for each
-//! pool. The type of each field, and the methods that use it, are in the module that learns the fact.
+//! pool. The methods that use a field are in the module that learns the fact.
 
 use std::{
     any::TypeId,
@@ -14,12 +14,10 @@ use std::{
 
 use sqlx::{Database, Pool, pool::CloseEvent};
 
-use super::{Shortage, tables::Tables, writer_queue::WriterQueue};
-use crate::{
-    background::clock::Tick,
-    sync::Mutex,
-    transaction::fence::{KnownRows, LockTables},
+use super::{
+    Shortage, known_rows::KnownRows, lock_tables::LockTables, tables::Tables, writer_queue::WriterQueue,
 };
+use crate::{background::clock::Tick, sync::Mutex};
 
 /// The states of all pools that a `Locks` has used.
 pub(crate) struct PoolStates {

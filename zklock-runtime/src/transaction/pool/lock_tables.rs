@@ -7,10 +7,8 @@
 
 use std::{any::TypeId, sync::Arc};
 
-use crate::{
-    sync::Mutex,
-    transaction::{driver::Database, pool::state::PoolState},
-};
+use super::state::PoolState;
+use crate::{sync::Mutex, transaction::driver::Database};
 
 /// The number of lock store ids (ensembles) that are remembered for each pool. The latest id is not
 /// enough, because a call may still hold a lock that it acquired before the id changed.

@@ -1,0 +1,69 @@
+//! Looks up the stored result for a joined call with an idempotency key that did not get its lock.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{OuterOwner, conflict::keep_failing};
+use crate::transaction::{
+    driver::{Database, connection_id, records::Record},
+    once::{in_flight::InFlight, look_up::is_finished},
+    once_key::Once,
+    pool::{
+        second_connection::{self, IfPoolIsFull},
+        state::PoolStates,
+        tables::ONCE_TABLE,
+    },
+};
+
+/// Does the same as `once::finished_record` for a call in the open transaction on `connection`, and
+/// leaves that transaction as it was. `has_snapshot` says that the transaction has already run a
+/// query.
+#[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has schemas"))]
+pub(crate) async fn finished_record_beside<DB: Database>(
+    connection: &mut DB::Connection,
+    owner: OuterOwner<DB>,
+    has_snapshot: bool,
+    states: &PoolStates,
+    once: Arc<Once>,
+    time_limit: Duration,
+) -> Option<Record> {
+    // If an enclosing call has claimed the same key, the transaction would show that call's
+    // unfinished record.
+    if InFlight::is_around(connection_id::<DB>(connection), &once) {
+        return None;
+    }
+    let (pool, is_ours) = match owner {
+        OuterOwner::Ours(pool) => (Some(pool), true),
+        OuterOwner::Manual(pool) => (pool, false),
+        OuterOwner::Test => (None, false),
+    };
+    // PostgreSQL reads in the transaction itself, which has the right database, schema and role.
+    #[cfg(feature = "postgres")]
+    if let Some(connection) = (connection as &mut dyn std::any::Any).downcast_mut::<sqlx::PgConnection>() {
+        use crate::transaction::dialect::postgres::until_commit::once::{look_up, reads_latest_data};
+        // A first read would fix the snapshot before the caller holds any lock.
+        if !is_ours && !has_snapshot && !reads_latest_data(connection).await {
+            return None;
+        }
+        let table =
+            pool.filter(|_| is_ours).map_or(ONCE_TABLE.into(), |pool| states.of(&pool).tables.names().once);
+        return look_up(connection, &table, &once).await;
+    }
+    // On the other databases, a read in the transaction would fix its snapshot or lock a gap.
+    let (pool, location) = (pool?, DB::location(connection).await);
+    if let Err(error) = &location
+        && !is_ours
+    {
+        keep_failing::<DB>(connection, error).await;
+    }
+    let location = location.ok()??;
+    let read = second_connection::run(&pool, IfPoolIsFull::Connect, Some(4 * time_limit), move |second| {
+        let (once, location) = (once.clone(), location.clone());
+        Box::pin(async move {
+            if DB::location(second).await? != Some(location) {
+                return Ok(None);
+            }
+            DB::read_committed(second, ONCE_TABLE, &once).await
+        })
+    });
+    read.await?.filter(is_finished::<DB>)
+}
