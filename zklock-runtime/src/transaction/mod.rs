@@ -60,7 +60,7 @@ pub(crate) use self::{
     },
     own::{
         abort::Running,
-        begin::{Begin, Connected, KEY_HOLDER},
+        begin::{Begin, Connected, NotBegun},
         broken::break_error,
         commit::{after_rollback, not_stored, reconnected},
     },

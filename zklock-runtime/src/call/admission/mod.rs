@@ -25,14 +25,16 @@ use self::steps::Steps;
 use crate::{
     background::clock::Tick,
     boxed::boxed,
-    call::acquire::LockRequest,
-    call::acquire::busy::OPEN_TRANSACTION,
+    call::acquire::{LockRequest, busy::OPEN_TRANSACTION},
     error::Error,
     handle::waiting_room::{Caller, Event, FIRST_WAIT, PROBE, Step},
     hold::Hold,
     store::Granting,
-    transaction::{BoxFuture, KEY_HOLDER, RowWait},
+    transaction::{BoxFuture, RowWait},
 };
+
+/// The `holder` in the `Error::Busy` of a call that has waited for its key.
+const KEY_HOLDER: &str = "an open transaction, probably one with the same `once` key";
 
 /// What a call needs in order to ask for its lock again.
 #[derive(Debug)]

@@ -18,7 +18,9 @@ use crate::{
     error::Error,
     handle::waiting_room::Caller,
     hold::Hold,
-    transaction::{self, Begin, BoxFuture, Connected, Database, Once, RowWait, Tx, TxSpec, fence::row_check},
+    transaction::{
+        self, Begin, BoxFuture, Connected, Database, NotBegun, Once, RowWait, Tx, TxSpec, fence::row_check,
+    },
 };
 
 /// How often a holder that waits for a connection checks whether the waiters for its lock occupy the pool.
@@ -120,11 +122,14 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                 row_wait: wait.filter(|_| self.waits_for_rows() || self.once.is_some()),
             };
             match boxed(begin.on(connected, Tx::own)).await {
-                Err(Error::Busy { holder: None, .. }) => return Ok(Attempted::Blocked),
-                Err(Error::Busy { .. }) => return Ok(Attempted::KeyInUse),
-                result => self.tx = Some(result.map_err(before_the_body)?),
+                Ok(tx) => {
+                    self.tx = Some(tx);
+                    Ok(Attempted::Admitted)
+                }
+                Err(NotBegun::Blocked) => Ok(Attempted::Blocked),
+                Err(NotBegun::KeyInUse) => Ok(Attempted::KeyInUse),
+                Err(NotBegun::Failed(error)) => Err(before_the_body(error)),
             }
-            Ok(Attempted::Admitted)
         })
     }
 

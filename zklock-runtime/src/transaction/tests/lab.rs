@@ -28,7 +28,7 @@ use crate::{
         body::source::Origin,
         driver::Options,
         joined::OuterOwner,
-        own::begin::{Begin, Connected},
+        own::begin::{Begin, Connected, NotBegun},
         pool::{state::PoolStates, test_transaction::OuterConnection},
         spec::TxSpec,
         tx::Tx,
@@ -256,9 +256,11 @@ impl<'a, DB: crate::transaction::driver::Database> Tx<'a, DB> {
                 let state = states.of(&pool);
                 let connected = Connected::to(&pool, hold, &state).await?;
                 let (hold, background) = (hold.clone(), background.clone());
-                Begin { pool, hold, spec, background, state, grace, once: None, row_wait: None }
-                    .on(connected, Tx::own)
-                    .await
+                let begin = Begin { pool, hold, spec, background, state, grace, once: None, row_wait: None };
+                begin.on(connected, Tx::own).await.map_err(|reason| match reason {
+                    NotBegun::Failed(error) => error,
+                    NotBegun::Blocked | NotBegun::KeyInUse => panic!("{reason:?} without a limit or a key"),
+                })
             }),
             Origin::Installed | Origin::Pending(_) => unreachable!("the tests name their connection"),
         }

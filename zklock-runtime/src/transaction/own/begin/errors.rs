@@ -11,6 +11,22 @@ use crate::{
     },
 };
 
+/// The reason why a call's own transaction has not begun.
+#[derive(Debug)]
+pub(crate) enum NotBegun {
+    /// Another transaction still has one of the fence rows, or the write lock of SQLite.
+    Blocked,
+    /// Another transaction still has the `once` key.
+    KeyInUse,
+    Failed(Error),
+}
+
+impl From<Error> for NotBegun {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
 /// Decides what to do about a fence row that was not advanced, given its `stored` contents. Returns
 /// `Ok` if the caller should retry, and otherwise the error to report.
 pub(crate) fn refused(

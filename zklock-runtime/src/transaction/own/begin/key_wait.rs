@@ -8,14 +8,8 @@ use std::pin::pin;
 
 use tokio::time::timeout;
 
-use super::Begin;
-use crate::{
-    error::Error,
-    transaction::{driver::Database, own::transaction::OwnTransaction},
-};
-
-/// The `holder` in the `Error::Busy` of a call that has waited for its key.
-pub(crate) const KEY_HOLDER: &str = "an open transaction, probably one with the same `once` key";
+use super::{Begin, errors::NotBegun};
+use crate::transaction::{driver::Database, own::transaction::OwnTransaction};
 
 impl<DB: Database> Begin<DB> {
     /// Awaits `statements`, which may claim the key. If they are slow, this postpones the lock's deadline once,
@@ -37,18 +31,13 @@ impl<DB: Database> Begin<DB> {
 
     /// Waits for the other transactions of this process on SQLite, one of which may have the key. A call with a
     /// key gives up shortly before its lock would time out.
-    pub(super) async fn take_writers_turn(&self, session: &mut OwnTransaction<DB>) -> Result<(), Error> {
+    pub(super) async fn take_writers_turn(&self, session: &mut OwnTransaction<DB>) -> Result<(), NotBegun> {
         let turn = self.state.writers.turn();
         session.turn = match self.hold.remaining().filter(|_| self.once.is_some() && self.row_wait.is_some())
         {
-            Some(remaining) => timeout(remaining / 10 * 9, turn).await.map_err(|_| self.busy())?,
+            Some(remaining) => timeout(remaining / 10 * 9, turn).await.map_err(|_| NotBegun::Blocked)?,
             None => turn.await,
         };
         Ok(())
-    }
-
-    pub(super) fn key_is_busy(&self) -> Error {
-        let (path, holder) = (self.hold.path().clone(), Some(KEY_HOLDER.to_owned()));
-        Error::Busy { path, waited: std::time::Duration::ZERO, holder }
     }
 }

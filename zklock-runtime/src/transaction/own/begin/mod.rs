@@ -21,8 +21,7 @@ use uuid::Uuid;
 
 pub(crate) use self::{
     connection::{Begun, Connected},
-    errors::{not_ready, refused},
-    key_wait::KEY_HOLDER,
+    errors::{NotBegun, not_ready, refused},
 };
 use super::{
     abort::Running,
@@ -61,13 +60,13 @@ pub(crate) struct Begin<DB: Database> {
     pub(crate) grace: Duration,
     /// The idempotency key to claim, if the call has `once`.
     pub(crate) once: Option<Arc<Once>>,
-    /// If this is set, a fence row that stays locked fails the attempt with `Error::Busy`.
+    /// If this is set, a fence row that stays locked ends the attempt with `NotBegun::Blocked`.
     pub(crate) row_wait: Option<RowWait>,
 }
 
 /// The channel that carries the new transaction to the caller. If the caller is gone, the `T` is
 /// dropped in the channel and rolls back.
-type Reply<T> = Sender<Result<T, Error>>;
+type Reply<T> = Sender<Result<T, NotBegun>>;
 
 /// Gives the new transaction to an owner, which must roll it back when that owner is dropped.
 type Wrap<DB, T> = fn(Box<OwnTransaction<DB>>) -> T;
@@ -83,13 +82,13 @@ impl<DB: Database> Begin<DB> {
         self,
         connected: Connected<DB>,
         wrap: Wrap<DB, T>,
-    ) -> Result<T, Error> {
+    ) -> Result<T, NotBegun> {
         let (hold, background) = (self.hold.clone(), self.background.handle().clone());
         let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, wrap, reply));
         // On MySQL, the reaper cannot abort the transaction until this work has read the id of the
         // connection. If the runtime stops polling before that, only dropping the work frees the fence rows.
         let begun = if DB::IN_PROCESS { work } else { work.watched_by(background) }.await;
-        begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
+        begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down").into()))
     }
 
     async fn run<T>(self, connected: Connected<DB>, wrap: Wrap<DB, T>, reply: Reply<T>) {
@@ -116,7 +115,7 @@ impl<DB: Database> Begin<DB> {
             }
             Err(error) => {
                 connection.close_on_drop();
-                let _ = reply.send(Err(error));
+                let _ = reply.send(Err(error.into()));
             }
         }
     }
@@ -144,7 +143,7 @@ impl<DB: Database> Begin<DB> {
     ) {
         let start = async {
             match is_claimed {
-                Some(is_claimed) => self.continue_begun(&mut session, &names.once, is_claimed).await,
+                Some(is_claimed) => Ok(self.continue_begun(&mut session, &names.once, is_claimed).await?),
                 None => self.start(&mut session, &names.once).await,
             }
         };
@@ -155,7 +154,7 @@ impl<DB: Database> Begin<DB> {
                 // The lock was lost or timed out. Send the error first, so that the caller does not
                 // have to wait for the rollback. The lock is not released until the rollback has
                 // finished. A separate task for the rollback would not be watched.
-                let _ = reply.send(Err(self.hold.error(reason)));
+                let _ = reply.send(Err(self.hold.error(reason).into()));
                 boxed(session.roll_back(false)).await;
                 return;
             }
@@ -173,7 +172,7 @@ impl<DB: Database> Begin<DB> {
             }
             Err(error) => {
                 // After a failover, this connection may stay on a standby while new ones reach the primary.
-                if let Error::Database { source, .. } = &error
+                if let NotBegun::Failed(Error::Database { source, .. }) = &error
                     && source.inner().downcast_ref().is_some_and(is_outage)
                 {
                     session.running().discard_connection();
@@ -206,10 +205,6 @@ impl<DB: Database> Begin<DB> {
         };
         session.claim = Some(claim);
         Ok(())
-    }
-
-    fn busy(&self) -> Error {
-        Error::Busy { path: self.hold.path().clone(), waited: Duration::ZERO, holder: None }
     }
 
     /// Converts a failed statement's error. If the lock has timed out or was lost, that is the

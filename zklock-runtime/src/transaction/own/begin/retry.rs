@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Begin,
-    errors::{not_ready, refused},
+    errors::{NotBegun, not_ready, refused},
     statements::Started,
 };
 use crate::{
@@ -45,7 +45,7 @@ impl<DB: Database> Begin<DB> {
         &self,
         session: &mut OwnTransaction<DB>,
         records: &Arc<str>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), NotBegun> {
         let mut backoff = CONFLICT_BACKOFF;
         let running = session.running().clone();
         let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
@@ -69,7 +69,7 @@ impl<DB: Database> Begin<DB> {
             let limits = self.limits(function.is_some(), row_wait, &time_left);
             let began = DB::begin(session.connection()?, &running.identity, limits).await;
             if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(DB::is_wait_over) {
-                return Err(self.busy());
+                return Err(NotBegun::Blocked);
             }
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
@@ -81,7 +81,7 @@ impl<DB: Database> Begin<DB> {
                     self.undo(session).await?;
                 }
                 Ok(Started::Ready) if DB::IN_PROCESS || limits_set.elapsed() < SERVER_MARGIN => {
-                    return time_left.restore(&self.hold);
+                    return Ok(time_left.restore(&self.hold)?);
                 }
                 // The call has probably waited for its key, and needs a transaction with fresh time limits.
                 Ok(Started::Ready)
@@ -92,14 +92,14 @@ impl<DB: Database> Begin<DB> {
                     slow_claims += 1;
                     self.undo(session).await?;
                 }
-                Ok(Started::Ready) if self.once.is_some() => return time_left.restore(&self.hold),
+                Ok(Started::Ready) if self.once.is_some() => return Ok(time_left.restore(&self.hold)?),
                 Ok(Started::Ready) => return Ok(()),
                 Err(sqlx::Error::Database(_))
                     if self.once.is_some()
                         && limits.remaining.is_some_and(|limit| limits_set.elapsed() >= limit)
                         && self.hold.check().is_ok() =>
                 {
-                    return Err(self.key_is_busy());
+                    return Err(NotBegun::KeyInUse);
                 }
                 // `row_wait` has run out, but the wait may have been for another database lock, such
                 // as that of a cleanup of old fence rows or of a tenant with the same path. The next
@@ -148,7 +148,7 @@ impl<DB: Database> Begin<DB> {
                     );
                     tokio::time::sleep(pause).await;
                 }
-                Err(error) => return Err(self.to_error(error)),
+                Err(error) => return Err(self.to_error(error).into()),
             }
         }
     }

@@ -6,9 +6,11 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use super::{Begin, errors::not_ready};
+use super::{
+    Begin,
+    errors::{NotBegun, not_ready},
+};
 use crate::{
-    error::Error,
     hold::Hold,
     transaction::{
         driver::{
@@ -45,7 +47,7 @@ impl<DB: Database> Begin<DB> {
         running: &Running<DB>,
         may_call: bool,
         row_wait: &mut Option<RowWait>,
-    ) -> Result<Option<Version>, Error> {
+    ) -> Result<Option<Version>, NotBegun> {
         let Some(row) = &running.row else {
             return self.prepare_unfenced(session, running, row_wait).await.map(|()| None);
         };
@@ -81,9 +83,9 @@ impl<DB: Database> Begin<DB> {
                     if !DB::CHECK_KEEPS_LOCKS || DB::plain_rollback(connection).await.is_ok() {
                         session.enter(Phase::Idle);
                     }
-                    return Err(self.busy());
+                    return Err(NotBegun::Blocked);
                 }
-                Err(error) => return Err(self.to_error(error)),
+                Err(error) => return Err(self.to_error(error).into()),
             }
         }
         let rows = running.rows().skip(usize::from(creates_row)).collect();

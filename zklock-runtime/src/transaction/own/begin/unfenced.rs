@@ -2,20 +2,17 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Begin;
-use crate::{
-    error::Error,
-    transaction::{
-        driver::Database,
-        fence::{row_check, row_wait::RowWait},
-        own::{
-            abort::Running,
-            transaction::{OwnTransaction, Phase},
-        },
-        pool::{
-            create_table::{NotReady, Table, create_table},
-            tables::TABLE,
-        },
+use super::{Begin, errors::NotBegun};
+use crate::transaction::{
+    driver::Database,
+    fence::{row_check, row_wait::RowWait},
+    own::{
+        abort::Running,
+        transaction::{OwnTransaction, Phase},
+    },
+    pool::{
+        create_table::{NotReady, Table, create_table},
+        tables::TABLE,
     },
 };
 
@@ -27,7 +24,7 @@ impl<DB: Database> Begin<DB> {
         session: &mut OwnTransaction<DB>,
         running: &Running<DB>,
         row_wait: &mut Option<RowWait>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), NotBegun> {
         let connection = session.connection()?;
         self.create_fence_table(connection, running).await.map_err(|error| self.to_error(error))?;
         if let Some(wait) = row_wait.take_if(|_| !DB::ONE_WRITER)
@@ -37,7 +34,7 @@ impl<DB: Database> Begin<DB> {
             let are_free = row_check::check::<DB>(connection, &rows, true, wait.limit).await;
             if !are_free.map_err(|error| self.to_error(error))? {
                 session.enter(Phase::Idle);
-                return Err(self.busy());
+                return Err(NotBegun::Blocked);
             }
         }
         Ok(())
