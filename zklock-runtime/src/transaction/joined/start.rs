@@ -331,6 +331,11 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         }
     }
 
+    /// Rolls back to the savepoint, after the call has found a fence row locked.
+    pub(crate) async fn undo(mut self) {
+        self.joined.undo().await;
+    }
+
     /// Advances the fence rows, and claims the `once` key.
     pub(crate) async fn finish(mut self) -> Result<Joined<'a, DB>, Error> {
         let Err(error) = self.advance_and_claim().await else {

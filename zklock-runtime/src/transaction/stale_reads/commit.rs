@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use super::{
     Detector,
     rows::Access,
-    verdict::{after_the_body, hidden_read, stale_read},
+    verdict::{CheckError, after_the_body, hidden_read, stale_read},
     while_held,
 };
 use crate::{
@@ -72,11 +72,13 @@ impl<DB: Database> Detector<'_, DB> {
             let after_the_body = |error| after_the_body(&hold, error);
             let connection = tx.connection().map_err(after_the_body)?;
             let visibility = if self.is_fenced(&hold) {
-                outlined(self.run_empty_call(connection, &hold, Access::Write)).await
+                outlined(self.run_empty_call(connection, &hold, Access::Write))
+                    .await
+                    .map_err(after_the_body)?
             } else {
-                self.record_or_read(connection, &hold).await
+                self.record_or_read(connection, &hold).await.map_err(|error| error.into_error(&hold))?
             };
-            if let Visibility::Stale(since) = visibility.map_err(after_the_body)? {
+            if let Visibility::Stale(since) = visibility {
                 self.outer.inner_locks.stale_since.get_or_init(|| since);
                 // This check also turns off the profiling that the comparison has turned on.
                 drop(tx.stale_read_error().await);
@@ -112,7 +114,7 @@ impl<DB: Database> Detector<'_, DB> {
             let dependencies: Vec<_> = later.map(|(name, _)| name).collect();
             let checked =
                 self.check_lock(connection, &hold, index < deferred.before_last_read, &dependencies);
-            checked.await.map_err(|error| after_the_body(&hold, error))?;
+            checked.await.map_err(|error| error.into_error(&hold))?;
         }
         Ok(())
     }
@@ -124,7 +126,7 @@ impl<DB: Database> Detector<'_, DB> {
         hold: &Arc<Hold>,
         has_plain_read: bool,
         dependencies: &[&Dependency],
-    ) -> Result<(), Error> {
+    ) -> Result<(), CheckError> {
         let visibility = if has_plain_read || !dependencies.is_empty() {
             self.record_or_read(connection, hold).await
         } else {
@@ -132,14 +134,14 @@ impl<DB: Database> Detector<'_, DB> {
         };
         let error = match visibility {
             Ok(Visibility::Current) => return Ok(()),
-            Ok(Visibility::Stale(_)) => stale_read(hold),
-            Err(open_writer @ Error::Busy { .. }) => open_writer,
+            Ok(Visibility::Stale(_)) => stale_read(hold).into(),
+            Err(CheckError::OpenWriter) => CheckError::OpenWriter,
             Err(error) => return Err(error),
         };
         if has_plain_read || while_held(hold, DB::may_use_snapshot(connection, dependencies)).await? {
             return Err(error);
         }
-        if matches!(error, Error::Busy { .. }) {
+        if matches!(error, CheckError::OpenWriter) {
             log!(warn: path = %hold.path(), "an unfenced inner lock commits while an earlier holder's \
                 transaction is open, so updates can be lost; fence every writer");
         }

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use uuid::Uuid;
 
-use super::{Detector, while_held};
+use super::{Detector, verdict::CheckError, while_held};
 use crate::{
     boxed::outlined,
     error::{Error, code::is_outage},
@@ -15,7 +15,6 @@ use crate::{
         fence::list::ROWS_PER_MESSAGE,
         fence_row::Row,
         joined::{JoinStart, OuterOwner, create_ahead},
-        limits::BRIEF_WAIT,
         pool::{state::PoolState, test_transaction::OuterConnection},
         spec::TxSpec,
     },
@@ -27,20 +26,20 @@ impl<DB: Database> Detector<'_, DB> {
         &self,
         connection: &mut DB::Connection,
         hold: &Arc<Hold>,
-    ) -> Result<Visibility, Error> {
+    ) -> Result<Visibility, CheckError> {
         match self.record_holder(connection, hold).await? {
             Some(visibility) => Ok(visibility),
-            None => outlined(self.run_empty_call(connection, hold, Access::ReadBeforeCommit)).await,
+            None => Ok(outlined(self.run_empty_call(connection, hold, Access::ReadBeforeCommit)).await?),
         }
     }
 
     /// Advances the fence rows of `hold` if that lock is exclusive. Returns `None` if the rows cannot be written,
-    /// which must not fail a call that has not asked for a fence. Returns `Error::Busy` if a row stays locked.
+    /// which must not fail a call that has not asked for a fence.
     pub(super) async fn record_holder(
         &self,
         connection: &mut DB::Connection,
         hold: &Arc<Hold>,
-    ) -> Result<Option<Visibility>, Error> {
+    ) -> Result<Option<Visibility>, CheckError> {
         let (outer, state) = (self.outer, self.states.of(self.outer.pool()));
         if !self.may_record(hold, &state) {
             return Ok(None);
@@ -50,7 +49,8 @@ impl<DB: Database> Detector<'_, DB> {
                 drop(state.sweep_if_due(outer.pool(), self.store));
                 return Ok(Some(visibility));
             }
-            Err(error) => error,
+            Err(CheckError::OpenWriter) => return Err(CheckError::OpenWriter),
+            Err(CheckError::Other(error)) => error,
         };
         let is_caused_by = |test: fn(&sqlx::Error) -> bool| matches!(&error, Error::Database { source, .. } if source.inner().downcast_ref().is_some_and(test));
         if matches!(error, Error::Config { .. }) || is_caused_by(DB::is_forbidden) {
@@ -71,7 +71,7 @@ impl<DB: Database> Detector<'_, DB> {
         if is_refused || is_caused_by(DB::is_conflict) || is_caused_by(is_outage) {
             Ok(None)
         } else {
-            Err(error)
+            Err(error.into())
         }
     }
 
@@ -149,7 +149,7 @@ impl<DB: Database> Detector<'_, DB> {
         &self,
         connection: &mut DB::Connection,
         hold: &Arc<Hold>,
-    ) -> Result<Visibility, Error> {
+    ) -> Result<Visibility, CheckError> {
         let mut holds: Vec<_> =
             hold.parts().iter().filter(|part| !self.outer.inner_locks.began_under(part)).collect();
         if holds.len() == hold.parts().len() {
@@ -157,13 +157,31 @@ impl<DB: Database> Detector<'_, DB> {
         }
         let mut visibility = Visibility::Current;
         for hold in holds {
-            if let stale @ Visibility::Stale(_) =
-                outlined(self.run_empty_call(connection, hold, Access::WriteIfFree)).await?
-            {
+            if let stale @ Visibility::Stale(_) = outlined(self.write_if_free(connection, hold)).await? {
                 visibility = stale;
             }
         }
         Ok(visibility)
+    }
+
+    /// Advances the rows of `hold`, unless one of them is still locked after a brief wait.
+    async fn write_if_free(
+        &self,
+        connection: &mut DB::Connection,
+        hold: &Arc<Hold>,
+    ) -> Result<Visibility, CheckError> {
+        let mut start = self.start(connection, hold, Access::Write).await?;
+        match start.are_rows_free_soon().await {
+            Ok(true) => Ok(finish(start).await?),
+            Ok(false) => {
+                start.undo().await;
+                Err(CheckError::OpenWriter)
+            }
+            Err(error) => {
+                start.give_up(&error).await;
+                Err(error.into())
+            }
+        }
     }
 
     /// Takes the steps of a joined call with an empty body.
@@ -173,16 +191,7 @@ impl<DB: Database> Detector<'_, DB> {
         hold: &Arc<Hold>,
         access: Access,
     ) -> Result<Visibility, Error> {
-        let mut start = self.start(connection, hold, access).await?;
-        if access == Access::WriteIfFree {
-            let busy = || Error::Busy { path: hold.path().clone(), waited: BRIEF_WAIT, holder: None };
-            let are_free = start.are_rows_free_soon().await;
-            if let Some(error) = are_free.map_or_else(Some, |are_free| (!are_free).then(busy)) {
-                start.give_up(&error).await;
-                return Err(error);
-            }
-        }
-        finish(start).await
+        finish(self.start(connection, hold, access).await?).await
     }
 
     pub(super) async fn start<'c>(
@@ -213,7 +222,6 @@ pub(super) async fn finish<DB: Database>(start: JoinStart<'_, DB>) -> Result<Vis
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Write,
-    WriteIfFree,
     ReadBeforeBody,
     ReadBeforeCommit,
 }

@@ -92,12 +92,34 @@ const CURE: &str = "To avoid this, run the pool at READ COMMITTED (on MariaDB an
     `transactional(isolation = \"read committed\")`. Otherwise run the outer transaction again if its error is \
     retryable, as `retry = 3` on that function does";
 
+/// The reason why the check of an inner lock has failed just before COMMIT.
+pub(super) enum CheckError {
+    /// The open transaction of an earlier holder still has one of the lock's fence rows.
+    OpenWriter,
+    Other(Error),
+}
+
+impl From<Error> for CheckError {
+    fn from(error: Error) -> Self {
+        Self::Other(error)
+    }
+}
+
+impl CheckError {
+    /// Returns the error for the caller, whose body has already run.
+    pub(super) fn into_error(self, hold: &Arc<Hold>) -> Error {
+        match self {
+            Self::OpenWriter => not_committed(hold, OPEN_WRITER),
+            Self::Other(error) => after_the_body(hold, error),
+        }
+    }
+}
+
 /// Replaces the errors that would tell the caller that the body has not run.
 pub(super) fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
     match error {
         Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
         error @ Error::Fenced { .. } => not_committed(hold, error),
-        Error::Busy { .. } => not_committed(hold, OPEN_WRITER),
         error => error,
     }
 }
