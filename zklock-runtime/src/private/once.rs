@@ -23,7 +23,7 @@ use crate::{
     error::Error,
     handle::locks::Locks,
     path::{LockPath, list::Paths},
-    transaction::{Tx, TxParam, TxSpec},
+    transaction::{Impossible, Tx, TxParam, TxSpec},
 };
 
 /// Builds the idempotency key of a call. `key` and `same` have one value for each `Part::Value` of
@@ -70,8 +70,7 @@ pub fn with_name(mut once: Result<Arc<Once>, Error>, name: &str) -> Result<Arc<O
 /// Applies a `keep` that is an expression to a key that [`once`] or [`once_all`] has just built.
 pub fn with_keep(once: Result<Arc<Once>, Error>, keep: Limit) -> Result<Arc<Once>, Error> {
     let mut once = once?;
-    // The `Arc` has not been cloned yet, so `get_mut` succeeds.
-    Arc::get_mut(&mut once).ok_or(Error::Closed)?.set_keep(keep.or(None))?;
+    Arc::get_mut(&mut once).ok_or(Impossible::KeyAlreadyShared.into_error())?.set_keep(keep.or(None))?;
     Ok(once)
 }
 

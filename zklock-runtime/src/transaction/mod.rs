@@ -46,7 +46,7 @@ pub(crate) use self::own::own_lock::Wanted;
 pub(crate) use self::{
     body::source::Origin,
     driver::{Conflict, connection_id, records::Record},
-    errors::failed,
+    errors::{Impossible, failed},
     fence::{adopt, clean_up, row_wait::RowWait},
     joined::{
         JoinStart, OuterOwner,

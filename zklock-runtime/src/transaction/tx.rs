@@ -10,7 +10,7 @@ use sqlx::Transaction;
 
 use super::{
     driver::{Conflict, Database, GUARD, connection_id},
-    errors::failed,
+    errors::{Impossible, failed},
     joined::{Joined, OuterOwner},
     limits,
     once::Claim,
@@ -75,8 +75,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         Box::pin(async move {
             match &mut *self.inner {
                 Inner::Joined(joined) => joined.commit().await,
-                // Only the methods that consume `self` take the session, so this cannot happen.
-                Inner::Own(_) => Err(Error::Closed),
+                Inner::Own(_) => Err(Impossible::UsedAfterEnd.into_error()),
             }
         })
     }
@@ -95,7 +94,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
             commit::spawn_work(tracked, work);
             return Ok(());
         };
-        let session = session.take().ok_or(Error::Closed)?;
+        let session = session.take().ok_or(Impossible::UsedAfterEnd.into_error())?;
         commit::commit_and_spawn(session, tracked, work).await
     }
 
@@ -195,7 +194,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     pub(crate) fn connection(&mut self) -> Result<&mut DB::Connection, Error> {
         match &mut *self.inner {
             Inner::Own(Some(session)) => session.connection(),
-            Inner::Own(None) => Err(Error::Closed),
+            Inner::Own(None) => Err(Impossible::UsedAfterEnd.into_error()),
             Inner::Joined(joined) => Ok(joined.connection()),
         }
     }
@@ -204,7 +203,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     pub(super) async fn nested(&mut self) -> Result<sqlx::Result<Transaction<'_, DB>>, Error> {
         Ok(match &mut *self.inner {
             Inner::Own(Some(session)) => DB::nested(session.connection()?).await,
-            Inner::Own(None) => return Err(Error::Closed),
+            Inner::Own(None) => return Err(Impossible::UsedAfterEnd.into_error()),
             Inner::Joined(joined) => joined.nested().await,
         })
     }

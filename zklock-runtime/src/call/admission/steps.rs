@@ -18,7 +18,7 @@ use crate::{
     },
     hold::Hold,
     store::Granting,
-    transaction::RowWait,
+    transaction::{Impossible, RowWait},
 };
 
 /// An upper bound on how long a call that is blocked at a fence row keeps one grant. If a repeated request fails
@@ -121,8 +121,7 @@ impl Steps {
         self.decide(Visit::on_admission);
         match std::mem::replace(&mut self.claim, Claim::None) {
             Claim::Granted(hold) => Ok(hold),
-            // Unreachable, because only an attempt under a grant is admitted.
-            Claim::None | Claim::Requested(_) => Err(Error::Closed),
+            Claim::None | Claim::Requested(_) => Err(Impossible::AdmittedWithoutAttempt.into_error()),
         }
     }
 

@@ -25,7 +25,7 @@ use crate::{
     error::Error,
     hold::{Certainty, Hold},
     transaction::{
-        BoxFuture, Tx, TxParam, connection_id,
+        BoxFuture, Impossible, Tx, TxParam, connection_id,
         own::commit::{ended, not_committed},
     },
 };
@@ -273,7 +273,7 @@ impl<DB: SeaOrmDatabase> TxParam for SeaOrmTx<'_, DB> {
                 state: Mutex::new(State::new(connection)),
                 savepoint: None,
                 level: 0,
-                hold: hold.ok_or(Error::Closed)?,
+                hold: hold.ok_or(Impossible::UsedAfterEnd.into_error())?,
             })
         });
         Box::pin(std::future::ready(opened))

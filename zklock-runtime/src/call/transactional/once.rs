@@ -14,8 +14,8 @@ use crate::{
     error::{Cause, Error},
     handle::locks::Locks,
     transaction::{
-        BoxFuture, Database, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record, State, Tx,
-        UNFINISHED, connection_id, finished_record, finished_record_beside,
+        BoxFuture, Database, Impossible, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record,
+        State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside,
     },
 };
 
@@ -60,8 +60,9 @@ pub fn earlier<R, DB: Database>(
             return None;
         }
         State::Nested => return Some(Err(nested(&claim.once))),
-        // Unreachable, because this function is called once per call, before a result is stored.
-        State::Ends(_) | State::Over | State::Skipped => return Some(Err(Error::Closed)),
+        State::Ends(_) | State::Over | State::Skipped => {
+            return Some(Err(Impossible::ClaimExaminedTwice.into_error()));
+        }
     };
     let value = stored_result(&claim.once, &record, answers, DB::COMMITS_BY_DDL);
     Some(value.map(|value| Verdict { value, end: End::Repeat }))
@@ -221,7 +222,7 @@ pub(super) async fn store_result<DB: Database>(
     answer: String,
 ) -> Result<(), Error> {
     let is_own = tx.running().is_some();
-    let claim = tx.claim().ok_or(Error::Closed)?;
+    let claim = tx.claim().ok_or(Impossible::NoClaim.into_error())?;
     let (once, table) = (claim.once.clone(), claim.table.clone());
     claim.state = State::Over;
     let must_store = answer != NOTHING || DB::COMMITS_BY_DDL;

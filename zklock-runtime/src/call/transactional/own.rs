@@ -19,7 +19,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, Begin, BoxFuture, Connected, Database, NotBegun, Once, RowWait, Tx, TxSpec, fence::row_check,
+        self, Begin, BoxFuture, Connected, Database, Impossible, NotBegun, Once, RowWait, Tx, TxSpec,
+        fence::row_check,
     },
 };
 
@@ -38,13 +39,11 @@ pub(super) async fn begin_own<'a, DB: Database>(
 ) -> Result<Tx<'a, DB>, Error> {
     check_nesting(call, spec, pool)?;
     let (locks, first) = (call.guard.locks().clone(), FirstGrant::Granted(call.guard.hold().clone()));
-    // Neither `ok_or` below can fail: only a joined call can lack an `Admission`, and a successful
-    // attempt always sets `attempts.tx`.
-    let admission = call.take_admission::<DB>().ok_or(Error::Closed)?;
+    let admission = call.take_admission::<DB>().ok_or(Impossible::NoAdmission.into_error())?;
     let mut attempts =
         OwnAttempts { call, spec, pool, once, is_try: admission.is_try(), kept: None, tx: None };
     admission.run(first, &mut attempts).await?;
-    let mut tx = attempts.tx.take().ok_or(Error::Closed)?;
+    let mut tx = attempts.tx.take().ok_or(Impossible::AdmittedWithoutAttempt.into_error())?;
     drop(attempts);
     if let Some(nested) = nesting_error(call, spec, &tx) {
         tx.rollback().await;

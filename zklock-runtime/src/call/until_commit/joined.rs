@@ -13,7 +13,7 @@ use crate::{
     error::{Cause, Error},
     hold::Certainty,
     transaction::{
-        AfterConflict, BoxFuture, Database, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
+        AfterConflict, BoxFuture, Database, Impossible, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
         connection_id, no_transaction,
     },
 };
@@ -61,7 +61,7 @@ pub(super) async fn claim<DB: Database>(
     once: &Arc<Once>,
 ) -> Result<(Arc<str>, Option<Record>), Error> {
     let mut tx = join::<DB>(call, connection, Some(once.clone())).await?;
-    let claim = tx.claim().ok_or(Error::Closed)?;
+    let claim = tx.claim().ok_or(Impossible::NoClaim.into_error())?;
     let table = claim.table.clone();
     let earlier = match std::mem::replace(&mut claim.state, State::Over) {
         State::Repeats(record) => Some(record),

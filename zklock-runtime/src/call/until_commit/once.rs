@@ -21,7 +21,7 @@ use crate::{
     error::{Cause, Error},
     handle::locks::Locks,
     observe,
-    transaction::{Backend, BoxFuture, DynTransaction, Once, Record, SqlError},
+    transaction::{Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError},
 };
 
 /// How long a failed call waits for its rollback. A statement of its body may still be running.
@@ -99,8 +99,9 @@ fn insert<'a>(
                 let _ = time_left.restore(call.guard.hold());
                 (claim.map_err(|error| error.before_the_body(&once.first_path))?, false)
             }
-            // The call has its lock, so the database is supported.
-            UntilCommitRoute::Unsupported(_) => return Err(Error::Closed),
+            UntilCommitRoute::Unsupported(_) => {
+                return Err(Impossible::LockOnUnsupportedDatabase.into_error());
+            }
         };
         Ok((ClaimedKey { once: once.clone(), table, savepoint: Savepoint::of(call), is_mysql }, record))
     })
@@ -231,8 +232,7 @@ impl ClaimedKey {
                     return Err(on_sqlx(crate::transaction::not_written()));
                 }
             }
-            // The call has its lock, so the database is supported.
-            _ => return Err(Error::Closed),
+            _ => return Err(Impossible::LockOnUnsupportedDatabase.into_error()),
         }
         savepoint.release(tx).await.map_err(failed)
     }

@@ -11,6 +11,7 @@ use crate::{
     hold::Hold,
     transaction::{
         driver::Database,
+        errors::Impossible,
         joined::conflict,
         limits,
         own::{
@@ -90,7 +91,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
 
     fn open<'t>(tx: &'t mut Tx<'_, DB>) -> BoxFuture<'t, Result<Nested<'t, DB>, Error>> {
         let Some(hold) = tx.hold().cloned() else {
-            return Box::pin(std::future::ready(Err(Error::Closed)));
+            return Box::pin(std::future::ready(Err(Impossible::UsedAfterEnd.into_error())));
         };
         Box::pin(async move {
             let (savepoint, is_joined, has_retry) = (tx.savepoint(), tx.is_joined(), tx.has_retry());

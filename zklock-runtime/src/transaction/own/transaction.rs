@@ -18,7 +18,10 @@ use crate::{
     boxed::boxed,
     error::Error,
     hold::{Attached, Hold, Stop},
-    transaction::{driver::Database, limits::RESTORE_TIMEOUT, once::Claim, pool::writer_queue::WriterPermit},
+    transaction::{
+        driver::Database, errors::Impossible, limits::RESTORE_TIMEOUT, once::Claim,
+        pool::writer_queue::WriterPermit,
+    },
 };
 
 /// How long a background task keeps trying to abort a transaction whose `OwnTransaction` was dropped.
@@ -109,8 +112,15 @@ impl<DB: Database> OwnTransaction<DB> {
     }
 
     pub(crate) fn connection(&mut self) -> Result<&mut DB::Connection, Error> {
-        // The connection is only taken out when the session is being consumed.
-        self.connection.as_deref_mut().ok_or(Error::Closed)
+        self.connection.as_deref_mut().ok_or(Impossible::UsedAfterEnd.into_error())
+    }
+
+    /// Borrows the connection together with the place for the claim on the `once` key.
+    pub(super) fn connection_and_claim(
+        &mut self,
+    ) -> Result<(&mut DB::Connection, &mut Option<Claim>), Error> {
+        let connection = self.connection.as_deref_mut().ok_or(Impossible::UsedAfterEnd.into_error())?;
+        Ok((connection, &mut self.claim))
     }
 
     /// Returns whether sqlx still considers the transaction open. When a nested BEGIN is cancelled,

@@ -73,8 +73,11 @@ impl<DB: Database> Begin<DB> {
             }
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
+            let (connection, claim) = session.connection_and_claim()?;
             match self
-                .allow_for_key(Box::pin(self.first_statements(session, &running, records, function)))
+                .allow_for_key(Box::pin(
+                    self.first_statements(connection, claim, &running, records, function),
+                ))
                 .await
             {
                 Ok(Started::Ready) if DB::must_lock_first(&running.identity, running.rows()) => {

@@ -20,7 +20,7 @@ use crate::{
         },
         fence::{self, row_wait::RowWait},
         fence_row::Row,
-        once,
+        once::{self, Claim},
         own::{
             abort::Running,
             transaction::{OwnTransaction, Phase},
@@ -94,15 +94,15 @@ impl<DB: Database> Begin<DB> {
     }
 
     /// Advances the fence rows, if the transaction is fenced, and claims the idempotency key, if
-    /// there is one.
+    /// there is one. The outcome of that goes into `claim`.
     pub(super) async fn first_statements<'r>(
         &'r self,
-        session: &mut OwnTransaction<DB>,
+        connection: &mut DB::Connection,
+        claim: &mut Option<Claim>,
         running: &'r Running<DB>,
         records: &Arc<str>,
         function: Option<Version>,
     ) -> sqlx::Result<Started<'r>> {
-        let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
         let identity = &running.identity;
         let mut rows = self.hold.parts().iter().zip(running.rows());
         let first = rows.next();
@@ -121,16 +121,14 @@ impl<DB: Database> Begin<DB> {
             match (called, &self.once) {
                 (Called::Ran(claimed), None) => claimed != Claimed::Refused,
                 (Called::Ran(claimed), Some(once)) => {
-                    session.claim = once::finish_claim::<DB>(connection, claimed, records, once).await?;
-                    session.claim.is_some()
+                    *claim = once::finish_claim::<DB>(connection, claimed, records, once).await?;
+                    claim.is_some()
                 }
                 (called, _) => return Ok(Started::NoFunction(called)),
             }
         } else if let Some(once) = &self.once {
-            let claim = once::claim::<DB>(connection, Some(identity), row, records, once).await?;
-            let is_claimed = claim.is_some();
-            session.claim = claim;
-            is_claimed
+            *claim = once::claim::<DB>(connection, Some(identity), row, records, once).await?;
+            claim.is_some()
         } else if let Some(row) = row {
             DB::advance(connection, Some(identity), row).await?
         } else {
@@ -142,7 +140,6 @@ impl<DB: Database> Begin<DB> {
             return first.map(|(hold, row)| Started::Refused(hold, row)).ok_or(sqlx::Error::RowNotFound);
         }
         let (holds, rows): (Vec<_>, Vec<_>) = rows.unzip();
-        let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
         let refused = fence::advance_all::<DB>(connection, identity, &rows).await?;
         Ok(refused.map_or(Started::Ready, |index| Started::Refused(holds[index], rows[index])))
     }
