@@ -1,12 +1,14 @@
 //! Begins a call's own transaction: takes a connection, runs BEGIN, advances the fence rows and
 //! claims the `once` key.
 //!
-//! `connection` supplies the connection. This file runs the remaining work to completion, even if the
-//! caller is dropped, and hands the transaction to the caller. `retry` repeats BEGIN and the first
-//! `statements` until they succeed, and `errors` builds the errors of a transaction that did not start.
-//! `unfenced` and `key_wait` handle the waits of calls that the fence row does not keep apart.
+//! `connection` supplies the connection. This file runs the remaining work to completion, even if
+//! the caller is dropped, and hands the transaction to the caller. `retry` repeats BEGIN and the
+//! first `statements` for as long as `decision` says, and `errors` builds the errors of a
+//! transaction that did not start. `unfenced` and `key_wait` handle the waits of calls that the
+//! fence row does not keep apart.
 
 mod connection;
+mod decision;
 mod errors;
 mod key_wait;
 mod retry;

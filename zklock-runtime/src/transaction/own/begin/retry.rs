@@ -5,12 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Begin,
+    decision::{Decision, Outcome, Remedy, Retries, ServerLimits, Setting, Symptoms},
     errors::{NotBegun, not_ready, refused},
     statements::Started,
 };
 use crate::{
     background::clock::Tick,
-    backoff::{Backoff, jitter},
+    backoff::jitter,
     boxed::outlined,
     error::Error,
     hold::Hold,
@@ -23,21 +24,13 @@ use crate::{
         },
         fence_row::Row,
         once::Claim,
-        own::transaction::{OwnTransaction, Phase},
+        own::{
+            abort::Running,
+            transaction::{OwnTransaction, Phase},
+        },
         pool::create_table::{NotReady, Table, create_table},
     },
 };
-
-/// How far the lock's deadline may be postponed after BEGIN, to make up for the wait at the fence
-/// rows. PostgreSQL's `transaction_timeout` is already running then, and is 500 ms later than the end
-/// of the grace period.
-const SERVER_MARGIN: Duration = Duration::from_millis(400);
-/// How many times BEGIN is retried after a serialization failure or deadlock. The pauses add up to
-/// a few seconds.
-const MAX_CONFLICTS: u32 = 12;
-/// Half of each pause between those retries. The other half is random, so that two conflicting
-/// transactions do not retry at the same moment.
-const CONFLICT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(320));
 
 impl<DB: Database> Begin<DB> {
     /// Runs BEGIN and the first statements, and retries after a conflict or a missing table or row.
@@ -46,16 +39,12 @@ impl<DB: Database> Begin<DB> {
         session: &mut OwnTransaction<DB>,
         records: &Arc<str>,
     ) -> Result<(), NotBegun> {
-        let mut backoff = CONFLICT_BACKOFF;
         let running = session.running().clone();
         let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
         if DB::ONE_WRITER {
             self.take_writers_turn(session).await?;
         }
-        let mut changed = 0;
-        let mut conflicts = 0;
-        let mut may_call = true;
-        let mut slow_claims = 0;
+        let mut retries = Retries::new(self.setting(&running));
         // Read this flag before claiming the `once` key, because a concurrent call may be creating
         // the table for the first time.
         let had_once_table = self.once.is_some() && self.state.had_once_table();
@@ -63,7 +52,8 @@ impl<DB: Database> Begin<DB> {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
             session.enter(Phase::Busy);
-            let function = self.prepare(session, &running, may_call, &mut row_wait).await?;
+            let function =
+                self.prepare(session, &running, retries.may_call_function(), &mut row_wait).await?;
             time_left.restore(&self.hold)?;
             let limits_set = Tick::now();
             let limits = self.limits(function.is_some(), row_wait, &time_left);
@@ -74,76 +64,37 @@ impl<DB: Database> Begin<DB> {
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
             let (connection, claim) = session.connection_and_claim()?;
-            match self
-                .allow_for_key(Box::pin(
-                    self.first_statements(connection, claim, &running, records, function),
-                ))
-                .await
-            {
-                Ok(Started::Ready) if DB::must_lock_first(&running.identity, running.rows()) => {
-                    self.undo(session).await?;
+            let statements = Box::pin(self.first_statements(connection, claim, &running, records, function));
+            let started = self.allow_for_key(statements).await;
+            if let Ok(Started::NoFunction(called)) = started {
+                self.state.record_call(called);
+            }
+            let remedy = match retries.decide(self.outcome(started, session, limits, limits_set.elapsed())) {
+                Decision::Run => return Ok(()),
+                Decision::RestoreTimeAndRun => return Ok(time_left.restore(&self.hold)?),
+                Decision::KeyInUse => return Err(NotBegun::KeyInUse),
+                Decision::Fail(error) => return Err(self.to_error(error).into()),
+                Decision::Retry(remedy) => remedy,
+            };
+            self.undo(session).await?;
+            match remedy {
+                Remedy::Nothing => {}
+                Remedy::CheckRows => row_wait = Some(RowWait::AGAIN),
+                Remedy::ExamineRow { row: (hold, row), is_last_try } => {
+                    self.on_refusal(session, hold, row, is_last_try).await?;
                 }
-                Ok(Started::Ready) if DB::IN_PROCESS || limits_set.elapsed() < SERVER_MARGIN => {
-                    return Ok(time_left.restore(&self.hold)?);
-                }
-                // The call has probably waited for its key, and needs a transaction with fresh time limits.
-                Ok(Started::Ready)
-                    if DB::LIMITS_TOTAL_TIME
-                        && session.claim.as_ref().is_some_and(Claim::is_first)
-                        && slow_claims < 3 =>
-                {
-                    slow_claims += 1;
-                    self.undo(session).await?;
-                }
-                Ok(Started::Ready) if self.once.is_some() => return Ok(time_left.restore(&self.hold)?),
-                Ok(Started::Ready) => return Ok(()),
-                Err(sqlx::Error::Database(_))
-                    if self.once.is_some()
-                        && limits.remaining.is_some_and(|limit| limits_set.elapsed() >= limit)
-                        && self.hold.check().is_ok() =>
-                {
-                    return Err(NotBegun::KeyInUse);
-                }
-                // `row_wait` has run out, but the wait may have been for another database lock, such
-                // as that of a cleanup of old fence rows or of a tenant with the same path. The next
-                // iteration checks the rows, and has no limit if they are free.
-                Err(error) if !DB::ONE_WRITER && row_wait.is_some() && DB::is_wait_over(&error) => {
-                    self.undo(session).await?;
-                    row_wait = Some(RowWait::AGAIN);
-                }
-                Ok(Started::NoFunction(called)) => {
-                    may_call = false;
-                    self.state.record_call(called);
-                    self.undo(session).await?;
-                }
-                Ok(Started::Refused(hold, row)) => {
-                    changed += 1;
-                    self.undo(session).await?;
-                    self.on_refusal(session, hold, row, changed > 3).await?;
-                }
-                Err(error) if DB::is_missing_once_table(&error) && changed < 3 => {
-                    changed += 1;
-                    self.undo(session).await?;
+                Remedy::CreateOnceTable => {
                     if had_once_table {
                         self.state.report_vanished(records);
                     }
                     self.create_once_table(session, records).await?;
                 }
-                // The fence table was dropped after `prepare` saw it. Forget its rows, so that the
-                // next iteration creates them again.
-                Err(error) if DB::is_missing_table(&error) && running.row.is_some() && changed < 3 => {
-                    changed += 1;
-                    self.undo(session).await?;
+                Remedy::ForgetRows => {
                     running.rows().for_each(|row| self.state.forget_row(row));
                     self.state.record_call(Called::Missing);
                 }
-                // At REPEATABLE READ and SERIALIZABLE, the database fails one of two transactions
-                // that write the same row. The body has not run yet, so it is safe to retry.
-                Err(error) if DB::is_conflict(&error) && conflicts < MAX_CONFLICTS => {
-                    self.undo(session).await?;
-                    conflicts += 1;
-                    let half = backoff.next_pause();
-                    let pause = half + jitter(half);
+                Remedy::Pause { error, conflicts, at_least } => {
+                    let pause = at_least + jitter(at_least);
                     tracing::warn!(
                         target: "zklock", path = %self.hold.path(), %error, conflicts, ?pause,
                         "another transaction conflicted with this one on `zklock_fence` or on the `once` \
@@ -151,7 +102,51 @@ impl<DB: Database> Begin<DB> {
                     );
                     tokio::time::sleep(pause).await;
                 }
-                Err(error) => return Err(self.to_error(error).into()),
+            }
+        }
+    }
+
+    fn setting(&self, running: &Running<DB>) -> Setting {
+        let server_limits = match (DB::IN_PROCESS, DB::LIMITS_TOTAL_TIME) {
+            (true, _) => ServerLimits::None,
+            (false, false) => ServerLimits::EachStatement,
+            (false, true) => ServerLimits::WholeTransaction,
+        };
+        Setting { server_limits, is_fenced: running.row.is_some(), has_key: self.once.is_some() }
+    }
+
+    /// Gathers the facts about an attempt, which has ended `elapsed` after its `limits` were set.
+    fn outcome<'r>(
+        &self,
+        started: sqlx::Result<Started<'r>>,
+        session: &OwnTransaction<DB>,
+        limits: Limits,
+        elapsed: Duration,
+    ) -> Outcome<(&'r Hold, &'r Row), sqlx::Error> {
+        let running = session.running();
+        match started {
+            Ok(Started::Ready) if DB::must_lock_first(&running.identity, running.rows()) => {
+                Outcome::OldSnapshot
+            }
+            Ok(Started::Ready) => {
+                Outcome::Ready { elapsed, is_key_new: session.claim.as_ref().is_some_and(Claim::is_first) }
+            }
+            Ok(Started::NoFunction(_)) => Outcome::NoFunction,
+            Ok(Started::Refused(hold, row)) => Outcome::Refused((hold, row)),
+            Err(error) => {
+                let symptoms = Symptoms {
+                    is_key_wait_over: matches!(error, sqlx::Error::Database(_))
+                        && self.once.is_some()
+                        && limits.remaining.is_some_and(|limit| elapsed >= limit)
+                        && self.hold.check().is_ok(),
+                    is_row_wait_over: !DB::ONE_WRITER
+                        && limits.row_wait.is_some()
+                        && DB::is_wait_over(&error),
+                    lacks_once_table: DB::is_missing_once_table(&error),
+                    lacks_table: DB::is_missing_table(&error),
+                    is_conflict: DB::is_conflict(&error),
+                };
+                Outcome::Failed(error, symptoms)
             }
         }
     }
