@@ -218,7 +218,13 @@ impl Driver for MySql {
     }
 
     async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-        Ok(!raw_sql(NONTRANSACTIONAL_TABLE).fetch_all(connection).await?.is_empty())
+        // MariaDB gives a versioned table a type of its own. A table that cannot be opened shows no
+        // engine.
+        let any_table = "SELECT /* zklock */ 1 FROM information_schema.TABLES \
+            WHERE TABLE_TYPE NOT IN ('VIEW', 'SYSTEM VIEW', 'SEQUENCE') AND (ENGINE IS NULL \
+            OR ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS <> 'YES')) \
+            AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
+        Ok(!raw_sql(any_table).fetch_all(connection).await?.is_empty())
     }
 
     async fn suspend_autocommit(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
@@ -298,13 +304,6 @@ impl Driver for MySql {
 fn has_no_table(error: &sqlx::Error) -> bool {
     MySql::is_missing_table(error) || MySql::is_forbidden(error)
 }
-
-/// Selects a row if the server has a non-transactional user table. MariaDB gives a versioned table a type of its
-/// own. A table that cannot be opened shows no engine.
-const NONTRANSACTIONAL_TABLE: &str = "SELECT /* zklock */ 1 FROM information_schema.TABLES \
-    WHERE TABLE_TYPE NOT IN ('VIEW', 'SYSTEM VIEW', 'SEQUENCE') AND (ENGINE IS NULL \
-    OR ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS <> 'YES')) \
-    AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
 
 const IDENTIFY: &str =
     "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), UUID_SHORT()";
