@@ -18,7 +18,10 @@ use crate::{
     error::Error,
     handle::waiting_room::Caller,
     hold::Hold,
-    transaction::{self, Begin, BoxFuture, Connected, Database, Once, RowWait, Tx, TxSpec, fence::row_check},
+    transaction::{
+        self, Begin, BoxFuture, Connected, Database, Impossible, NotBegun, Once, RowWait, Tx, TxSpec,
+        fence::row_check,
+    },
 };
 
 /// How often a holder that waits for a connection checks whether the waiters for its lock occupy the pool.
@@ -36,13 +39,11 @@ pub(super) async fn begin_own<'a, DB: Database>(
 ) -> Result<Tx<'a, DB>, Error> {
     check_nesting(call, spec, pool)?;
     let (locks, first) = (call.guard.locks().clone(), FirstGrant::Granted(call.guard.hold().clone()));
-    // Neither `ok_or` below can fail: only a joined call can lack an `Admission`, and a successful
-    // attempt always sets `attempts.tx`.
-    let admission = call.take_admission::<DB>().ok_or(Error::Closed)?;
+    let admission = call.take_admission::<DB>().ok_or(Impossible::NoAdmission.into_error())?;
     let mut attempts =
         OwnAttempts { call, spec, pool, once, is_try: admission.is_try(), kept: None, tx: None };
     admission.run(first, &mut attempts).await?;
-    let mut tx = attempts.tx.take().ok_or(Error::Closed)?;
+    let mut tx = attempts.tx.take().ok_or(Impossible::AdmittedWithoutAttempt.into_error())?;
     drop(attempts);
     if let Some(nested) = nesting_error(call, spec, &tx) {
         tx.rollback().await;
@@ -119,12 +120,15 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                 once: self.once.cloned(),
                 row_wait: wait.filter(|_| self.waits_for_rows() || self.once.is_some()),
             };
-            match boxed(begin.on(connected)).await {
-                Err(Error::Busy { holder: None, .. }) => return Ok(Attempted::Blocked),
-                Err(Error::Busy { .. }) => return Ok(Attempted::KeyInUse),
-                result => self.tx = Some(result.map_err(before_the_body)?),
+            match boxed(begin.on(connected, Tx::own)).await {
+                Ok(tx) => {
+                    self.tx = Some(tx);
+                    Ok(Attempted::Admitted)
+                }
+                Err(NotBegun::Blocked) => Ok(Attempted::Blocked),
+                Err(NotBegun::KeyInUse) => Ok(Attempted::KeyInUse),
+                Err(NotBegun::Failed(error)) => Err(before_the_body(error)),
             }
-            Ok(Attempted::Admitted)
         })
     }
 

@@ -7,16 +7,17 @@ use sqlx::Pool;
 use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
 use uuid::Uuid;
 
-use super::Row;
 use crate::{
+    boxed::BoxFuture,
     hold::Hold,
     transaction::{
-        BoxFuture, Database, PoolStates,
+        driver::Database,
+        fence_row::Row,
         pool::{
             self,
             run_to_completion::RunToCompletion,
             second_connection::{self, IfPoolIsFull},
-            state::PoolState,
+            state::{PoolState, PoolStates},
         },
     },
 };

@@ -3,9 +3,11 @@
 //! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
 //! `unfenced` only reads them.
 //! `conflict` recognizes a transaction that the database has already rolled back, and `sql_transaction` adapts the
-//! transactions of other libraries for `until_commit`.
+//! transactions of other libraries for `until_commit`. `look_up` finds the stored result of a call
+//! that did not get its lock.
 
 pub(crate) mod conflict;
+pub(super) mod look_up;
 pub(super) mod sql_transaction;
 mod start;
 mod unfenced;
@@ -19,12 +21,17 @@ use uuid::Uuid;
 pub(crate) use self::start::JoinStart;
 pub(super) use self::start::create_ahead;
 use super::{
-    TxSpec,
-    driver::{Conflict, Database, unwind},
-    failed,
-    fence::{self, CreateIn, Row},
+    driver::{
+        Conflict, Database,
+        snapshots::{ReadCounters, Visibility},
+        unwind,
+    },
+    errors::failed,
+    fence::{self, CreateIn},
+    fence_row::Row,
     limits,
-    once::{self, Claim, Once},
+    once::{self, Claim},
+    once_key::Once,
     own::{
         begin::{not_ready, refused},
         commit::{IgnoredFailure, ended, interrupted, undone},
@@ -36,7 +43,8 @@ use super::{
         state::{PoolState, PoolStates},
         test_transaction::OuterConnection,
     },
-    stale_reads::{ReadCounters, Visibility, stale_read_error},
+    spec::TxSpec,
+    stale_reads::stale_read_error,
 };
 use crate::{
     boxed::boxed,

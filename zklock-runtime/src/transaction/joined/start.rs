@@ -14,19 +14,23 @@ use crate::{
     error::{Cause, Error},
     hold::Hold,
     transaction::{
-        Database, Once, OuterConnection, PoolStates, Running, TxSpec, failed,
+        driver::{Database, row_locks::Creation},
+        errors::failed,
         fence::{
-            Row,
             list::SHORT_LIST,
             row_check,
-            row_wait::{Creation, RowWait, TimeLeft},
+            row_wait::{RowWait, TimeLeft},
         },
+        fence_row::Row,
         limits,
-        own::rollback,
+        once_key::Once,
+        own::{abort::Running, rollback},
         pool::{
-            state::PoolState,
+            state::{PoolState, PoolStates},
             tables::{Names, Needs},
+            test_transaction::OuterConnection,
         },
+        spec::TxSpec,
     },
 };
 
@@ -325,6 +329,11 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             }
             _ => {}
         }
+    }
+
+    /// Rolls back to the savepoint, after the call has found a fence row locked.
+    pub(crate) async fn undo(mut self) {
+        self.joined.undo().await;
     }
 
     /// Advances the fence rows, and claims the `once` key.

@@ -11,10 +11,12 @@ use super::Joined;
 use crate::{
     error::Error,
     transaction::{
-        Running,
-        driver::Database,
-        fence::Row,
-        stale_reads::{SnapshotTime, Visibility},
+        driver::{
+            Database,
+            snapshots::{SnapshotTime, Visibility},
+        },
+        fence_row::Row,
+        own::abort::Running,
     },
 };
 

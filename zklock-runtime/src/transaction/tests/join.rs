@@ -12,7 +12,10 @@ use super::{
 use crate::{
     error::Error,
     hold::Hold,
-    transaction::{Origin, Tx, TxParam},
+    transaction::{
+        body::{param::TxParam, source::Origin},
+        tx::Tx,
+    },
 };
 
 on_each_database!(

@@ -25,7 +25,13 @@ use crate::{
     path::LockPath,
     token::{Ensemble, FencingToken},
     transaction::{
-        Begin, Connected, Origin, OuterConnection, OuterOwner, PoolStates, Tx, TxSpec, driver::Options,
+        body::source::Origin,
+        driver::Options,
+        joined::OuterOwner,
+        own::begin::{Begin, Connected, NotBegun},
+        pool::{state::PoolStates, test_transaction::OuterConnection},
+        spec::TxSpec,
+        tx::Tx,
     },
 };
 
@@ -229,7 +235,7 @@ pub(super) async fn dropped_after<F: Future>(steps: usize, future: F) -> bool {
     false
 }
 
-impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
+impl<'a, DB: crate::transaction::driver::Database> Tx<'a, DB> {
     /// Begins or joins a transaction without an idempotency key, and without a limit at its fence rows.
     pub(crate) fn begin<'f>(
         origin: Origin<'a, DB>,
@@ -238,7 +244,7 @@ impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
         background: &'f Arc<Background>,
         states: &'f PoolStates,
         grace: Duration,
-    ) -> crate::transaction::BoxFuture<'f, Result<Self, Error>>
+    ) -> crate::boxed::BoxFuture<'f, Result<Self, Error>>
     where
         'a: 'f,
     {
@@ -250,9 +256,11 @@ impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
                 let state = states.of(&pool);
                 let connected = Connected::to(&pool, hold, &state).await?;
                 let (hold, background) = (hold.clone(), background.clone());
-                Begin { pool, hold, spec, background, state, grace, once: None, row_wait: None }
-                    .on(connected)
-                    .await
+                let begin = Begin { pool, hold, spec, background, state, grace, once: None, row_wait: None };
+                begin.on(connected, Tx::own).await.map_err(|reason| match reason {
+                    NotBegun::Failed(error) => error,
+                    NotBegun::Blocked | NotBegun::KeyInUse => panic!("{reason:?} without a limit or a key"),
+                })
             }),
             Origin::Installed | Origin::Pending(_) => unreachable!("the tests name their connection"),
         }

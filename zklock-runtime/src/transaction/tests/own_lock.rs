@@ -15,10 +15,14 @@ use super::{
 };
 use crate::{
     LockDatabase, Locks,
+    boxed::BoxFuture,
     call::transactional,
     path::LockPath,
     private::{self, Call, Kind, Limit, Spec, Via},
-    transaction::{AfterConflict, BoxFuture, Once, Origin, State, Tx, pool::tables::TABLE},
+    transaction::{
+        body::source::Origin, joined::conflict::AfterConflict, once::State, once_key::Once,
+        pool::tables::TABLE, tx::Tx,
+    },
 };
 
 on_each_server!(

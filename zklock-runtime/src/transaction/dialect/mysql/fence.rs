@@ -16,8 +16,12 @@ use super::{
 use crate::{
     store::mysql::{SETTING_NAMES, SETTINGS},
     transaction::{
-        driver::Driver,
-        fence::{FLOOR, FenceTable, Old, Row, Stored, next_page, unused},
+        driver::{
+            Driver,
+            fence_table::{FenceTable, Old},
+        },
+        fence::{next_page, unused},
+        fence_row::{FLOOR, Row, Stored},
     },
 };
 

@@ -21,9 +21,13 @@ use crate::{
     error::code::my,
     store::mysql::SETTINGS,
     transaction::{
-        driver::Driver,
-        fence::Row,
-        once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
+        driver::{
+            Driver,
+            records::{Claimed, PendingResult, Record, Records},
+        },
+        fence_row::Row,
+        once::{BATCH, not_written},
+        once_key::Once,
     },
 };
 

@@ -88,11 +88,11 @@ mod tests {
     use crate::{
         token::Ensemble,
         transaction::{
-            driver::Driver,
-            fence::{
-                Row,
+            driver::{
+                Driver,
                 function::{Arguments, Version},
             },
+            fence_row::Row,
             pool::tables::TABLE,
         },
     };

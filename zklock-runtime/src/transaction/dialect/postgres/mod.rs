@@ -55,14 +55,16 @@ use crate::{
     store::postgres::{companions, transaction_key},
     sync::Mutex,
     transaction::{
-        Isolation,
-        driver::{Driver, GUARD, Limits, MayRun, is_named, roll_back_all, unwind},
-        fence::{
-            Row,
+        driver::{
+            Driver, Found, GUARD, Limits, MayRun,
             function::{Arguments, Called, Version},
+            is_named, roll_back_all,
+            snapshots::Visibility,
+            unwind,
         },
-        pool::{state::PoolState, tables::Found},
-        stale_reads::Visibility,
+        fence_row::Row,
+        pool::state::PoolState,
+        spec::Isolation,
     },
 };
 

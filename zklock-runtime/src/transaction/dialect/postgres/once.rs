@@ -14,10 +14,14 @@ use super::{
 use crate::{
     error::code::pg,
     transaction::{
-        DynTransaction, SqlError, UNFINISHED,
-        driver::{Driver, GUARD},
-        fence::Row,
-        once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
+        driver::{
+            Driver, GUARD,
+            records::{Claimed, PendingResult, Record, Records},
+        },
+        fence_row::Row,
+        joined::sql_transaction::{DynTransaction, SqlError},
+        once::{BATCH, UNFINISHED, not_written},
+        once_key::Once,
     },
 };
 

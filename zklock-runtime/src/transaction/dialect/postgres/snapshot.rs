@@ -13,8 +13,9 @@ use super::{
     row_wait::{self, RowState, Waiter},
 };
 use crate::transaction::{
-    fence::{Row, row_wait::BRIEF_WAIT},
-    stale_reads::{ReadCounters, Snapshots, Visibility},
+    driver::snapshots::{ReadCounters, Snapshots, Visibility},
+    fence_row::Row,
+    limits::BRIEF_WAIT,
 };
 
 impl Snapshots for Postgres {

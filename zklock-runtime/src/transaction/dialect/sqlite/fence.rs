@@ -4,8 +4,12 @@ use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query, query_as, raw_sql};
 
 use super::Identity;
 use crate::transaction::{
-    driver::Driver,
-    fence::{FLOOR, FenceTable, Old, Row, Stored, next_page},
+    driver::{
+        Driver,
+        fence_table::{FenceTable, Old},
+    },
+    fence::next_page,
+    fence_row::{FLOOR, Row, Stored},
 };
 
 impl FenceTable for Sqlite {

@@ -46,10 +46,9 @@ use crate::{
     error::code::{code, sqlite},
     sync::Mutex,
     transaction::{
-        driver::{Driver, GUARD, Limits, MayRun, Options, is_named},
-        fence::Row,
+        driver::{Driver, GUARD, Limits, MayRun, Options, is_named, snapshots::Snapshots},
+        fence_row::Row,
         pool::state::PoolState,
-        stale_reads::Snapshots,
     },
 };
 
@@ -298,7 +297,7 @@ mod tests {
 
     use super::*;
     use crate::transaction::{
-        fence::FenceTable,
+        driver::fence_table::FenceTable,
         pool::{
             create_table::{Table, create_table},
             tables::TABLE,
@@ -364,8 +363,8 @@ mod tests {
             .unwrap();
         create_table::<Sqlite>(&mut pool.acquire().await.unwrap(), Table::Fence, TABLE).await.unwrap();
         let ensemble = crate::token::Ensemble::MEMORY;
-        crate::transaction::clean_up(&pool, ensemble, Duration::ZERO).await.unwrap();
-        crate::transaction::adopt(&pool, ensemble, None).await.unwrap();
+        crate::transaction::fence::clean_up(&pool, ensemble, Duration::ZERO).await.unwrap();
+        crate::transaction::fence::adopt(&pool, ensemble, None).await.unwrap();
         assert!(Sqlite::read_row(&mut pool.acquire().await.unwrap(), TABLE, "/a").await.unwrap().is_none());
     }
 }

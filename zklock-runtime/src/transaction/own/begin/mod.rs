@@ -1,12 +1,14 @@
 //! Begins a call's own transaction: takes a connection, runs BEGIN, advances the fence rows and
 //! claims the `once` key.
 //!
-//! `connection` supplies the connection. This file runs the remaining work to completion, even if the
-//! caller is dropped, and hands the transaction to the caller. `retry` repeats BEGIN and the first
-//! `statements` until they succeed, and `errors` builds the errors of a transaction that did not start.
-//! `unfenced` and `key_wait` handle the waits of calls that the fence row does not keep apart.
+//! `connection` supplies the connection. This file runs the remaining work to completion, even if
+//! the caller is dropped, and hands the transaction to the caller. `retry` repeats BEGIN and the
+//! first `statements` for as long as `decision` says, and `errors` builds the errors of a
+//! transaction that did not start. `unfenced` and `key_wait` handle the waits of calls that the
+//! fence row does not keep apart.
 
 mod connection;
+mod decision;
 mod errors;
 mod key_wait;
 mod retry;
@@ -21,8 +23,7 @@ use uuid::Uuid;
 
 pub(crate) use self::{
     connection::{Begun, Connected},
-    errors::{not_ready, refused},
-    key_wait::KEY_HOLDER,
+    errors::{NotBegun, not_ready, refused},
 };
 use super::{
     abort::Running,
@@ -35,17 +36,18 @@ use crate::{
     error::{Error, code::is_outage},
     hold::Hold,
     transaction::{
-        Tx, TxSpec,
         driver::Database,
-        failed,
+        errors::failed,
         fence::row_wait::RowWait,
         limits,
-        once::{self, Claim, Once},
+        once::{self, Claim},
+        once_key::Once,
         pool::{
             run_to_completion::RunToCompletion,
             state::PoolState,
             tables::{Names, Needs},
         },
+        spec::TxSpec,
     },
 };
 
@@ -60,13 +62,16 @@ pub(crate) struct Begin<DB: Database> {
     pub(crate) grace: Duration,
     /// The idempotency key to claim, if the call has `once`.
     pub(crate) once: Option<Arc<Once>>,
-    /// If this is set, a fence row that stays locked fails the attempt with `Error::Busy`.
+    /// If this is set, a fence row that stays locked ends the attempt with `NotBegun::Blocked`.
     pub(crate) row_wait: Option<RowWait>,
 }
 
-/// The channel that carries the new transaction to the caller. If the caller is gone, the `Tx` is
+/// The channel that carries the new transaction to the caller. If the caller is gone, the `T` is
 /// dropped in the channel and rolls back.
-type Reply<DB> = Sender<Result<Tx<'static, DB>, Error>>;
+type Reply<T> = Sender<Result<T, NotBegun>>;
+
+/// Gives the new transaction to an owner, which must roll it back when that owner is dropped.
+type Wrap<DB, T> = fn(Box<OwnTransaction<DB>>) -> T;
 
 impl<DB: Database> Begin<DB> {
     /// Begins the transaction, advances the fence rows and claims the `once` key.
@@ -75,16 +80,20 @@ impl<DB: Database> Begin<DB> {
     /// been rolled back. If BEGIN were cancelled halfway, the connection could return to the pool with
     /// an open transaction that nothing would end. Work that is unfinished 2 s after that drop is dropped
     /// too, and its connection is closed.
-    pub(crate) async fn on<'a>(self, connected: Connected<DB>) -> Result<Tx<'a, DB>, Error> {
+    pub(crate) async fn on<T: Send + 'static>(
+        self,
+        connected: Connected<DB>,
+        wrap: Wrap<DB, T>,
+    ) -> Result<T, NotBegun> {
         let (hold, background) = (self.hold.clone(), self.background.handle().clone());
-        let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, reply));
+        let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, wrap, reply));
         // On MySQL, the reaper cannot abort the transaction until this work has read the id of the
         // connection. If the runtime stops polling before that, only dropping the work frees the fence rows.
         let begun = if DB::IN_PROCESS { work } else { work.watched_by(background) }.await;
-        begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
+        begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down").into()))
     }
 
-    async fn run(self, connected: Connected<DB>, reply: Reply<DB>) {
+    async fn run<T>(self, connected: Connected<DB>, wrap: Wrap<DB, T>, reply: Reply<T>) {
         let mut connection = match connected {
             Connected::Idle(connection) => connection,
             Connected::Begun(begun) => {
@@ -93,7 +102,7 @@ impl<DB: Database> Begin<DB> {
                 // The attempt that acquired the lock has already looked up the names of zklock's tables.
                 let names = self.state.tables.names();
                 let session = self.session(connection, &names, Some((writer, identity)));
-                return self.start_and_reply(session, &names, Some(is_claimed), reply).await;
+                return self.start_and_reply(session, &names, Some(is_claimed), wrap, reply).await;
             }
         };
         let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
@@ -104,11 +113,11 @@ impl<DB: Database> Begin<DB> {
         };
         match names {
             Ok(names) => {
-                self.start_and_reply(self.session(connection, &names, None), &names, None, reply).await;
+                self.start_and_reply(self.session(connection, &names, None), &names, None, wrap, reply).await;
             }
             Err(error) => {
                 connection.close_on_drop();
-                let _ = reply.send(Err(error));
+                let _ = reply.send(Err(error.into()));
             }
         }
     }
@@ -126,16 +135,17 @@ impl<DB: Database> Begin<DB> {
 
     /// Sets up the transaction, and sends it or the error to the caller. `is_claimed` is `Some` if
     /// the lock was acquired inside this transaction.
-    async fn start_and_reply(
+    async fn start_and_reply<T>(
         &self,
         mut session: Box<OwnTransaction<DB>>,
         names: &Names,
         is_claimed: Option<bool>,
-        reply: Reply<DB>,
+        wrap: Wrap<DB, T>,
+        reply: Reply<T>,
     ) {
         let start = async {
             match is_claimed {
-                Some(is_claimed) => self.continue_begun(&mut session, &names.once, is_claimed).await,
+                Some(is_claimed) => Ok(self.continue_begun(&mut session, &names.once, is_claimed).await?),
                 None => self.start(&mut session, &names.once).await,
             }
         };
@@ -146,7 +156,7 @@ impl<DB: Database> Begin<DB> {
                 // The lock was lost or timed out. Send the error first, so that the caller does not
                 // have to wait for the rollback. The lock is not released until the rollback has
                 // finished. A separate task for the rollback would not be watched.
-                let _ = reply.send(Err(self.hold.error(reason)));
+                let _ = reply.send(Err(self.hold.error(reason).into()));
                 boxed(session.roll_back(false)).await;
                 return;
             }
@@ -160,11 +170,11 @@ impl<DB: Database> Begin<DB> {
                 if let Some(claim) = session.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
                     self.state.sweep_once_records(&self.pool, &claim.table);
                 }
-                let _ = reply.send(Ok(Tx::own(session)));
+                let _ = reply.send(Ok(wrap(session)));
             }
             Err(error) => {
                 // After a failover, this connection may stay on a standby while new ones reach the primary.
-                if let Error::Database { source, .. } = &error
+                if let NotBegun::Failed(Error::Database { source, .. }) = &error
                     && source.inner().downcast_ref().is_some_and(is_outage)
                 {
                     session.running().discard_connection();
@@ -197,10 +207,6 @@ impl<DB: Database> Begin<DB> {
         };
         session.claim = Some(claim);
         Ok(())
-    }
-
-    fn busy(&self) -> Error {
-        Error::Busy { path: self.hold.path().clone(), waited: Duration::ZERO, holder: None }
     }
 
     /// Converts a failed statement's error. If the lock has timed out or was lost, that is the

@@ -23,12 +23,12 @@ use crate::{
     store::Expected,
     token::FencingToken,
     transaction::{
-        driver::{Database, Limits},
-        fence::{
-            Row,
+        driver::{
+            Database, Limits,
             function::{Called, Version},
         },
-        once::Once,
+        fence_row::Row,
+        once_key::Once,
         own::begin::Begun,
         pool::{self, idle_limit::IdleLimit, tables::Needs},
     },

@@ -12,8 +12,11 @@ use super::{super::plans::FRESH_PLAN, from_json, outside, unexpected_reply};
 use crate::{
     error::code::pg,
     transaction::{
-        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, once::CLAIM_TRIES,
-        pool::tables::ONCE_TABLE,
+        driver::records::Record,
+        joined::sql_transaction::{DynTransaction, SqlError},
+        once::{CLAIM_TRIES, UNFINISHED},
+        once_key::Once,
+        pool::{databases::Databases, tables::ONCE_TABLE},
     },
 };
 

@@ -9,7 +9,10 @@ use super::{
     super::{plans::FRESH_PLAN, row_wait::millis},
     function::array,
 };
-use crate::transaction::{DynTransaction, SqlError, fence};
+use crate::transaction::{
+    fence_row,
+    joined::sql_transaction::{DynTransaction, SqlError},
+};
 
 /// Passes the arguments of `watch.sql` as settings, because a DO block has no parameters. The statement
 /// yields no row if the role may not run such a block.
@@ -32,7 +35,7 @@ pub(crate) async fn watch(
     keys: &[String],
     limit: Duration,
 ) -> Result<Watched, SqlError> {
-    let (keys, limit) = (array(keys.iter().map(|key| fence::key(key))), millis(limit).to_string());
+    let (keys, limit) = (array(keys.iter().map(|key| fence_row::key(key))), millis(limit).to_string());
     if tx.query(ARGUMENTS, &[&keys, &limit]).await?.is_none() {
         return Ok(Watched::Free);
     }
@@ -64,5 +67,5 @@ pub(crate) async fn last_writer(
         "SELECT coalesce(sum(hashtext(writer::text)), 0)::text AS value FROM zklock_fence \
          WHERE path = ANY ($1::text::text[]) AND {FRESH_PLAN}"
     );
-    Ok(tx.query(&text, &[&array(keys.iter().map(|key| fence::key(key)))]).await?.map(String::into_bytes))
+    Ok(tx.query(&text, &[&array(keys.iter().map(|key| fence_row::key(key)))]).await?.map(String::into_bytes))
 }

@@ -1,4 +1,15 @@
-//! The `Driver` trait that each dialect implements, and helpers for sqlx's nested transactions.
+//! The traits that each dialect implements, and the types in their signatures.
+//!
+//! [`Database`] is the sum of those traits. This file has [`Driver`], [`Abort`] and helpers for
+//! sqlx's nested transactions. `fence_table` and `row_locks` declare the statements on fence rows,
+//! `records` those on idempotency keys, and `snapshots` those that detect stale reads. `function`
+//! has the types for calling zklock's database function.
+
+pub(super) mod fence_table;
+pub(super) mod function;
+pub(super) mod records;
+pub(super) mod row_locks;
+pub(super) mod snapshots;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -6,17 +17,14 @@ use sqlx::{Connection, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use super::{
-    Isolation,
-    fence::{
-        FenceTable, Row,
-        function::{Arguments, Called, Version},
-        row_wait::RowLocks,
-    },
-    once::Records,
-    pool::{state::PoolState, tables::Found},
-    stale_reads::{Snapshots, Visibility},
+use self::{
+    fence_table::FenceTable,
+    function::{Arguments, Called, Version},
+    records::Records,
+    row_locks::RowLocks,
+    snapshots::{Snapshots, Visibility},
 };
+use super::{fence_row::Row, pool::state::PoolState, spec::Isolation};
 
 /// The connect options of a `DB` pool.
 pub(crate) type Options<DB> = <<DB as sqlx::Database>::Connection as Connection>::Options;
@@ -49,6 +57,7 @@ impl Conflict {
 }
 
 /// The future of a database operation, which may move between threads.
+#[allow(unreachable_pub, reason = "Rust 1.94 overlooks its use in the results of public traits")]
 pub trait SqlFuture<T>: Future<Output = sqlx::Result<T>> + Send {}
 
 impl<T, F: Future<Output = sqlx::Result<T>> + Send> SqlFuture<T> for F {}
@@ -395,6 +404,25 @@ pub trait Abort: Driver {
     ) -> impl SqlFuture<Option<CommitOutcome>>;
 }
 
+/// The table locations that a connection found. Schema names are quoted.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    pub(crate) database: String,
+    /// The search path that was used, as a PostgreSQL array literal.
+    pub(crate) search_path: String,
+    /// The schema in which new tables are created.
+    pub(crate) new: Option<String>,
+    /// The schema of the fence table, or `None` if the table does not exist. `once` is the same for
+    /// `zklock_once`.
+    pub(crate) fence: Option<String>,
+    pub(crate) once: Option<String>,
+    /// The other schemas in which services keep their `once` records, or can be expected to. They
+    /// only appear in a warning.
+    pub(crate) rivals: Option<String>,
+    /// Whether the fence table exists, and the role may not insert into it.
+    pub(crate) forbids_insert: bool,
+}
+
 /// The settings that BEGIN applies to a transaction.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL needs all fields"))]
@@ -447,18 +475,6 @@ pub enum CommitOutcome {
     Unknown,
 }
 
-impl Isolation {
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    pub(crate) fn sql(self) -> &'static str {
-        match self {
-            Self::ReadUncommitted => "READ UNCOMMITTED",
-            Self::ReadCommitted => "READ COMMITTED",
-            Self::RepeatableRead => "REPEATABLE READ",
-            Self::Serializable => "SERIALIZABLE",
-        }
-    }
-}
-
 /// Rolls back one nesting level at a time until no transaction is open.
 pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
     let depth = DB::TransactionManager::get_transaction_depth(connection);
@@ -500,4 +516,9 @@ pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize
 pub(crate) fn is_named(message: &str, savepoint: &str) -> bool {
     let goes_on = |rest: &str| rest.starts_with(|next: char| next.is_ascii_digit());
     message.match_indices(savepoint).any(|(at, name)| !goes_on(&message[at + name.len()..]))
+}
+
+/// Identifies a connection by its address, which is unique while the connection is in use.
+pub(crate) fn connection_id<DB: Database>(connection: &DB::Connection) -> usize {
+    std::ptr::from_ref(connection).addr()
 }
