@@ -58,6 +58,7 @@ pub use api::blocking;
 pub use api::builder::LocksBuilder;
 #[cfg(feature = "axum")]
 pub use api::idempotency_key::IdempotencyKey;
+pub use api::job::Job;
 pub use api::leader::Term;
 pub use api::lock::Lock;
 #[cfg(feature = "sqlx")]
@@ -79,6 +80,7 @@ pub use observe::MetricsObserver;
 pub use observe::{CallInfo, Event, Health, HeldLock, HoldPhase, Observer, Snapshot, WaitingLock};
 pub use path::LockPath;
 pub use store::admin::{EntryKind, LockEntry, LockPage, LockStatus};
+pub use store::job::{JobOutcome, JobRecord};
 #[cfg(feature = "zookeeper")]
 pub use store::zookeeper::Acl;
 pub use store::{Deletes, QueueEntry};

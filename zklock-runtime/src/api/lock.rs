@@ -184,6 +184,18 @@ impl Lock {
         self.request()
     }
 
+    /// Returns the request for a job, which gets the name `function` unless it has a name of its own.
+    pub(super) fn job_request(self, function: &'static str) -> Result<LockRequest, Error> {
+        if self.at_least.is_some() {
+            return Err(Error::config(
+                "`at_least` cannot be combined with `once_per`, which already prevents a second run; remove \
+                 `at_least`",
+            ));
+        }
+        let is_unnamed = self.options.function == "mutex";
+        if is_unnamed { self.function(function).request() } else { self.request() }
+    }
+
     fn request(self) -> Result<LockRequest, Error> {
         let written = Written {
             wait_is_default: self.wait_is_default,

@@ -7,6 +7,7 @@
 //!   the same interface (G15).
 //! - `lock` acquires mutexes, read-write locks and semaphores without the attribute.
 //! - `blocking` does the same for synchronous code.
+//! - `job` runs a closure once per period.
 //! - `leader` builds leader election on a fair mutex without a timeout (G1, G9).
 //! - `transaction` runs a closure in a transaction under a lock (G2, G4).
 //! - `once` runs a transaction at most once per idempotency key (G14).
@@ -27,6 +28,7 @@ pub(crate) mod builder;
 pub(crate) mod fences;
 #[cfg(feature = "axum")]
 pub(crate) mod idempotency_key;
+pub(crate) mod job;
 pub(crate) mod leader;
 pub(crate) mod lock;
 #[cfg(feature = "sqlx")]

@@ -50,6 +50,7 @@ impl Error {
             | Self::InvalidPath { .. }
             | Self::InvalidKey { .. }
             | Self::KeyReused { .. }
+            | Self::JobFailed { .. }
             | Self::WrongKind { .. }
             | Self::NestedTransaction { .. }
             | Self::NotInstalled { .. }
@@ -76,6 +77,7 @@ impl Error {
             Self::InvalidPath { .. } => "invalid path",
             Self::InvalidKey { .. } => "invalid key",
             Self::KeyReused { .. } => "key reused",
+            Self::JobFailed { .. } => "job failed",
             Self::WrongKind { .. } => "wrong kind",
             Self::Deadlock { .. } => "deadlock",
             Self::NestedTransaction { .. } => "nested transaction",
@@ -165,6 +167,7 @@ impl Error {
             | Self::InvalidPath { .. }
             | Self::InvalidKey { .. }
             | Self::KeyReused { .. }
+            | Self::JobFailed { .. }
             | Self::WrongKind { .. }
             | Self::Deadlock { .. }
             | Self::NestedTransaction { .. }
@@ -202,6 +205,7 @@ impl Error {
             | Self::CommitUnknown { path, .. }
             | Self::TransactionEnded { path, .. }
             | Self::KeyReused { path, .. }
+            | Self::JobFailed { path, .. }
             | Self::WrongKind { path, .. }
             | Self::Deadlock { path, .. }
             | Self::NestedTransaction { path, .. }

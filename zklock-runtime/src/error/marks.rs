@@ -46,6 +46,7 @@ impl Error {
             | Self::Deadlock { path, .. }
             | Self::ForeignFence { path, .. }
             | Self::KeyReused { path, .. }
+            | Self::JobFailed { path, .. }
             | Self::WrongKind { path, .. }
             | Self::NestedTransaction { path, .. }
             | Self::Refused { path: Some(path), .. }

@@ -112,6 +112,7 @@ impl Error {
                  request: {reason}; use a new key for each new request",
                 excerpt(key)
             ),
+            Self::JobFailed { path, attempts, interrupted } => job_failed(f, path, *attempts, *interrupted),
             Self::WrongKind { path, found } => wrong_kind(f, path, found),
             Self::Deadlock { path, cycle } => deadlock(f, path, cycle),
             Self::NestedTransaction { path, outer, reason } => write!(
@@ -306,6 +307,19 @@ fn deadlock(f: &mut fmt::Formatter<'_>, path: &LockPath, cycle: &[LockPath]) -> 
         write!(f, "\"{step}\" waits for ")?;
     }
     write!(f, "\"{path}\"; acquire these locks in the same order everywhere")
+}
+
+fn job_failed(f: &mut fmt::Formatter<'_>, path: &LockPath, attempts: u32, interrupted: bool) -> fmt::Result {
+    let (ending, advice) = if interrupted {
+        ("was interrupted", "check how much of its work was done")
+    } else {
+        ("has failed", "look for the error in the process that ran it")
+    };
+    write!(
+        f,
+        "job \"{path}\" {ending}, and has no attempt left in this period ({attempts} used); {advice}. The job \
+         can run again in the next period"
+    )
 }
 
 fn unavailable(

@@ -48,6 +48,22 @@ use crate::path::LockPath;
 /// The message includes the underlying cause, and [`source`](std::error::Error::source) returns the
 /// same cause for downcasting. Log the error with `{error}`. If you also print the chain of
 /// sources, as anyhow's `{:#}` does, the cause appears twice.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+/// # use zklock_runtime as zklock;
+/// use std::time::Duration;
+/// use zklock::{Error, Locks};
+///
+/// let locks = Locks::memory();
+/// let _holder = locks.mutex("/orders/42").timeout(None).acquire().await?;
+///
+/// let error = locks.mutex("/orders/42").wait(Duration::ZERO).acquire().await.unwrap_err();
+/// assert!(matches!(error, Error::Busy { .. }));
+/// assert_eq!(error.kind(), "busy");
+/// assert!(error.is_retryable() && !error.may_have_committed());
+/// # Ok::<_, zklock::Error>(()) }).unwrap();
+/// ```
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -187,6 +203,18 @@ pub enum Error {
         key: String,
         /// How this call differs from the call that first used the key.
         reason: String,
+    },
+    /// Other calls have used up the attempts of a [`Job`](crate::Job) in this period, and none has
+    /// stored a success. This call did not run the body.
+    #[non_exhaustive]
+    JobFailed {
+        /// The path of the job.
+        path: LockPath,
+        /// The number of attempts that were made.
+        attempts: u32,
+        /// `false` if the body of the last attempt returned an error. `true` if that attempt stored no
+        /// outcome, for example after a crash or an overrun. It may have done any part of its work.
+        interrupted: bool,
     },
     /// The requested lock is incompatible with an existing one.
     ///

@@ -20,6 +20,7 @@ impl Locks {
     ///   make from an annotated function or inside [`Guard::run`](crate::Guard::run).
     /// - Work that a call has registered with `after_commit` counts as part of that call.
     /// - [`at_least`](crate::Lock::at_least) no longer keeps any lock taken.
+    /// - Calls of a [`Job`](crate::Job) that do not have their lock yet fail with `Closed`.
     /// - Leaders are asked to stop; see [`Term::is_stopping`](crate::Term::is_stopping). Candidates
     ///   that are not leading withdraw from their elections.
     ///
@@ -78,7 +79,6 @@ impl Locks {
 
     /// Makes `shutdown` wait until the result is dropped. A call that has given up its grant may be neither
     /// a holder nor a waiter for a while, and work that follows a commit is neither.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn delay_shutdown(&self) -> Arc<()> {
         self.0.shutdown_delays.clone()
     }

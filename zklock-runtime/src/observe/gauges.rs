@@ -20,7 +20,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 /// The gauges of all observers in this process. They share one table, because several `Locks` add to
 /// the same series.
 #[derive(Debug, Default)]
-pub(super) struct Gauges(Mutex<HashMap<Series, i32>>);
+pub(super) struct Gauges(Mutex<HashMap<Series, f64>>);
 
 /// The address of the recorder, which can differ between threads, and a gauge's name and labels.
 type Series = (usize, &'static str, Vec<Label>);
@@ -53,7 +53,7 @@ impl Gauges {
     }
 
     /// Changes a gauge. The write happens under the mutex, so that an older value cannot overwrite it.
-    pub(super) fn update(&self, name: &'static str, labels: &[Label], change: impl FnOnce(i32) -> i32) {
+    pub(super) fn update(&self, name: &'static str, labels: &[Label], change: impl FnOnce(f64) -> f64) {
         let labels = labels.to_vec();
         let gauge = gauge!(name, &labels);
         let mut values = self.0.lock();

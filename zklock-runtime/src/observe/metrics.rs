@@ -1,6 +1,6 @@
 //! An observer that records to the `metrics` crate.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::UNIX_EPOCH};
 
 use ::metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, histogram};
 
@@ -14,6 +14,7 @@ const HELD: &str = "zklock_held";
 const SESSIONS_LOST: &str = "zklock_sessions_lost_total";
 const READY: &str = "zklock_ready";
 const LEADER: &str = "zklock_leader";
+const JOB_SUCCESS: &str = "zklock_job_last_success_timestamp_seconds";
 
 /// An [`Observer`] that records to the `metrics` crate, version 0.25. It needs the cargo feature
 /// `metrics`.
@@ -26,6 +27,7 @@ const LEADER: &str = "zklock_leader";
 /// | `zklock_sessions_lost_total` | counter | |
 /// | `zklock_ready` | gauge | |
 /// | `zklock_leader` | gauge | `function` |
+/// | `zklock_job_last_success_timestamp_seconds` | gauge | `function`, `template` |
 ///
 /// `docs/operating/monitoring.md` in the repository explains the metrics, and has alert rules for them.
 /// A thread writes the gauges four times a second, so that an exporter does not drop them as idle.
@@ -61,6 +63,10 @@ impl MetricsObserver {
         describe_counter!(SESSIONS_LOST, "Sessions with the lock store that ended unexpectedly.");
         describe_gauge!(READY, "1 if this process can acquire locks, and 0 otherwise.");
         describe_gauge!(LEADER, "The number of elections that this process leads.");
+        describe_gauge!(
+            JOB_SUCCESS,
+            "The start of the last successful run that this process has seen, or 0."
+        );
         // Publish the counter with a value of zero now. Prometheus detects an increase only between
         // two samples, so it would otherwise miss the first lost session.
         counter!(SESSIONS_LOST).increment(0);
@@ -76,7 +82,9 @@ impl Default for MetricsObserver {
 
 impl Observer for MetricsObserver {
     fn on_event(&self, event: &Event<'_>) {
-        let add = |name, labels: &[_], amount: i32| self.gauges.update(name, labels, |value| value + amount);
+        let add = |name, labels: &[_], amount: i32| {
+            self.gauges.update(name, labels, |value| value + f64::from(amount));
+        };
         match *event {
             Event::Requested { call } => add(WAITING, &labels(call), 1),
             Event::Granted { call, waited } => {
@@ -101,6 +109,11 @@ impl Observer for MetricsObserver {
             Event::HealthChanged { health } => self.gauges.update(READY, &[], |_| health.is_ready().into()),
             Event::LeadershipChanged { function, is_leader, .. } => {
                 add(LEADER, &[("function", function)], if is_leader { 1 } else { -1 });
+            }
+            Event::JobChecked { call, last_success } => {
+                let started = last_success.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+                let seconds = started.map(|started| started.as_secs_f64());
+                self.gauges.update(JOB_SUCCESS, &labels(call), |known| seconds.unwrap_or(known));
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The `Observer` trait, and the events that it receives.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::Health;
 use crate::path::LockPath;
@@ -73,7 +73,8 @@ pub enum Event<'a> {
         /// How the call ended. This is one of the following:
         ///
         /// - `committed`, `rolled back`, `joined`, `released` or `unknown`, as in the call's span.
-        /// - `repeated` if a call with `once` returned a stored result, with or without its lock.
+        /// - `repeated` if a call with `once` returned a stored result, with or without its lock. Also
+        ///   if a call with `once_per` got its lock, and found that another call had succeeded.
         /// - `dropped` if the call's future or its guard was dropped.
         /// - The [kind](crate::Error::kind) of the error with which the call failed.
         outcome: &'static str,
@@ -98,6 +99,16 @@ pub enum Event<'a> {
         path: &'a LockPath,
         /// `true` at the start of a term, and `false` at its end.
         is_leader: bool,
+    },
+    /// A [`Job`](crate::Job) was called, or its call has learned of a successful run. A call that needs
+    /// no lock to find its result produces no other events.
+    #[non_exhaustive]
+    JobChecked {
+        /// The call of the job.
+        call: &'a CallInfo,
+        /// The start of the successful run by the store's clock, whichever process ran it. This is
+        /// `None` in the first event of each call, which has not read the job's record yet.
+        last_success: Option<SystemTime>,
     },
 }
 

@@ -20,6 +20,7 @@ use std::{
 mod command;
 #[cfg(feature = "sqlx")]
 mod handed;
+mod job;
 #[cfg(feature = "sqlx")]
 mod once;
 #[cfg(feature = "sqlx")]
@@ -33,6 +34,7 @@ mod watched;
 
 pub use core;
 
+pub use self::job::{JobResult, enter_job, leave_job, start_job};
 #[cfg(feature = "sqlx")]
 pub use self::{
     command::*,
@@ -61,6 +63,7 @@ pub use crate::{
     call::{
         acquire::Via,
         granted::Call,
+        job::JobRun,
         run_body::{Interrupted, Run},
     },
     handle::locks::Locks,

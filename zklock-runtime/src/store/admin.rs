@@ -24,6 +24,9 @@ pub(crate) trait AdminStore: Send + Sync {
     /// Returns the holders and waiters of one path.
     fn show<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, LockStatus>;
 
+    /// Returns the number that is stored as the record of the job at `path`.
+    fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>>;
+
     /// Removes exactly this holder. Returns `false` if it no longer exists.
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool>;
 

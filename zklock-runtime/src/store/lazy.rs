@@ -12,7 +12,11 @@ use std::{
 
 use tokio::sync::{Mutex, Notify, watch};
 
-use super::{BoxFuture, Deletes, QueueEntry, Request, Store, last_cause::LastCause};
+use super::{
+    BoxFuture, Deletes, QueueEntry, Request, Store,
+    job::{JobReply, JobRequest},
+    last_cause::LastCause,
+};
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
     backoff::Backoff,
@@ -140,11 +144,11 @@ impl Lazy {
         })
     }
 
-    fn deadline(&self, request: &Request) -> Tick {
+    fn deadline(&self, wait_until: Tick) -> Tick {
         let now = Tick::now();
         let outage =
             self.0.settings.outage_wait.map_or(Tick::NEVER, |wait| (now + wait).max(self.0.outage_from));
-        outage.min(if request.wait_until <= now { now + SINGLE_ATTEMPT } else { request.wait_until })
+        outage.min(if wait_until <= now { now + SINGLE_ATTEMPT } else { wait_until })
     }
 }
 
@@ -201,17 +205,21 @@ impl Store for Lazy {
         self.0.settings.supports_ttl || !matches!(kind, Kind::Ttl(_))
     }
 
+    fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
+        self.forward(self.deadline(request.wait_until), |store| store.job(request))
+    }
+
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
         let path = path.clone();
         self.forward(Tick::now() + ADMIN_WAIT, move |store| store.set_permits(&path, permits))
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        self.forward(self.deadline(&request), |store| store.acquire(request))
+        self.forward(self.deadline(request.wait_until), |store| store.acquire(request))
     }
 
     fn resume(&self, request: Request, id: uuid::Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        self.forward(self.deadline(&request), move |store| store.resume(request, id))
+        self.forward(self.deadline(request.wait_until), move |store| store.resume(request, id))
     }
 
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {

@@ -7,6 +7,7 @@
 //! - `zookeeper` has its own queues and sessions.
 //! - `lazy` stands in for one of these stores until it has connected, and `last_cause` records
 //!   what delays a connection.
+//! - `job` defines the record that each store keeps for a job with `once_per`.
 //!
 //! Every store keeps the same promises: one holder at a time (G1), no orphaned queue entries (G8),
 //! FIFO order for fair locks (G9) and bounded waits (G13). A store also issues the fencing tokens
@@ -35,6 +36,7 @@ pub(crate) mod attempt;
     all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql"))
 ))]
 mod crypto;
+pub(crate) mod job;
 pub(crate) mod last_cause;
 pub(crate) mod lazy;
 pub(crate) mod memory;
@@ -73,6 +75,10 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// Stores a number of permits that overrides the number declared by the callers of `path`.
     /// `None` removes the override.
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>>;
+
+    /// Reads or changes the record of a job. If the future is dropped or returns `Unavailable`, the
+    /// change may still be applied.
+    fn job(&self, request: job::JobRequest) -> BoxFuture<Result<job::JobReply, Error>>;
 
     /// Grants a free lock immediately, if the store can do so without asking a server. Unlike
     /// `acquire`, this does not tell the `Overseer` (which enforces timeouts) about the grant, so

@@ -8,7 +8,10 @@ use crate::{
     error::{Cause, Error},
     handle::locks::Locks,
     path::LockPath,
-    store::admin::{AdminReply, AdminStore, LockEntry, LockPage, LockStatus, PathRange},
+    store::{
+        admin::{AdminReply, AdminStore, LockEntry, LockPage, LockStatus, PathRange},
+        job::{JobRecord, Record},
+    },
 };
 
 /// The time limit of one request, including the time to connect.
@@ -113,6 +116,29 @@ impl Admin {
     pub async fn show(&self, path: impl TryInto<LockPath, Error: Into<Error>>) -> Result<LockStatus, Error> {
         let path = path.try_into().map_err(Into::into)?;
         rooms::show(&*self.store()?, &path).await
+    }
+
+    /// Returns the last run of the [`Job`](crate::Job) at `path`, or `None` if the store has no record
+    /// of one. This request works with a read-only role.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Config`] if the record is damaged.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn job(
+        &self,
+        path: impl TryInto<LockPath, Error: Into<Error>>,
+    ) -> Result<Option<JobRecord>, Error> {
+        let (path, store) = (path.try_into().map_err(Into::into)?, self.store()?);
+        let last = Record::read(&path, in_time(&*store, store.job(&path)).await?)?;
+        Ok(last.map(|last| JobRecord {
+            started: last.start_time(),
+            attempt: last.attempt,
+            outcome: last.outcome,
+        }))
     }
 
     /// Takes a lock away from `holder`, which [`list`](Self::list) or [`show`](Self::show) returned.

@@ -22,6 +22,7 @@ use std::{
 use super::{
     chain::{self, Frame, Reentry},
     granted::Call,
+    job::JobRun,
     run_body::Interrupted,
 };
 use crate::{error::Error, handle::locks::Locks, hold::Hold};
@@ -77,11 +78,31 @@ impl BlockingCall {
         reentry: Reentry,
         request: impl Future<Output = Result<Call, Error>>,
     ) -> Result<Call, Error> {
+        let call = self.block_on_request(reentry, request)?;
+        self.hold = Some(call.guard.hold().clone());
+        Ok(call)
+    }
+
+    /// Does the same for a job, which has no lock if another call has succeeded.
+    pub fn enter_job(
+        &mut self,
+        request: impl Future<Output = Result<Option<JobRun>, Error>>,
+    ) -> Result<Option<JobRun>, Error> {
+        let run = self.block_on_request(Reentry::Refused, request)?;
+        self.hold = run.as_ref().map(|run| run.guard().hold().clone());
+        Ok(run)
+    }
+
+    /// Blocks until `request` has finished, and after a failure until its queue entries are gone.
+    fn block_on_request<T>(
+        &self,
+        reentry: Reentry,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let result = block_on(reentry, unless_forked(self.locks.as_ref(), request))?;
         match (&result, &self.locks) {
-            (Ok(call), _) => self.hold = Some(call.guard.hold().clone()),
-            // These requests have not reached the store.
-            (Err(Error::Config { .. } | Error::InvalidPath { .. }), _) | (Err(_), None) => {}
+            // A request that fails in one of these ways has not reached the store.
+            (Ok(_) | Err(Error::Config { .. } | Error::InvalidPath { .. }), _) | (Err(_), None) => {}
             // During a known outage, the store cannot remove an entry.
             (Err(Error::Unavailable { .. }), Some(locks)) if !locks.store().health().is_ready() => {}
             (Err(_), Some(locks)) => {
@@ -117,10 +138,10 @@ impl Drop for BlockingCall {
 }
 
 /// Awaits `request`, but fails instead of waiting for a thread that a fork has left behind.
-async fn unless_forked(
+async fn unless_forked<T>(
     locks: Option<&Locks>,
-    request: impl Future<Output = Result<Call, Error>>,
-) -> Result<Call, Error> {
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
     let mut request = pin!(request);
     poll_fn(|context| match request.as_mut().poll(context) {
         Poll::Pending if locks.is_some_and(Locks::has_lost_store_in_fork) => {

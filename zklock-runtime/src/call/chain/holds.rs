@@ -1,6 +1,6 @@
 //! Lists the locks that the calls of a chain hold, for re-entry (G10) and for deadlock detection.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, atomic::Ordering};
 
 use super::{Body, Frame, current};
 use crate::{handle::deadlock::EnclosingLock, hold::Hold, path::LockPath};
@@ -37,6 +37,11 @@ impl Frame {
     /// Returns the locks of this call and of the enclosing calls, if they have an open transaction.
     pub(crate) fn transaction_owners(&self) -> impl Iterator<Item = &Arc<Hold>> {
         self.bodies().filter(|body| body.transaction.lock().is_some()).map(|body| &body.hold)
+    }
+
+    /// Returns whether this call or an enclosing call writes in a transaction, whoever has begun it.
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.bodies().any(|body| body.is_transactional.load(Ordering::Relaxed))
     }
 
     /// Returns the locks that this call and its enclosing calls hold, innermost first. None of these

@@ -41,6 +41,10 @@ impl AdminStore for MemoryAdmin {
         Box::pin(ready(Ok(status.unwrap_or_else(|| LockStatus::new(path.as_str(), Vec::new(), 0)))))
     }
 
+    fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>> {
+        Box::pin(ready(Ok(self.shared.state.lock().jobs.stored(path))))
+    }
+
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
         Box::pin(async move {
             let (path, id) = (LockPath::new(holder.path())?, holder.number.cast_unsigned());

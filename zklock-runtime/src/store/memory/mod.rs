@@ -3,10 +3,11 @@
 //! It behaves like the other stores (G15): it grants in FIFO order (G9), removes cancelled waiters
 //! (G8) and issues increasing fencing tokens (G2). One mutex protects all state. `queue` holds the
 //! holders and waiters of one path, `grants` issues tokens and attempt ids, and `tree` rejects the
-//! nesting of paths that ZooKeeper would reject.
+//! nesting of paths that ZooKeeper would reject. `jobs` has the records of jobs.
 
 mod admin;
 mod grants;
+mod jobs;
 mod queue;
 mod tree;
 
@@ -20,10 +21,15 @@ use tokio::sync::oneshot;
 
 use self::{
     grants::Grants,
+    jobs::Jobs,
     queue::{Holder, Queue, Waiter},
     tree::Tree,
 };
-use super::{BoxFuture, Deletes, QueueEntry, Request, Store, Taken, admin::AdminStore};
+use super::{
+    BoxFuture, Deletes, QueueEntry, Request, Store, Taken,
+    admin::AdminStore,
+    job::{JobReply, JobRequest},
+};
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 use crate::{
@@ -57,6 +63,7 @@ struct State {
     queues: HashMap<LockPath, Queue>,
     /// The numbers of permits stored by `set_permits`.
     permits: HashMap<LockPath, u32>,
+    jobs: Jobs,
     tree: Tree,
     grants: Grants,
     last_waiter: u64,
@@ -74,6 +81,7 @@ impl Memory {
         let state = State {
             queues: HashMap::new(),
             permits: HashMap::new(),
+            jobs: Jobs::new(timers.clock()),
             tree: Tree::default(),
             grants: Grants::new(timers.clock()),
             last_waiter: 0,
@@ -96,6 +104,11 @@ impl Store for Memory {
 
     fn health(&self) -> Health {
         Health::Ready
+    }
+
+    fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
+        let reply = self.shared.state.lock().jobs.exchange(&request, &self.shared.clock);
+        Box::pin(async move { Ok(reply) })
     }
 
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {

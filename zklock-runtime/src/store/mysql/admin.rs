@@ -112,6 +112,11 @@ impl AdminServer for MySql {
         Ok(holders(connection, std::slice::from_ref(path)).await?.pop().map(|(_, holder)| holder))
     }
 
+    async fn job_record(connection: &mut MySqlConnection, key: &str) -> sqlx::Result<Option<i64>> {
+        let text = format!("SELECT permits FROM zklock_permits WHERE path = {}", Hex(key.as_bytes()));
+        rows(connection, text).await?.first().map(|row| row.try_get(0)).transpose()
+    }
+
     async fn remove(&self, connection: &mut MySqlConnection, holder: &LockEntry) -> Result<bool, Error> {
         let removed = if holder.kind == EntryKind::Transaction {
             self.kill(connection, &LockPath::new(holder.path())?, holder).await

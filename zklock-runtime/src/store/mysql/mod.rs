@@ -15,7 +15,7 @@
 //! - `zklock_session` has a row for each process.
 //! - `zklock_line` has a row for each queue entry. Deleting a session deletes its entries, because
 //!   an entry without a session would block its path forever (G8).
-//! - `zklock_permits` has the stored numbers of permits.
+//! - `zklock_permits` has the stored numbers of permits, and the records of jobs.
 //! - `zklock_path` has the rows that transaction locks lock. Only the row lock matters, not the
 //!   existence of the row. The table also has the uncommitted rows with which `label` names holders.
 
@@ -24,6 +24,7 @@ mod admin;
 mod break_note;
 mod connection;
 mod grants;
+mod job;
 mod label;
 mod location;
 mod statements;

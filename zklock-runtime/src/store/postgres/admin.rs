@@ -16,6 +16,7 @@ use super::{
     Keys, Postgres, break_note,
     connection::Connection,
     holder::HOLDERS,
+    job,
     signal::Delivery,
     statements::{self, Quoted, wake_next},
 };
@@ -102,6 +103,14 @@ impl AdminServer for Postgres {
     async fn transaction_on(connection: &mut Connection, path: &LockPath) -> sqlx::Result<Option<LockEntry>> {
         let mut found = holders(connection, &format!("key = {}", Keys::of(path).held)).await?;
         Ok(found.pop().map(|(_, holder)| holder))
+    }
+
+    async fn job_record(connection: &mut Connection, key: &str) -> sqlx::Result<Option<i64>> {
+        match job::read_after(connection, BEGIN, key).await {
+            // The table is optional, and no job can have run without it.
+            Err(error) if pg::is(&error, &[pg::UNKNOWN_TABLE]) => Ok(None),
+            read => read.map(|(stored, _)| stored),
+        }
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {

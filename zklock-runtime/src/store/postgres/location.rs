@@ -197,7 +197,7 @@ impl Postgres {
     ) -> Result<(), Error> {
         let missing = &connection.inventory.missing;
         if !missing.is_empty() {
-            // Only semaphores and read-write locks need `zklock_permits`.
+            // Only semaphores, read-write locks and jobs need `zklock_permits`.
             let is_required = missing.iter().any(|name| name != "zklock_permits");
             // A restore never lacks only that table, so even an idle start may add it.
             let is_idle = connecting.is_idle && (is_required || connecting.purpose != Purpose::Start);

@@ -15,7 +15,7 @@
 //! - `zklock_line` has a row for each queue entry. Deleting a session deletes its entries, because
 //!   an entry without a session would block its path forever (G8).
 //! - `zklock_permits` has the stored numbers of permits, and the sequence `zklock_ticket` issues
-//!   tickets and token numbers. `zklock_permits` also has the rows of `break_note`.
+//!   tickets and token numbers. `zklock_permits` also has the rows of `break_note` and `job`.
 
 mod address;
 mod admin;
@@ -24,6 +24,7 @@ mod break_note;
 pub(crate) mod companions;
 mod connection;
 mod holder;
+mod job;
 mod location;
 mod prepared;
 pub(crate) mod signal;

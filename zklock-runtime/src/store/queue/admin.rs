@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::timeout;
 
-use super::server::TryFuture;
+use super::{jobs, server::TryFuture};
 use crate::{
     error::Error,
     kind::Kind,
@@ -66,6 +66,9 @@ pub(in crate::store) trait AdminServer: Send + Sync {
     ) -> impl TryFuture<Option<LockEntry>, Self::Error> {
         async { Ok(None) }
     }
+
+    /// Returns the record of a job, which is stored under `key`.
+    fn job_record(connection: &mut Self::Connection, key: &str) -> impl TryFuture<Option<i64>, Self::Error>;
 
     /// Deletes the holder's queue entry, or ends its transaction. Returns `false` if the holder no
     /// longer exists.
@@ -157,6 +160,15 @@ impl<S: AdminServer> AdminStore for S {
             let status = read_status::<S>(&mut connection, path).await;
             S::close(connection).await;
             status.map_err(|error| self.convert(error))
+        })
+    }
+
+    fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>> {
+        Box::pin(async move {
+            let mut connection = self.open().await?;
+            let stored = S::job_record(&mut connection, &jobs::key(path)).await;
+            S::close(connection).await;
+            stored.map_err(|error| self.convert(error))
         })
     }
 

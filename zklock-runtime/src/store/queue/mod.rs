@@ -15,6 +15,7 @@
 //! - `expiry` ends this process's holds when its lease runs out (G1, G7) and detects dead processes
 //!   (G8).
 //! - `reservation` and `hold_back` coordinate the queue with transaction locks.
+//! - `jobs` reads and writes the records of jobs, on a second connection.
 
 mod cleanup;
 mod driver;
@@ -22,6 +23,7 @@ mod expiry;
 mod failure;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod hold_back;
+pub(super) mod jobs;
 mod limits;
 mod poll;
 mod reconnect;
@@ -42,17 +44,21 @@ pub(super) mod admin;
 use std::any::TypeId;
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
 use self::{
     driver::Driver,
+    jobs::JobServer,
     server::{Amendment, Server},
     session::OwnSession,
     shared::{AdminCommand, REPLY_TIMEOUT, Shared},
     waiters::Waiting,
 };
 use super::{
-    BoxFuture, Deletes, Granting, QueueEntry, Request, Store, admin::AdminStore, last_cause::LastCause,
+    BoxFuture, Deletes, Granting, QueueEntry, Request, Store,
+    admin::AdminStore,
+    job::{JobReply, JobRequest},
+    last_cause::LastCause,
 };
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
@@ -79,6 +85,7 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 struct QueueStore {
     shared: Arc<Shared>,
     admin: Arc<dyn AdminStore>,
+    jobs: mpsc::UnboundedSender<jobs::Attempt>,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     takes: Option<TypeId>,
     #[cfg(feature = "sqlx")]
@@ -91,13 +98,14 @@ struct QueueStore {
 }
 
 impl QueueStore {
-    async fn connect<S: Server + AdminStore>(
+    async fn connect<S: JobServer + AdminStore>(
         server: S,
         background: Arc<Background>,
         settings: Settings,
     ) -> Result<Self, Error> {
         let Settings { lease, connect_timeout, outage_wait, .. } = settings;
-        let (started, opened) = tokio::sync::oneshot::channel();
+        let (started, opened) = oneshot::channel();
+        let (jobs, job_attempts) = mpsc::unbounded_channel();
         let (alive, running) = watch::channel(());
         let (server, timers) = (Arc::new(server), background.timers().clone());
         let admin = server.clone();
@@ -118,13 +126,19 @@ impl QueueStore {
                 // immediately.
                 shared.close();
             }
+            let (stop_worker, stop) = oneshot::channel();
+            let worker = jobs::Worker::new(server.clone(), shared.clone(), lease);
+            let worker = tokio::spawn(boxed(worker.run(job_attempts, stop)));
             Driver::new(server, shared, lease, connect_timeout).run(session, connection).await;
+            drop(stop_worker);
+            let _ = worker.await;
             drop(alive);
         }));
         let shared = opened.await.unwrap_or(Err(Error::Closed))?;
         Ok(Self {
             shared,
             admin,
+            jobs,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
             takes: S::takes(),
             #[cfg(feature = "sqlx")]
@@ -191,6 +205,10 @@ async fn in_use<S: Server>(server: Arc<S>, session_timeout: Duration) -> Option<
 impl Store for QueueStore {
     fn supports(&self, kind: Kind) -> bool {
         !matches!(kind, Kind::Ttl(_))
+    }
+
+    fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
+        self.request_job(request)
     }
 
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
@@ -278,7 +296,7 @@ trait Configured: Send + Sync {
     fn admin(self: Box<Self>) -> Arc<dyn AdminStore>;
 }
 
-impl<S: Server + AdminStore, F: FnOnce(bool) -> S + Send + Sync> Configured for F {
+impl<S: JobServer + AdminStore, F: FnOnce(bool) -> S + Send + Sync> Configured for F {
     fn run(self: Box<Self>, background: Arc<Background>, settings: Settings) -> BoxFuture<Connected> {
         let server = self(settings.migrate);
         Box::pin(async move {
@@ -312,7 +330,9 @@ pub(crate) struct Settings {
 
 impl Connect {
     /// Wraps a function that builds the server. Its argument says whether to create missing tables.
-    pub(crate) fn to<S: Server + AdminStore>(server: impl FnOnce(bool) -> S + Send + Sync + 'static) -> Self {
+    pub(crate) fn to<S: JobServer + AdminStore>(
+        server: impl FnOnce(bool) -> S + Send + Sync + 'static,
+    ) -> Self {
         Self(Box::new(server))
     }
 

@@ -132,6 +132,7 @@ impl<S: Server> Driver<S> {
             self.shared.start_new_session(id, lease, ensemble);
         }
         self.renewal.restart(&*self.server);
+        self.shared.lock().reconnects += 1;
         // Check the waiting requests at once, because a notification that a lock is free may have
         // been lost with the previous connection.
         self.last_check = Tick::from_nanos(0);

@@ -51,6 +51,8 @@ pub(super) struct State {
     pub(super) lease: Arc<Lease>,
     pub(super) ensemble: Ensemble,
     pub(super) last_reply: Tick,
+    /// The number of times that the driver has replaced its connection.
+    pub(super) reconnects: u64,
     /// Roughly how long this process has run since it last read the heartbeats of the others. Time
     /// during which the process was frozen does not count.
     pub(super) awake: Duration,
@@ -115,6 +117,7 @@ impl Shared {
             lease,
             ensemble,
             last_reply: Tick::now(),
+            reconnects: 0,
             awake: Duration::ZERO,
             last_error: None,
             limits: Limits::new(),

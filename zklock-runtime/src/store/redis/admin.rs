@@ -22,6 +22,7 @@ use crate::{
     error::{Cause, Error},
     store::{
         admin::LockEntry,
+        job,
         queue::{
             admin::{AdminServer, CHUNK, Row},
             server::{Failure, Server},
@@ -82,6 +83,13 @@ impl AdminServer for Redis {
                 return complete(connection, &entries).await;
             }
         }
+    }
+
+    async fn job_record(connection: &mut Connection, key: &str) -> RedisResult<Option<i64>> {
+        let mut read = cmd("HMGET");
+        read.arg((connection.address.key("permits"), key));
+        let (stored,): (Option<Vec<u8>>,) = read.query_async(&mut connection.node.commands).await?;
+        Ok(stored.as_deref().map(job::parse))
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {

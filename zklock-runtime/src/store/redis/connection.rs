@@ -164,7 +164,16 @@ impl Connection {
         session: Uuid,
         arguments: impl ToRedisArgs,
     ) -> RedisResult<T> {
-        let mut command = self.keys.script("EVAL", ADMIN, session);
+        self.run_script(ADMIN, session, arguments).await
+    }
+
+    pub(super) async fn run_script<T: FromRedisValue>(
+        &mut self,
+        script: &str,
+        session: Uuid,
+        arguments: impl ToRedisArgs,
+    ) -> RedisResult<T> {
+        let mut command = self.keys.script("EVAL", script, session);
         command.arg(arguments).query_async(&mut self.node.commands).await
     }
 }

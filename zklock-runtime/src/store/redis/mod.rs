@@ -17,6 +17,7 @@ mod address;
 mod admin;
 mod connection;
 mod errors;
+mod job;
 mod node;
 mod probe;
 mod quorum;

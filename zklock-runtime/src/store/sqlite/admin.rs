@@ -9,6 +9,7 @@ use crate::{
         admin::LockEntry,
         queue::{
             admin::{AdminServer, CHUNK, Row},
+            jobs::JobServer,
             server::Server,
         },
         sql::{admin, kinds::KIND},
@@ -40,6 +41,10 @@ impl AdminServer for Sqlite {
         );
         let select = || query(AssertSqlSafe(text.clone())).bind(path.to_owned()).bind(ticket);
         connection.run(select).await?.iter().map(admin::read_entry).collect()
+    }
+
+    async fn job_record(connection: &mut Connection, key: &str) -> sqlx::Result<Option<i64>> {
+        Self::exchange(connection, key, None).await.map(|(stored, _)| stored)
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {

@@ -13,11 +13,12 @@
 //! - `zklock_line` has a row for each queue entry. A trigger deletes the entries of a deleted
 //!   session, because they would block their paths forever. A foreign key would do that only on
 //!   connections that enable foreign keys.
-//! - `zklock_permits` has the stored numbers of permits.
+//! - `zklock_permits` has the stored numbers of permits, and the records of jobs.
 
 mod address;
 mod admin;
 mod connection;
+mod job;
 mod process;
 mod sharing;
 mod statements;

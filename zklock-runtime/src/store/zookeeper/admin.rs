@@ -12,6 +12,7 @@ use zookeeper_client as zk;
 use super::{
     config::Config,
     errors::{parent, refused},
+    job,
     mutex::fair::position,
     nodes::{exists::is_held, tag::Tag},
     session::{connect, io::Io},
@@ -25,8 +26,11 @@ use crate::{
     boxed::boxed,
     error::Error,
     path::LockPath,
-    store::admin::{
-        AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange, count_holders,
+    store::{
+        admin::{
+            AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange, count_holders,
+        },
+        job::parse,
     },
 };
 
@@ -65,6 +69,14 @@ impl AdminStore for ZooKeeperAdmin {
                 None => None,
             };
             Ok(status.unwrap_or_else(|| LockStatus::new(path, Vec::new(), 0)))
+        }))
+    }
+
+    fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>> {
+        Box::pin(self.with_tree(move |tree| async move {
+            let node = join(path.as_str(), job::NODE);
+            let found = tree.answer(&node, "READ", tree.client.get_data(&node).await)?;
+            Ok(found.map(|(data, _)| parse(&data)))
         }))
     }
 

@@ -9,8 +9,8 @@
 //! - [`shared`]: read-write locks and semaphores use a simpler recipe, without batching.
 //! - [`ttl`]: locks with a TTL use that recipe with nodes that outlive the session.
 //!
-//! Every node that we create is owned by a value that deletes it on drop ([`nodes`]). Only the node
-//! with the ensemble id stays, at the root of the server, outside any chroot. The store keeps G1
+//! Every node that we create is owned by a value that deletes it on drop ([`nodes`]). Only the record
+//! of a [`job`] stays, and the node with the ensemble id, outside any chroot. The store keeps G1
 //! (one holder), G5 (every exit releases), G7 (loss), G8 (no orphan) and G9 (FIFO). The tests in
 //! `model` explore every state of the fair queue.
 //!
@@ -34,6 +34,7 @@ mod config;
 mod dry_run;
 pub(crate) mod errors;
 mod inspect;
+mod job;
 #[cfg(test)]
 mod model;
 mod mutex;

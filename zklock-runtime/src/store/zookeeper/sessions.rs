@@ -2,6 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use super::{
@@ -13,6 +14,7 @@ use super::{
     },
     config::Config,
     errors::after,
+    job,
     session::weight::Full,
     store::ZooKeeper,
 };
@@ -25,7 +27,11 @@ use crate::{
     kind::Kind,
     observe::Health,
     path::LockPath,
-    store::{BoxFuture, Deletes, QueueEntry, Request, Store, admin::AdminStore},
+    store::{
+        BoxFuture, Deletes, QueueEntry, Request, Store,
+        admin::AdminStore,
+        job::{JobReply, JobRequest},
+    },
     sync::Mutex,
 };
 
@@ -38,6 +44,7 @@ use crate::{
 pub(crate) struct Sessions {
     first: ZooKeeper,
     more: Arc<More>,
+    job_requests: Arc<Semaphore>,
 }
 
 /// The additional sessions. Each is opened when all earlier ones are full, and then stays open.
@@ -59,7 +66,8 @@ impl Sessions {
     ) -> Result<Self, Error> {
         let first = ZooKeeper::connect(background.clone(), config.clone(), wait_until).await?;
         let (opened, turn) = (Mutex::new(Some(Vec::new())), tokio::sync::Mutex::default());
-        Ok(Self { first, more: Arc::new(More { background, config, opened, turn }) })
+        let job_requests = Arc::new(Semaphore::new(job::MAX_IN_FLIGHT));
+        Ok(Self { first, more: Arc::new(More { background, config, opened, turn }), job_requests })
     }
 }
 
@@ -113,6 +121,19 @@ impl More {
 impl Store for Sessions {
     fn supports(&self, _kind: Kind) -> bool {
         true
+    }
+
+    fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
+        let JobRequest { path, change, wait_until } = request;
+        let (config, in_flight) = (&self.more.config, self.job_requests.clone());
+        let outage = config.outage_wait.map_or(Duration::MAX, |wait| wait.max(config.session_timeout));
+        self.first.within(wait_until.remaining().min(outage), &path, move |session, path| {
+            let permit = in_flight.clone().acquire_owned();
+            async move {
+                let _permit = permit.await;
+                job::exchange(&session, &path, change).await
+            }
+        })
     }
 
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
@@ -210,7 +231,7 @@ impl Store for Sessions {
 impl fmt::Debug for Sessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let more = self.more.opened.lock().as_ref().map_or(0, Vec::len);
-        f.debug_struct("Sessions").field("first", &self.first).field("more", &more).finish()
+        f.debug_struct("Sessions").field("first", &self.first).field("more", &more).finish_non_exhaustive()
     }
 }
 

@@ -85,13 +85,27 @@ impl ZooKeeper {
         T: Send + 'static,
         F: Future<Output = Result<T, AttemptError>> + Send,
     {
+        self.within(self.common.config.session_timeout, path, task)
+    }
+
+    /// Does the same as [`briefly`](Self::briefly) for at most `limit`.
+    pub(super) fn within<T, F>(
+        &self,
+        limit: Duration,
+        path: &LockPath,
+        task: impl Fn(Arc<Session>, LockPath) -> F + Send + Sync + 'static,
+    ) -> BoxFuture<Result<T, Error>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, AttemptError>> + Send,
+    {
         let (common, path) = (self.common.clone(), path.clone());
         Box::pin(async move {
             let (background, started) = (common.background.clone(), Tick::now());
             on_background(&background, move |gone| async move {
                 tokio::select! {
                     done = common.on_any_session(|session| task(session, path.clone())) => done,
-                    () = tokio::time::sleep(common.config.session_timeout) => Err(after(started, common.config.unanswered())),
+                    () = tokio::time::sleep(limit) => Err(after(started, common.config.unanswered())),
                     () = gone => Err(Error::Closed),
                 }
             })

@@ -1,0 +1,147 @@
+//! Scheduled jobs without the attribute.
+
+use std::{any::type_name_of_val, time::Duration};
+
+use super::{blocking::wait, lock::Lock};
+use crate::{
+    call::{
+        blocking::{self, BlockingCall},
+        job::{self, JobRun},
+    },
+    error::Error,
+    handle::guard::Guard,
+    store::BoxFuture,
+};
+
+/// Work that runs once per period, however many processes call it. Create one with
+/// [`Lock::once_per`].
+///
+/// zklock schedules nothing, so call the job from a timer on every instance. The lock store keeps a
+/// record of the last run, which outlives the processes. The record is never deleted, so use a
+/// bounded set of paths.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
+/// # use zklock_runtime as zklock;
+/// use std::time::Duration;
+/// use zklock::{Error, Guard, Locks, TestClock};
+///
+/// async fn report(_guard: &Guard) -> Result<(), Error> {
+///     Ok(())
+/// }
+///
+/// let clock = TestClock::new();
+/// let locks = Locks::builder("memory:").test_clock(&clock).await?;
+/// let lock = locks.mutex("/jobs/report").timeout(Duration::from_mins(10));
+/// let job = lock.once_per(Duration::from_hours(1));
+///
+/// assert!(job.clone().run(report).await?);
+/// assert!(!job.clone().run(report).await?); // this hour's run has already succeeded
+/// clock.advance(Duration::from_hours(1));
+/// assert!(job.run(report).await?);
+/// # Ok::<_, zklock::Error>(()) }).unwrap();
+/// ```
+#[must_use = "nothing happens until `run` is awaited"]
+#[derive(Clone, Debug)]
+pub struct Job {
+    lock: Lock,
+    period: Duration,
+    attempts: u32,
+}
+
+impl Lock {
+    /// Turns this request into a [`Job`] that runs once per `period`. The period must be between 1
+    /// second and 366 days, and is rounded down to milliseconds.
+    ///
+    /// Periods are counted from the start of 1970 in UTC, by the lock store's clock. With a
+    /// [`TestClock`](crate::TestClock), they are counted from the creation of the `Locks`. A call that
+    /// comes at most a tenth of the period, and at most 10 seconds, before the next period sleeps
+    /// until that period begins. This sleep does not count towards `wait`.
+    ///
+    /// The request must be for one fair [`mutex`](crate::Locks::mutex), with a
+    /// [`timeout`](Self::timeout), and without `ttl` or `at_least`. [`wait`](Self::wait) defaults to
+    /// the period plus the timeout, so other callers stand by while the job runs.
+    pub fn once_per(self, period: Duration) -> Job {
+        Job { lock: self, period, attempts: 1 }
+    }
+}
+
+impl Job {
+    /// Sets how often the job may start per period in all processes together, from 1 to 99. The
+    /// default is 1.
+    ///
+    /// One call runs the body at most once, so a further attempt needs another call. Interrupted runs
+    /// count too, and the next attempt may repeat their effects.
+    pub fn attempts(mut self, attempts: u32) -> Self {
+        self.attempts = attempts;
+        self
+    }
+
+    /// Runs `body` under the lock if the job is due.
+    ///
+    /// `Ok` means that a run which started in this call's period, or later, has succeeded. The value
+    /// is `true` if this call ran the body. Once the body has returned, the call tries for up to 10
+    /// seconds to store the outcome, and returns the body's result even if that fails.
+    ///
+    /// # Errors
+    ///
+    /// - The error of `body`, if this call ran it.
+    /// - [`Error::JobFailed`] if other calls have used up the period's attempts.
+    /// - [`Error::Overrun`] or [`Error::Lost`] if the lock ended, which drops the body.
+    /// - [`Error::Closed`] if [`shutdown`](crate::Locks::shutdown) began before the call got the lock.
+    /// - [`Error::Config`] if an option is invalid or the record is damaged. Also if the call is made
+    ///   inside a transaction of zklock, or under a lock on the job's own path.
+    /// - The errors of [`Lock::acquire`]. A request for the record gets up to 5 seconds even if `wait`
+    ///   is shorter.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future while it waits for the lock has no effect on the job. Dropping it later
+    /// releases the lock, and can use up an attempt as an interrupted run. So does a panic.
+    pub async fn run<E: From<Error>>(
+        self,
+        body: impl AsyncFnOnce(&Guard) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let function = type_name_of_val(&body);
+        let Some(run) = self.start(function).await? else { return Ok(false) };
+        let guard = run.guard();
+        // The `async` block also puts the code before the closure's own future under the lock.
+        let output = guard.supervise_in(run.call().frame.clone(), async move { body(guard).await }).await;
+        run.leave(output, Result::is_ok).await?.map(|()| true)
+    }
+
+    /// Does the same as [`run`](Self::run) for synchronous code, and blocks this thread.
+    ///
+    /// **zklock cannot stop a thread.** If the lock ends while `body` runs, the next run can overlap
+    /// it. The call then logs a warning, and still stores and returns the body's result. Call
+    /// [`Guard::check`] between the steps of a long body.
+    ///
+    /// ```
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let job = locks.mutex("/jobs/poll").timeout(None).once_per(std::time::Duration::from_secs(5));
+    /// assert!(job.run_blocking(|guard| guard.check())?);
+    /// # Ok::<_, zklock::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run), and [`Error::Config`] where [`Lock::run_blocking`] does.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the operating system refuses to start the thread of [`wait`].
+    pub fn run_blocking<E: From<Error>>(self, body: impl FnOnce(&Guard) -> Result<(), E>) -> Result<bool, E> {
+        let mut blocking = BlockingCall::new(Some(&self.lock.locks));
+        let Some(run) = blocking.enter_job(self.start(type_name_of_val(&body)))? else { return Ok(false) };
+        let output = blocking::run(run.call(), || body(run.guard()));
+        wait(run.leave(output, Result::is_ok))?.map(|()| true)
+    }
+
+    /// Starts the call. Unless the user has named the function, the job is named after the type of its
+    /// `body`, so that each job has its own series in the metrics.
+    pub(crate) fn start(self, body: &'static str) -> BoxFuture<Result<Option<JobRun>, Error>> {
+        let request = self.lock.job_request(body.trim_end_matches("::{{closure}}"));
+        job::start(request, self.period, self.attempts)
+    }
+}

@@ -1,0 +1,44 @@
+//! Refuses the requests that cannot be a job.
+
+use std::{ops::RangeInclusive, time::Duration};
+
+use super::rules::Rules;
+use crate::{
+    call::{
+        acquire::{LockRequest, check_timeout},
+        chain,
+    },
+    error::Error,
+    kind::Kind,
+    store::job::{Record, millis},
+};
+
+/// The attribute checks its literals against the same range.
+const PERIODS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(366 * 24);
+
+/// Returns the rules of a valid job.
+pub(super) fn check(request: &LockRequest, period: Duration, attempts: u32) -> Result<Rules, Error> {
+    let (path, kind, frame) = (request.paths.first(), request.options.kind, chain::current());
+    check_timeout(path, request.options)?;
+    let problem = if !PERIODS.contains(&period) {
+        &format!("has a period of {period:?}; choose one between 1 second and 366 days")
+    } else if !(1..=Record::MAX_ATTEMPTS).contains(&attempts) {
+        &format!("has {attempts} attempts; choose between 1 and {}", Record::MAX_ATTEMPTS)
+    } else if request.paths.iter().count() > 1 {
+        "has several paths; give the job one path, and lock the others in its body"
+    } else if kind != Kind::Fair {
+        &format!("cannot use {kind}; create it with `mutex`, without `fair(false)` and `ttl`")
+    } else if request.written.timeout_is_default {
+        "needs a `timeout`, because the default is too short for most jobs; call `.timeout(..)` with ample \
+         time before `.once_per(..)`"
+    } else if frame.as_ref().is_some_and(|frame| frame.hold_of(request.locks.id(), path).is_some()) {
+        "was called under a lock on its own path, but a job does not re-enter a lock; move the call out of \
+         that lock, or give the job another path"
+    } else if frame.is_some_and(|frame| frame.is_in_transaction()) {
+        "was called inside a transaction, whose rollback would not undo the record of its success; begin \
+         the transaction in the job's body, or use `once` for writes that must commit exactly once"
+    } else {
+        return Ok(Rules { period: millis(period), attempts });
+    };
+    Err(Error::config(format!("job \"{path}\" {problem}")))
+}

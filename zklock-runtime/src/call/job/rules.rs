@@ -1,0 +1,69 @@
+//! Decides whether a call runs a job. This module does no I/O. All times are milliseconds since 1970
+//! by the store's clock, so the clocks of the callers do not matter.
+
+use crate::store::job::{JobOutcome, Record};
+
+/// The longest time by which a call may come before its period.
+const MAX_EARLY: i64 = 10_000;
+
+/// The options of a job.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules {
+    pub(super) period: i64,
+    pub(super) attempts: u32,
+}
+
+/// What a call has read from the store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub(super) last: Option<Record>,
+    pub(super) now: i64,
+    /// How long the request took. The store may have read the record this much later than its clock.
+    pub(super) delay: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// A run that started in the call's period, or later, has succeeded.
+    Succeeded,
+    /// This run was the last attempt, and has not succeeded so far.
+    Exhausted(Record),
+    /// The call may run the body, once it holds the lock and has stored this start.
+    Start { started: i64, attempt: u32 },
+}
+
+impl Rules {
+    /// Returns the start of the period to which a call belongs that was made at `called`.
+    ///
+    /// A call shortly before a boundary belongs to the next period. A scheduler whose clock is a
+    /// little ahead would otherwise find the previous success, and the run would be missed.
+    pub(super) fn period_of_call(self, called: i64) -> i64 {
+        self.period_at(called + (self.period / 10).min(MAX_EARLY))
+    }
+
+    /// Decides for a call whose period starts at `due`.
+    pub(super) fn decide(self, due: i64, reading: Reading) -> Decision {
+        // If the clock was set back while the call waited, do not write a record from the future.
+        let due = if self.is_in_future(due, reading) { self.period_at(reading.now) } else { due };
+        let counts = |last: &Record| last.started >= due && !self.is_in_future(last.started, reading);
+        match reading.last.filter(counts) {
+            Some(last) if last.outcome == JobOutcome::Succeeded => Decision::Succeeded,
+            Some(last) if last.attempt >= self.attempts => Decision::Exhausted(last),
+            // A start never moves back with the clock, or its period would get new attempts.
+            Some(last) => {
+                Decision::Start { started: reading.now.max(last.started), attempt: last.attempt + 1 }
+            }
+            None => Decision::Start { started: reading.now.max(due), attempt: 1 },
+        }
+    }
+
+    /// Returns whether `time` must come from a wrong clock. A record with such a time is ignored,
+    /// because it would stop the job until then.
+    pub(super) fn is_in_future(self, time: i64, reading: Reading) -> bool {
+        time > reading.now + reading.delay + self.period
+    }
+
+    fn period_at(self, time: i64) -> i64 {
+        time - time.rem_euclid(self.period)
+    }
+}

@@ -1,0 +1,103 @@
+//! A run of a job, from its stored start to its stored outcome.
+
+use std::{sync::Arc, time::Duration};
+
+use crate::{
+    call::{
+        granted::{Call, end},
+        run_body::Interrupted,
+    },
+    error::Error,
+    handle::guard::Guard,
+    observe::{self, CallInfo, Event, log},
+    store::{
+        BoxFuture,
+        job::{Change, JobOutcome, JobRequest, Record},
+    },
+};
+
+/// How long a run tries to store its outcome.
+const OUTCOME_TIME: Duration = Duration::from_secs(10);
+
+/// A run whose start has been stored. Dropping it releases the lock, and leaves the run interrupted.
+#[derive(Debug)]
+pub struct JobRun {
+    call: Call,
+    info: CallInfo,
+    record: Record,
+    /// Makes `shutdown` wait for the outcome even if the lock has ended.
+    _shutdown_delay: Arc<()>,
+}
+
+impl JobRun {
+    pub(super) fn new(guard: Guard, info: CallInfo, record: Record) -> Self {
+        Self { _shutdown_delay: guard.locks().delay_shutdown(), call: Call::new(guard, false), info, record }
+    }
+
+    /// Returns the locked call under which the body runs.
+    pub fn call(&self) -> &Call {
+        &self.call
+    }
+
+    /// Returns the guard of the job's lock.
+    pub fn guard(&self) -> &Guard {
+        &self.call.guard
+    }
+
+    /// Ends the run, and returns the body's result unless the body was stopped.
+    pub(crate) async fn leave<R>(
+        self,
+        output: Result<R, Interrupted>,
+        is_success: fn(&R) -> bool,
+    ) -> Result<R, Error> {
+        match output {
+            Ok(result) => {
+                let has_succeeded = is_success(&result);
+                self.finish(has_succeeded).await;
+                Ok(result)
+            }
+            Err(interrupted) => {
+                let error = interrupted.error(self.guard().hold());
+                Err(end(self.call, error).await)
+            }
+        }
+    }
+
+    /// Stores the outcome, and then releases the lock. A failure is only logged, because the body's
+    /// work is done either way.
+    pub fn finish(self, has_succeeded: bool) -> BoxFuture<()> {
+        Box::pin(async move {
+            let (locks, hold) = (self.guard().locks().clone(), self.guard().hold().clone());
+            let CallInfo { function, path, .. } = &self.info;
+            if let Err(reason) = hold.check() {
+                log!(warn: function, %path, %reason, "this job finished after its lock had ended, so another \
+                    run may have overlapped it; increase `timeout` if the job needs more time");
+            }
+            let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Failed };
+            if let Err(error) = self.store(outcome).await {
+                log!(warn: function, %path, %outcome, error, "the outcome of this job could not be stored, so \
+                    other calls may take the run for an interrupted one");
+            }
+            if has_succeeded {
+                let last_success = Some(self.record.start_time());
+                locks.notify(&Event::JobChecked { call: &self.info, last_success });
+            }
+            observe::outcome(self.guard().span(), "released");
+            drop(self);
+            locks.wait_for_release(&hold).await;
+        })
+    }
+
+    /// This write needs no lock, because it changes nothing once another run has started.
+    async fn store(&self, outcome: JobOutcome) -> Result<(), String> {
+        let locks = self.guard().locks();
+        let change = Change { from: self.record.encode(), to: Record { outcome, ..self.record }.encode() };
+        let wait_until = locks.clock().now() + OUTCOME_TIME;
+        let request = JobRequest { path: self.info.path.clone(), change: Some(change), wait_until };
+        match locks.store().job(request).await {
+            Ok(reply) if reply.stored == Some(change.to) => Ok(()),
+            Ok(_) => Err("another run has started, or the record was reset".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The steps of a function with `once_per`, and of `zklock run --once-per`.
+
+use std::time::Duration;
+
+use super::{Interrupted, Kind, Locks, Paths, Spec};
+use crate::{
+    api::job::Job,
+    call::job::{self, JobRun},
+    error::Error,
+    path::LockPath,
+    store::BoxFuture,
+};
+
+/// The return type of a function with `once_per`.
+#[diagnostic::on_unimplemented(
+    message = "a function with `once_per` must return `Result<(), E>`, but this one returns `{Self}`",
+    label = "not a `Result<(), E>`",
+    note = "a call that finds the job done does not run the body, so it has no value to return",
+    note = "store the job's output in the body, or use `transactional` with `once`, which stores the result"
+)]
+pub trait JobResult {
+    /// Returns the result of a call that has found another call's success.
+    fn success() -> Self;
+
+    /// Returns whether the body has succeeded.
+    fn is_success(&self) -> bool;
+}
+
+#[diagnostic::do_not_recommend]
+impl<E> JobResult for Result<(), E> {
+    fn success() -> Self {
+        Ok(())
+    }
+
+    fn is_success(&self) -> bool {
+        self.is_ok()
+    }
+}
+
+/// Waits until an annotated function may run its body. Returns `None` if another call has succeeded.
+pub fn enter_job(
+    spec: &Spec,
+    locks: Option<&Locks>,
+    path: Result<LockPath, Error>,
+    period: Duration,
+    attempts: u32,
+) -> BoxFuture<Result<Option<JobRun>, Error>> {
+    job::start(spec.request(Kind::Fair, locks, path.map(Paths::from)), period, attempts)
+}
+
+/// Stores the outcome of the body, and releases the lock.
+pub fn leave_job<R: JobResult>(
+    run: JobRun,
+    output: Result<R, Interrupted>,
+) -> impl Future<Output = Result<R, Error>> {
+    run.leave(output, R::is_success)
+}
+
+/// Does the same as [`enter_job`] for the command, which supervises its child process itself.
+pub fn start_job(job: Job) -> BoxFuture<Result<Option<JobRun>, Error>> {
+    job.start("zklock run")
+}

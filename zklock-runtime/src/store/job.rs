@@ -1,0 +1,184 @@
+//! The record of a job with `once_per`, and the one request with which every store reads and
+//! changes it. The stores keep the record as a number, and `call::job` decides what to write.
+
+use std::{
+    fmt,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use serde::{Serialize, Serializer};
+
+use crate::{background::clock::Tick, error::Error, path::LockPath};
+
+/// Asks a store to apply `change`, if there is one, and then to return the record and its clock.
+/// Repeating the request is harmless, so the store does that during an outage.
+#[derive(Clone, Debug)]
+pub(crate) struct JobRequest {
+    pub(crate) path: LockPath,
+    pub(crate) change: Option<Change>,
+    /// The time at which the store stops trying, and returns `Unavailable`.
+    pub(crate) wait_until: Tick,
+}
+
+/// A compare-and-set. It stores `to` if the stored number is `from` or is missing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Change {
+    pub(crate) from: i64,
+    pub(crate) to: i64,
+}
+
+impl Change {
+    pub(crate) fn applies_to(self, stored: Option<i64>) -> bool {
+        stored.is_none_or(|stored| stored == self.from)
+    }
+}
+
+/// The reply to a [`JobRequest`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JobReply {
+    pub(crate) stored: Option<i64>,
+    /// The store's clock, in milliseconds since 1970.
+    pub(crate) now: i64,
+    /// A local time shortly before the store read its clock.
+    pub(crate) sent: Tick,
+}
+
+/// The last run of a job. It is stored as one decimal number: `started`, followed by two digits for
+/// `attempt`, three for `nonce` and one for `outcome`. A later record is a higher number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Record {
+    /// The start of the run by the store's clock, in milliseconds since 1970.
+    pub(crate) started: i64,
+    pub(crate) attempt: u32,
+    /// A random number below 1000. A call recognizes its own write by the stored value, and a
+    /// holder whose lock was broken can read the clock in the same millisecond as its successor.
+    pub(crate) nonce: u32,
+    pub(crate) outcome: JobOutcome,
+}
+
+impl Record {
+    pub(crate) const MAX_ATTEMPTS: u32 = 99;
+
+    /// The highest `started` that fits, which is in the year 2262.
+    pub(crate) const LATEST_START: i64 = i64::MAX / 1_000_000 - 1;
+
+    /// The number with which an operator resets a job.
+    pub(crate) const RESET: i64 = 0;
+
+    /// Decodes what a store has for `path`. Returns `None` if the job has not run or was reset.
+    pub(crate) fn read(path: &LockPath, stored: Option<i64>) -> Result<Option<Self>, Error> {
+        let damaged = || {
+            Error::config(format!(
+                "the record of job \"{path}\" is damaged, so zklock cannot tell whether the job is due. Set \
+                 the record to 0, and the next call runs the job. The record is stored under \"job:{path}\" \
+                 in `zklock_permits` (`zklock:permits` in Redis), or in the path's child `_c_job` on ZooKeeper"
+            ))
+        };
+        let number = stored.filter(|number| *number != Self::RESET);
+        number.map(|number| Self::decode(number).ok_or_else(damaged)).transpose()
+    }
+
+    pub(crate) fn decode(number: i64) -> Option<Self> {
+        let (started, digits) = (number / 1_000_000, u32::try_from(number % 1_000_000).ok()?);
+        let outcome = match digits % 10 {
+            0 => JobOutcome::Started,
+            1 => JobOutcome::Succeeded,
+            2 => JobOutcome::Failed,
+            _ => return None,
+        };
+        let (attempt, nonce) = (digits / 10_000, digits / 10 % 1000);
+        (attempt > 0).then_some(Self { started, attempt, nonce, outcome })
+    }
+
+    pub(crate) fn encode(self) -> i64 {
+        let outcome = match self.outcome {
+            JobOutcome::Started => 0,
+            JobOutcome::Succeeded => 1,
+            JobOutcome::Failed => 2,
+        };
+        self.started * 1_000_000 + i64::from(self.attempt * 10_000 + self.nonce * 10 + outcome)
+    }
+
+    pub(crate) fn start_time(self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.started.unsigned_abs())
+    }
+}
+
+/// Parses the text of a stored number. Any other spelling, such as `+1`, gives a number that counts
+/// as damaged, because a compare-and-set on the text would never match it.
+#[cfg(any(feature = "zookeeper", feature = "sqlite", feature = "redis"))]
+pub(super) fn parse(text: &[u8]) -> i64 {
+    let number = str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
+    number.filter(|number| number.to_string().as_bytes() == text).unwrap_or(-1)
+}
+
+/// Converts a duration to the unit of the record.
+pub(crate) fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// The last run of a [`Job`](crate::Job). Returned by [`Admin::job`](crate::Admin::job).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct JobRecord {
+    /// The time at which the run started, by the store's clock.
+    ///
+    /// The field is serialized as `started_ms`, in milliseconds since the Unix epoch.
+    #[serde(rename = "started_ms", serialize_with = "serialize_start")]
+    pub started: SystemTime,
+    /// The number of the attempt, counted from 1.
+    pub attempt: u32,
+    /// How the run has ended, as far as the store knows.
+    pub outcome: JobOutcome,
+}
+
+fn serialize_start<S: Serializer>(time: &SystemTime, serializer: S) -> Result<S::Ok, S::Error> {
+    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()).serialize(serializer)
+}
+
+/// The outcome in a [`JobRecord`]. It is displayed and serialized in lower case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum JobOutcome {
+    /// The run has stored no outcome. It is still running if it holds the job's lock, and was
+    /// interrupted otherwise.
+    Started,
+    /// The body returned `Ok`.
+    Succeeded,
+    /// The body returned `Err`.
+    Failed,
+}
+
+impl fmt::Display for JobOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Started => "started",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_has_the_documented_digits() {
+        let record =
+            Record { started: 1_800_000_000_123, attempt: 7, nonce: 45, outcome: JobOutcome::Failed };
+        assert_eq!(record.encode().to_string(), concat!("1800000000123", "07", "045", "2"));
+        let highest = Record { started: Record::LATEST_START, attempt: 99, nonce: 999, ..record };
+        for record in [record, highest] {
+            assert_eq!(Record::decode(record.encode()), Some(record));
+        }
+    }
+
+    #[test]
+    fn other_numbers_are_not_records() {
+        for number in [-1, -1_000_000, -10_001, 1, 42, 10_003, i64::MIN, i64::MAX] {
+            assert_eq!(Record::decode(number), None, "{number}");
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Stores the records of jobs in `zklock_permits`.
+
+use sqlx::Row;
+
+use super::{
+    MySql,
+    connection::Connection,
+    statements::{Hex, begin_with_timeout},
+};
+use crate::store::{job::Change, queue::jobs::JobServer};
+
+impl JobServer for MySql {
+    async fn exchange(
+        connection: &mut Connection,
+        key: &str,
+        change: Option<Change>,
+    ) -> sqlx::Result<(Option<i64>, i64)> {
+        let key = Hex(key.as_bytes());
+        let write = change.map_or_else(String::new, |Change { from, to }| {
+            format!(
+                "INSERT INTO zklock_permits VALUES ({key}, {to}) \
+                 ON DUPLICATE KEY UPDATE permits = IF(permits = {from}, {to}, permits); "
+            )
+        });
+        // `UNIX_TIMESTAMP(NOW(3))` would be ambiguous in the hour in which daylight saving time ends.
+        let text = format!(
+            "{}{write}SELECT (SELECT permits FROM zklock_permits WHERE path = {key}), \
+             TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000; ",
+            begin_with_timeout(connection.statement_timeout)
+        );
+        let row = connection.run(text).await?.pop().ok_or(sqlx::Error::RowNotFound)?;
+        Ok((row.try_get(0)?, row.try_get(1)?))
+    }
+}

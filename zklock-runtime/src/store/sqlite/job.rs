@@ -1,0 +1,33 @@
+//! Stores the records of jobs in `zklock_permits`.
+
+use std::time::UNIX_EPOCH;
+
+use sqlx::{Row, query};
+
+use super::{Sqlite, connection::Connection};
+use crate::store::{
+    job::{Change, millis, parse},
+    queue::jobs::JobServer,
+};
+
+/// Unlike a lock, a record must survive a crash of the machine, so the write is synced to disk.
+const WRITE: &str = "PRAGMA synchronous = FULL; INSERT INTO zklock_permits VALUES ($1, $2) \
+                     ON CONFLICT (path) DO UPDATE SET permits = $2 WHERE permits = $3";
+
+/// The value is read as text, because SQLite lets an integer column hold any type.
+const READ: &str = "SELECT CAST(permits AS text) FROM zklock_permits WHERE path = $1";
+
+impl JobServer for Sqlite {
+    async fn exchange(
+        connection: &mut Connection,
+        key: &str,
+        change: Option<Change>,
+    ) -> sqlx::Result<(Option<i64>, i64)> {
+        if let Some(Change { from, to }) = change {
+            connection.run(|| query(WRITE).bind(key.to_owned()).bind(to).bind(from)).await?;
+        }
+        let row = connection.run(|| query(READ).bind(key.to_owned())).await?.pop();
+        let stored = row.map(|row| row.try_get(0).map(parse)).transpose()?;
+        Ok((stored, millis(UNIX_EPOCH.elapsed().unwrap_or_default())))
+    }
+}
