@@ -11,6 +11,7 @@ mod granting;
 #[cfg(feature = "_all-tests")]
 mod herd;
 mod inspection;
+mod jobs;
 mod keys;
 mod kinds;
 mod leading;
@@ -171,6 +172,15 @@ macro_rules! cases {
                 a_shutdown_waits_for_bodies_but_not_for_periods
                 breaking_the_lock_ends_the_period
                 many_paths_stay_taken_together
+            }
+            jobs {
+                one_of_many_calls_runs_the_body
+                the_job_runs_again_in_the_next_period
+                every_kind_of_failure_uses_up_an_attempt
+                a_standby_takes_over_from_an_interrupted_run
+                a_shutdown_ends_standbys_and_lets_the_run_finish
+                a_late_outcome_is_stored_unless_another_run_has_started
+                g11_each_path_has_a_record_that_is_not_a_lock
             }
             inspection {
                 a_snapshot_lists_holders_and_waiters

@@ -6,6 +6,7 @@ mod at_least;
 mod clock;
 #[path = "mariadb.rs"]
 mod mariadb;
+mod once_per;
 #[path = "postgres.rs"]
 mod postgres;
 #[path = "sqlite.rs"]

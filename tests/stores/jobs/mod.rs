@@ -3,3 +3,5 @@
 
 mod messages;
 mod recipe;
+mod records;
+mod requests;

@@ -1,6 +1,10 @@
 //! Prefixes and Unix sockets.
 
-use zklock_fixtures::{Outcome, queued, soon};
+use zklock_fixtures::{
+    Outcome,
+    jobs::{runs, yearly},
+    queued, soon,
+};
 use zklock_testkit::{Folder, Redis, until_answered};
 
 use super::{COMMANDS, expect_error, patient};
@@ -25,6 +29,8 @@ async fn prefixes_separate_locks_and_each_needs_only_its_own_rights() -> Outcome
         queued(&holder, "/job", 2).await?;
         assert_eq!(server.command(&format!("ZCARD {keys}line"))?, "2");
         assert_eq!(holder.admin().show("/job").await?.holders[0].identity, Some(user));
+        assert!(runs(yearly(&holder, "/yearly")).await?);
+        assert_eq!(server.command(&format!("HEXISTS {keys}permits job:/yearly"))?, "1");
         stores.push((holder, waiter, waiting));
     }
     for (guard, (_holder, _waiter, waiting)) in guards.into_iter().zip(stores) {

@@ -7,7 +7,11 @@ use tokio::{
     process::{Child, ChildStdout, Command},
     time::timeout,
 };
-use zklock_fixtures::{Outcome, SOON, queued, size};
+use zklock_fixtures::{
+    Outcome, SOON,
+    jobs::{runs, yearly},
+    queued, size,
+};
 use zklock_testkit::Signal;
 
 use super::scene::{KINDS, PATH, Scene, is_busy, take};
@@ -39,6 +43,7 @@ async fn g01_curator_and_zklock_wait_for_each_other() -> Outcome {
     }
     readers_share_and_a_downgrade_keeps_its_position(&scene, &mut curator).await?;
     curator_follows_a_killed_holder(&scene, &mut curator).await?;
+    curator_locks_beside_the_record_of_a_job(&scene, &mut curator).await?;
 
     // A documented limitation: Curator's read-write lock ignores a mutex, whether zklock or Curator
     // holds it.
@@ -86,6 +91,16 @@ async fn curator_follows_a_killed_holder(scene: &Scene, curator: &mut Curator) -
             queued(&scene.near, PATH, left).await?;
         }
         curator.says("held").await?;
+        curator.does("release", theirs, "released").await?;
+    }
+    Ok(())
+}
+
+async fn curator_locks_beside_the_record_of_a_job(scene: &Scene, curator: &mut Curator) -> Outcome {
+    assert!(yearly(&scene.near, PATH).run(async |_| curator.does("try", "mutex", "busy").await).await?);
+    for theirs in ["mutex", "read", "write"] {
+        curator.does("acquire", theirs, "held").await?;
+        assert!(!runs(yearly(&scene.near, PATH)).await?);
         curator.does("release", theirs, "released").await?;
     }
     Ok(())

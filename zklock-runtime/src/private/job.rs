@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Interrupted, Kind, Locks, Paths, Spec};
+use super::{Kind, Locks, Paths, Spec};
 use crate::{
     api::job::Job,
     call::job::{self, JobRun},
@@ -46,14 +46,6 @@ pub fn enter_job(
     attempts: u32,
 ) -> BoxFuture<Result<Option<JobRun>, Error>> {
     job::start(spec.request(Kind::Fair, locks, path.map(Paths::from)), period, attempts)
-}
-
-/// Stores the outcome of the body, and releases the lock.
-pub fn leave_job<R: JobResult>(
-    run: JobRun,
-    output: Result<R, Interrupted>,
-) -> impl Future<Output = Result<R, Error>> {
-    run.leave(output, R::is_success)
 }
 
 /// Does the same as [`enter_job`] for the command, which supervises its child process itself.

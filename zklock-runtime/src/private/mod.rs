@@ -34,7 +34,7 @@ mod watched;
 
 pub use core;
 
-pub use self::job::{JobResult, enter_job, leave_job, start_job};
+pub use self::job::{JobResult, enter_job, start_job};
 #[cfg(feature = "sqlx")]
 pub use self::{
     command::*,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zklock::{Error, Locks, LostReason, sqlx};
 use zklock_16cb9a2::EntryKind::Transaction;
-use zklock_testkit::Redis;
+use zklock_testkit::{Folder, Redis};
 
 use crate::{
     counting::counter,
@@ -134,4 +134,45 @@ async fn a_break_note_tells_the_holder_why_its_connection_was_closed() -> Outcom
         Ok(())
     })
     .await?
+}
+
+#[tokio::test]
+async fn every_release_locks_beside_the_record_of_a_job() -> Outcome {
+    let (chroot, folder, redis) = (chroot().await?, Folder::create("released")?, Redis::shared().await?);
+    let (on_redis, file) = (redis.new_database(), folder.path().join("data.db"));
+    redis.backdate(&on_redis)?;
+    let on_sqlite = format!("sqlite:{}?mode=rwc", file.display());
+    for url in [chroot.url(), on_redis, postgres().await?, mariadb().await?, on_sqlite] {
+        let new = Locks::builder(&url).connect_timeout(SOON).await?;
+        let job = new.mutex("/job").timeout(SOON).wait(SOON).once_per(Duration::from_hours(366 * 24));
+        let job = job.attempts(99);
+        let mut attempts = 0;
+
+        // The body fails, so that it runs once beside each release.
+        macro_rules! check {
+            ($version:ident, $zklock:ident) => {
+                let check = async {
+                    let builder = $zklock::Locks::builder(&url).connect_timeout(SOON);
+                    let old = builder.default_timeout(None).connect().await?;
+                    let failing = job.clone().run(async |_| {
+                        assert!(until_answered(|| old.mutex("/job").try_acquire()).await?.is_none());
+                        Outcome::Err("the body fails".into())
+                    });
+                    let error = failing.await.err().map(|error| error.to_string());
+                    assert_eq!(error.as_deref(), Some("the body fails"), "{}", stringify!($version));
+                    soon("the mutex", old.mutex("/job").acquire()).await?.release().await?;
+                    soon("the permit", old.semaphore("/job", 2).acquire()).await?.release().await?;
+                    old.set_permits("/job", None).await?;
+                    old.close().await;
+                    Outcome::Ok(())
+                };
+                Box::pin(check).await?;
+                attempts += 1;
+            };
+        }
+        every_release!(check);
+        assert_eq!(new.admin().job("/job").await?.map(|record| record.attempt), Some(attempts));
+        new.close().await;
+    }
+    Ok(())
 }

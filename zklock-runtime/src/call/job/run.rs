@@ -45,7 +45,7 @@ impl JobRun {
     }
 
     /// Ends the run, and returns the body's result unless the body was stopped.
-    pub(crate) async fn leave<R>(
+    pub async fn leave<R>(
         self,
         output: Result<R, Interrupted>,
         is_success: fn(&R) -> bool,
