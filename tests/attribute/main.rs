@@ -12,6 +12,8 @@ mod endless_input;
 mod future_size;
 mod lists_and_keys;
 #[forbid(unused_imports)]
+mod once_per;
+#[forbid(unused_imports)]
 mod options;
 mod order;
 mod recorder;

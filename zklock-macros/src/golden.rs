@@ -65,6 +65,19 @@ fn blocking() {
 }
 
 #[test]
+fn job() {
+    golden(
+        "job",
+        &quote!(path = "/jobs/report", once_per = "5m", attempts = 3, timeout = "4m"),
+        &quote! {
+            async fn report(#[guard] guard: &Guard) -> Result<(), AppError> {
+                send(guard.fencing_token()).await
+            }
+        },
+    );
+}
+
+#[test]
 fn once() {
     golden(
         "once",

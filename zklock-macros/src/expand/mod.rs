@@ -7,7 +7,7 @@
 //! of its attempts the arguments. `steps` has the differences of a `blocking` function.
 //! `connections` finds the arguments that may have a transaction. `spans` decides where errors
 //! point, and `editor` adds what only rust-analyzer needs.
-//! The files in `golden/` show the output.
+//! `job` has the steps of a function with `once_per`. The files in `golden/` show the output.
 //!
 //! The generated code uses hygienic names, so it cannot collide with the user's code. Calls that
 //! can cause a type error get the span of the user's tokens, so the error points at its cause.
@@ -16,6 +16,7 @@ mod arguments;
 mod connections;
 mod copies;
 pub(crate) mod editor;
+mod job;
 mod options;
 mod pool_exits;
 mod retry;
@@ -50,9 +51,9 @@ use crate::{
 /// Generates the annotated function, with its body wrapped in the locking code. `hints` are the
 /// statements from [`editor::hints`].
 pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body, hints: &TokenStream) -> TokenStream {
-    // Without a database feature, no parameter can be a connection. Nor can a blocking function use the
-    // async transaction of an enclosing call.
-    let mut candidates = if cfg!(feature = "transactional") && plan.blocking.is_none() {
+    // Without a database feature, no parameter can be a connection. Nor can a job or a blocking function
+    // use the async transaction of an enclosing call.
+    let mut candidates = if cfg!(feature = "transactional") && plan.blocking.is_none() && plan.job.is_none() {
         candidates(&function.sig, &body.tokens)
     } else {
         Vec::new()
@@ -150,6 +151,7 @@ impl Expansion<'_> {
             (None, Some(UntilCommit::Given(given))) if plan.once.is_some() => {
                 self.once_in_given(given, brace, &quote!(#bind_guard), body)
             }
+            (None, _) if plan.job.is_some() => self.run_job(&self.body(brace, &quote!(#bind_guard), body)),
             (None, _) => {
                 let lend_guard = self.lend_guard();
                 let body = self.checking_connection(brace, body);
@@ -188,6 +190,8 @@ impl Expansion<'_> {
         let arguments = quote!(#spec, #given_locks, #path_of);
         let attempts = if let (Some(retry), Some(transaction)) = (&plan.retry, &plan.transaction) {
             self.retrying(retry, transaction, &arguments, &held)
+        } else if let Some(job) = &plan.job {
+            self.job(job, &arguments, &given_locks, &held)
         } else {
             let (bind_outer, enter) = self
                 .enter_joining(&arguments)

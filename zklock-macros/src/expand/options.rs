@@ -235,7 +235,7 @@ impl Expansion<'_> {
         }
     }
 
-    fn duration(&self, duration: Duration) -> TokenStream {
+    pub(super) fn duration(&self, duration: Duration) -> TokenStream {
         let rt = &self.rt;
         let (secs, nanos) = (duration.as_secs(), duration.subsec_nanos());
         quote!(#rt::core::time::Duration::new(#secs, #nanos))

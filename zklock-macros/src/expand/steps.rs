@@ -33,10 +33,12 @@ impl Expansion<'_> {
         let has_transaction = matches!(self.plan.until_commit, Some(UntilCommit::Given(_)));
         let new = if has_transaction { quote!(in_transaction) } else { quote!(new) };
         let reentry = if option.is_reentrant { quote!(Allowed) } else { quote!(Refused) };
-        (
-            quote!(let mut #blocking = #rt::blocking::BlockingCall::#new(#locks);),
-            quote!(#blocking.enter(#rt::blocking::Reentry::#reentry, #enter)),
-        )
+        let entered = if self.plan.job.is_some() {
+            quote!(#blocking.enter_job(#enter))
+        } else {
+            quote!(#blocking.enter(#rt::blocking::Reentry::#reentry, #enter))
+        };
+        (quote!(let mut #blocking = #rt::blocking::BlockingCall::#new(#locks);), entered)
     }
 
     /// Wraps `statements` in an async block or a closure. `capture` is `move` or empty.

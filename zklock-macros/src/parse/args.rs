@@ -4,7 +4,7 @@ use proc_macro2::Span;
 use syn::{Expr, ExprPath};
 
 use super::{
-    blocking::Blocking, kind::KindArg, once::OnceArgs, path::PathArg, retry::RetryArgs,
+    blocking::Blocking, job::JobArgs, kind::KindArg, once::OnceArgs, path::PathArg, retry::RetryArgs,
     transactional::Transactional, until_commit::UntilCommitArg, values::Limit,
 };
 
@@ -24,6 +24,7 @@ pub(crate) struct Args {
     pub(crate) blocking: Option<Blocking>,
     /// The span of the word `at_least`, and the period.
     pub(crate) at_least: Option<(Span, Limit)>,
+    pub(crate) job: JobArgs,
     pub(crate) transactional: Option<Transactional>,
     pub(crate) retry: RetryArgs,
     pub(crate) until_commit: Option<UntilCommitArg>,

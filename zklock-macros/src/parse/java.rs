@@ -24,8 +24,8 @@ pub(crate) fn advice(option: &str) -> Option<&'static str> {
             "; limit how long the lock is held with `timeout = \"30s\"`, which also stops the body"
         }
         "lockatleastfor" => {
-            "; keep the lock taken after the function has returned with `at_least = \"30s\"`, and add \
-             `wait = \"0s\"` so that the other instances skip the job"
+            "; to run a scheduled job on only one instance, give its period and a time limit, as in \
+             `once_per = \"5m\", timeout = \"4m\"`"
         }
         "waittime" => "; limit the wait for the lock with `wait = \"2s\"`",
         "isorder" => "; waiters are served in order unless you write `fair = false`",

@@ -13,6 +13,7 @@ mod duration;
 pub(crate) mod function;
 pub(crate) mod injected;
 pub(crate) mod java;
+pub(crate) mod job;
 pub(crate) mod kind;
 mod list;
 pub(crate) mod once;

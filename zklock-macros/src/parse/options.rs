@@ -10,7 +10,7 @@ use syn::{
 use super::{
     args::Args,
     blocking::Blocking,
-    java,
+    java, job,
     kind::KindArg,
     list::{Key, entries},
     once,
@@ -74,6 +74,19 @@ pub(crate) const OPTIONS: &[Definition<Args>] = &[
         name: "at_least",
         summary: "Keeps the lock taken this long from the grant, as in `at_least = \"30s\"`.",
         parse: |args, key, input, _| set(&mut args.at_least, (key.span(), limit(key, input)?)),
+    },
+    Definition {
+        name: "once_per",
+        summary: "Runs the body once per period in all processes together, as in `once_per = \"5m\"`.",
+        parse: |args, key, input, _| {
+            args.job.span = Some(key.span());
+            set(&mut args.job.period, job::period(key, input)?)
+        },
+    },
+    Definition {
+        name: "attempts",
+        summary: "Lets a job with `once_per` start this often per period, as in `attempts = 3`.",
+        parse: |args, key, input, _| set(&mut args.job.attempts, (key.span(), job::attempts(key, input)?)),
     },
     Definition {
         name: "blocking",

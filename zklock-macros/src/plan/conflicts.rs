@@ -8,10 +8,56 @@ use crate::{
     parse::{
         args::Args,
         kind::{Kind, KindArg},
+        path::PathArg,
         transactional::Transactional,
         until_commit::UntilCommitArg,
     },
 };
+
+/// Reports the options that a job needs or cannot have. Returns `false` after a conflict, because the
+/// other checks would advise adding options that a job cannot have either.
+pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
+    let Some(span) = args.job.span else {
+        if let Some((span, _)) = args.job.attempts {
+            errors.on(
+                span,
+                "`attempts` limits the starts of a scheduled job; add `once_per = \"5m\"`, or write `retry = 3` to \
+                 repeat a `transactional` call after a conflict",
+            );
+        }
+        return true;
+    };
+    if !args.timeout_seen && args.blocking.is_none() {
+        errors.on(
+            span,
+            "`once_per` needs a `timeout`, because the default is too short for most jobs; allow ample time, as \
+             in `timeout = \"10m\"`",
+        );
+    }
+    let conflict = if args.once.span().is_some() {
+        "`once`; keep `once` if the job's writes must commit exactly once, and `once_per` otherwise"
+    } else if args.transactional.is_some() || keeps_until_commit(args) {
+        "`transactional` or `until_commit`, because the job's record is not part of a transaction; call a \
+         `transactional` function from the body, or replace `once_per` with `once = \"{due}\"` if the writes \
+         must commit exactly once"
+    } else if args.at_least.is_some() {
+        "`at_least`, because the job's record already prevents a second run; remove `at_least`"
+    } else if args.retry.span().is_some() {
+        "`retry`; write `attempts = 3` to let other calls repeat a failed run"
+    } else if let Some(KindArg { key, .. }) = &args.kind {
+        &format!("`{key}`, because a job takes a plain mutex; remove `{key}`")
+    } else if args.fair == Some(false) {
+        "`fair = false`, because a job takes a fair mutex; remove `fair = false`"
+    } else if matches!(args.path, Some(PathArg::List(_))) {
+        "a list of paths; give the job one path, and lock the others in its body"
+    } else if args.blocking.is_some_and(|blocking| blocking.is_reentrant) {
+        "`blocking(reentrant)`, because a job does not re-enter a lock; write `blocking`"
+    } else {
+        return true;
+    };
+    errors.on(span, format!("`once_per` cannot be combined with {conflict}"));
+    false
+}
 
 /// Reports a missing `timeout`, and the options that only an async function can have. Returns
 /// `false` if there is such an option, because the other checks would give advice for async code.

@@ -32,6 +32,7 @@ use crate::{
         blocking::Blocking,
         function::Function,
         injected::{Injected, Param},
+        job::Period,
         kind::Kind,
         values::Limit,
     },
@@ -48,6 +49,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
     pub(crate) at_least: Option<Limit>,
+    pub(crate) job: Option<Job>,
     pub(crate) blocking: Option<Blocking>,
     pub(crate) locks: Option<Expr>,
     pub(crate) on_error: Option<ExprPath>,
@@ -58,6 +60,11 @@ pub(crate) struct Plan<'a> {
     pub(crate) once: Option<Once>,
     pub(crate) shape: Shape,
     pub(crate) warnings: Vec<Warning>,
+}
+
+pub(crate) struct Job {
+    pub(crate) period: Period,
+    pub(crate) attempts: Option<Expr>,
 }
 
 pub(crate) struct Retry {
@@ -75,7 +82,7 @@ impl<'a> Plan<'a> {
         injected: &'a Injected,
         errors: &mut Errors,
     ) -> Option<Self> {
-        if !conflicts::blocking(&args, errors) {
+        if !conflicts::job(&args, errors) || !conflicts::blocking(&args, errors) {
             return None;
         }
         if args.path.is_none() && !args.path_seen {
@@ -118,6 +125,7 @@ impl<'a> Plan<'a> {
             }
         }
         let predicate = args.retry.predicate.map(|(_, path)| path);
+        let attempts = args.job.attempts.map(|(_, attempts)| attempts);
         let plan = Self {
             krate: args.krate,
             path: path?,
@@ -126,6 +134,7 @@ impl<'a> Plan<'a> {
             timeout: args.timeout,
             wait: args.wait,
             at_least: args.at_least.map(|(_, period)| period),
+            job: args.job.period.map(|period| Job { period, attempts }),
             blocking: args.blocking,
             locks: args.locks,
             on_error: args.on_error,

@@ -1,0 +1,55 @@
+//! Generates the steps of a function with `once_per`.
+
+use proc_macro2::TokenStream;
+use quote::{ToTokens, quote};
+
+use super::{Expansion, spans::local};
+use crate::{parse::job::Period, plan::Job};
+
+impl Expansion<'_> {
+    /// Generates the statements that run `held` if the job is due, and bind the result to `out`. `locks`
+    /// is the optional `Locks`.
+    pub(super) fn job(
+        &self,
+        job: &Job,
+        arguments: &TokenStream,
+        locks: &TokenStream,
+        held: &TokenStream,
+    ) -> TokenStream {
+        let rt = &self.rt;
+        let [enter, run, error, out] = ["enter", "run", "error", "out"].map(local);
+        let (result, option) = (quote!(#rt::core::result::Result), quote!(#rt::core::option::Option));
+        let period = match &job.period {
+            Period::Literal(length) => self.duration(*length),
+            Period::Expression(period) => period.to_token_stream(),
+        };
+        let attempts = job.attempts.as_ref().map_or_else(|| quote!(1), ToTokens::to_token_stream);
+        let (bind_blocking, entered) = self.wait_for_lock(&quote!(#enter), locks);
+        let success = self.at_output(&quote!(#rt::JobResult::success()));
+        quote! {
+            // A separate statement ends the temporaries of the user's expressions before the first await.
+            let #enter = #rt::enter_job(#arguments, #period, #attempts);
+            #bind_blocking
+            let #out = match #entered {
+                #result::Ok(#option::Some(#run)) => { #held }
+                #result::Ok(#option::None) => #result::Ok(#success),
+                #result::Err(#error) => #result::Err(#error),
+            };
+        }
+    }
+
+    /// Generates the statements that run a [`deferred`](Self::deferred) `body`, and store its outcome.
+    pub(super) fn run_job(&self, body: &TokenStream) -> TokenStream {
+        let rt = &self.rt;
+        let [run, call, out] = ["run", "call", "out"].map(local);
+        let (lend_guard, output) = (self.lend_guard(), self.run(body));
+        let is_success = self.at_output(&quote!(#rt::JobResult::is_success));
+        let leave = self.wait(&quote!(#run.leave(#out, #is_success)));
+        quote! {
+            let #call = #run.call();
+            #lend_guard
+            let #out = #output;
+            #leave
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The options `once_per` and `attempts`, which turn a function into a scheduled job.
+
+use std::{ops::RangeInclusive, time::Duration};
+
+use proc_macro2::{Ident, Span};
+use syn::{Expr, ExprLit, ExprUnary, Lit, UnOp, parse::ParseStream};
+
+use super::{
+    duration,
+    values::{ungrouped, value},
+};
+
+// The runtime checks the values of expressions against the same two ranges.
+const PERIODS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(366 * 24);
+const ATTEMPTS: RangeInclusive<u32> = 1..=99;
+
+/// The two options as the user wrote them. Each span is that of the option's name.
+#[derive(Default)]
+pub(crate) struct JobArgs {
+    /// This is set even if the period failed to parse.
+    pub(crate) span: Option<Span>,
+    pub(crate) period: Option<Period>,
+    pub(crate) attempts: Option<(Span, Expr)>,
+}
+
+pub(crate) enum Period {
+    Literal(Duration),
+    /// An expression that each call evaluates at run time.
+    Expression(Box<Expr>),
+}
+
+pub(super) fn period(key: &Ident, input: ParseStream<'_>) -> syn::Result<Period> {
+    const WHAT: &str = "a period from `\"1s\"` to `\"366d\"`, or an expression of type `Duration`";
+    let period = value(key, input, WHAT)?;
+    let invalid = || syn::Error::new_spanned(&period, format!("`once_per` takes {WHAT}"));
+    let text = match ungrouped(&period) {
+        Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) if text.value() != "none" => text.value(),
+        // The compiler reads an unquoted `5m` as one number literal with the suffix `m`.
+        Expr::Lit(ExprLit { lit: Lit::Int(number), .. }) if !number.suffix().is_empty() => {
+            format!("{}{}", number.base10_digits(), number.suffix())
+        }
+        Expr::Lit(_) | Expr::Unary(ExprUnary { op: UnOp::Neg(_), .. }) => return Err(invalid()),
+        _ => return Ok(Period::Expression(Box::new(period))),
+    };
+    match duration::parse(&text) {
+        Ok(length) if PERIODS.contains(&length) => Ok(Period::Literal(length)),
+        Err(_) if text.contains('*') => Err(syn::Error::new_spanned(
+            &period,
+            "zklock schedules nothing, so `once_per` takes no cron expression; give that to your scheduler, and \
+             write a period such as `\"5m\"`",
+        )),
+        _ => Err(invalid()),
+    }
+}
+
+pub(super) fn attempts(key: &Ident, input: ParseStream<'_>) -> syn::Result<Expr> {
+    const WHAT: &str = "the number of starts per period, from 1 to 99, or an expression of type `u32`";
+    let attempts = value(key, input, WHAT)?;
+    let is_valid = match ungrouped(&attempts) {
+        Expr::Lit(ExprLit { lit: Lit::Int(number), .. }) => {
+            matches!(number.suffix(), "" | "u32")
+                && number.base10_parse().is_ok_and(|count| ATTEMPTS.contains(&count))
+        }
+        Expr::Lit(_) | Expr::Unary(ExprUnary { op: UnOp::Neg(_), .. }) => false,
+        _ => true,
+    };
+    if !is_valid {
+        return Err(syn::Error::new_spanned(attempts, format!("`attempts` takes {WHAT}")));
+    }
+    Ok(attempts)
+}
