@@ -13,6 +13,8 @@ pub(crate) mod code {
     pub(crate) const USAGE: u8 = 2;
     /// The lock was not granted in time. This is `EX_TEMPFAIL` of sysexits(3).
     pub(crate) const BUSY: u8 = 75;
+    /// Earlier runs of a job with `--once-per` have used up this period's attempts without success.
+    pub(crate) const JOB_FAILED: u8 = 122;
     /// The lock was lost while the child was running.
     pub(crate) const LOST: u8 = 123;
     /// The child exceeded `--timeout`.

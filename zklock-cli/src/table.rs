@@ -37,7 +37,7 @@ pub(crate) fn cells(entry: &LockEntry) -> [String; 4] {
 
 /// Formats the time since `since` in its two largest units. `since` comes from the store's clock, so
 /// it can be in the future.
-fn age(since: SystemTime) -> String {
+pub(crate) fn age(since: SystemTime) -> String {
     let age = since.elapsed().unwrap_or_default();
     match age.as_secs() {
         0..60 => format!("{:.1}s", age.as_secs_f64()),

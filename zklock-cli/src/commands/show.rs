@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use serde_json::json;
-use zklock::{__private::typed::shown, Admin, LockStatus};
+use zklock::{__private::typed::shown, Admin, Error, JobOutcome, JobRecord, LockStatus};
 
 use super::Context;
 use crate::{failure::Failure, output::escape, spelling, table};
 
-/// Show the holders and the waiters of one lock
+/// Show the holders and the waiters of one lock, and the last run of its job
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The path of the lock, or the hash that `zklock ls` prints in its place
@@ -16,9 +16,37 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
-    let lock = find(&context.store.builder()?.admin()?, &args.path).await?;
-    context.output.result(&text(&lock), &json!(lock))?;
+    let admin = context.store.builder()?.admin()?;
+    let lock = find(&admin, &args.path).await?;
+    let (mut text, mut json) = (text(&lock), json!(lock));
+    match last_run(&admin, &args.path).await {
+        Ok(Some((record, outcome))) => {
+            let (age, attempt) = (table::age(record.started), record.attempt);
+            text = format!("{text}\nlast run: started {age} ago, attempt {attempt}, {outcome}");
+            json["job"] = json!(record);
+            json["job"]["outcome"] = json!(outcome);
+        }
+        Ok(None) => {}
+        // The operator still needs to see the holders.
+        Err(error) => tracing::warn!("cannot show the last run of a job on this path: {error}"),
+    }
+    context.output.result(&text, &json)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the record of the job on the path `name`, and the word for its outcome.
+async fn last_run(admin: &Admin, name: &str) -> Result<Option<(JobRecord, String)>, Error> {
+    if name.starts_with("hash:") {
+        return Ok(None);
+    }
+    let Some(record) = admin.job(name).await? else { return Ok(None) };
+    if record.outcome != JobOutcome::Started {
+        return Ok(Some((record, record.outcome.to_string())));
+    }
+    // The holders must be read between two equal records. Otherwise a run that has just started or
+    // finished would look interrupted.
+    let is_interrupted = admin.show(name).await?.holders.is_empty() && admin.job(name).await? == Some(record);
+    Ok(Some((record, if is_interrupted { "interrupted" } else { "running" }.to_owned())))
 }
 
 /// Returns the lock that `name` stands for, which is a path or a hash from `zklock ls`.

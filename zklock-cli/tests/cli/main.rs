@@ -16,6 +16,7 @@ mod doctor;
 mod environment;
 mod flock;
 mod messages;
+mod once_per;
 mod options;
 mod outages;
 mod paused;

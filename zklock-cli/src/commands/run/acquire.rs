@@ -3,10 +3,15 @@
 use std::{ffi::OsStr, future::pending, time::Duration};
 
 use tokio::time::sleep;
-use zklock::{Error, Guard, LockPath, Locks};
+use zklock::{Error, Lock, LockPath, Locks};
 
-use super::Args;
-use crate::{logging::NOTICE, store::Store, table, usage};
+use super::{Args, supervisor::Outcome};
+use crate::{
+    failure::{Failure, code},
+    logging::NOTICE,
+    store::Store,
+    table, usage,
+};
 
 /// How long a wait must last before zklock looks up the holder.
 const NOTICE_AFTER: Duration = Duration::from_millis(500);
@@ -14,13 +19,16 @@ const NOTICE_AFTER: Duration = Duration::from_millis(500);
 /// The number of characters of the program's name that operators see.
 const LONGEST_PROGRAM: usize = 80;
 
-pub(super) async fn acquire(
+/// Builds the lock that `args` describe, and acquires it with `take`.
+pub(super) async fn acquire<T>(
     locks: &Locks,
     path: &LockPath,
     args: &Args,
     store: &Store,
-) -> Result<Guard, Error> {
-    let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
+    take: impl AsyncFn(Lock) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let default_wait = args.once_per.zip(args.timeout).map(|(period, timeout)| period + timeout);
+    let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait.or(default_wait) };
     let function = &*function_name(&args.command[0]).leak();
     let attempt = async || {
         let lock = match args.permits {
@@ -30,7 +38,7 @@ pub(super) async fn acquire(
         };
         // The supervisor enforces `--timeout`. If the lock had a timeout of its own, the library
         // would release the lock while the child is still being stopped.
-        lock.timeout(None).wait(wait).function(function).acquire().await
+        take(lock.timeout(None).wait(wait).function(function)).await
     };
     if wait == Some(Duration::ZERO) {
         // A single attempt fails if the store does not reply within a second. That says nothing
@@ -45,6 +53,19 @@ pub(super) async fn acquire(
         biased;
         acquired = attempt() => acquired,
         never = notice => never,
+    }
+}
+
+/// Chooses the exit code for an error of `acquire`.
+pub(super) fn on_error(error: Error, args: &Args) -> Result<Outcome, Failure> {
+    match error {
+        Error::Busy { .. } => {
+            let error = zklock::__private::explain_period(error, args.at_least);
+            let outcome = args.busy_exit_code.map(Outcome::Exited);
+            outcome.ok_or_else(|| Failure::from(error).with_code(code::BUSY))
+        }
+        Error::JobFailed { .. } => Err(Failure::from(error).with_code(code::JOB_FAILED)),
+        _ => Err(error.into()),
     }
 }
 

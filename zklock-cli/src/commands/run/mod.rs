@@ -10,11 +10,12 @@
 //!
 //! `acquire` waits for the lock, `group` starts and signals the job, `processes` finds its
 //! descendants, `signals` catches the signals to forward, and `terminal` lets the job use the
-//! terminal. `script` explains why a script could not start.
+//! terminal. `script` explains why a script could not start, and `period` implements `--once-per`.
 
 mod acquire;
 mod group;
 pub(crate) mod helper;
+mod period;
 mod processes;
 mod script;
 mod signals;
@@ -26,7 +27,7 @@ use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use zklock::{Error, Guard, LockPath, Locks, LocksBuilder};
+use zklock::{Guard, Lock, LockPath, Locks, LocksBuilder};
 
 use self::{signals::Signals, supervisor::Outcome};
 use super::Context;
@@ -44,12 +45,14 @@ Examples:
   Run a pipeline, and give up if the lock is not free within five minutes:
     zklock run /jobs/backup --wait 5m -- sh -c 'pg_dump shop | gzip > shop.gz'
   Run a job on only one of several hosts that have the same crontab:
-    zklock run /jobs/report -n -E 0 --at-least 30s --timeout 4m -- ./report
+    zklock run /jobs/report --once-per 5m --timeout 4m -- ./report
   Run at most three exports at a time:
     zklock run /jobs/export --permits 3 -- ./export
 
 Exit codes:
+  0      the command succeeded, or with --once-per had already succeeded in this period
   75     the lock was not granted in time (see --busy-exit-code)
+  122    with --once-per, earlier runs have used up this period's attempts without success
   123    the lock was lost, and the command was killed
   124    the command exceeded --timeout
   125    zklock failed, for example because it could not connect
@@ -75,16 +78,28 @@ pub(crate) struct Args {
     /// Try once, and do not wait if the lock is held
     #[arg(short, long, conflicts_with = "wait")]
     no_wait: bool,
-    /// How long to wait for the lock [default: no limit]
+    /// How long to wait for the lock [default: no limit, or --once-per plus --timeout]
     #[arg(short, long, value_name = "DURATION", value_parser = duration::parse)]
     wait: Option<Duration>,
     /// How long the command may run before it gets SIGTERM [default: no limit]
     #[arg(short, long, value_name = "DURATION", value_parser = duration::positive)]
     timeout: Option<Duration>,
+    /// Run the command on only one host in each period of this length; needs --timeout
+    ///
+    /// The periods are counted from 1970 in UTC, by the lock store's clock. The other hosts wait for
+    /// the result, and exit with 0 if the command has succeeded. zklock does not schedule the command.
+    #[arg(long, value_name = "DURATION", value_parser = period::parse)]
+    once_per: Option<Duration>,
+    /// How often all hosts together may start the command in one period [default: 1]
+    ///
+    /// Each `zklock run` starts the command at most once, so a further attempt needs another host or
+    /// a later call.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=99))]
+    attempts: Option<u32>,
     /// Keep the lock for this long even if the command ends earlier
     ///
     /// With --no-wait, this prevents a short scheduled job from running again on a host whose clock
-    /// is behind.
+    /// is behind. Prefer --once-per, which also works if the holder stops or crashes.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     at_least: Option<Duration>,
     /// Take a read lock, which other readers can hold at the same time
@@ -124,6 +139,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
+    period::check_options(args)?;
     let path = LockPath::try_from(args.path.as_str())?;
     spelling::note_if_different(&args.path);
     match connect_and_run(&path, args, &context.store).await? {
@@ -165,7 +181,10 @@ async fn connect_and_run(path: &LockPath, args: &Args, store: &Store) -> Result<
         signal = signals.next() => return Ok(Outcome::of_signal(signal.as_raw())),
         locks = store.connect(configure) => locks?,
     };
-    let result = run_under_lock(&locks, path, args, store, &mut signals).await;
+    let result = match args.once_per {
+        Some(period) => period::run_once_per(period, &locks, path, args, store, &mut signals).await,
+        None => run_under_lock(&locks, path, args, store, &mut signals).await,
+    };
     // Closing releases the lock. If the store does not respond, it frees the lock by itself after
     // the session timeout, so a longer wait would gain nothing. A signal ends the wait only after a
     // second, because signals often come in pairs, and an unfinished close blocks the next holder.
@@ -190,16 +209,11 @@ async fn run_under_lock(
     let acquired = tokio::select! {
         biased;
         signal = signals.next() => return Ok(Outcome::of_signal(signal.as_raw())),
-        acquired = acquire::acquire(locks, path, args, store) => acquired,
+        acquired = acquire::acquire(locks, path, args, store, Lock::acquire) => acquired,
     };
     let guard = match acquired {
         Ok(guard) => guard,
-        Err(error @ Error::Busy { .. }) => {
-            let error = zklock::__private::explain_period(error, args.at_least);
-            let outcome = args.busy_exit_code.map(Outcome::Exited);
-            return outcome.ok_or_else(|| Failure::from(error).with_code(code::BUSY));
-        }
-        Err(error) => return Err(error.into()),
+        Err(error) => return acquire::on_error(error, args),
     };
     let granted = Instant::now();
     let outcome = supervisor::run(&guard, args, signals).await?;

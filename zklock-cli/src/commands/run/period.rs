@@ -1,0 +1,78 @@
+//! `--once-per`, which runs the child only if its job has not yet succeeded in this period.
+//!
+//! The library's `Job::run` would drop the supervisor when the lock is lost, and leave the child
+//! running. This module therefore starts and finishes the run in two steps.
+
+use std::time::Duration;
+
+use zklock::{__private::start_job, Lock, LockPath, Locks};
+
+use super::{
+    Args, acquire,
+    signals::Signals,
+    supervisor::{self, Outcome},
+};
+use crate::{duration, failure::Failure, logging::NOTICE, store::Store};
+
+pub(super) async fn run_once_per(
+    period: Duration,
+    locks: &Locks,
+    path: &LockPath,
+    args: &Args,
+    store: &Store,
+    signals: &mut Signals,
+) -> Result<Outcome, Failure> {
+    let start =
+        async |lock: Lock| start_job(lock.once_per(period).attempts(args.attempts.unwrap_or(1))).await;
+    let started = tokio::select! {
+        biased;
+        signal = signals.next() => return Ok(Outcome::of_signal(signal.as_raw())),
+        started = acquire::acquire(locks, path, args, store, start) => started,
+    };
+    let run = match started {
+        Ok(Some(run)) => run,
+        Ok(None) => {
+            tracing::info!(target: NOTICE, "job \"{path}\" has already succeeded in this period");
+            return Ok(Outcome::Exited(0));
+        }
+        Err(error) => return acquire::on_error(error, args),
+    };
+    let result = supervisor::run(run.guard(), args, signals).await;
+    match result {
+        // As in the library, a run that zklock has stopped stores no outcome and counts as interrupted.
+        Ok(Outcome::Overrun | Outcome::Lost(_)) => drop(run),
+        _ => run.finish(matches!(result, Ok(Outcome::Exited(0)))).await,
+    }
+    result
+}
+
+/// Parses the value of `--once-per`. The library has the same limits, but checks them only after the
+/// command has connected.
+pub(super) fn parse(text: &str) -> Result<Duration, String> {
+    let period = duration::parse(text)?;
+    let supported = Duration::from_secs(1)..=Duration::from_hours(366 * 24);
+    if supported.contains(&period) { Ok(period) } else { Err("write a period from 1s to 366d".to_owned()) }
+}
+
+/// Refuses options that do not fit together. clap could detect these mistakes, but could not say what
+/// to write instead.
+pub(super) fn check_options(args: &Args) -> Result<(), Failure> {
+    let mistake = match args.once_per {
+        None if args.attempts.is_some() => {
+            "--attempts limits the starts in each period; add a period, such as --once-per 5m"
+        }
+        Some(_) if args.at_least.is_some() => {
+            "--once-per replaces --at-least; remove --at-least, and also -n and -E so that this host \
+             waits for the job's result"
+        }
+        Some(_) if args.read || args.permits.is_some() => {
+            "--once-per needs an exclusive lock; remove --read or --permits"
+        }
+        Some(_) if args.timeout.is_none() => {
+            "--once-per needs --timeout, because a job that hangs would block all later runs; add more \
+             time than the job ever takes, such as --timeout 1h"
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::usage(mistake))
+}
