@@ -29,6 +29,7 @@ mod forms;
 #[cfg(unix)]
 mod frozen;
 mod hoard;
+mod jobs;
 mod leading;
 mod moving;
 mod roles;

@@ -18,7 +18,7 @@ use zklock_fixtures::{
     soon,
 };
 
-use crate::{crowd, forms, hoard, leading, moving, transfers};
+use crate::{crowd, forms, hoard, jobs, leading, moving, transfers};
 
 #[test]
 #[ignore = "the entry point of a child process"]
@@ -31,6 +31,7 @@ fn child() -> Outcome {
             "crowd" => crowd::wait().await,
             "hoard" => hoard::child().await,
             "hold" => hold().await,
+            "job" => jobs::child().await,
             "lead" => leading::child().await,
             "move" => moving::child().await,
             "transfer" => transfers::child().await,
