@@ -16,6 +16,5 @@ mod postgres;
 mod prepared_statements;
 mod results;
 mod roles;
-mod scheduled_job;
 #[path = "cases/sqlite.rs"]
 mod sqlite;

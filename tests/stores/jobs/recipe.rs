@@ -1,4 +1,4 @@
-//! Runs the code of `docs/guides/jobs.md` under failures.
+//! Runs a job with `at_least` under failures. Users have copied this code from the guide of 0.1.7.
 
 use std::{cell::Cell, time::Duration};
 
@@ -53,14 +53,6 @@ async fn upload() -> anyhow::Result<()> {
     let failure = failures.pop();
     FAILURES.set(failures);
     failure.map_or(Ok(()), |error| Err(error.into()))
-}
-
-#[test]
-fn the_guide_shows_this_code() {
-    let items = include_str!("recipe.rs").split("\n\n").skip_while(|item| !item.contains("fn report"));
-    for item in items.take(3) {
-        assert!(include_str!("../../../docs/guides/jobs.md").contains(item), "{item}");
-    }
 }
 
 #[tokio::test(start_paused = true)]
