@@ -1,0 +1,34 @@
+//! Holds the parsed options, which nothing has checked against each other yet.
+
+use proc_macro2::Span;
+use syn::{Expr, ExprPath};
+
+use super::{
+    blocking::Blocking, kind::KindArg, once::OnceArgs, path::PathArg, retry::RetryArgs,
+    transactional::Transactional, until_commit::UntilCommitArg, values::Limit,
+};
+
+/// The options in the parentheses of `#[zk_lock(..)]`, as the user wrote them.
+#[derive(Default)]
+pub(crate) struct Args {
+    pub(crate) path: Option<PathArg>,
+    /// Whether the user wrote a path, even one that failed to parse. This prevents a second error
+    /// that reports the path as missing.
+    pub(crate) path_seen: bool,
+    pub(crate) fair: Option<bool>,
+    pub(crate) kind: Option<KindArg>,
+    pub(crate) timeout: Limit,
+    /// Whether the user wrote a `timeout`, even one that failed to parse.
+    pub(crate) timeout_seen: bool,
+    pub(crate) wait: Limit,
+    pub(crate) blocking: Option<Blocking>,
+    /// The span of the word `at_least`, and the period.
+    pub(crate) at_least: Option<(Span, Limit)>,
+    pub(crate) transactional: Option<Transactional>,
+    pub(crate) retry: RetryArgs,
+    pub(crate) until_commit: Option<UntilCommitArg>,
+    pub(crate) once: OnceArgs,
+    pub(crate) locks: Option<Expr>,
+    pub(crate) on_error: Option<ExprPath>,
+    pub(crate) krate: Option<syn::Path>,
+}
