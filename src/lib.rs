@@ -52,6 +52,7 @@
 //!   you begin and commit yourself, with sqlx or another library.
 //! - [`Lock::transaction`](manual::guides::transactions) runs a closure under a lock and inside a
 //!   transaction, without the attribute.
+//! - [`once_per`](manual::guides::jobs) runs a scheduled job on one instance in each period.
 //! - [`blocking`](manual::guides::blocking) locks a plain `fn`, without an async runtime.
 //! - [`Locks::lead`] elects one instance to run some work, and another instance if the first fails.
 //! - [`Locks::read`], [`Locks::write`] and [`Locks::semaphore`] are locks with several holders.

@@ -29,7 +29,8 @@ use crate::{
 /// [`Locks::close`](crate::Locks::close) does not wait, and logs a warning if any are unfinished.
 ///
 /// **The work runs on the Tokio runtime of the call, and is lost if that runtime ends first,** as a
-/// worker of actix-web does. `docs/guides/servers.md` in the repository shows how to avoid that.
+/// worker of actix-web does.
+/// [The guide to servers](../zklock/manual/guides/servers/index.html#actix-web) shows how to avoid that.
 /// zklock logs such a loss as an error with the lock's path, and `shutdown` then returns `false`. The
 /// same applies to work that an unknown outcome has skipped.
 ///

@@ -67,7 +67,8 @@ impl Locks {
     ///
     /// After all rows have been adopted, the other ensembles are refused on every path, including
     /// new paths and regardless of their chroot, until one of them adopts the rows back.
-    /// `docs/operating/restoring-and-moving.md` in the repository describes the steps of a move.
+    /// [The manual](../zklock/manual/operating/restoring_and_moving/index.html) describes the
+    /// steps of a move.
     ///
     /// Call this method from a one-off program. A service that adopts the rows at every start would
     /// take them from processes that still use the other ensemble, which defeats the protection.

@@ -37,8 +37,8 @@ use crate::path::LockPath;
 ///
 /// Each message says what happened, to which path, and what to do next. Messages may be reworded,
 /// so use [`kind`](Error::kind) in logs and metrics. [`is_retryable`](Error::is_retryable) says
-/// whether it is safe and useful to repeat the call. `docs/reference/errors.md` in the repository has a table
-/// of all variants.
+/// whether it is safe and useful to repeat the call.
+/// [The manual](../zklock/manual/reference/errors/index.html) has a table of all variants.
 ///
 /// After [`CommitUnknown`](Error::CommitUnknown) and [`TransactionEnded`](Error::TransactionEnded),
 /// the body's writes may or may not have been committed. [`Overrun`](Error::Overrun),

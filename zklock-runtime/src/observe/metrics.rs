@@ -29,7 +29,8 @@ const JOB_SUCCESS: &str = "zklock_job_last_success_timestamp_seconds";
 /// | `zklock_leader` | gauge | `function` |
 /// | `zklock_job_last_success_timestamp_seconds` | gauge | `function`, `template` |
 ///
-/// `docs/operating/monitoring.md` in the repository explains the metrics, and has alert rules for them.
+/// [The manual](../zklock/manual/operating/monitoring/index.html) explains the metrics, and has
+/// alert rules for them.
 /// A thread writes the gauges four times a second, so that an exporter does not drop them as idle.
 ///
 /// ```

@@ -86,7 +86,11 @@ impl Admin {
     ///
     /// Pass `None` as `from` for the first page, and the previous page's [`next`](LockPage::next)
     /// for each further page. The list is not a snapshot: a lock that is held throughout appears
-    /// exactly once, and other locks may or may not appear.
+    /// once, and other locks may or may not appear.
+    ///
+    /// On PostgreSQL, a transaction lock on a new path is an exception, because its path may not be
+    /// visible yet. A list with a prefix can miss such a lock. A list without one can show it under
+    /// a hash, and again under its path on a later page.
     ///
     /// # Cancel safety
     ///
@@ -151,7 +155,8 @@ impl Admin {
     ///
     /// **The old holder may still be running when the next holder starts.** The fence keeps their
     /// transactions apart, but nothing protects work outside the database. A COMMIT that the old
-    /// holder has already sent may succeed. See G1 in `docs/internals/assumptions.md`.
+    /// holder has already sent may succeed. See
+    /// [the runbook](../zklock/manual/operating/runbook/index.html).
     ///
     /// # Errors
     ///

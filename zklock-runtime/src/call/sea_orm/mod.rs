@@ -38,7 +38,8 @@ mod state;
 ///
 /// Declare `#[tx] db: &mut SeaOrmTx<'_, Postgres>` (or `MySql` or `Sqlite`), and pass `db` wherever
 /// SeaORM accepts a [`ConnectionTrait`] or a [`TransactionTrait`]. zklock commits or rolls back the
-/// transaction when the function returns. `docs/guides/sea-orm.md` has a complete example.
+/// transaction when the function returns.
+/// [The guide to SeaORM](../zklock/manual/guides/sea_orm/index.html) has a complete example.
 ///
 /// ```
 /// # use zklock_runtime as zklock;

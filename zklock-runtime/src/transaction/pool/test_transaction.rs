@@ -25,7 +25,8 @@ use crate::{
 ///
 /// Pass it to [`LocksBuilder::test_transaction`](crate::LocksBuilder::test_transaction). Each call
 /// on that database then runs in a savepoint of this transaction, one call at a time.
-/// `docs/guides/testing.md` in the repository lists the differences from production.
+/// [The guide to testing](../zklock/manual/guides/testing/index.html) lists the differences from
+/// production.
 ///
 /// ```no_run
 /// # use zklock_runtime as zklock;
