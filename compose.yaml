@@ -12,7 +12,7 @@
 # Data is kept in memory, and nobody but this machine gets in.
 services:
   zookeeper:
-    image: zookeeper:3.8
+    image: zookeeper:3.9.4
     ports: ["127.0.0.1:2181:2181"]
     environment:
       ZOO_TICK_TIME: 500
