@@ -4,17 +4,20 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 4 * * 1"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   checks:
     name: Debian (${{ matrix.debian }})
+    if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
       matrix:
@@ -49,6 +52,7 @@ jobs:
 
   readme:
     name: The README's commands (${{ matrix.system }})
+    if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
       matrix:
@@ -64,3 +68,28 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo run -p two_ports -- --drive
       - run: cargo test
+
+  # zklock relies on the internals of sqlx, so a new release of a dependency can break it without
+  # any change in this repository.
+  weekly:
+    name: The newest dependencies, and MySQL
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    container:
+      image: rust:1-trixie
+      options: --init --shm-size 2g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install the Rust that rust-toolchain.toml selects
+        run: rustup toolchain install --no-self-update
+      - name: Install micromamba, with which scripts/test installs MySQL
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: cargo update
+      - run: scripts/test
+      - run: scripts/test --mysql
+        if: ${{ !cancelled() }}
