@@ -49,15 +49,7 @@ async fn only_a_kept_guard_is_reported_as_one() -> Outcome {
 #[tokio::test]
 async fn galera_is_reported_if_the_locks_are_in_another_store() -> Outcome {
     log::start();
-    let server = MariaDb::builder()
-        .option("--wsrep-on")
-        .option("--wsrep-provider=/usr/lib/galera/libgalera_smm.so")
-        .option("--wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:0;gcache.size=4M")
-        .option("--wsrep-cluster-address=gcomm://")
-        .option("--wsrep-node-address=127.0.0.1")
-        .option("--binlog-format=ROW")
-        .start()
-        .await?;
+    let server = MariaDb::builder().galera().start().await?;
     let pool = MySqlPool::connect(&server.create_database("galera").await?).await?;
     let chroot = empty::chroot().await?;
     let locks =

@@ -87,15 +87,7 @@ async fn a_login_that_lacks_tls_is_told_so() -> Result<()> {
 #[tokio::test]
 async fn a_node_of_galera_is_reported() -> Result<()> {
     log::start();
-    let server = MariaDb::builder()
-        .option("--wsrep-on")
-        .option("--wsrep-provider=/usr/lib/galera/libgalera_smm.so")
-        .option("--wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:0;gcache.size=4M")
-        .option("--wsrep-cluster-address=gcomm://")
-        .option("--wsrep-node-address=127.0.0.1")
-        .option("--binlog-format=ROW")
-        .start()
-        .await?;
+    let server = MariaDb::builder().galera().start().await?;
     Locks::builder(&server.url()).connect_timeout(PATIENCE).await?;
     assert!(!log::lines_with(&["several writers", "wsrep_on"]).is_empty());
     Ok(())

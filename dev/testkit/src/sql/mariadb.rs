@@ -78,6 +78,16 @@ impl MariaDbBuilder {
         self
     }
 
+    /// Makes the server the only node of a new Galera cluster.
+    pub fn galera(self) -> Self {
+        self.option("--wsrep-on")
+            .option("--wsrep-provider=/usr/lib/galera/libgalera_smm.so")
+            .option("--wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:0;gcache.size=4M")
+            .option("--wsrep-cluster-address=gcomm://")
+            .option("--wsrep-node-address=127.0.0.1")
+            .option("--binlog-format=ROW")
+    }
+
     /// Adds a command-line option for `mariadbd`, such as `"--general-log=ON"`.
     pub fn option(mut self, option: impl Into<String>) -> Self {
         self.options.push(option.into());
