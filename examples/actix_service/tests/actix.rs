@@ -131,15 +131,12 @@ impl Service {
         let (blocker, mut clients) = (self.block("LOCK TABLE payments").await?, JoinSet::new());
         let query = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
                      AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO payments%'";
-        // The payments start one by one. Concurrent first calls would each create the index of `zklock_once`,
-        // which waits for the payment that is already blocked.
         for account in 0..count {
             let address = self.address.clone();
             clients.spawn(async move { pay(&address, account, "key", 1).await });
-            let are_blocked =
-                async || sqlx::query_scalar(query).fetch_one(&self.pool).await.ok() == Some(account + 1);
-            until("the payments to block", are_blocked).await?;
         }
+        let are_blocked = async || sqlx::query_scalar(query).fetch_one(&self.pool).await.ok() == Some(count);
+        until("the payments to block", are_blocked).await?;
         Ok((blocker, clients))
     }
 

@@ -22,7 +22,7 @@ mod mariadb {
     use tokio::{sync::Barrier, time::timeout};
     use zklock::{
         Error, Locks, Source,
-        sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Transaction, query, raw_sql},
+        sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, Transaction, query, raw_sql},
         zk_lock,
     };
     use zklock_fixtures::PATIENCE;
@@ -311,28 +311,34 @@ mod mariadb {
         let network = Proxy::start(&url).await?;
         let pool = pool_with(&network.url(&url), "DO 0").await?;
         let locks = Locks::builder(&url).pool(pool.clone()).default_timeout(PATIENCE).await?;
-        // A busy server can time out on a free row. The call then behaves like a waiter and sends more
-        // requests, so the test tries again with another path.
+        // A busy server can time out on a free row, or while it creates the row. A call then needs
+        // more requests. The test repeats its measurement only if the server shows such a timeout.
         let mut id = 0;
-        eventually(async || {
+        let [fence, locations, everything] = eventually(async || {
             id += 1;
             let (mut tx, ids) = (pool.begin().await?, id..id + 1);
+            let earlier_timeouts = timeouts(&mut tx).await?;
             place(&locks, &mut *tx, ids.clone()).await?;
-            let (fence, locations) = (network.count("zklock_fence"), network.count("@@hostname"));
-            let everything = network.count(Request::Any);
+            let counters =
+                [network.count("zklock_fence"), network.count("@@hostname"), network.count(Request::Any)];
             place(&locks, &mut *tx, ids).await?;
-            println!(
-                "{} requests, {} on the fence table, {} for the host",
-                everything.seen(),
-                fence.seen(),
-                locations.seen()
-            );
-            let is_cheap =
-                fence.seen() >= 2 && everything.seen() - fence.seen() <= 3 && locations.seen() == 0;
+            let counts = counters.map(|counter| counter.seen());
+            let has_timed_out = timeouts(&mut tx).await? != earlier_timeouts;
             tx.rollback().await?;
-            Ok(is_cheap.then_some(()))
+            let row = sql(&url, &format!("SELECT 1 FROM zklock_fence WHERE path = '/orders/{id}'")).await?;
+            Ok((!has_timed_out && !row.is_empty()).then_some(counts))
         })
-        .await
+        .await?;
+        assert_eq!(locations, 0, "the call has prepared to use a second connection");
+        assert!(fence >= 2 && everything - fence <= 3, "{everything} requests, {fence} on the fence table");
+        Ok(())
+    }
+
+    /// Returns the server's count of the statements on `connection` that have exceeded their time limit.
+    async fn timeouts(connection: &mut MySqlConnection) -> Result<String> {
+        // The name contains `statement` on MariaDB, and `execution` on MySQL.
+        let status = raw_sql("SHOW SESSION STATUS LIKE 'Max_%_time_exceeded'").fetch_one(connection).await?;
+        Ok(status.try_get(1)?)
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Result, bail};
 use futures_util::future::try_join_all;
 use sea_orm::{ConnectionTrait as _, DbErr, RuntimeErr};
-use tokio::sync::Notify;
+use tokio::sync::{Barrier, Notify};
 use zklock::{SeaOrmTx, Source, after_commit, is_retryable, sqlx, zk_lock};
 use zklock_fixtures::{PATIENCE, soon};
 
@@ -44,7 +44,12 @@ impl Bank {
     }
 
     #[zk_lock(path = "/orders/{id}", locks = self.locks, retry = 8, transactional(isolation = "serializable"))]
-    async fn count_order(&self, id: u32, #[tx] tx: &mut Connection) -> Result<()> {
+    async fn count_order(&self, id: u32, have_read: &Barrier, #[tx] tx: &mut Connection) -> Result<()> {
+        // The first attempts all read the total before any of them writes it, so only one can commit.
+        if self.charge(tx).await? <= 8 {
+            sqlx::query("SELECT total FROM totals WHERE id = 1").execute(&mut *tx).await?;
+            have_read.wait().await;
+        }
         Ok(count(tx).await?)
     }
 
@@ -117,10 +122,15 @@ async fn only_the_attempt_that_commits_leaves_writes_and_commit_work() -> Result
 
 #[tokio::test]
 async fn all_of_80_conflicting_calls_succeed() -> Result<()> {
+    // SQLite has one writer at a time, so its calls take turns instead of conflicting.
+    let is_sqlite = <Database as sqlx::Database>::NAME == "SQLite";
+    let (have_read, conflicts) = if is_sqlite { (Barrier::new(1), 0) } else { (Barrier::new(8), 7) };
     for store in STORES {
         let bank = Bank::open(store).await?;
         for _ in 0..10 {
-            try_join_all((0..8).map(|id| bank.count_order(id))).await?;
+            try_join_all((0..8).map(|id| bank.count_order(id, &have_read))).await?;
+            let (runs, charges) = bank.runs_and_charges().await?;
+            assert!(runs >= 8 + conflicts && charges == 8, "{store:?}: {runs} runs, {charges} charges");
         }
         assert_eq!(bank.total().await?, 80, "{store:?}");
     }

@@ -222,13 +222,14 @@ async fn read_committed_stops_asking_for_a_second_connection_that_hangs() -> Out
     // The first path always needs a second connection, for the floor row.
     locks.mutex("/first").until_commit(&mut pool.begin().await?).await?;
     sqlx::raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&pool).await?;
-    let (searches, _hung) = (proxy.count("READ UNCOMMITTED"), proxy.hold_request("READ UNCOMMITTED", 1));
+    let (searches, hung) = (proxy.count("READ UNCOMMITTED"), proxy.hold_request("READ UNCOMMITTED", 1));
     for id in 0..5 {
         let mut tx = pool.begin().await?;
         locks.mutex(format!("/items/{id}")).until_commit(&mut tx).await?;
         tx.commit().await?;
     }
-    assert!(searches.seen() <= 1, "{}", searches.seen());
+    assert!(hung.has_fired(), "no call has asked for a second connection");
+    assert_eq!(searches.seen(), 1);
     Ok(())
 }
 
