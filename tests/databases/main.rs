@@ -1,6 +1,7 @@
 //! Tests of PostgreSQL, MariaDB, MySQL and SQLite as operators and providers run them: with changed
 //! settings, restricted roles, restores and failovers.
 
+mod digests;
 mod hosted;
 mod mysql;
 mod postgres;

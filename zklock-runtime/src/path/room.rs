@@ -84,6 +84,13 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn the_room_of_a_list_keeps_its_released_name() {
+        let paths = Paths::new(["/b", "/a"].into_iter().map(LockPath::new)).unwrap();
+        // The hash is that of `/a//b`.
+        assert_eq!(of(&paths).as_str(), "/a (waiting 13c7a6eeec2ab0e2)");
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 

@@ -69,11 +69,13 @@ fn the_encoding_is_the_documented_one() {
 fn long_values_are_cut_and_hashed() {
     assert_eq!(one(&"x".repeat(128)), format!("/orders/{}", "x".repeat(128)));
     let long = "x".repeat(129);
-    assert_eq!(one(&long), format!("/orders/{}~{:x}", "x".repeat(48), Sha256::digest(&long)));
+    let hash = "0ec9eb33e74510bcdd1f2ea55206e82f21649c5c2becbf2b433eb475b34c01bd";
+    assert_eq!(one(&long), format!("/orders/{}~{hash}", "x".repeat(48)));
     // Truncation never splits an escape. Here the 47 letters and one 3-byte escape would exceed the
     // limit of 48 bytes, so only the letters are kept.
     let long = format!("{}{}", "x".repeat(47), "/".repeat(80));
-    assert_eq!(one(&long), format!("/orders/{}~{:x}", "x".repeat(47), Sha256::digest(&long)));
+    let hash = "5ef28d0670e78dc7dd321f7d9101f2d1dfbcc673e80164387119a33ca37f2db0";
+    assert_eq!(one(&long), format!("/orders/{}~{hash}", "x".repeat(47)));
     // A value that equals the encoded form of the long value must still produce a different path.
     assert_ne!(one(&one(&long)["/orders/".len()..]), one(&long));
 }

@@ -83,6 +83,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_statement_keeps_its_released_name() {
+        let statement = Statement { label: "test", text: "SELECT 1".to_owned(), values: Vec::new() };
+        assert_eq!(statement.name(), "zklock_test_e004ebd5b5532a4b");
+    }
+
+    #[test]
     fn a_value_is_not_searched_for_parameters() {
         let values = vec!["'$2'".to_owned(), "'$1$'".to_owned()];
         let statement = Statement { label: "test", text: "SELECT $1, $2::text, $1".to_owned(), values };
