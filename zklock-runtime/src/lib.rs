@@ -23,6 +23,9 @@
 //! Comments refer to zklock's promises by number, G1 to G15. `docs/concepts/promises.md` in the repository
 //! defines them.
 
+// Some test helpers are used only by the tests that start servers.
+#![cfg_attr(all(test, not(feature = "_all-tests")), allow(dead_code))]
+
 #[macro_use]
 mod debug;
 

@@ -45,9 +45,9 @@ async fn no_error_message_contains_a_password() {
 /// Users pass very large durations to mean "no limit", so no duration may cause an overflow.
 #[tokio::test]
 async fn every_duration_is_taken_or_refused() {
-    #[cfg(feature = "zookeeper")]
+    #[cfg(all(feature = "zookeeper", feature = "_all-tests"))]
     let server = zklock_testkit::ZooKeeper::shared().await.unwrap().chroot("durations").await.unwrap().url();
-    #[cfg(not(feature = "zookeeper"))]
+    #[cfg(not(all(feature = "zookeeper", feature = "_all-tests")))]
     let server = "memory:".to_owned();
     for url in ["memory:", &server] {
         for long in

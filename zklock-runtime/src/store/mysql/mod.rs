@@ -387,6 +387,7 @@ mod tests {
     /// A server that restarts within the second in which it started would repeat its `UUID_SHORT()`
     /// values, and therefore its tokens.
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn g01_a_server_grants_nothing_in_the_second_of_its_start() {
         let server = zklock_testkit::MariaDb::start().await.unwrap();
         let url = server.create_database("young").await.unwrap();

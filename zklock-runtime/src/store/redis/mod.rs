@@ -382,6 +382,7 @@ mod tests {
     use crate::Locks;
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn the_paths_in_use_are_read_in_pages_and_each_is_listed_once() {
         let server = zklock_testkit::Redis::start(&[]).await.unwrap();
         server.backdate(&server.url()).unwrap();

@@ -42,7 +42,7 @@ mod session;
 mod sessions;
 mod shared;
 mod store;
-#[cfg(test)]
+#[cfg(all(test, feature = "_all-tests"))]
 mod tests;
 mod ttl;
 

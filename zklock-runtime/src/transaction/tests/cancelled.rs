@@ -360,6 +360,7 @@ async fn runtime_ends<DB: TestDatabase>(in_a_statement: bool) {
 /// tries to commit.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_body_that_does_not_yield_is_stopped_on_postgres() {
     does_not_yield::<sqlx::Postgres>(FENCED).await;
     does_not_yield::<sqlx::Postgres>(UNFENCED).await;
@@ -367,6 +368,7 @@ async fn a_body_that_does_not_yield_is_stopped_on_postgres() {
 
 #[cfg(feature = "mysql")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_body_that_does_not_yield_is_stopped_on_mariadb() {
     does_not_yield::<sqlx::MySql>(FENCED).await;
     does_not_yield::<sqlx::MySql>(UNFENCED).await;
@@ -396,6 +398,7 @@ async fn does_not_yield<DB: TestDatabase>(spec: crate::transaction::TxSpec) {
 /// until it finishes.
 #[cfg(feature = "mysql")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn the_lock_is_held_until_a_long_rollback_ends_on_mariadb() {
     let lab = Lab::<sqlx::MySql>::new().await;
     let (hold, mut released) = lab.hold("/a");

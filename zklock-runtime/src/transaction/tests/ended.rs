@@ -175,6 +175,7 @@ async fn the_rollback_of_a_failed_transaction_reports_only_what_is_known<DB: Tes
 
 #[cfg(feature = "mysql")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn an_implicit_commit_by_ddl_is_reported() {
     type Db = sqlx::MySql;
     let lab = Lab::<Db>::new().await;
@@ -487,6 +488,7 @@ fn begin_reports_a_missing_runtime() {
 /// use the pool's current ones.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn an_abort_uses_the_current_credentials_of_the_pool() {
     type Db = sqlx::Postgres;
     let server = zklock_testkit::Postgres::shared().await.unwrap();

@@ -320,6 +320,7 @@ async fn assert_newer_grant_waits<DB: TestDatabase>(lab: &Lab<DB>, spec: TxSpec)
 /// conflict with every other path.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn different_paths_do_not_conflict_at_serializable() {
     type Db = sqlx::Postgres;
     const STRICT: TxSpec =
@@ -354,6 +355,7 @@ async fn do_not_depend_on_each_other(lab: &Lab<sqlx::Postgres>, spec: TxSpec) {
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn endless_serialization_failures_are_reported() {
     type Db = sqlx::Postgres;
     let lab = Lab::<Db>::new().await;

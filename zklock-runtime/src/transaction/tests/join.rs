@@ -337,6 +337,7 @@ async fn a_joined_rollback_is_not_confirmed_after_the_body_ended_the_transaction
 /// next writes would be autocommitted.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn joining_does_not_change_a_failed_outer_transaction() {
     type Db = sqlx::Postgres;
     let lab = prepared::<Db>().await;
@@ -359,6 +360,7 @@ async fn joining_does_not_change_a_failed_outer_transaction() {
 /// error that a retry would get.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_serialization_conflict_is_named_as_the_cause() {
     type Db = sqlx::Postgres;
     let lab = prepared::<Db>().await;

@@ -134,6 +134,7 @@ async fn a_commit_that_is_stuck_in_the_network_is_aborted<DB: TestDatabase>() {
 /// Simulates two nodes of a cluster, where a commit on one node may not have reached the other yet.
 #[cfg(feature = "mysql")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_row_missing_on_another_server_does_not_prove_a_rollback() {
     type Db = sqlx::MySql;
     let lab = Lab::<Db>::new().await;
@@ -160,6 +161,7 @@ async fn a_row_missing_on_another_server_does_not_prove_a_rollback() {
 /// committed.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_commit_that_no_standby_has_is_unknown() {
     let server = zklock_testkit::Postgres::start().await.unwrap();
     let url = server.create_database("transactions").await.unwrap();
@@ -193,6 +195,7 @@ async fn a_commit_that_no_standby_has_is_unknown() {
 /// wait for it indefinitely.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_joined_transaction_does_not_hang_on_a_savepoint() {
     type Db = sqlx::Postgres;
     let (lab, direct, proxy) = behind_proxy::<Db>().await;
@@ -222,6 +225,7 @@ async fn a_joined_transaction_does_not_hang_on_a_savepoint() {
 /// failed.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_poolers_connection_error_does_not_prove_a_failed_commit() {
     type Db = sqlx::Postgres;
     let lab = Lab::<Db>::new().await;

@@ -19,11 +19,19 @@ macro_rules! on_each_server {
     ($($case:ident),* $(,)?) => {
         #[cfg(feature = "postgres")]
         mod postgres {
-            $(#[tokio::test] async fn $case() { super::$case::<sqlx::Postgres>().await })*
+            $(
+                #[tokio::test]
+                #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+                async fn $case() { super::$case::<sqlx::Postgres>().await }
+            )*
         }
         #[cfg(feature = "mysql")]
         mod mariadb {
-            $(#[tokio::test] async fn $case() { super::$case::<sqlx::MySql>().await })*
+            $(
+                #[tokio::test]
+                #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+                async fn $case() { super::$case::<sqlx::MySql>().await }
+            )*
         }
     };
 }

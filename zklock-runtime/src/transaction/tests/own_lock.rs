@@ -196,6 +196,7 @@ async fn deleted_rows_are_created_again<DB: TestDatabase + LockDatabase>() {
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_transaction_lock_works_behind_pgbouncer() {
     let pooler = zklock_testkit::PgBouncer::shared().await.unwrap();
     let options = sqlx::Postgres::create().await.username("postgres").port(pooler.port());
@@ -208,6 +209,7 @@ async fn a_transaction_lock_works_behind_pgbouncer() {
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_transaction_in_another_database_uses_the_queue() {
     let (lab, _) = open::<sqlx::Postgres>().await;
     // The second database also has lock tables, but they belong to another `Locks`.
@@ -224,6 +226,7 @@ async fn a_transaction_in_another_database_uses_the_queue() {
 /// lock by then.
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g03_a_grant_whose_reply_is_late_is_discarded() {
     let url = zklock_testkit::Postgres::shared().await.unwrap().create_database("late").await.unwrap();
     let proxy = zklock_testkit::Proxy::start(&url).await.unwrap();

@@ -150,6 +150,7 @@ async fn rows_of_locks_in_memory_are_not_swept<DB: TestDatabase>() {
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn calls_work_without_the_privilege_to_sweep() {
     let lab = Lab::<sqlx::Postgres>::new().await;
     let locks = open(&lab).await;
@@ -164,6 +165,7 @@ async fn calls_work_without_the_privilege_to_sweep() {
 
 #[cfg(feature = "mysql")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_sweep_on_mariadb_also_deletes_unlocked_path_rows() {
     let lab = Lab::<sqlx::MySql>::new().await;
     let locks = open(&lab).await;
@@ -187,6 +189,7 @@ async fn a_sweep_on_mariadb_also_deletes_unlocked_path_rows() {
 
 #[cfg(all(feature = "sqlite", feature = "zookeeper"))]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn on_zookeeper_rows_stay_while_an_older_session_lives() {
     // Use a dedicated server, because the sweep considers every session on it.
     let server = zklock_testkit::ZooKeeper::builder().extended_types(false).start().await.unwrap();
@@ -211,6 +214,7 @@ async fn on_zookeeper_rows_stay_while_an_older_session_lives() {
 
 #[cfg(feature = "zookeeper")]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_sweep_is_skipped_if_zookeeper_locks_may_outlive_sessions() {
     let locks = Locks::connect(&zklock_testkit::ZooKeeper::shared().await.unwrap().url()).await.unwrap();
     assert!(soon(locks.store().in_use()).await.is_none());
@@ -218,6 +222,7 @@ async fn a_sweep_is_skipped_if_zookeeper_locks_may_outlive_sessions() {
 
 #[cfg(all(feature = "sqlite", feature = "redis"))]
 #[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g02_a_sweep_refuses_no_live_holder_on_redis() {
     let url = zklock_testkit::Redis::shared().await.unwrap().new_database();
     let open = async || Locks::builder(&url).connect().await.unwrap();

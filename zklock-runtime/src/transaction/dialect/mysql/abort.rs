@@ -246,6 +246,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn nobody_is_killed_where_a_proxy_has_numbers_of_its_own() {
         let server = zklock_testkit::MariaDb::shared().await.unwrap();
         let options: MySqlConnectOptions = server.create_database("numbers").await.unwrap().parse().unwrap();
@@ -274,6 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn who_has_the_same_number_after_a_quick_restart_is_not_killed() {
         let server = zklock_testkit::MariaDb::start().await.unwrap();
         let options: MySqlConnectOptions = server.url().parse().unwrap();
@@ -296,6 +298,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn a_connection_is_killed_though_the_short_ids_have_run_over() {
         let server = zklock_testkit::MariaDb::shared().await.unwrap();
         let options: MySqlConnectOptions = server.url().parse().unwrap();

@@ -117,6 +117,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn a_server_is_asked_only_once_for_a_setting_that_it_lacks() {
         let url = MariaDb::shared().await.unwrap().url();
         let network = Proxy::start(&url).await.unwrap();

@@ -216,6 +216,7 @@ mod tests {
     /// A pooler gives the backend to another client when the transaction ends, so no setting may
     /// outlive the transaction.
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn connections_of_our_own_leave_no_settings_behind() {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
         let options: PgConnectOptions = server.create_database("settings").await.unwrap().parse().unwrap();
@@ -236,6 +237,7 @@ mod tests {
     /// Several parts of zklock may abort the same transaction at once, for example after a timeout
     /// and during a rollback. They must not terminate each other's connections.
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn those_who_stop_one_transaction_do_not_stop_each_other() {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
         let options: PgConnectOptions = server.create_database("stops").await.unwrap().parse().unwrap();

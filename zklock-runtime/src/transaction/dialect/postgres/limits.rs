@@ -98,6 +98,7 @@ mod tests {
     };
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
     async fn the_lower_limit_counts_with_and_without_the_function() {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
         let url = server.create_database("unset").await.unwrap();
