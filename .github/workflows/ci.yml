@@ -51,7 +51,7 @@ jobs:
       - run: .ci/run
 
   readme:
-    name: The README's commands (${{ matrix.system }})
+    name: Without servers (${{ matrix.system }})
     if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
@@ -68,6 +68,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo run -p two_ports -- --drive
       - run: cargo test
+      - run: cargo test --lib -p zklock-macros -p zklock-runtime --features mysql,postgres,redis,sqlite,zookeeper
 
   # zklock relies on the internals of sqlx, so a new release of a dependency can break it without
   # any change in this repository.
