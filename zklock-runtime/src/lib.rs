@@ -41,6 +41,7 @@ mod call;
 mod collect;
 mod error;
 mod handle;
+mod hex;
 mod hold;
 mod kind;
 mod observe;

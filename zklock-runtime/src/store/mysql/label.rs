@@ -106,7 +106,7 @@ pub(super) async fn labels(
 
 /// Returns the value of [`Label::hash`] for `path`.
 pub(super) fn hash(path: &LockPath) -> String {
-    format!("{:x}", Sha256::digest(path.as_str()))[..32].to_owned()
+    crate::hex::encode(&Sha256::digest(path.as_str()))[..32].to_owned()
 }
 
 /// Truncates `text` to at most `length` bytes. Tabs become spaces, because tabs separate the fields

@@ -102,7 +102,7 @@ impl OwnLock for MySql {
 fn enter_gates(attempt: &Attempt<'_, MySql>) -> String {
     let name = |target: &Target<'_>| {
         let hash = Sha256::new().chain_update(target.row.ensemble).chain_update(target.path.as_str());
-        format!("'zklock:{:.48}'", format!("{:x}", hash.finalize()))
+        format!("'zklock:{:.48}'", crate::hex::encode(&hash.finalize()))
     };
     let names: Vec<_> = attempt.targets.iter().map(name).collect();
     let release: Vec<_> = names.iter().map(|name| format!("RELEASE_LOCK({name})")).collect();

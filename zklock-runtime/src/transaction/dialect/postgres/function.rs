@@ -337,7 +337,7 @@ mod tests {
     /// it under the same name.
     #[test]
     fn a_changed_definition_needs_a_new_name() {
-        let hash = format!("{:x}", Sha256::digest(DEFINITION.replace("\r\n", "\n")));
+        let hash = crate::hex::encode(&Sha256::digest(DEFINITION.replace("\r\n", "\n")));
         assert_eq!((NAME, &hash[..16]), ("zklock_begin_v3", "1807ac980aca1f6c"));
     }
 }

@@ -57,7 +57,8 @@ impl HeldPaths {
 
 /// Returns the hash under which the setting lists `path`. `store` identifies the lock store.
 pub(crate) fn id(store: &[u8], path: &LockPath) -> String {
-    format!("{:.32x}", Sha256::new().chain_update(store).chain_update(path.as_str()).finalize())
+    let digest = Sha256::new().chain_update(store).chain_update(path.as_str()).finalize();
+    crate::hex::encode(&digest[..16])
 }
 
 /// Returns a path's id and entry as the setting stores them, with `%` in place of the token. The
