@@ -23,6 +23,9 @@
 //! Comments refer to zklock's promises by number, G1 to G15. `docs/concepts/promises.md` in the repository
 //! defines them.
 
+// Some test helpers are used only by the tests that start servers.
+#![cfg_attr(all(test, not(feature = "_all-tests")), allow(dead_code))]
+
 #[macro_use]
 mod debug;
 
@@ -38,6 +41,7 @@ mod call;
 mod collect;
 mod error;
 mod handle;
+mod hex;
 mod hold;
 mod kind;
 mod observe;

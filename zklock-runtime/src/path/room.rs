@@ -40,7 +40,7 @@ pub(crate) fn of_path(path: &LockPath) -> Option<LockPath> {
 #[cfg(feature = "sqlx")]
 pub(crate) fn of(paths: &Paths) -> LockPath {
     of_path(paths.first()).filter(|_| paths.iter().nth(1).is_none()).unwrap_or_else(|| {
-        let suffix = format!("{SUFFIX} {:.HASH_LENGTH$x})", Sha256::digest(paths.name()));
+        let suffix = format!("{SUFFIX} {:.HASH_LENGTH$})", crate::hex::encode(&Sha256::digest(paths.name())));
         let first = paths.first().as_str();
         LockPath(Text::Plain(
             format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into(),
@@ -83,6 +83,13 @@ mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
+
+    #[test]
+    fn the_room_of_a_list_keeps_its_released_name() {
+        let paths = Paths::new(["/b", "/a"].into_iter().map(LockPath::new)).unwrap();
+        // The hash is that of `/a//b`.
+        assert_eq!(of(&paths).as_str(), "/a (waiting 13c7a6eeec2ab0e2)");
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
