@@ -46,6 +46,7 @@ use crate::{
         injected::{Injected, Param},
     },
     plan::{Path, Plan, Shape, Source, Transaction, UntilCommit, boxed::Boxed},
+    syntax::{mentions, ungrouped},
 };
 
 /// Generates the annotated function, with its body wrapped in the locking code. `hints` are the
@@ -285,7 +286,7 @@ impl Expansion<'_> {
     /// errors behave as they do without the attribute.
     fn return_type_hint(&self) -> TokenStream {
         let (output, span) = self.plan.shape.output();
-        if let Type::Never(_) = output {
+        if let Type::Never(_) = ungrouped(output) {
             return TokenStream::new();
         }
         let mut output = output.clone();
@@ -293,7 +294,11 @@ impl Expansion<'_> {
         let ret = local_at("ret", span);
         let rt = &self.rt;
         let core = self.at_output(&quote!(#rt::core));
+        // An alias of `!` makes the `return` unreachable. A `Result` gets no `allow`, which would be
+        // an error in a crate that forbids this lint.
+        let allow = (!mentions(quote!(#output), "Result")).then(|| quote!(#[allow(unreachable_code)]));
         quote_spanned! {for_errors(span)=>
+            #allow
             if let #core::option::Option::Some(#ret) = #core::option::Option::None::<#output> {
                 return #ret;
             }
