@@ -371,3 +371,25 @@ mod unhindered {
         assert_eq!(call.await, Some(2));
     }
 }
+
+#[tokio::test]
+#[should_panic(expected = "the body ran")]
+#[deny(unreachable_code)]
+async fn an_alias_of_the_never_type_causes_no_warning() {
+    trait Returns {
+        type Output;
+    }
+    impl<T> Returns for fn() -> T {
+        type Output = T;
+    }
+    fn fail<T>(error: impl Display) -> T {
+        panic!("{error}")
+    }
+
+    #[zk_lock(path = "/never", locks = locks, on_error = fail)]
+    async fn serve(locks: &Locks) -> <fn() -> ! as Returns>::Output {
+        panic!("the body ran")
+    }
+
+    serve(&Locks::memory()).await;
+}

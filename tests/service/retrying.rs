@@ -8,7 +8,8 @@ use std::{
 };
 
 use axum::response::IntoResponse;
-use zklock::{Cause, Error, LockPath, LostReason, sqlx};
+use zklock::{Cause, Error, LockPath, Locks, LostReason, sqlx};
+use zklock_fixtures::jobs;
 
 /// Returns errors of every variant, each with whether the call may have committed something.
 fn examples() -> Vec<(Error, bool)> {
@@ -74,7 +75,11 @@ fn answer(cell: &str) -> Option<bool> {
 
 #[tokio::test]
 async fn the_response_and_the_manual_agree_with_is_retryable() {
-    let (table, examples) = (table(), examples());
+    let (table, mut examples) = (table(), examples());
+    // Only zklock can construct `JobFailed`.
+    let job = jobs::yearly(&Locks::memory(), "/a");
+    jobs::fail(job.clone()).await;
+    examples.push((jobs::runs(job).await.unwrap_err(), false));
     assert!(table.keys().all(|kind| examples.iter().any(|(error, _)| error.kind() == kind)), "{table:?}");
     for (error, may_have_committed) in examples {
         let (row, is_retryable) = (&table[error.kind()], error.is_retryable());

@@ -55,11 +55,14 @@ async fn a_standby_does_not_repeat_a_run_that_outlasts_its_period() -> Outcome {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_default_wait_is_the_period_plus_the_timeout() -> Outcome {
+async fn the_default_wait_is_the_period_plus_a_timeout_for_each_attempt() -> Outcome {
     let (locks, began) = (locks().await?, Instant::now());
     let _held = locks.mutex("/job").timeout(None).acquire().await?;
     assert!(matches!(runs(hourly(&locks)).await, Err(Error::Busy { .. })));
     assert_eq!(began.elapsed().as_secs(), 4 * 3600);
+    let began = Instant::now();
+    assert!(matches!(runs(hourly(&locks).attempts(3)).await, Err(Error::Busy { .. })));
+    assert_eq!(began.elapsed().as_secs(), 10 * 3600);
     Ok(())
 }
 

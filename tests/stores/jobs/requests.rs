@@ -1,5 +1,8 @@
 //! The requests for the record of a job: how many there are, and what happens if one is lost.
 
+use std::time::Duration;
+
+use tokio::{sync::Notify, time::sleep};
 use zklock::{JobOutcome, Locks};
 use zklock_fixtures::{
     Outcome, chroot,
@@ -56,6 +59,27 @@ async fn a_lost_reply_to_the_outcome_is_harmless_on_redis() -> Outcome {
         Ok(proxy.heal()?)
     };
     assert!(tokio::try_join!(call, cut)?.0);
+    assert!(!runs(yearly(&locks, "/job")).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_success_is_stored_after_an_outage_that_the_lock_survives() -> Outcome {
+    let store = Store::postgres().await?;
+    let ((proxy, locks), body_ended) = (behind_proxy(&store.url).await?, Notify::new());
+    let call = yearly(&locks, "/job").run(async |_| {
+        proxy.black_hole(Direction::Both);
+        body_ended.notify_one();
+        Outcome::Ok(())
+    });
+    let outage = async {
+        body_ended.notified().await;
+        // The outage is longer than the 10 s that a run gets even without a lease.
+        sleep(Duration::from_secs(12)).await;
+        proxy.cut();
+        Ok(proxy.heal()?)
+    };
+    assert!(tokio::try_join!(call, outage)?.0);
     assert!(!runs(yearly(&locks, "/job")).await?);
     Ok(())
 }

@@ -58,6 +58,13 @@ async fn a_program_that_exits_with_zero_after_its_timeout_has_not_succeeded() {
 }
 
 #[tokio::test]
+async fn a_program_whose_remaining_processes_are_stopped_has_not_succeeded() {
+    let site = Site::new(Store::Sqlite).await;
+    finish(job(&site, "--linger 100ms", "sleep 600 &")).await.expect_code(124).expect_message("--linger");
+    expect_last_run(&site, 1, "interrupted").await;
+}
+
+#[tokio::test]
 async fn a_standby_takes_over_from_a_killed_host_and_logs_the_interruption() {
     let site = Site::new(Store::Sqlite).await;
     let mut holder = Running::start(job(&site, "--attempts 2", STUBBORN));
