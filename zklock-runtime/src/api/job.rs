@@ -17,8 +17,8 @@ use crate::{
 /// [`Lock::once_per`].
 ///
 /// zklock schedules nothing, so call the job from a timer on every instance. The lock store keeps a
-/// record of the last run, which outlives the processes. The record is never deleted, so use a
-/// bounded set of paths.
+/// record of the last run, which outlives the processes. The path identifies that record, so each
+/// job needs its own path. The record is never deleted, so use a bounded set of paths.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -60,7 +60,7 @@ impl Lock {
     ///
     /// The request must be for one fair [`mutex`](crate::Locks::mutex), with a
     /// [`timeout`](Self::timeout), and without `ttl` or `at_least`. [`wait`](Self::wait) defaults to
-    /// the period plus the timeout, so other callers stand by while the job runs.
+    /// the period plus one timeout for each attempt, so other callers stand by while the job runs.
     pub fn once_per(self, period: Duration) -> Job {
         Job { lock: self, period, attempts: 1 }
     }
@@ -80,8 +80,12 @@ impl Job {
     /// Runs `body` under the lock if the job is due.
     ///
     /// `Ok` means that a run which started in this call's period, or later, has succeeded. The value
-    /// is `true` if this call ran the body. Once the body has returned, the call tries for up to 10
-    /// seconds to store the outcome, and returns the body's result even if that fails.
+    /// is `true` if this call ran the body. Once the body has returned, the call tries to store the
+    /// outcome for 10 seconds, or for as long as its lock could survive an outage. It returns the
+    /// body's result even if that fails.
+    ///
+    /// Write a closure as `async |guard| ..`. The compiler cannot infer the lifetime in
+    /// `|guard| async { .. }`.
     ///
     /// # Errors
     ///

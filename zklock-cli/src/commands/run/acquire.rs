@@ -27,7 +27,8 @@ pub(super) async fn acquire<T>(
     store: &Store,
     take: impl AsyncFn(Lock) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let default_wait = args.once_per.zip(args.timeout).map(|(period, timeout)| period + timeout);
+    let all_attempts = args.timeout.map(|timeout| timeout * args.attempts.unwrap_or(1));
+    let default_wait = args.once_per.zip(all_attempts).map(|(period, time)| period + time);
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait.or(default_wait) };
     let function = &*function_name(&args.command[0]).leak();
     let attempt = async || {

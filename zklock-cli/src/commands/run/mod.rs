@@ -78,7 +78,7 @@ pub(crate) struct Args {
     /// Try once, and do not wait if the lock is held
     #[arg(short, long, conflicts_with = "wait")]
     no_wait: bool,
-    /// How long to wait for the lock [default: no limit, or --once-per plus --timeout]
+    /// How long to wait for the lock [default: no limit, or --once-per plus --timeout per attempt]
     #[arg(short, long, value_name = "DURATION", value_parser = duration::parse)]
     wait: Option<Duration>,
     /// How long the command may run before it gets SIGTERM [default: no limit]
@@ -154,8 +154,8 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
             helper::die_of_sigint(is_from_lent_terminal);
             Ok(signals::exit_code(Signal::INT.as_raw()).into())
         }
-        Outcome::Overrun => {
-            let message = format!("the command under lock \"{path}\" exceeded --timeout and was stopped");
+        Outcome::Overrun(flag) => {
+            let message = format!("the command under lock \"{path}\" exceeded {flag} and was stopped");
             Err(Failure::new("overrun", message).with_code(code::OVERRUN))
         }
         Outcome::Lost(reason) => {

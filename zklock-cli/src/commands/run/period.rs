@@ -40,7 +40,7 @@ pub(super) async fn run_once_per(
     let result = supervisor::run(run.guard(), args, signals).await;
     match result {
         // As in the library, a run that zklock has stopped stores no outcome and counts as interrupted.
-        Ok(Outcome::Overrun | Outcome::Lost(_)) => drop(run),
+        Ok(Outcome::Overrun(_) | Outcome::Lost(_)) => drop(run),
         _ => run.finish(matches!(result, Ok(Outcome::Exited(0)))).await,
     }
     result

@@ -37,7 +37,8 @@ pub(super) enum Outcome {
     Interrupted {
         is_from_lent_terminal: bool,
     },
-    Overrun,
+    /// The job was stopped, because it exceeded the limit that this flag sets.
+    Overrun(&'static str),
     Lost(LostReason),
 }
 
@@ -246,6 +247,10 @@ impl Supervisor<'_> {
                 self.warn_of_leftovers(&format!(
                     "{flag} has elapsed. Their output may be incomplete; increase {flag}, or start a daemon with setsid"
                 ));
+                // The job's record must not claim a success for work that is being cut off.
+                if self.args.once_per.is_some() && matches!(self.outcome, Some(Outcome::Exited(0))) {
+                    self.outcome = Some(Outcome::Overrun(flag));
+                }
                 self.stop(self.args.kill_after);
             }
             Phase::Stopped => {
@@ -253,7 +258,7 @@ impl Supervisor<'_> {
                 self.stop(self.args.kill_after);
             }
             Phase::Running if self.deadline.is_some_and(|deadline| now >= deadline) => {
-                self.outcome = Some(Outcome::Overrun);
+                self.outcome = Some(Outcome::Overrun("--timeout"));
                 self.stop(self.args.kill_after);
             }
             Phase::Terminating { kill_at } if now >= kill_at => self.kill(),

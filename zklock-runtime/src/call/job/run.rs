@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// How long a run tries to store its outcome.
+/// How long a run tries to store its outcome, unless the lease of its session lasts longer.
 const OUTCOME_TIME: Duration = Duration::from_secs(10);
 
 /// A run whose start has been stored. Dropping it releases the lock, and leaves the run interrupted.
@@ -92,7 +92,8 @@ impl JobRun {
     async fn store(&self, outcome: JobOutcome) -> Result<(), String> {
         let locks = self.guard().locks();
         let change = Change { from: self.record.encode(), to: Record { outcome, ..self.record }.encode() };
-        let wait_until = locks.clock().now() + OUTCOME_TIME;
+        let at_least = locks.clock().now() + OUTCOME_TIME;
+        let wait_until = locks.store().lease().map_or(at_least, |lease| lease.valid_until().max(at_least));
         let request = JobRequest { path: self.info.path.clone(), change: Some(change), wait_until };
         match locks.store().job(request).await {
             Ok(reply) if reply.stored == Some(change.to) => Ok(()),

@@ -72,7 +72,9 @@ impl Starting {
     fn new(mut request: LockRequest, period: Duration, attempts: u32) -> Result<Self, Error> {
         let rules = check(&request, period, attempts)?;
         if request.written.wait_is_default {
-            request.options.wait = request.options.timeout.map(|timeout| timeout.saturating_add(period));
+            // A standby must outlast the other attempts, because no later call may come in this period.
+            let all_attempts = request.options.timeout.map(|timeout| timeout.saturating_mul(attempts));
+            request.options.wait = all_attempts.map(|time| time.saturating_add(period));
         }
         let info = CallInfo::new(request.paths.first(), &request.options, request.written.template);
         let called = request.locks.clock().now();
