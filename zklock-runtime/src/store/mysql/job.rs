@@ -7,7 +7,10 @@ use super::{
     connection::Connection,
     statements::{Hex, begin_with_timeout},
 };
-use crate::store::{job::Change, queue::jobs::JobServer};
+use crate::{
+    error::{Error, code::my},
+    store::{job::Change, queue::jobs::JobServer, sql::missing_job_table},
+};
 
 impl JobServer for MySql {
     async fn exchange(
@@ -30,5 +33,9 @@ impl JobServer for MySql {
         );
         let row = connection.run(text).await?.pop().ok_or(sqlx::Error::RowNotFound)?;
         Ok((row.try_get(0)?, row.try_get(1)?))
+    }
+
+    fn missing_setup(error: &sqlx::Error) -> Option<Error> {
+        (my::number(error) == Some(my::UNKNOWN_TABLE)).then(missing_job_table)
     }
 }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     error::{Error, code::pg},
-    store::{job::Change, queue::jobs::JobServer},
+    store::{job::Change, queue::jobs::JobServer, sql::missing_job_table},
 };
 
 impl JobServer for Postgres {
@@ -31,12 +31,7 @@ impl JobServer for Postgres {
     }
 
     fn missing_setup(error: &sqlx::Error) -> Option<Error> {
-        pg::is(error, &[pg::UNKNOWN_TABLE]).then(|| {
-            Error::config(
-                "the table `zklock_permits`, which stores the records of jobs, is missing; create it with \
-                 the statement from `zklock::lock_tables_sql`, and grant SELECT, INSERT and UPDATE on it",
-            )
-        })
+        pg::is(error, &[pg::UNKNOWN_TABLE]).then(missing_job_table)
     }
 }
 
