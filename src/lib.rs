@@ -108,9 +108,9 @@ pub use zklock_runtime::MetricsObserver;
 pub use zklock_runtime::private as __private;
 pub use zklock_runtime::{
     Admin, CallInfo, Cause, Commits, Deletes, Ensemble, EntryKind, Error, Event, FencingToken, FromLockError,
-    Guard, Health, HeldLock, HoldPhase, Job, JobOutcome, JobRecord, Lock, LockEntry, LockPage, LockPath,
-    LockStatus, Locks, LocksBuilder, LostReason, Observer, QueueEntry, Resume, ResumeToken, Snapshot, Term,
-    TestClock, WaitingLock, blocking, is_retryable, may_have_committed,
+    Guard, Health, HeldLock, HoldPhase, JobOutcome, JobRecord, Lock, LockEntry, LockPage, LockPath,
+    LockStatus, Locks, LocksBuilder, LostReason, Observer, OncePerJob, QueueEntry, Resume, ResumeToken,
+    Snapshot, Term, TestClock, WaitingLock, blocking, is_retryable, may_have_committed,
 };
 /// **Feature `postgres`, `mysql` or `sqlite`:**
 #[cfg(feature = "sqlx")]

@@ -9,7 +9,7 @@ use tokio::{
     sync::oneshot,
     task::{JoinHandle, JoinSet},
 };
-use zklock::{Error, Job, JobOutcome, Locks};
+use zklock::{Error, JobOutcome, Locks, OncePerJob};
 use zklock_fixtures::{
     Outcome, SOON, World,
     jobs::{YEAR, fail, runs, yearly},
@@ -145,7 +145,7 @@ pub(crate) async fn g11_each_path_has_a_record_that_is_not_a_lock(world: World) 
 }
 
 /// Returns once the body of `job` runs. The body succeeds when the returned sender is dropped.
-async fn start(job: Job) -> Outcome<(JoinHandle<Result<bool, Error>>, oneshot::Sender<()>)> {
+async fn start(job: OncePerJob) -> Outcome<(JoinHandle<Result<bool, Error>>, oneshot::Sender<()>)> {
     let (start, started) = oneshot::channel();
     let call = tokio::spawn(job.run(async |_| {
         let (finish, finished) = oneshot::channel();

@@ -62,7 +62,7 @@ pub use api::blocking;
 pub use api::builder::LocksBuilder;
 #[cfg(feature = "axum")]
 pub use api::idempotency_key::IdempotencyKey;
-pub use api::job::Job;
+pub use api::job::OncePerJob;
 pub use api::leader::Term;
 pub use api::lock::Lock;
 #[cfg(feature = "sqlx")]

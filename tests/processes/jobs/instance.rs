@@ -6,7 +6,7 @@
 use std::{env, io, thread, time::Duration};
 
 use tokio::sync::mpsc::{self, UnboundedReceiver};
-use zklock::{Error, Guard, Job, Locks};
+use zklock::{Error, Guard, Locks, OncePerJob};
 use zklock_fixtures::{Outcome, PATIENCE, child::say};
 
 use super::history::now;
@@ -38,7 +38,7 @@ pub(crate) async fn child() -> Outcome {
     Ok(())
 }
 
-async fn call(job: Job, lines: &mut UnboundedReceiver<String>) {
+async fn call(job: OncePerJob, lines: &mut UnboundedReceiver<String>) {
     let body = async |_: &Guard| {
         report("started");
         assert_eq!(lines.recv().await.as_deref(), Some("finish"));

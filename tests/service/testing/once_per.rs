@@ -5,7 +5,7 @@ use std::{future::pending, time::Duration};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::{Instant, sleep};
 use zklock::{
-    Error, Job, Locks, MetricsObserver, TestClock,
+    Error, Locks, MetricsObserver, OncePerJob, TestClock,
     sqlx::{SqliteConnection, SqlitePool},
 };
 use zklock_fixtures::{
@@ -21,7 +21,7 @@ async fn locks() -> Result<Locks, Error> {
     Locks::builder("memory:").test_clock(&TestClock::new()).await
 }
 
-fn hourly(locks: &Locks) -> Job {
+fn hourly(locks: &Locks) -> OncePerJob {
     locks.mutex("/job").function("report").timeout(3 * HOUR).once_per(HOUR)
 }
 
@@ -155,7 +155,7 @@ async fn a_job_runs_inside_other_locks_but_not_inside_itself_or_a_transaction() 
     Ok(())
 }
 
-async fn expect_refusal(job: Job, advice: &str) {
+async fn expect_refusal(job: OncePerJob, advice: &str) {
     let result = runs(job).await;
     assert!(
         matches!(&result, Err(Error::Config { reason }) if reason.contains(advice)),

@@ -43,14 +43,14 @@ use crate::{
 /// ```
 #[must_use = "nothing happens until `run` is awaited"]
 #[derive(Clone, Debug)]
-pub struct Job {
+pub struct OncePerJob {
     lock: Lock,
     period: Duration,
     attempts: u32,
 }
 
 impl Lock {
-    /// Turns this request into a [`Job`] that runs once per `period`. The period must be between 1
+    /// Turns this request into a [`OncePerJob`] that runs once per `period`. The period must be between 1
     /// second and 366 days, and is rounded down to milliseconds.
     ///
     /// Periods are counted from the start of 1970 in UTC, by the lock store's clock. With a
@@ -61,12 +61,12 @@ impl Lock {
     /// The request must be for one fair [`mutex`](crate::Locks::mutex), with a
     /// [`timeout`](Self::timeout), and without `ttl` or `at_least`. [`wait`](Self::wait) defaults to
     /// the period plus one timeout for each attempt, so other callers stand by while the job runs.
-    pub fn once_per(self, period: Duration) -> Job {
-        Job { lock: self, period, attempts: 1 }
+    pub fn once_per(self, period: Duration) -> OncePerJob {
+        OncePerJob { lock: self, period, attempts: 1 }
     }
 }
 
-impl Job {
+impl OncePerJob {
     /// Sets how often the job may start per period in all processes together, from 1 to 99. The
     /// default is 1.
     ///

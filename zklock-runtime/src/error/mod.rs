@@ -204,7 +204,7 @@ pub enum Error {
         /// How this call differs from the call that first used the key.
         reason: String,
     },
-    /// Other calls have used up the attempts of a [`Job`](crate::Job) in this period, and none has
+    /// Other calls have used up the attempts of a [job](crate::OncePerJob) in this period, and none has
     /// stored a success. This call did not run the body.
     #[non_exhaustive]
     JobFailed {

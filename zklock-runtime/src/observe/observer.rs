@@ -100,7 +100,7 @@ pub enum Event<'a> {
         /// `true` at the start of a term, and `false` at its end.
         is_leader: bool,
     },
-    /// A [`Job`](crate::Job) was called, or its call has learned of a successful run. A call that needs
+    /// A [job](crate::OncePerJob) was called, or its call has learned of a successful run. A call that needs
     /// no lock to find its result produces no other events.
     #[non_exhaustive]
     JobChecked {

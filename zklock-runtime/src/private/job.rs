@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Kind, Locks, Paths, Spec};
 use crate::{
-    api::job::Job,
+    api::job::OncePerJob,
     call::job::{self, JobRun},
     error::Error,
     path::LockPath,
@@ -49,6 +49,6 @@ pub fn enter_job(
 }
 
 /// Does the same as [`enter_job`] for the command, which supervises its child process itself.
-pub fn start_job(job: Job) -> BoxFuture<Result<Option<JobRun>, Error>> {
+pub fn start_job(job: OncePerJob) -> BoxFuture<Result<Option<JobRun>, Error>> {
     job.start("zklock run")
 }

@@ -117,7 +117,7 @@ pub(crate) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// The last run of a [`Job`](crate::Job). Returned by [`Admin::job`](crate::Admin::job).
+/// The last run of a [job](crate::OncePerJob). Returned by [`Admin::job`](crate::Admin::job).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct JobRecord {

@@ -1,6 +1,6 @@
 //! `--once-per`, which runs the child only if its job has not yet succeeded in this period.
 //!
-//! The library's `Job::run` would drop the supervisor when the lock is lost, and leave the child
+//! The library's `OncePerJob::run` would drop the supervisor when the lock is lost, and leave the child
 //! running. This module therefore starts and finishes the run in two steps.
 
 use std::time::Duration;

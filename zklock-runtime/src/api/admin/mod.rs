@@ -122,7 +122,7 @@ impl Admin {
         rooms::show(&*self.store()?, &path).await
     }
 
-    /// Returns the last run of the [`Job`](crate::Job) at `path`, or `None` if the store has no record
+    /// Returns the last run of the [job](crate::OncePerJob) at `path`, or `None` if the store has no record
     /// of one. This request works with a read-only role.
     ///
     /// # Errors
