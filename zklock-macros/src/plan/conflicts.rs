@@ -41,7 +41,8 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
          `transactional` function from the body, or replace `once_per` with `once = \"{due}\"` if the writes \
          must commit exactly once"
     } else if args.at_least.is_some() {
-        "`at_least`, because the job's record already prevents a second run; remove `at_least`"
+        "`at_least`, because the job's record already prevents a second run; remove `at_least`, and also \
+         `wait = \"0s\"` so that callers wait for the job's result"
     } else if args.retry.span().is_some() {
         "`retry`; write `attempts = 3` to let other calls repeat a failed run"
     } else if let Some(KindArg { key, .. }) = &args.kind {

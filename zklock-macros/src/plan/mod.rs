@@ -103,7 +103,7 @@ impl<'a> Plan<'a> {
         let template = path.as_ref().and_then(Path::without_values);
         let once = once::plan(&args.once, template, sig, injected, errors);
         conflicts::kind(&args, errors);
-        let shape = shape::plan(function, args.blocking, args.on_error.is_some(), errors);
+        let shape = shape::plan(function, &args, errors);
         let transaction = transaction::plan(args.transactional.as_ref(), injected, sig, errors);
         let joins = transaction.as_ref().is_some_and(|transaction| transaction.source.joins());
         let has_commit_if = transaction.as_ref().is_some_and(|transaction| transaction.commit_if.is_some());

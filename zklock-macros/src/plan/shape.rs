@@ -6,7 +6,7 @@ use syn::{ReturnType, Type, parse_quote_spanned, spanned::Spanned};
 use super::boxed::Boxed;
 use crate::{
     errors::Errors,
-    parse::{blocking::Blocking, function::Function},
+    parse::{args::Args, function::Function},
 };
 
 pub(crate) enum Shape {
@@ -28,12 +28,7 @@ impl Shape {
     }
 }
 
-pub(super) fn plan(
-    function: &Function,
-    blocking: Option<Blocking>,
-    has_on_error: bool,
-    errors: &mut Errors,
-) -> Option<Shape> {
+pub(super) fn plan(function: &Function, args: &Args, errors: &mut Errors) -> Option<Shape> {
     let sig = &function.sig;
     if let Some(constness) = &sig.constness {
         errors.at(constness, "a `const fn` cannot wait for a lock; remove `const`");
@@ -54,7 +49,7 @@ pub(super) fn plan(
             .at(&sig.ident, "this method has no body to lock; put `#[zk_lock]` on the method in the `impl`");
         return None;
     };
-    if let Some(blocking) = blocking {
+    if let Some(blocking) = args.blocking {
         if sig.asyncness.is_some() || Boxed::recognize(&sig.output, &body.tokens).is_some() {
             errors.on(blocking.span, "`blocking` is for a plain `fn`; remove either `blocking` or `async`");
             return None;
@@ -73,7 +68,11 @@ pub(super) fn plan(
     }
     match &sig.output {
         ReturnType::Type(_, output) => Some(Shape::Plain { output: output.clone() }),
-        ReturnType::Default if has_on_error => {
+        ReturnType::Default if args.job.period.is_some() => {
+            errors.at(&sig.ident, "a job must report whether it has succeeded; return `Result<(), E>`");
+            None
+        }
+        ReturnType::Default if args.on_error.is_some() => {
             let output = parse_quote_spanned!(sig.ident.span()=> ());
             Some(Shape::Plain { output: Box::new(output) })
         }

@@ -95,4 +95,7 @@ fn reentrant() -> Result<(), Error> {
     Ok(())
 }
 
+#[zk_lock(path = "/a", once_per = "5m", timeout = "4m")]
+async fn without_a_result() {}
+
 fn main() {}
