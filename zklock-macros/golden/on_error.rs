@@ -56,6 +56,7 @@ impl Service {
                                         &call,
                                         async move {
                                             {
+                                                #[allow(unreachable_code)]
                                                 if let ::zklock::__private::core::option::Option::Some(
                                                     ret,
                                                 ) = ::zklock::__private::core::option::Option::None::<()> {

@@ -35,7 +35,7 @@ pub(super) fn plan(function: &Function, args: &Args, errors: &mut Errors) -> Opt
         return None;
     }
     if let Some(abi) = &sig.abi
-        && blocking.is_none()
+        && args.blocking.is_none()
     {
         errors.at(
             abi,
