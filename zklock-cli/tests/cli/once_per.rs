@@ -65,6 +65,17 @@ async fn a_program_whose_remaining_processes_are_stopped_has_not_succeeded() {
 }
 
 #[tokio::test]
+async fn a_program_that_exits_with_zero_after_sigterm_has_not_succeeded() {
+    let site = Site::new(Store::Sqlite).await;
+    let script = "trap 'exit 0' TERM; echo started; while :; do sleep 1; done";
+    let mut holder = Running::start(job(&site, "", script));
+    holder.line().await;
+    holder.signal(Signal::TERM);
+    holder.finish().await.expect_code(143).expect_message("counts as interrupted");
+    expect_last_run(&site, 1, "interrupted").await;
+}
+
+#[tokio::test]
 async fn a_standby_takes_over_from_a_killed_host_and_logs_the_interruption() {
     let site = Site::new(Store::Sqlite).await;
     let mut holder = Running::start(job(&site, "--attempts 2", STUBBORN));

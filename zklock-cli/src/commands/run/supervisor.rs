@@ -200,6 +200,7 @@ impl Supervisor<'_> {
                         "cannot restart the watchdog process, so the command is stopped: {error}"
                     );
                     self.outcome.get_or_insert(Outcome::Exited(code::RUN_FAILED));
+                    self.revoke_success(Outcome::Exited(code::RUN_FAILED));
                     self.stop(self.args.kill_after);
                 }
             }
@@ -225,6 +226,14 @@ impl Supervisor<'_> {
         }
     }
 
+    /// With `--once-per`, replaces the exit code 0 of a job whose remaining processes are about to be
+    /// stopped. The job's record would otherwise claim a success for unfinished work.
+    fn revoke_success(&mut self, outcome: Outcome) {
+        if self.args.once_per.is_some() && matches!(self.outcome, Some(Outcome::Exited(0))) {
+            self.outcome = Some(outcome);
+        }
+    }
+
     fn warn_of_leftovers(&self, reason: &str) {
         let names = Processes::read().names_in(self.group.id()).join(", ");
         let names = if names.is_empty() { names } else { format!(" ({names})") };
@@ -247,10 +256,7 @@ impl Supervisor<'_> {
                 self.warn_of_leftovers(&format!(
                     "{flag} has elapsed. Their output may be incomplete; increase {flag}, or start a daemon with setsid"
                 ));
-                // The job's record must not claim a success for work that is being cut off.
-                if self.args.once_per.is_some() && matches!(self.outcome, Some(Outcome::Exited(0))) {
-                    self.outcome = Some(Outcome::Overrun(flag));
-                }
+                self.revoke_success(Outcome::Overrun(flag));
                 self.stop(self.args.kill_after);
             }
             Phase::Stopped => {
