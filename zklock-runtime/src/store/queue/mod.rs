@@ -1,5 +1,5 @@
 //! The lock engine for servers that store a queue per path and a heartbeat per process: the SQL
-//! databases and Redis. Each of them implements [`Server`].
+//! databases and Redis. Each of them implements [`Server`](server::Server).
 //!
 //! A process uses one connection for its heartbeats and for the requests of all its tasks. Requests
 //! that arrive while a batch is in flight go into the next batch.
@@ -49,7 +49,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use self::{
     driver::Driver,
     jobs::JobServer,
-    server::{Amendment, Server},
+    server::Amendment,
     session::OwnSession,
     shared::{AdminCommand, REPLY_TIMEOUT, Shared},
     waiters::Waiting,
@@ -194,7 +194,7 @@ impl QueueStore {
 /// Lists the paths that have queue entries. It opens a separate connection so that a long list
 /// cannot delay heartbeats.
 #[cfg(feature = "sqlx")]
-async fn in_use<S: Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
+async fn in_use<S: server::Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
     let connecting = session::connecting(server::Purpose::Background, session_timeout);
     let (mut connection, ensemble) = crate::boxed::outlined(server.connect(connecting)).await.ok()?;
     let paths = server.paths(&mut connection).await;

@@ -43,7 +43,9 @@ mod session;
 mod sessions;
 mod shared;
 mod store;
-#[cfg(all(test, feature = "_all-tests"))]
+// Clippy recognizes test code only by a plain `cfg(test)`.
+#[cfg(test)]
+#[cfg(feature = "_all-tests")]
 mod tests;
 mod ttl;
 
