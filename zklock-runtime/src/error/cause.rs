@@ -195,6 +195,7 @@ impl Cause {
     /// trigger, or because the body made the transaction read-only. Unlike `is_permanent`, this applies
     /// only after the body has run. Before that, two processes that create the same table can violate
     /// a constraint of the system catalog, and a read-only connection may lead to a standby.
+    #[cfg_attr(not(feature = "sqlx"), allow(clippy::unused_self, reason = "only databases reject data"))]
     pub(super) fn is_violation(&self) -> bool {
         #[cfg(feature = "sqlx")]
         if let Some(error @ sqlx::Error::Database(reply)) = self.error.downcast_ref() {

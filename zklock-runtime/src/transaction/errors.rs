@@ -28,6 +28,8 @@ pub(crate) enum Impossible {
     KeyAlreadyShared,
     /// An `until_commit` call on an unsupported database fails before it gets its lock.
     LockOnUnsupportedDatabase,
+    /// A call that is given a transaction makes only one attempt, even with `retry`.
+    TransactionGivenTwice,
 }
 
 impl Impossible {

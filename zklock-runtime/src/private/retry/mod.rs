@@ -18,7 +18,7 @@ use crate::{
         transactional::{engine::engine, errors::before_the_body},
     },
     error::Error,
-    transaction::{Database, Origin},
+    transaction::{Database, Impossible, Origin},
 };
 
 /// The attempts of one call. An invalid request makes the first attempt fail, and is not repeated.
@@ -121,7 +121,9 @@ impl<DB: Database> AnySource<'_, DB> {
         let next = match &self.0 {
             Origin::Installed => Origin::Installed,
             Origin::Pool(pool) => Origin::Pool(pool.clone()),
-            Origin::Outer(_) | Origin::Pending(_) => Origin::Pending(Box::pin(ready(Err(Error::Closed)))),
+            Origin::Outer(_) | Origin::Pending(_) => {
+                Origin::Pending(Box::pin(ready(Err(Impossible::TransactionGivenTwice.into_error()))))
+            }
         };
         Self(mem::replace(&mut self.0, next))
     }
