@@ -198,6 +198,7 @@ pub(crate) async fn resume(
 pub(super) struct Trace {
     span: CallSpan,
     pub(super) asked: Tick,
+    is_try: bool,
     timeout_is_default: bool,
 }
 
@@ -384,11 +385,12 @@ impl Trace {
         if let Some(observer) = locks.observer() {
             span.observe(observer, CallInfo::new(first, options, written.template), locks.clock());
         }
-        Self { span, asked: locks.clock().now(), timeout_is_default: written.timeout_is_default }
+        let is_try = options.wait == Some(Duration::ZERO);
+        Self { span, asked: locks.clock().now(), is_try, timeout_is_default: written.timeout_is_default }
     }
 
     pub(super) fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
-        let Self { span, asked, timeout_is_default } = self;
+        let Self { span, asked, is_try, timeout_is_default } = self;
         match hold {
             Ok(hold) => {
                 if !timeout_is_default {
@@ -396,12 +398,36 @@ impl Trace {
                 }
                 Ok(Guard::granted(hold, locks, span, asked))
             }
-            Err(error) => {
+            Err(mut error) => {
+                // The deadline counts from `asked`. A store starts to measure later, so it can report
+                // less than `wait` for a call that has waited in full.
+                if !is_try && let Error::Busy { waited, .. } = &mut error {
+                    *waited = locks.clock().elapsed(asked);
+                }
                 span.refused(locks.clock(), asked, &error);
                 #[cfg(feature = "sqlx")]
                 crate::observe::Refusal::keep(span);
                 Err(chain::note_inner_commits(error))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn busy_includes_the_time_before_the_store_saw_the_request() {
+        let (locks, wait) = (Locks::memory(), Duration::from_millis(50));
+        let _holder = locks.mutex("/a").timeout(None).acquire().await.unwrap();
+        let options = LockOptions { kind: Kind::Fair, timeout: None, wait: Some(wait), function: "" };
+        let written = Written { wait_is_default: false, timeout_is_default: false, template: None };
+        let acquiring = start(locks, LockPath::new("/a").unwrap(), options, written, Via::Queue);
+        let Acquiring::Pending(request) = acquiring else { panic!("the call did not wait") };
+        // A busy machine can suspend the thread at this point.
+        std::thread::sleep(wait);
+        let error = request.await.unwrap_err();
+        assert!(matches!(error, Error::Busy { waited, .. } if waited >= wait), "{error:?}");
     }
 }
