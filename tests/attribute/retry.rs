@@ -326,6 +326,23 @@ async fn the_pauses_follow_a_test_clock_and_a_test_transaction_allows_retries() 
     Ok(())
 }
 
+/// Stalls the test's only thread as soon as the call yields, which it does during the rollback.
+#[zk_lock(path = "/a", locks = shop.locks, retry = 2, transactional)]
+async fn stall_the_rollback(shop: &Shop, #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
+    tokio::spawn(async { std::thread::sleep(Duration::from_millis(120)) });
+    shop.work()
+}
+
+#[tokio::test]
+async fn a_slow_rollback_in_a_test_transaction_does_not_end_the_retries() -> Outcome {
+    let mut shop = Shop::open().await?;
+    let test = TestTransaction::begin(&shop.pool).await?;
+    shop.locks = patient("memory:").test_transaction(&test).await?;
+    stall_the_rollback(&shop).await?;
+    assert_eq!(shop.runs(), 3);
+    Ok(())
+}
+
 #[tokio::test]
 async fn each_repeat_is_logged_with_its_number_and_cause() -> Outcome {
     if alone() {

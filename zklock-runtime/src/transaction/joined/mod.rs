@@ -392,8 +392,14 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also returns the conflict
     /// that has rolled back the outer transaction, if there was one.
     pub(super) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
-        let (is_undone, state) =
-            self.undo_within(self.time_limit.max(rollback::limit_for_conflicts::<DB>(&self.hold))).await;
+        // Unlike other joined calls, a call in a `TestTransaction` can be retried, but only after a
+        // confirmed rollback. With the usual limit, such a test would fail on a busy machine.
+        let limit = if self.is_test_transaction() {
+            rollback::extended_limit(&self.hold)
+        } else {
+            rollback::limit_for_conflicts::<DB>(&self.hold)
+        };
+        let (is_undone, state) = self.undo_within(self.time_limit.max(limit)).await;
         if !DB::ENDS_ON_CONFLICT || state != SavepointState::Gone {
             return (is_undone, None);
         }
