@@ -326,11 +326,21 @@ async fn the_pauses_follow_a_test_clock_and_a_test_transaction_allows_retries() 
     Ok(())
 }
 
-/// Stalls the test's only thread as soon as the call yields, which it does during the rollback.
+/// Fails while a statement is still running, which delays the rollback.
 #[zk_lock(path = "/a", locks = shop.locks, retry = 2, transactional)]
-async fn stall_the_rollback(shop: &Shop, #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
-    tokio::spawn(async { std::thread::sleep(Duration::from_millis(120)) });
-    shop.work()
+async fn abandon_a_statement(shop: &Shop, #[tx] tx: &mut SqliteConnection) -> Outcome {
+    let Err(error) = shop.work() else { return Ok(()) };
+    let (started, mut has_started) = tokio::sync::mpsc::unbounded_channel();
+    tx.lock_handle().await?.create_collation("slow", move |left, right| {
+        let _ = started.send(());
+        std::thread::sleep(Duration::from_millis(200));
+        left.cmp(right)
+    })?;
+    tokio::select! {
+        result = zklock::sqlx::raw_sql("SELECT 'a' < 'b' COLLATE slow").execute(tx) => assert!(result.is_ok()),
+        _ = has_started.recv() => {}
+    }
+    Err(error.into())
 }
 
 #[tokio::test]
@@ -338,7 +348,7 @@ async fn a_slow_rollback_in_a_test_transaction_does_not_end_the_retries() -> Out
     let mut shop = Shop::open().await?;
     let test = TestTransaction::begin(&shop.pool).await?;
     shop.locks = patient("memory:").test_transaction(&test).await?;
-    stall_the_rollback(&shop).await?;
+    abandon_a_statement(&shop).await?;
     assert_eq!(shop.runs(), 3);
     Ok(())
 }

@@ -77,6 +77,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     fence_table: Option<Arc<str>>,
     /// How long the rollback waits for the connection to respond.
     time_limit: Duration,
+    /// Whether the rollback after a body's error gets [`rollback::extended_limit`] on every database.
+    pub(super) has_extended_rollback: bool,
     /// The value of [`Row::server_table`] for the fence rows that this call creates.
     server_table: Option<Arc<str>>,
     /// The pool that probably leads to the database of the outer transaction.
@@ -392,9 +394,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also returns the conflict
     /// that has rolled back the outer transaction, if there was one.
     pub(super) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
-        // Unlike other joined calls, a call in a `TestTransaction` can be retried, but only after a
-        // confirmed rollback. With the usual limit, such a test would fail on a busy machine.
-        let limit = if self.is_test_transaction() {
+        let limit = if self.has_extended_rollback {
             rollback::extended_limit(&self.hold)
         } else {
             rollback::limit_for_conflicts::<DB>(&self.hold)

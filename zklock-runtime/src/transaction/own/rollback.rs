@@ -39,7 +39,7 @@ pub(crate) fn limit_for_conflicts<DB: Database>(hold: &Arc<Hold>) -> Duration {
     if DB::ENDS_ON_CONFLICT { extended_limit(hold) } else { TIMEOUT }
 }
 
-/// Returns the time limit of a rollback that a retry depends on. It leaves most of the lock's remaining time.
+/// Returns a quarter of the time that `hold` has left, but at least [`TIMEOUT`] and at most a second.
 pub(crate) fn extended_limit(hold: &Arc<Hold>) -> Duration {
     const LONGEST: Duration = Duration::from_secs(1);
     if hold.check().is_err() {
