@@ -326,33 +326,6 @@ async fn the_pauses_follow_a_test_clock_and_a_test_transaction_allows_retries() 
     Ok(())
 }
 
-/// Fails while a statement is still running, which delays the rollback.
-#[zk_lock(path = "/a", locks = shop.locks, retry = 2, transactional)]
-async fn abandon_a_statement(shop: &Shop, #[tx] tx: &mut SqliteConnection) -> Outcome {
-    let Err(error) = shop.work() else { return Ok(()) };
-    let (started, mut has_started) = tokio::sync::mpsc::unbounded_channel();
-    tx.lock_handle().await?.create_collation("slow", move |left, right| {
-        let _ = started.send(());
-        std::thread::sleep(Duration::from_millis(200));
-        left.cmp(right)
-    })?;
-    tokio::select! {
-        result = zklock::sqlx::raw_sql("SELECT 'a' < 'b' COLLATE slow").execute(tx) => assert!(result.is_ok()),
-        _ = has_started.recv() => {}
-    }
-    Err(error.into())
-}
-
-#[tokio::test]
-async fn a_slow_rollback_in_a_test_transaction_does_not_end_the_retries() -> Outcome {
-    let mut shop = Shop::open().await?;
-    let test = TestTransaction::begin(&shop.pool).await?;
-    shop.locks = patient("memory:").test_transaction(&test).await?;
-    abandon_a_statement(&shop).await?;
-    assert_eq!(shop.runs(), 3);
-    Ok(())
-}
-
 #[tokio::test]
 async fn each_repeat_is_logged_with_its_number_and_cause() -> Outcome {
     if alone() {

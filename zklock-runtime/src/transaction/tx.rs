@@ -150,14 +150,6 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// Allows more time for the rollback if the call runs in a `TestTransaction`. Unlike other joined calls,
-    /// such a call can be retried, but only after a confirmed rollback. A busy machine can exceed the usual limit.
-    pub(crate) fn extend_rollback_in_test(&mut self) {
-        if let Inner::Joined(joined) = &mut *self.inner {
-            joined.has_extended_rollback = joined.is_test_transaction();
-        }
-    }
-
     pub(super) fn has_retry(&self) -> bool {
         matches!(&*self.inner, Inner::Own(Some(session)) if session.has_retry)
     }

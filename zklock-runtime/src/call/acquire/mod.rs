@@ -264,7 +264,8 @@ fn first_attempt(
 /// lock are refused. A call inside another lock is allowed, because the enclosing call needs it in
 /// order to finish.
 pub(super) fn check_open(locks: &Locks) -> Result<(), Error> {
-    let is_new = || !chain::is_inside_lock() && IS_RUNNING_CALL.try_with(|()| ()).is_err();
+    let is_nested = || chain::current().is_some_and(|frame| !frame.enclosing_holds().is_empty());
+    let is_new = || !is_nested() && IS_RUNNING_CALL.try_with(|()| ()).is_err();
     if locks.is_stopping() && (locks.is_closed() || is_new()) {
         return Err(Error::Closed);
     }

@@ -247,8 +247,3 @@ impl Frame {
 }
 
 impl_debug!(Frame, |frame| enclosing_holds: frame.enclosing_holds());
-
-/// Returns whether the caller runs inside the body of a locked call.
-pub(crate) fn is_inside_lock() -> bool {
-    current().is_some_and(|frame| !frame.enclosing_holds().is_empty())
-}

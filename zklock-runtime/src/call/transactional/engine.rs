@@ -77,10 +77,6 @@ pub(crate) trait Engine<DB: Database>: Sync {
         tx: &'f mut Tx<'_, DB>,
         checks_tables: bool,
     ) -> BoxFuture<'f, Result<(), Error>> {
-        // A longer rollback could use up the `timeout` of an enclosing call.
-        if !crate::call::chain::is_inside_lock() {
-            tx.extend_rollback_in_test();
-        }
         Box::pin(tx.prepare_for_retry(checks_tables))
     }
 

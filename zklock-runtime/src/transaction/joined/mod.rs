@@ -41,7 +41,7 @@ use super::{
     pool::{
         create_table::{Created, NotReady, Table, create_table},
         state::{PoolState, PoolStates},
-        test_transaction::OuterConnection,
+        test_transaction::{OuterConnection, run_despite_stalls},
     },
     spec::TxSpec,
     stale_reads::stale_read_error,
@@ -77,8 +77,6 @@ pub(crate) struct Joined<'a, DB: Database> {
     fence_table: Option<Arc<str>>,
     /// How long the rollback waits for the connection to respond.
     time_limit: Duration,
-    /// Whether the rollback after a body's error gets [`rollback::extended_limit`] on every database.
-    pub(super) has_extended_rollback: bool,
     /// The value of [`Row::server_table`] for the fence rows that this call creates.
     server_table: Option<Arc<str>>,
     /// The pool that probably leads to the database of the outer transaction.
@@ -394,12 +392,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also returns the conflict
     /// that has rolled back the outer transaction, if there was one.
     pub(super) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
-        let limit = if self.has_extended_rollback {
-            rollback::extended_limit(&self.hold)
-        } else {
-            rollback::limit_for_conflicts::<DB>(&self.hold)
-        };
-        let (is_undone, state) = self.undo_within(self.time_limit.max(limit)).await;
+        let (is_undone, state) =
+            self.undo_within(self.time_limit.max(rollback::limit_for_conflicts::<DB>(&self.hold))).await;
         if !DB::ENDS_ON_CONFLICT || state != SavepointState::Gone {
             return (is_undone, None);
         }
@@ -416,6 +410,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
 
     async fn undo_within(&mut self, time_limit: Duration) -> (bool, SavepointState) {
         let savepoint = self.savepoint();
+        let is_test = self.is_test_transaction();
         let (mut state, mut is_undone) = (SavepointState::Unknown, false);
         let undo = async {
             let levels = self.levels().await?.min(1);
@@ -431,7 +426,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
             Ok::<_, sqlx::Error>(())
         };
         // Once `is_undone` is set, a later error or timeout does not change the result.
-        let _ = tokio::time::timeout(time_limit, undo).await;
+        if is_test {
+            run_despite_stalls(time_limit, boxed(undo)).await;
+        } else {
+            let _ = tokio::time::timeout(time_limit, undo).await;
+        }
         (is_undone, state)
     }
 

@@ -82,7 +82,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             claim: None,
             fence_table: None,
             time_limit,
-            has_extended_rollback: false,
             server_table: None,
             may_insert: true,
             after_conflict: AfterConflict::End,

@@ -36,13 +36,8 @@ const TIMEOUT_IN_PROCESS: Duration = Duration::from_secs(5);
 /// An interrupted rollback loses that fact, so this limit allows for a slow server. It still leaves the lock
 /// time to end normally.
 pub(crate) fn limit_for_conflicts<DB: Database>(hold: &Arc<Hold>) -> Duration {
-    if DB::ENDS_ON_CONFLICT { extended_limit(hold) } else { TIMEOUT }
-}
-
-/// Returns a quarter of the time that `hold` has left, but at least [`TIMEOUT`] and at most a second.
-pub(crate) fn extended_limit(hold: &Arc<Hold>) -> Duration {
     const LONGEST: Duration = Duration::from_secs(1);
-    if hold.check().is_err() {
+    if !DB::ENDS_ON_CONFLICT || hold.check().is_err() {
         return TIMEOUT;
     }
     hold.remaining().map_or(LONGEST, |left| (left / 4).clamp(TIMEOUT, LONGEST))
