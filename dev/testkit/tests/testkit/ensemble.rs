@@ -69,11 +69,17 @@ async fn an_isolated_leader_takes_no_part_in_the_election_and_comes_back() -> Re
     const FAVOURITE: usize = 2;
 
     let ensemble = Ensemble::start(3).await?;
-    let first = ensemble.leader().await?;
-    if first != FAVOURITE {
-        ensemble.member(first).kill()?;
-        assert_eq!(ensemble.leader().await?, FAVOURITE);
-        ensemble.member(first).restart().await?;
+    // The highest id only breaks a tie. On a busy machine, that member can miss an epoch and lose the election.
+    for round in 0.. {
+        ensemble.wait_until_serving().await?;
+        let leader = ensemble.leader().await?;
+        if leader == FAVOURITE {
+            break;
+        }
+        assert!(round < 5, "the member with the highest id was never elected");
+        ensemble.member(leader).kill()?;
+        ensemble.leader().await?;
+        ensemble.member(leader).restart().await?;
     }
     ensemble.isolate(FAVOURITE);
     let replaced = wait_until(ENOUGH, "the others to choose", async || {
