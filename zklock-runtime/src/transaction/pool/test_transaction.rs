@@ -144,7 +144,7 @@ impl<DB: Database> DerefMut for OuterConnection<'_, DB> {
     }
 }
 
-/// Runs `rollback` for at most `limit`, of which a stall of the process uses up only a quarter.
+/// Waits for `rollback` in four steps of `limit / 4`, so that a stall of the process uses up only one step.
 ///
 /// A call in a `TestTransaction` is retried only after a confirmed rollback, so a plain timeout would make
 /// tests of `retry` fail on a busy machine. A longer limit could use up the `timeout` of an enclosing call.
