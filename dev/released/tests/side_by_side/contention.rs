@@ -96,12 +96,13 @@ pub(crate) async fn call<B: Bank>(database: &str, calls: &[Call]) -> Outcome {
                 Deposit { to } => bank.deposit(to, pause).await?,
                 Transfer { from, to, cents } => bank.transfer(from, to, cents, pause).await?,
             }
+            say("finished a call");
         }
         Outcome::Ok(())
     }))
     .await?;
     bank.close().await;
-    say("done");
+    say("finished all calls");
     Ok(())
 }
 

@@ -51,8 +51,9 @@ pub(crate) async fn run_children(locks: &str, database: &str, roles: &[(&str, &s
             child.tell("go")?;
         }
         for child in children {
-            // Ten processes take up to a minute for their hundreds of grants.
-            child.says_within(5 * SOON, "done")?;
+            // A child reports each call, so the deadline does not limit the duration of the whole task.
+            // It is long because a child without a fair lock may have to wait for all the others.
+            while child.says_within(5 * SOON, "finished")? != "all calls" {}
             child.ends()?;
         }
         Outcome::Ok(())

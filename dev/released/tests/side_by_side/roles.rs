@@ -62,13 +62,16 @@ async fn count<S: Service>() -> Outcome {
     let mut left = rounds();
     while left > 0 {
         match service.count(under, "all").await {
-            Ok(()) => left -= 1,
+            Ok(()) => {
+                left -= 1;
+                say("finished a call");
+            }
             // In-memory locks do not exclude other processes, so the fence sometimes refuses a call.
             Err(refused) if locks == "memory:" && refused.is_retryable && refused.kind == "fenced" => {}
             Err(refused) => return Err(refused.into()),
         }
     }
     service.close().await;
-    say("done");
+    say("finished all calls");
     Ok(())
 }
