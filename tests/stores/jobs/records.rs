@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zklock::{
-    Error, JobOutcome, Locks,
+    Acl, Error, JobOutcome, Locks,
     sqlx::{self, Connection, PgConnection},
 };
 use zklock_fixtures::{
@@ -71,6 +71,21 @@ async fn a_damaged_node_stops_the_job_until_it_is_deleted() -> Outcome {
         server.delete_node(&node).await?;
     }
     assert!(runs(yearly(&locks, "/job")).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_node_of_a_record_has_the_acl_of_its_service() -> Outcome {
+    let (server, chroot) = (ZooKeeper::shared().await?, chroot().await?);
+    // The job's path is open, so only the record's own ACL can refuse the stranger.
+    server.create_node(&format!("{}/job", chroot.path()), b"").await?;
+    let stranger = at(&chroot.url()).await?;
+    for is_first in [true, false] {
+        let instance = at(&chroot.url()).auth("digest", "shop:secret").acl(Acl::Creator).await?;
+        assert_eq!(runs(yearly(&instance, "/job")).await?, is_first);
+    }
+    let error = runs(yearly(&stranger, "/job")).await.unwrap_err();
+    assert!(matches!(error, Error::Refused { .. }) && error.to_string().contains("_c_job"), "{error}");
     Ok(())
 }
 
