@@ -1,8 +1,8 @@
 //! Inner readers beside a writer in another transaction. SQLite has only one transaction that can write.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 use zklock::{
     Error, Locks,
     sqlx::{MySqlConnection, MySqlPool, PgConnection, PgPool},
@@ -61,19 +61,21 @@ macro_rules! reader_tests {
                     let (locks, pool) = open().await?;
                     let mut writer = pool.begin().await?;
                     locks.write("/prices").until_commit(&mut writer).await?;
+                    let is_committing = Cell::new(false);
                     let body = async |tx: &mut $connection| {
                         read(&locks, HOUR, period, tx).await?;
+                        assert!(is_committing.get(), "the reader has passed the open writer");
                         is_free(&locks).await
                     };
+                    let outer = async { Outcome::Ok(locks.mutex("/outer").transaction(body).await?) };
                     let commit = async {
                         queued(&locks, "/prices (waiting)", 1).await?;
                         locks.write("/prices").until_commit(&mut writer).await?;
+                        is_committing.set(true);
                         Outcome::Ok(writer.commit().await?)
                     };
-                    let both = async { tokio::join!(locks.mutex("/outer").transaction(body), commit) };
-                    let (was_free, committed) = soon("both calls", Box::pin(both)).await;
-                    committed?;
-                    assert!(!was_free?, "the lock ended before the outer commit");
+                    let (was_free, ()) = soon("both calls", Box::pin(try_join(outer, commit))).await?;
+                    assert!(!was_free, "the lock ended before the outer commit");
                     assert_eq!(is_free(&locks).await?, period.is_none());
                 }
                 Ok(())
