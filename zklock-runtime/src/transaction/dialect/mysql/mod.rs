@@ -42,6 +42,7 @@ mod message;
 mod new_rows;
 mod once;
 mod own_lock;
+mod quiet_wait;
 mod row_wait;
 mod settings;
 mod snapshot;

@@ -11,6 +11,7 @@ use super::{
     Hex, Identity, LOCATION, has_no_table,
     message::{self, NO_SNAPSHOT_CHECK, no_snapshot_check_within},
     new_rows::{self, COMMIT, IS_PLACEHOLDER},
+    quiet_wait::share_quietly,
     snapshot::MARKER,
 };
 use crate::{
@@ -251,36 +252,6 @@ async fn lock_some(
     }
     new_rows::start_at_floor(connection, &placeholders).await?;
     Ok(replies.len() / 2)
-}
-
-/// Takes a shared lock on `row` on MariaDB, and returns `false` if the time limit in `prefix` has ended the wait.
-///
-/// If a reader is dropped during a wait that then fails, its caller's next statement gets that error. MariaDB's
-/// DO only records an error, so an abandoned wait stays harmless. MySQL has no such statement.
-async fn share_quietly(connection: &mut MySqlConnection, prefix: &str, row: &Row) -> sqlx::Result<bool> {
-    let text = format!(
-        "{prefix}DO (SELECT 1 FROM zklock_fence WHERE path = {} LIMIT 1 LOCK IN SHARE MODE); \
-         SHOW ERRORS LIMIT 1; {MARKER}SELECT @@error_count LIMIT 1",
-        Hex(row.key.as_bytes())
-    );
-    let replies = message::replies(connection, text).await?;
-    let [_, errors, count] = &replies[..] else { return Err(sqlx::Error::RowNotFound) };
-    // The count is right even if `max_error_count` hides the errors.
-    if count.rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked::<u64, _>(0)? == 0 {
-        return Ok(true);
-    }
-    let error = errors.rows.first().ok_or(sqlx::Error::RowNotFound)?;
-    let (code, message): (u16, Vec<u8>) = (error.try_get_unchecked(1)?, error.try_get_unchecked(2)?);
-    if code == my::STATEMENT_TIMEOUT {
-        return Ok(false);
-    }
-    // Any other error must reach the caller, because a deadlock has ended its transaction.
-    let state = if code == my::DEADLOCK { "40001" } else { "HY000" };
-    let raise = format!(
-        "SIGNAL SQLSTATE '{state}' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = _utf8mb4 {}",
-        Hex(&message)
-    );
-    raw_sql(AssertSqlSafe(raise)).execute(connection).await.map(|_| false)
 }
 
 async fn is_mariadb(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
