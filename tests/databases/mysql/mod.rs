@@ -4,6 +4,7 @@
 mod conflicts;
 mod deadlocks;
 mod holders;
+mod interrupted;
 mod location;
 mod neighbours;
 mod new_paths;

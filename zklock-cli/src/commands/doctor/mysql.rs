@@ -221,7 +221,7 @@ const CHECKS: &[Check] = &[
         level: Level::Warning,
         name: "orphan",
         query: "SELECT DISTINCT CONCAT(path, ' has a queue entry without a session') FROM zklock_line l \
-                WHERE NOT EXISTS (SELECT 1 FROM zklock_session WHERE id = l.session) LIMIT 10",
+                WHERE (SELECT COUNT(*) FROM zklock_session WHERE id = l.session) = 0 LIMIT 10",
         advice: BREAK_IT,
     },
 ];

@@ -26,9 +26,10 @@ impl JobServer for MySql {
             )
         });
         // `UNIX_TIMESTAMP(NOW(3))` would be ambiguous in the hour in which daylight saving time ends.
+        // `MAX` makes the query return a row even if the job has no record.
         let text = format!(
-            "{}{write}SELECT (SELECT permits FROM zklock_permits WHERE path = {key}), \
-             TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000; ",
+            "{}{write}SELECT MAX(permits), TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000 \
+             FROM zklock_permits WHERE path = {key}; ",
             begin_with_timeout(connection.statement_timeout)
         );
         let row = connection.run(text).await?.pop().ok_or(sqlx::Error::RowNotFound)?;

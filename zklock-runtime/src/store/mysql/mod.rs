@@ -24,6 +24,8 @@ mod admin;
 mod break_note;
 mod connection;
 mod grants;
+#[cfg(test)]
+mod interruption_tests;
 mod job;
 mod label;
 mod location;
@@ -32,6 +34,7 @@ mod statements;
 use std::{
     any::TypeId,
     collections::{HashMap, HashSet},
+    io,
     sync::OnceLock,
     time::{Duration, SystemTime},
 };
@@ -369,6 +372,10 @@ async fn name_holders(
 
 /// Decodes the status of an entry.
 fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens) -> sqlx::Result<Status> {
+    if row.try_get::<Option<i64>, _>(7)?.is_none() {
+        // The batch has been committed, so the driver must treat this like a lost reply.
+        return Err(io::Error::other("the server interrupted the query for the status of a lock").into());
+    }
     let entry = row.try_get(1)?;
     let turn = match (row.try_get(3)?, row.try_get::<Option<u64>, _>(5)?) {
         (Some(ahead), _) => {

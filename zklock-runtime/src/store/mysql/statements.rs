@@ -3,6 +3,10 @@
 //!
 //! The rows of all statements in a message arrive in one list, so the first column of each row is a
 //! tag that identifies its statement.
+//!
+//! After a time limit or `KILL QUERY` has interrupted a statement, MariaDB skips its remaining
+//! subqueries, and may still report success. A skipped subquery gives NULL, or false in `EXISTS`.
+//! Neither value may therefore count as proof that a row is missing.
 
 use std::{
     fmt::{Display, Write},
@@ -145,7 +149,7 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
         let _ = write!(
             text,
             "UPDATE zklock_session SET beat = {heartbeat} WHERE id = {id} AND beat < {heartbeat} AND beat >= {acknowledged}; \
-             SELECT {ALIVE} FROM zklock_session WHERE id = {id} AND beat = {heartbeat} AND EXISTS (SELECT 1 FROM {server}); "
+             SELECT {ALIVE} FROM zklock_session JOIN {server} AND id = {id} AND beat = {heartbeat}; "
         );
     }
     if !leaves.is_empty() {
@@ -249,7 +253,8 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
         list(&buckets, |text, bucket| write!(text, "({bucket}, {count})"))
     );
     // Read the highest existing ticket with a separate SELECT. As a subquery of the INSERT, that
-    // read would lock the queue rows of other sessions.
+    // read would lock the queue rows of other sessions. If the server skips a subquery of that
+    // SELECT, the result is NULL, which the counter's column rejects.
     let _ = write!(
         text,
         "{counters} last + {count}; SELECT GREATEST(0, {}) INTO @zklock_highest; \
@@ -258,7 +263,7 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
         list(&paths, |text, path| {
             write!(
                 text,
-                "COALESCE((SELECT MAX(ticket) FROM zklock_line WHERE path = {}), 0)",
+                "(SELECT COALESCE(MAX(ticket), 0) FROM zklock_line WHERE path = {})",
                 Hex(path.as_bytes())
             )
         }),
@@ -289,11 +294,13 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
 /// Tokens come from `UUID_SHORT()`, which keeps increasing while the server runs and is not
 /// affected by rollbacks. Its low 24 bits are the token's number, and its high bits identify the
 /// start of the server.
+///
+/// The last column of a status is NULL if the server has skipped any of the row's subqueries.
 fn check(session: Uuid, checked: &[(i64, &LockPath)], rule: &Rule) -> String {
     let Rule { waits_for, disagrees } = rule;
     format!(
         "SELECT {STATUS}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
-         theirs FROM (\
+         theirs, (SELECT COUNT(*) FROM zklock_server) FROM (\
          SELECT l.place, l.ticket, l.path, {waits_for} ahead, {disagrees} theirs, \
          (SELECT CONCAT((SELECT identity FROM zklock_session WHERE id = f.session), ' in ', f.caller) \
          FROM zklock_line f FORCE INDEX (PRIMARY) WHERE f.path = l.path ORDER BY f.path, f.ticket LIMIT 1) holder \
@@ -347,7 +354,7 @@ pub(super) fn remove_orphans(path: &LockPath) -> String {
     format!(
         "SET @zklock_session = NULL, @zklock_place = NULL; \
          SELECT session, place INTO @zklock_session, @zklock_place FROM zklock_line l WHERE path = {path} \
-         AND NOT EXISTS (SELECT 1 FROM zklock_session WHERE id = l.session) ORDER BY ticket LIMIT 1; \
+         AND (SELECT COUNT(*) FROM zklock_session WHERE id = l.session) = 0 ORDER BY ticket LIMIT 1; \
          DELETE l FROM {ENTRIES} WHERE session = @zklock_session AND place = @zklock_place; ",
         path = Hex(path.as_str().as_bytes())
     )

@@ -246,6 +246,9 @@ async fn lock(
     //
     // The `FOR UPDATE` reads are skipped if a path has no row in `zklock_path`. They would take a gap
     // lock there, which would block other lock holders from inserting into that table.
+    //
+    // `no_entries` must not use `NOT EXISTS`. MariaDB skips the subqueries of an interrupted statement
+    // without an error, and an occupied queue would then look empty (G1).
     let text = format!(
         "{start}SET @zklock_free = 0, @zklock_decides = {decide}; COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
@@ -264,7 +267,7 @@ async fn lock(
         path_rows = each(" ", &|nth, path| format!("LEFT JOIN zklock_path p{nth} ON p{nth}.path = {path}")),
         lacks_row = each(" OR ", &|nth, _| format!("p{nth}.path IS NULL")),
         no_entries = each(" AND ", &|_, path| format!(
-            "NOT EXISTS (SELECT 1 FROM zklock_line WHERE path = {path}{counts})"
+            "(SELECT MIN(ticket) IS NULL FROM zklock_line WHERE path = {path}{counts})"
         )),
         lock_rows = each("; ", &|nth, path| {
             format!(

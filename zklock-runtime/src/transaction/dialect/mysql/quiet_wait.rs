@@ -24,7 +24,7 @@ pub(super) async fn share_quietly(
     let replies = message::replies(connection, text).await?;
     let [_, errors, status] = &replies[..] else { return Err(sqlx::Error::RowNotFound) };
     let status = status.rows.first().ok_or(sqlx::Error::RowNotFound)?;
-    // `@@error_count` is right even if `max_error_count` hides the errors.
+    // If `max_error_count = 0` hides an error, `@@error_count` still shows it, and the call fails below.
     let (error_count, has_finished): (u64, bool) =
         (status.try_get_unchecked(0)?, status.try_get_unchecked(1)?);
     if error_count == 0 {

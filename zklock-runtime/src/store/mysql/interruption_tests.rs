@@ -1,0 +1,126 @@
+//! Interrupts the lock connection's statements just before their subqueries, which MariaDB then skips
+//! without an error.
+//!
+//! Each test adds a `BENCHMARK` to a statement. That function keeps the server busy until the statement's time
+//! limit, and unlike `SLEEP`, it raises no error.
+
+use sqlx::Connection as _;
+use zklock_testkit::MariaDb;
+
+use super::{
+    statements::{ALIVE, STATUS, begin, begin_with_timeout},
+    *,
+};
+use crate::store::queue::server::Join;
+
+/// A number of iterations that `BENCHMARK` never finishes.
+const ENDLESS: u64 = 1 << 50;
+
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn g01_the_removal_of_orphans_keeps_the_entry_of_a_live_holder() {
+    let mut store = HeldLock::new().await;
+    let stalled = format!("zklock_line l WHERE BENCHMARK(l.ticket * {ENDLESS}, 1) = 0 AND");
+    let _ = store.interrupt(&statements::remove_orphans(&path()), "zklock_line l WHERE", &stalled).await;
+    assert_eq!(store.queue().await, [HOLDER]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn g01_no_request_gets_ahead_of_the_holder_after_its_counter_was_lost() {
+    let mut store = HeldLock::new().await;
+    store.run("UPDATE zklock_line SET ticket = 100; DELETE FROM zklock_ticket; ").await;
+    let (text, stalled) = (store.text(&request(2)), format!("GREATEST(BENCHMARK({ENDLESS}, 1),"));
+    let _ = store.interrupt(&text, "GREATEST(0,", &stalled).await;
+    assert_eq!(store.queue().await[0], HOLDER);
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn g01_an_incomplete_status_is_an_error() {
+    for column in ["ticket, ahead", "ahead, holder", "END, theirs"] {
+        let mut store = HeldLock::new().await;
+        let (before, name) = column.split_once(", ").unwrap();
+        let (batch, stalled) =
+            (request(2), format!("{before}, IF(BENCHMARK({ENDLESS}, 1) = 0, {name}, NULL)"));
+        let reply = store.interrupt(&store.text(&batch), column, &stalled).await;
+        let decoded = reply.and_then(|rows| {
+            let row = rows.iter().find(|row| row.get::<i64, _>(0) == STATUS).unwrap();
+            status(row, &batch, &Taken::new(), &mut Tokens::default())
+        });
+        assert!(decoded.is_err(), "a stall before `{name}` gave {decoded:?}");
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn a_live_session_is_not_reported_as_expired() {
+    let mut store = HeldLock::new().await;
+    let text = store.text(&Batch { heartbeat: Some(2), ..Batch::default() });
+    let stalled = format!("AND beat = 2 AND BENCHMARK(beat * {ENDLESS}, 1) = 0");
+    match store.interrupt(&text, "AND beat = 2", &stalled).await {
+        Ok(rows) => assert!(rows.iter().any(|row| row.get::<i64, _>(0) == ALIVE)),
+        Err(error) => assert!(my::is_transient(&error), "{error}"),
+    }
+}
+
+/// The id of the holder's queue entry.
+const HOLDER: i64 = 1;
+
+/// New lock tables with one session, which holds the lock on [`path`].
+struct HeldLock {
+    connection: MySqlConnection,
+    session: Uuid,
+    ensemble: Ensemble,
+}
+
+impl HeldLock {
+    async fn new() -> Self {
+        let url = MariaDb::shared().await.unwrap().create_database("interrupted").await.unwrap();
+        let mut connection = MySqlConnection::connect(&url).await.unwrap();
+        sqlx::raw_sql(TABLES).execute(&mut connection).await.unwrap();
+        let ensemble = begin_run(&mut connection, true).await.unwrap();
+        let mut store = Self { connection, session: Uuid::new_v4(), ensemble };
+        let session =
+            SessionRow { id: store.session, lease: Duration::from_hours(1), identity: String::new() };
+        store.run(&(statements::open(&session) + &store.text(&request(HOLDER)))).await;
+        store
+    }
+
+    fn text(&self, batch: &Batch) -> String {
+        let mut text = String::new();
+        statements::batch(&mut text, self.session, self.ensemble, batch, &[]);
+        text
+    }
+
+    async fn run(&mut self, text: &str) -> Vec<MySqlRow> {
+        connection::run(&mut self.connection, begin() + text).await.unwrap()
+    }
+
+    /// Runs `text` under a short time limit, with `stalled` in the place of `part`.
+    async fn interrupt(&mut self, text: &str, part: &str, stalled: &str) -> sqlx::Result<Vec<MySqlRow>> {
+        assert_eq!(text.matches(part).count(), 1, "`{part}` must occur once in: {text}");
+        let text = begin_with_timeout(Duration::from_millis(300)) + &text.replace(part, stalled);
+        let reply = connection::run(&mut self.connection, text).await;
+        if let Err(error) = &reply {
+            assert_ne!(my::number(error), Some(my::SYNTAX_ERROR), "{error}");
+        }
+        reply
+    }
+
+    /// Returns the ids of the queue entries, in their order.
+    async fn queue(&mut self) -> Vec<i64> {
+        let rows = self.run("SELECT place FROM zklock_line ORDER BY ticket; ").await;
+        rows.iter().map(|row| row.get(0)).collect()
+    }
+}
+
+/// Returns a batch that asks for the lock. `entry` is also the number of its heartbeat.
+fn request(entry: i64) -> Batch {
+    let join = Join { path: path(), entry, kind: Kind::Fair, function: "test", is_try: false };
+    Batch { heartbeat: Some(entry), joins: vec![join], ..Batch::default() }
+}
+
+fn path() -> LockPath {
+    LockPath::new("/held").unwrap()
+}
