@@ -29,10 +29,11 @@ async fn g01_a_transaction_does_not_pass_a_guard_when_the_server_stalls() -> Res
 
     // The call reads the view on the pool's connection only if it attempts a transaction lock.
     eventually(async || {
-        raw_sql("SET max_statement_time = 0.2; DO LAST_INSERT_ID(1)").execute(&pool).await?;
+        raw_sql("DO LAST_INSERT_ID(1); SET max_statement_time = 0.2").execute(&pool).await?;
         let lock = caller.mutex("/held").wait(Duration::ZERO).timeout(PATIENCE);
         let result = lock.transaction(async |_: &mut MySqlConnection| Ok::<_, Error>(())).await;
-        assert!(result.is_err(), "the body ran while a guard held its lock");
+        // On a slow machine, the try may get no reply in time.
+        assert!(matches!(result, Err(Error::Busy { .. } | Error::Unavailable { .. })), "{result:?}");
         let stalls = "SET max_statement_time = 0; SHOW SESSION STATUS LIKE 'Max_statement_time_exceeded'";
         Ok((raw_sql(stalls).fetch_one(&pool).await?.try_get::<String, _>(1)? != "0").then_some(()))
     })

@@ -21,7 +21,7 @@ const ENDLESS: u64 = 1 << 50;
 async fn g01_the_removal_of_orphans_keeps_the_entry_of_a_live_holder() {
     let mut store = HeldLock::new().await;
     let stalled = format!("zklock_line l WHERE BENCHMARK(l.ticket * {ENDLESS}, 1) = 0 AND");
-    let _ = store.interrupt(&statements::remove_orphans(&path()), "zklock_line l WHERE", &stalled).await;
+    store.interrupt(&statements::remove_orphans(&path()), "zklock_line l WHERE", &stalled).await;
     assert_eq!(store.queue().await, [HOLDER]);
 }
 
@@ -31,24 +31,24 @@ async fn g01_no_request_gets_ahead_of_the_holder_after_its_counter_was_lost() {
     let mut store = HeldLock::new().await;
     store.run("UPDATE zklock_line SET ticket = 100; DELETE FROM zklock_ticket; ").await;
     let (text, stalled) = (store.text(&request(2)), format!("GREATEST(BENCHMARK({ENDLESS}, 1),"));
-    let _ = store.interrupt(&text, "GREATEST(0,", &stalled).await;
+    store.interrupt(&text, "GREATEST(0,", &stalled).await;
     assert_eq!(store.queue().await[0], HOLDER);
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_an_incomplete_status_is_an_error() {
+    // Only a semaphore has a subquery for the column `theirs`.
+    let mut batch = request(2);
+    batch.joins[0].kind = Kind::Permit(2);
     for column in ["ticket, ahead", "ahead, holder", "END, theirs"] {
         let mut store = HeldLock::new().await;
         let (before, name) = column.split_once(", ").unwrap();
-        let (batch, stalled) =
-            (request(2), format!("{before}, IF(BENCHMARK({ENDLESS}, 1) = 0, {name}, NULL)"));
-        let reply = store.interrupt(&store.text(&batch), column, &stalled).await;
-        let decoded = reply.and_then(|rows| {
-            let row = rows.iter().find(|row| row.get::<i64, _>(0) == STATUS).unwrap();
-            status(row, &batch, &Taken::new(), &mut Tokens::default())
-        });
-        assert!(decoded.is_err(), "a stall before `{name}` gave {decoded:?}");
+        let stalled = format!("{before}, IF(BENCHMARK({ENDLESS}, 1) = 0, {name}, NULL)");
+        let Some(rows) = store.interrupt(&store.text(&batch), column, &stalled).await else { continue };
+        let row = rows.iter().find(|row| row.get::<i64, _>(0) == STATUS).unwrap();
+        let decoded = status(row, &batch, &Taken::new(), &mut Tokens::default());
+        assert!(matches!(decoded, Err(sqlx::Error::Io(_))), "a stall before `{name}` gave {decoded:?}");
     }
 }
 
@@ -58,10 +58,8 @@ async fn a_live_session_is_not_reported_as_expired() {
     let mut store = HeldLock::new().await;
     let text = store.text(&Batch { heartbeat: Some(2), ..Batch::default() });
     let stalled = format!("AND beat = 2 AND BENCHMARK(beat * {ENDLESS}, 1) = 0");
-    match store.interrupt(&text, "AND beat = 2", &stalled).await {
-        Ok(rows) => assert!(rows.iter().any(|row| row.get::<i64, _>(0) == ALIVE)),
-        Err(error) => assert!(my::is_transient(&error), "{error}"),
-    }
+    let reply = store.interrupt(&text, "AND beat = 2", &stalled).await;
+    assert!(reply.is_none_or(|rows| rows.iter().any(|row| row.get::<i64, _>(0) == ALIVE)));
 }
 
 /// The id of the holder's queue entry.
@@ -97,15 +95,13 @@ impl HeldLock {
         connection::run(&mut self.connection, begin() + text).await.unwrap()
     }
 
-    /// Runs `text` under a short time limit, with `stalled` in the place of `part`.
-    async fn interrupt(&mut self, text: &str, part: &str, stalled: &str) -> sqlx::Result<Vec<MySqlRow>> {
+    /// Runs `text` under a short time limit, with `stalled` in the place of `part`. Returns `None` if the server
+    /// reports an error, which must be one after which the driver retries.
+    async fn interrupt(&mut self, text: &str, part: &str, stalled: &str) -> Option<Vec<MySqlRow>> {
         assert_eq!(text.matches(part).count(), 1, "`{part}` must occur once in: {text}");
         let text = begin_with_timeout(Duration::from_millis(300)) + &text.replace(part, stalled);
         let reply = connection::run(&mut self.connection, text).await;
-        if let Err(error) = &reply {
-            assert_ne!(my::number(error), Some(my::SYNTAX_ERROR), "{error}");
-        }
-        reply
+        reply.inspect_err(|error| assert!(MySql::is_transient(error), "{error}")).ok()
     }
 
     /// Returns the ids of the queue entries, in their order.

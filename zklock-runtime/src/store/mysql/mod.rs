@@ -278,7 +278,8 @@ impl Server for MySql {
     }
 
     fn is_transient(error: &sqlx::Error) -> bool {
-        my::is_transient(error)
+        // An interrupted statement can make `statements::join` write NULL to a counter.
+        my::is_transient(error) || my::number(error) == Some(my::NULL_IN_COLUMN)
     }
 
     fn is_outage(error: &sqlx::Error) -> bool {

@@ -254,7 +254,7 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
     );
     // Read the highest existing ticket with a separate SELECT. As a subquery of the INSERT, that
     // read would lock the queue rows of other sessions. If the server skips a subquery of that
-    // SELECT, the result is NULL, which the counter's column rejects.
+    // SELECT, the result is NULL, which the counter's column rejects. The driver then retries.
     let _ = write!(
         text,
         "{counters} last + {count}; SELECT GREATEST(0, {}) INTO @zklock_highest; \
@@ -295,12 +295,13 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
 /// affected by rollbacks. Its low 24 bits are the token's number, and its high bits identify the
 /// start of the server.
 ///
-/// The last column of a status is NULL if the server has skipped any of the row's subqueries.
+/// The last column of a status is NULL if the server has skipped any of the row's subqueries. Its
+/// subquery refers to the row, because the server would otherwise reuse the first row's result.
 fn check(session: Uuid, checked: &[(i64, &LockPath)], rule: &Rule) -> String {
     let Rule { waits_for, disagrees } = rule;
     format!(
         "SELECT {STATUS}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
-         theirs, (SELECT COUNT(*) FROM zklock_server) FROM (\
+         theirs, (SELECT COUNT(*) FROM DUAL WHERE standing.ticket > 0) FROM (\
          SELECT l.place, l.ticket, l.path, {waits_for} ahead, {disagrees} theirs, \
          (SELECT CONCAT((SELECT identity FROM zklock_session WHERE id = f.session), ' in ', f.caller) \
          FROM zklock_line f FORCE INDEX (PRIMARY) WHERE f.path = l.path ORDER BY f.path, f.ticket LIMIT 1) holder \

@@ -267,7 +267,7 @@ async fn lock(
         path_rows = each(" ", &|nth, path| format!("LEFT JOIN zklock_path p{nth} ON p{nth}.path = {path}")),
         lacks_row = each(" OR ", &|nth, _| format!("p{nth}.path IS NULL")),
         no_entries = each(" AND ", &|_, path| format!(
-            "(SELECT MIN(ticket) IS NULL FROM zklock_line WHERE path = {path}{counts})"
+            "(SELECT COUNT(*) FROM (SELECT 1 FROM zklock_line WHERE path = {path}{counts} LIMIT 1) front) = 0"
         )),
         lock_rows = each("; ", &|nth, path| {
             format!(
