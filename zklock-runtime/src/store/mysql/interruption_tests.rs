@@ -4,14 +4,16 @@
 //! Each test adds a `BENCHMARK` to a statement. That function keeps the server busy until the statement's time
 //! limit, and unlike `SLEEP`, it raises no error.
 
-use sqlx::Connection as _;
+use std::future::poll_fn;
+
+use sqlx::{AssertSqlSafe, Connection as _};
 use zklock_testkit::MariaDb;
 
 use super::{
     statements::{ALIVE, STATUS, begin, begin_with_timeout},
     *,
 };
-use crate::store::queue::server::Join;
+use crate::store::queue::server::{Check, Join};
 
 /// A number of iterations that `BENCHMARK` never finishes.
 const ENDLESS: u64 = 1 << 50;
@@ -49,6 +51,31 @@ async fn g01_an_incomplete_status_is_an_error() {
         let row = rows.iter().find(|row| row.get::<i64, _>(0) == STATUS).unwrap();
         let decoded = status(row, &batch, &Taken::new(), &mut Tokens::default());
         assert!(matches!(decoded, Err(sqlx::Error::Io(_))), "a stall before `{name}` gave {decoded:?}");
+    }
+}
+
+/// MariaDB 10.11 reports an error after these rows, but the decision must not depend on that error.
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn g01_a_complete_status_does_not_vouch_for_the_next_one() {
+    let mut store = HeldLock::new().await;
+    store.run(&store.text(&request(2))).await;
+    // Entry 0 holds another path, and has the same ticket as the waiting entry 2.
+    let insert = "INSERT INTO zklock_line (path, ticket, session, place, caller) \
+                  SELECT '/free', ticket, session, 0, caller FROM zklock_line WHERE place = 2; ";
+    store.run(insert).await;
+    let checks = [(0, LockPath::new("/free").unwrap()), (2, path())];
+    let checks = checks.map(|(entry, path)| Check { path, kind: Kind::Fair, entry });
+    let batch = Batch { checks: checks.into(), ..Batch::default() };
+    let stalled = format!("+ BENCHMARK(place * {ENDLESS}, 1), place, ticket");
+    let text = with_stall(&store.text(&batch), ", place, ticket", &stalled);
+    let mut rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch(&mut store.connection);
+    while let Some(row) = poll_fn(|context| rows.as_mut().poll_next(context)).await {
+        let Ok(row) = row.inspect_err(assert_transient) else { break };
+        if row.get::<i64, _>(0) == STATUS && row.get::<i64, _>(1) == 2 {
+            let decoded = status(&row, &batch, &Taken::new(), &mut Tokens::default());
+            assert!(matches!(decoded, Err(sqlx::Error::Io(_))), "{decoded:?}");
+        }
     }
 }
 
@@ -95,13 +122,10 @@ impl HeldLock {
         connection::run(&mut self.connection, begin() + text).await.unwrap()
     }
 
-    /// Runs `text` under a short time limit, with `stalled` in the place of `part`. Returns `None` if the server
-    /// reports an error, which must be one after which the driver retries.
+    /// Runs the result of [`with_stall`]. Returns `None` if the server reports a transient error.
     async fn interrupt(&mut self, text: &str, part: &str, stalled: &str) -> Option<Vec<MySqlRow>> {
-        assert_eq!(text.matches(part).count(), 1, "`{part}` must occur once in: {text}");
-        let text = begin_with_timeout(Duration::from_millis(300)) + &text.replace(part, stalled);
-        let reply = connection::run(&mut self.connection, text).await;
-        reply.inspect_err(|error| assert!(MySql::is_transient(error), "{error}")).ok()
+        let reply = connection::run(&mut self.connection, with_stall(text, part, stalled)).await;
+        reply.inspect_err(assert_transient).ok()
     }
 
     /// Returns the ids of the queue entries, in their order.
@@ -109,6 +133,16 @@ impl HeldLock {
         let rows = self.run("SELECT place FROM zklock_line ORDER BY ticket; ").await;
         rows.iter().map(|row| row.get(0)).collect()
     }
+}
+
+/// Returns `text` under a short time limit, with `stalled` in the place of `part`.
+fn with_stall(text: &str, part: &str, stalled: &str) -> String {
+    assert_eq!(text.matches(part).count(), 1, "`{part}` must occur once in: {text}");
+    begin_with_timeout(Duration::from_millis(300)) + &text.replace(part, stalled)
+}
+
+fn assert_transient(error: &sqlx::Error) {
+    assert!(MySql::is_transient(error), "{error}");
 }
 
 /// Returns a batch that asks for the lock. `entry` is also the number of its heartbeat.

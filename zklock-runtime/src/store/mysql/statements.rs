@@ -296,12 +296,12 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
 /// start of the server.
 ///
 /// The last column of a status is NULL if the server has skipped any of the row's subqueries. Its
-/// subquery refers to the row, because the server would otherwise reuse the first row's result.
+/// subquery refers to `place`, which differs in each row, so that the server cannot reuse a result.
 fn check(session: Uuid, checked: &[(i64, &LockPath)], rule: &Rule) -> String {
     let Rule { waits_for, disagrees } = rule;
     format!(
         "SELECT {STATUS}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
-         theirs, (SELECT COUNT(*) FROM DUAL WHERE standing.ticket > 0) FROM (\
+         theirs, (SELECT COUNT(*) FROM DUAL WHERE standing.place > 0) FROM (\
          SELECT l.place, l.ticket, l.path, {waits_for} ahead, {disagrees} theirs, \
          (SELECT CONCAT((SELECT identity FROM zklock_session WHERE id = f.session), ' in ', f.caller) \
          FROM zklock_line f FORCE INDEX (PRIMARY) WHERE f.path = l.path ORDER BY f.path, f.ticket LIMIT 1) holder \

@@ -240,15 +240,19 @@ async fn lock(
         [] => String::new(),
         leaving => format!(" AND (session <> {session} OR place NOT IN ({}))", numbers(leaving)),
     };
+    // This must not use `NOT EXISTS`. MariaDB skips the subqueries of an interrupted statement without an
+    // error, and an occupied queue would then look empty (G1). `LIMIT` saves counting a long queue.
+    let no_entries = format!(
+        "(SELECT COUNT(*) FROM (SELECT 1 FROM zklock_line FORCE INDEX (PRIMARY) \
+         WHERE path IN ({}){counts} LIMIT 1) front) = 0",
+        each(", ", &|_, path| path.to_string())
+    );
     // The second COMMIT below is needed with `autocommit = 0`, where the first SELECT implicitly
     // begins a transaction. Without that COMMIT, MySQL would carry READ COMMITTED over to the
     // user's transaction.
     //
     // The `FOR UPDATE` reads are skipped if a path has no row in `zklock_path`. They would take a gap
     // lock there, which would block other lock holders from inserting into that table.
-    //
-    // `no_entries` must not use `NOT EXISTS`. MariaDB skips the subqueries of an interrupted statement
-    // without an error, and an occupied queue would then look empty (G1).
     let text = format!(
         "{start}SET @zklock_free = 0, @zklock_decides = {decide}; COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
@@ -266,9 +270,6 @@ async fn lock(
         release = release_deciding(targets),
         path_rows = each(" ", &|nth, path| format!("LEFT JOIN zklock_path p{nth} ON p{nth}.path = {path}")),
         lacks_row = each(" OR ", &|nth, _| format!("p{nth}.path IS NULL")),
-        no_entries = each(" AND ", &|_, path| format!(
-            "(SELECT COUNT(*) FROM (SELECT 1 FROM zklock_line WHERE path = {path}{counts} LIMIT 1) front) = 0"
-        )),
         lock_rows = each("; ", &|nth, path| {
             format!(
                 "SELECT ensemble, token, attempt, writer FROM zklock_path p JOIN zklock_fence f ON f.path = {} \
