@@ -236,17 +236,6 @@ async fn lock(
         let paths = targets.iter().map(|target| Hex(target.path.as_str().as_bytes()));
         paths.enumerate().map(|(nth, path)| part(nth, path)).collect::<Vec<_>>().join(separator)
     };
-    let counts = match &expected.leaving[..] {
-        [] => String::new(),
-        leaving => format!(" AND (session <> {session} OR place NOT IN ({}))", numbers(leaving)),
-    };
-    // This must not use `NOT EXISTS`. MariaDB skips the subqueries of an interrupted statement without an
-    // error, and an occupied queue would then look empty (G1). `LIMIT` saves counting a long queue.
-    let no_entries = format!(
-        "(SELECT COUNT(*) FROM (SELECT 1 FROM zklock_line FORCE INDEX (PRIMARY) \
-         WHERE path IN ({}){counts} LIMIT 1) front) = 0",
-        each(", ", &|_, path| path.to_string())
-    );
     // The second COMMIT below is needed with `autocommit = 0`, where the first SELECT implicitly
     // begins a transaction. Without that COMMIT, MySQL would carry READ COMMITTED over to the
     // user's transaction.
@@ -270,6 +259,7 @@ async fn lock(
         release = release_deciding(targets),
         path_rows = each(" ", &|nth, path| format!("LEFT JOIN zklock_path p{nth} ON p{nth}.path = {path}")),
         lacks_row = each(" OR ", &|nth, _| format!("p{nth}.path IS NULL")),
+        no_entries = each(" AND ", &|_, path| is_queue_empty(&path, &session, &expected.leaving)),
         lock_rows = each("; ", &|nth, path| {
             format!(
                 "SELECT ensemble, token, attempt, writer FROM zklock_path p JOIN zklock_fence f ON f.path = {} \
@@ -279,6 +269,21 @@ async fn lock(
         }),
     );
     raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
+}
+
+/// Returns an expression that is true if the queue of `path` has no entries, apart from those of `session`
+/// that are `leaving`.
+///
+/// `NOT EXISTS` cannot prove that. MariaDB skips the subqueries of an interrupted statement without an error,
+/// and an occupied queue would then look empty (G1). A skipped `MIN(ticket) IS NULL` gives NULL instead.
+fn is_queue_empty(path: &Hex<'_>, session: &Hex<'_>, leaving: &[i64]) -> String {
+    let queue = format!("FROM zklock_line WHERE path = {path}");
+    if leaving.is_empty() {
+        return format!("(SELECT MIN(ticket) IS NULL {queue})");
+    }
+    // With this condition, `MIN` reads the whole queue, so `NOT EXISTS` rules out a long queue first.
+    let others = format!("{queue} AND (session <> {session} OR place NOT IN ({}))", numbers(leaving));
+    format!("NOT EXISTS (SELECT 1 {others}) AND (SELECT MIN(ticket) IS NULL {others})")
 }
 
 fn release_deciding(targets: &[Target<'_>]) -> String {
