@@ -281,7 +281,8 @@ fn is_queue_empty(path: &Hex<'_>, session: &Hex<'_>, leaving: &[i64]) -> String 
     if leaving.is_empty() {
         return format!("(SELECT MIN(ticket) IS NULL {queue})");
     }
-    // With this condition, `MIN` reads the whole queue, so `NOT EXISTS` rules out a long queue first.
+    // A filter on `session` and `place` makes `MIN` read the whole queue. `NOT EXISTS` serves only as a
+    // shortcut, because it stops at the first other entry.
     let others = format!("{queue} AND (session <> {session} OR place NOT IN ({}))", numbers(leaving));
     format!("NOT EXISTS (SELECT 1 {others}) AND (SELECT MIN(ticket) IS NULL {others})")
 }
