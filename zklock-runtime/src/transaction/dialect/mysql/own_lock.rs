@@ -299,3 +299,37 @@ fn release_deciding(targets: &[Target<'_>]) -> String {
 async fn begin(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
     MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
 }
+
+#[cfg(test)]
+mod tests {
+    use sqlx::Connection;
+    use zklock_testkit::MariaDb;
+
+    use super::*;
+
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn g01_an_interrupted_check_does_not_report_an_occupied_queue_as_empty() {
+        let url = MariaDb::shared().await.unwrap().create_database("queue").await.unwrap();
+        let mut connection = MySqlConnection::connect(&url).await.unwrap();
+        let setup = "CREATE TABLE zklock_line (path blob, ticket bigint, session blob, place bigint); \
+                     INSERT INTO zklock_line VALUES ('/held', 1, 'ours', 7)";
+        raw_sql(setup).execute(&mut connection).await.unwrap();
+
+        for (leaving, expected) in [(&[][..], false), (&[8], false), (&[7], true)] {
+            let is_empty = is_queue_empty(&Hex(b"/held"), &Hex(b"ours"), leaving);
+            let text = format!("SELECT {is_empty}");
+            let row = raw_sql(AssertSqlSafe(text)).fetch_one(&mut connection).await.unwrap();
+            assert_eq!(row.get::<bool, _>(0), expected, "{is_empty}");
+
+            // `BENCHMARK` runs until the time limit, and raises no error.
+            let text = format!(
+                "SET STATEMENT max_statement_time = 0.1 FOR SELECT BENCHMARK(1 << 50, 1), {is_empty}"
+            );
+            match raw_sql(AssertSqlSafe(text)).fetch_all(&mut connection).await {
+                Ok(rows) => assert_eq!(rows[0].get::<Option<bool>, _>(1), None, "{is_empty}"),
+                Err(error) => assert_eq!(my::number(&error), Some(my::STATEMENT_TIMEOUT), "{error}"),
+            }
+        }
+    }
+}
