@@ -1,13 +1,11 @@
 //! Runs the tests of the released demos, which are built against today's code. The demo of 5800c38 is
 //! only built, because that of 16cb9a2 makes the same calls and has the same tests.
 
-#[path = "../../../target/released/10cb625/examples/two_ports/tests/demo.rs"]
-mod demo_10cb625;
-#[cfg(feature = "all-releases")]
 #[path = "../../../target/released/6e8f078/examples/two_ports/tests/demo.rs"]
 mod demo_6e8f078;
-#[path = "../../../target/released/10cb625/examples/two_ports/tests/two_processes.rs"]
-mod two_processes_10cb625;
-#[cfg(feature = "all-releases")]
+#[path = "../../../target/released/ac175ee/examples/two_ports/tests/demo.rs"]
+mod demo_ac175ee;
 #[path = "../../../target/released/6e8f078/examples/two_ports/tests/two_processes.rs"]
 mod two_processes_6e8f078;
+#[path = "../../../target/released/ac175ee/examples/two_ports/tests/two_processes.rs"]
+mod two_processes_ac175ee;

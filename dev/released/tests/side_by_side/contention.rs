@@ -11,7 +11,7 @@ use self::Call::{Deposit, Transfer};
 use crate::{
     child::{hear, say},
     counting::run_children,
-    releases::selected_versions,
+    releases::linked_versions,
     support::{Outcome, mariadb, postgres},
     versions::{Refused, Service, new},
 };
@@ -68,7 +68,7 @@ async fn adds_up<Observer: Service>(database: &str, task: &str, per_round: [i64;
     observer.execute("INSERT INTO accounts VALUES (1, 0), (2, 0)").await?;
 
     // A second child of today's version makes today's code contend with itself too.
-    let versions = selected_versions().into_iter().chain(["new"]);
+    let versions = linked_versions().into_iter().chain(["new"]);
     let children: Vec<_> = versions.map(|version| (version, task)).collect();
     run_children(database, database, &children).await?;
 
@@ -165,7 +165,7 @@ macro_rules! bank {
     };
 }
 
-selected_releases!(bank, OnPostgres, PgConnection);
-selected_releases!(bank, OnMariaDb, MySqlConnection);
+linked_releases!(bank, OnPostgres, PgConnection);
+linked_releases!(bank, OnMariaDb, MySqlConnection);
 bank!(new, zklock, OnPostgres, PgConnection);
 bank!(new, zklock, OnMariaDb, MySqlConnection);

@@ -1,16 +1,22 @@
 use crate::{
     child::Child,
-    releases::selected_versions,
+    releases::linked_versions,
     roles::{DATABASE, LOCKS, TASK, rounds},
     support::{Outcome, SOON, chroot, mariadb, postgres, soon, until},
     versions::{self, CountUnder, Service, new},
 };
 
+/// Returns [`linked_versions`], followed by 6e8f078 if it is linked.
+fn versions_with_mutexes() -> impl Iterator<Item = &'static str> {
+    linked_versions().into_iter().chain(cfg!(feature = "all-releases").then_some("v6e8f078"))
+}
+
 /// Only the lock keeps the processes apart, because their transactions are unfenced.
 #[tokio::test]
 async fn g01_old_and_new_processes_count_exactly_without_a_fence() -> Outcome {
+    let old = versions_with_mutexes().last().ok_or("no version is linked")?;
     for under in ["fair lock", "unfair lock"] {
-        let children = ["v6e8f078", "new", "v6e8f078", "new"].map(|version| (version, under));
+        let children = [old, "new", old, "new"].map(|version| (version, under));
         count::<new::OnPostgres>(&chroot().await?.url(), &postgres().await?, &children).await?;
     }
     Ok(())
@@ -19,8 +25,7 @@ async fn g01_old_and_new_processes_count_exactly_without_a_fence() -> Outcome {
 /// Only the fence row keeps the processes apart, because each has its own in-memory locks.
 #[tokio::test]
 async fn g02_old_and_new_processes_count_exactly_without_a_common_lock() -> Outcome {
-    let versions = selected_versions().into_iter().chain(["v6e8f078"]);
-    let children: Vec<_> = versions.map(|version| (version, "fair lock and fence")).collect();
+    let children: Vec<_> = versions_with_mutexes().map(|version| (version, "fair lock and fence")).collect();
     count::<new::OnPostgres>("memory:", &postgres().await?, &children).await?;
     count::<new::OnMariaDb>("memory:", &mariadb().await?, &children).await
 }
@@ -71,8 +76,9 @@ async fn g02_old_and_new_transactions_fence_each_other() -> Outcome {
             fences::<new::OnMariaDb, versions::$version::OnMariaDb>(&mariadb().await?).await?;
         };
     }
+    #[cfg(feature = "all-releases")]
     check!(v6e8f078, zklock_6e8f078);
-    every_release!(check);
+    linked_releases!(check);
     Ok(())
 }
 

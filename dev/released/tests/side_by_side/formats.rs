@@ -1,21 +1,24 @@
 //! Each test opens one format that `stored`, `every_store` and `function` do not write. The release that
-//! introduced the format writes the data.
+//! introduced the format writes the data if it is linked. Otherwise the last release does.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 use zklock::{Error, Locks, LostReason, sqlx};
-use zklock_16cb9a2::EntryKind::Transaction;
 use zklock_testkit::{Folder, Redis};
 
 use crate::{
     counting::counter,
-    support::{Outcome, SOON, chroot, mariadb, postgres, soon, until_answered},
-    versions::{CountUnder::FairLockAndFence, Service, new, v8911db0, vf9b4b86},
+    support::{Outcome, SOON, chroot, mariadb, postgres, soon, sqlite, until_answered},
+    versions::{CountUnder::FairLockAndFence, Service, new},
 };
+
+const YEAR: Duration = Duration::from_hours(366 * 24);
 
 #[tokio::test]
 async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
+    use_release_or_last!(vf9b4b86, zklock_f9b4b86);
+
     const UNUSED: &str =
         "SELECT count(*) FROM zklock_fence WHERE path = '/counted/one' AND writer = 'unused'";
 
@@ -43,8 +46,8 @@ async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
     }
     let (one, other) = (mariadb().await?, mariadb().await?);
     timeout(SOON, async {
-        check!(vf9b4b86, new, one);
-        check!(new, vf9b4b86, other);
+        check!(old, new, one);
+        check!(new, old, other);
         Ok(())
     })
     .await?
@@ -52,8 +55,10 @@ async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
 
 #[tokio::test]
 async fn a_lock_that_looks_like_a_waiting_room_is_listed_under_its_own_path() -> Outcome {
+    use_release_or_last!(vf9b4b86, zklock_f9b4b86);
+
     let chroot = chroot().await?;
-    let old = zklock_f9b4b86::Locks::builder(&chroot.url()).default_timeout(None).await?;
+    let old = old_zklock::Locks::builder(&chroot.url()).default_timeout(None).await?;
     let _held = old.mutex("/a (waiting)").acquire().await?;
 
     let new = Locks::builder(&chroot.url()).await?;
@@ -65,8 +70,10 @@ async fn a_lock_that_looks_like_a_waiting_room_is_listed_under_its_own_path() ->
 
 #[tokio::test]
 async fn until_commit_works_with_the_released_function() -> Outcome {
+    use_release_or_last!(v8911db0, zklock_8911db0);
+
     let database = postgres().await?;
-    let old = v8911db0::OnPostgres::open(&database, &database, 2).await?;
+    let old = old::OnPostgres::open(&database, &database, 2).await?;
     let mut tx = old.pool.begin().await?;
     old.locks.mutex("/a").timeout(SOON).until_commit(&mut tx).await?;
     tx.commit().await?;
@@ -83,10 +90,12 @@ async fn until_commit_works_with_the_released_function() -> Outcome {
 
 #[tokio::test]
 async fn redis_keys_with_a_prefix_are_shared() -> Outcome {
+    use_release_or_last!(v16cb9a2, zklock_16cb9a2);
+
     let server = Redis::start(&[]).await?;
     server.backdate_keys("0", "shop:zklock:")?;
     let url = format!("{}/0?prefix=shop", server.url());
-    let old = zklock_16cb9a2::Locks::builder(&url).default_timeout(None).connect().await?;
+    let old = old_zklock::Locks::builder(&url).default_timeout(None).connect().await?;
     let held = old.mutex("/a").acquire().await?;
     let before = held.fencing_token().to_string();
 
@@ -99,17 +108,21 @@ async fn redis_keys_with_a_prefix_are_shared() -> Outcome {
 
 #[tokio::test]
 async fn a_break_note_tells_the_holder_why_its_connection_was_closed() -> Outcome {
+    use_release_or_last!(v16cb9a2, zklock_16cb9a2);
+
     macro_rules! check {
         ($service:ident, $connection:ident, $database:expr) => {
             let database = $database;
             let new = new::$service::open(&database, &database, 2).await?;
-            let old = zklock_16cb9a2::Locks::builder(&database).connect().await?;
+            let old = old_zklock::Locks::builder(&database).connect().await?;
             // Only a transaction lock gets a note. On a slow machine a call may fall back to a queue
             // entry, so repeat it until it does not.
             let error = loop {
                 let body = async |tx: &mut sqlx::$connection| {
                     let holders = old.admin().show("/a").await?.holders;
-                    if let Some(holder) = holders.iter().find(|holder| holder.kind == Transaction) {
+                    if let Some(holder) =
+                        holders.iter().find(|holder| holder.kind == old_zklock::EntryKind::Transaction)
+                    {
                         assert!(old.admin().break_lock(holder).await?);
                         loop {
                             sqlx::raw_sql("SELECT 1").execute(&mut *tx).await?;
@@ -137,15 +150,39 @@ async fn a_break_note_tells_the_holder_why_its_connection_was_closed() -> Outcom
 }
 
 #[tokio::test]
-async fn every_release_locks_beside_the_record_of_a_job() -> Outcome {
-    let (chroot, folder, redis) = (chroot().await?, Folder::create("released")?, Redis::shared().await?);
-    let (on_redis, file) = (redis.new_database(), folder.path().join("data.db"));
-    redis.backdate(&on_redis)?;
-    let on_sqlite = format!("sqlite:{}?mode=rwc", file.display());
-    for url in [chroot.url(), on_redis, postgres().await?, mariadb().await?, on_sqlite] {
+async fn the_job_records_of_the_other_version_count() -> Outcome {
+    use_release_or_last!(vac175ee, zklock_ac175ee);
+
+    macro_rules! check {
+        ($first:ident, $second:ident, $path:literal) => {
+            let first = $first.mutex($path).timeout(SOON).wait(SOON).once_per(YEAR).attempts(3);
+            let second = $second.mutex($path).timeout(SOON).wait(SOON).once_per(YEAR).attempts(3);
+            let failed = first.clone().run(async |_| Outcome::Err("the body fails".into())).await;
+            assert_eq!(failed.err().map(|error| error.to_string()).as_deref(), Some("the body fails"));
+
+            second.run(async |_| Outcome::Ok(())).await?;
+            first.run(async |_| Outcome::Err("the job runs again after its success".into())).await?;
+            assert_eq!($first.admin().job($path).await?.map(|record| record.attempt), Some(2));
+        };
+    }
+    let folder = Folder::create("released")?;
+    for url in empty_stores(&folder).await? {
+        let old = old_zklock::Locks::builder(&url).connect_timeout(SOON).await?;
         let new = Locks::builder(&url).connect_timeout(SOON).await?;
-        let job = new.mutex("/job").timeout(SOON).wait(SOON).once_per(Duration::from_hours(366 * 24));
-        let job = job.attempts(99);
+        check!(old, new, "/old-first");
+        check!(new, old, "/new-first");
+        old.close().await;
+        new.close().await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_release_locks_beside_the_record_of_a_job() -> Outcome {
+    let folder = Folder::create("released")?;
+    for url in empty_stores(&folder).await? {
+        let new = Locks::builder(&url).connect_timeout(SOON).await?;
+        let job = new.mutex("/job").timeout(SOON).wait(SOON).once_per(YEAR).attempts(99);
         let mut attempts = 0;
 
         // The body fails, so that it runs once beside each release.
@@ -170,9 +207,18 @@ async fn every_release_locks_beside_the_record_of_a_job() -> Outcome {
                 attempts += 1;
             };
         }
-        every_release!(check);
+        linked_releases!(check);
         assert_eq!(new.admin().job("/job").await?.map(|record| record.attempt), Some(attempts));
         new.close().await;
     }
     Ok(())
+}
+
+/// Returns the address of an empty store of each type. SQLite keeps its files in `folder`.
+async fn empty_stores(folder: &Folder) -> Outcome<[String; 5]> {
+    let redis = Redis::shared().await?;
+    let on_redis = redis.new_database();
+    redis.backdate(&on_redis)?;
+
+    Ok([chroot().await?.url(), on_redis, postgres().await?, mariadb().await?, sqlite(folder)])
 }

@@ -9,17 +9,15 @@ use zklock::{
 use zklock_testkit::Proxy;
 
 use crate::{
-    counting::counter,
+    dump::Dump,
     support::{Outcome, SOON, postgres},
-    versions::{CountUnder::FairLockAndFence, Refused, Service, v16cb9a2, v16f22fa},
+    versions::Refused,
 };
 
 #[tokio::test]
 async fn the_released_function_still_takes_transaction_locks() -> Outcome {
     let database = postgres().await?;
-    let old = counter::<v16cb9a2::OnPostgres>(&database, &database).await?;
-    old.count(FairLockAndFence, "one").await?;
-    old.close().await;
+    Dump::of("16cb9a2", "postgres").restore_database(&database).await?;
     let pool = PgPool::connect(&database).await?;
     assert_eq!(functions(&pool).await?, ["zklock_begin_v1"]);
 
@@ -40,15 +38,15 @@ async fn the_released_function_still_takes_transaction_locks() -> Outcome {
 
 #[tokio::test]
 async fn g04_now_follows_the_lock_with_a_released_function() -> Outcome {
-    timeout(SOON, now_follows_the_lock::<v16cb9a2::OnPostgres>("zklock_begin_v1(")).await??;
-    timeout(SOON, now_follows_the_lock::<v16f22fa::OnPostgres>("zklock_begin_v2(")).await?
+    timeout(SOON, now_follows_the_lock("16cb9a2", "zklock_begin_v1(")).await??;
+    timeout(SOON, now_follows_the_lock("16f22fa", "zklock_begin_v2(")).await?
 }
 
 /// Delays the `call` of the function, which comes after BEGIN. Another holder could commit meanwhile.
-async fn now_follows_the_lock<Old: Service>(call: &'static str) -> Outcome {
+async fn now_follows_the_lock(release: &str, call: &'static str) -> Outcome {
     let database = postgres().await?;
-    let old = counter::<Old>(&database, &database).await?;
-    old.count(FairLockAndFence, "one").await?;
+    Dump::of(release, "postgres").restore_database(&database).await?;
+    let direct = PgPool::connect(&database).await?;
     let proxy = Proxy::start(&database).await?;
     let pool = PgPool::connect(&proxy.url(&database)).await?;
     let locks = Locks::database(pool).migrate(false).default_timeout(SOON).await?;
@@ -58,9 +56,9 @@ async fn now_follows_the_lock<Old: Service>(call: &'static str) -> Outcome {
         let (began, before_the_lock) =
             tokio::try_join!(async { Outcome::Ok(start_time(&locks).await?) }, async {
                 delayed.fired().await?;
-                let now = old.number(NOW).await;
+                let now = sqlx::query_scalar::<_, i64>(NOW).fetch_one(&direct).await;
                 delayed.release();
-                now
+                Ok(now?)
             })?;
         if let Some(began) = began {
             assert!(began > before_the_lock);

@@ -1,17 +1,22 @@
-//! The lists of releases. Each macro calls `$each!(module, crate, arguments..)` once for each of its
-//! releases, where `module` is the release's module in `versions`.
-//!
-//! 6e8f078 is in no list, because it lacks most features. The tests that can use it name it themselves.
+//! The releases that this binary links: the last one, and with the feature `all-releases` the older ones.
 
-/// The last two releases.
-macro_rules! recent_releases {
+pub(crate) use zklock_ac175ee as last_zklock;
+
+pub(crate) use crate::versions::vac175ee as last;
+
+/// Calls `$each!(module, crate, arguments..)` once for each linked release, where `module` is the release's
+/// module in `versions`.
+///
+/// 6e8f078 is left out, because it lacks most features. The tests that can use it name it themselves.
+macro_rules! linked_releases {
     ($each:ident $(, $argument:tt)*) => {
-        $each!(vf9b4b86, zklock_f9b4b86 $(, $argument)*);
-        $each!(v10cb625, zklock_10cb625 $(, $argument)*);
+        #[cfg(feature = "all-releases")]
+        older_releases!($each $(, $argument)*);
+        $each!(vac175ee, zklock_ac175ee $(, $argument)*);
     };
 }
 
-/// The releases before the last two.
+#[cfg(feature = "all-releases")]
 macro_rules! older_releases {
     ($each:ident $(, $argument:tt)*) => {
         $each!(v5800c38, zklock_5800c38 $(, $argument)*);
@@ -19,34 +24,30 @@ macro_rules! older_releases {
         $each!(v16f22fa, zklock_16f22fa $(, $argument)*);
         $each!(v8911db0, zklock_8911db0 $(, $argument)*);
         $each!(v345a5cc, zklock_345a5cc $(, $argument)*);
+        $each!(vf9b4b86, zklock_f9b4b86 $(, $argument)*);
+        $each!(v10cb625, zklock_10cb625 $(, $argument)*);
     };
 }
 
-/// The releases for the tests of stored formats, which always cover both lists.
-macro_rules! every_release {
-    ($($call:tt)*) => {
-        older_releases!($($call)*);
-        recent_releases!($($call)*);
-    };
-}
-
-/// The releases for all other tests. `scripts/test-released --all` adds the older ones.
-macro_rules! selected_releases {
-    ($($call:tt)*) => {
+/// Imports a release's module in `versions` as `old`, and its crate as `old_zklock`. If that release is not
+/// linked, the last release takes its place.
+macro_rules! use_release_or_last {
+    ($version:ident, $zklock:ident) => {
+        #[cfg(not(feature = "all-releases"))]
+        use crate::releases::{last as old, last_zklock as old_zklock};
         #[cfg(feature = "all-releases")]
-        older_releases!($($call)*);
-        recent_releases!($($call)*);
+        use {crate::versions::$version as old, $zklock as old_zklock};
     };
 }
 
-/// Returns the names of today's version and of the selected releases, as a child process expects them.
-pub(crate) fn selected_versions() -> Vec<&'static str> {
+/// Returns the names of today's version and of the linked releases, as a child process expects them.
+pub(crate) fn linked_versions() -> Vec<&'static str> {
     let mut names = vec!["new"];
     macro_rules! add {
         ($version:ident, $zklock:ident) => {
             names.push(stringify!($version))
         };
     }
-    selected_releases!(add);
+    linked_releases!(add);
     names
 }

@@ -34,8 +34,9 @@ fn child() -> Outcome {
             }
         };
     }
+    #[cfg(feature = "all-releases")]
     run_if_named!(v6e8f078, zklock_6e8f078, count);
-    selected_releases!(run_if_named, work);
+    linked_releases!(run_if_named, work);
     run_if_named!(new, zklock, work);
     Err(format!("unknown version {role:?}").into())
 }

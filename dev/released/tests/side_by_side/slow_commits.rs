@@ -163,4 +163,4 @@ macro_rules! application {
 
 application!(new, zklock, OnPostgres, PgConnection);
 application!(new, zklock, OnMariaDb, MySqlConnection);
-selected_releases!(tests);
+linked_releases!(tests);

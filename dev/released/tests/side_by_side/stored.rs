@@ -1,12 +1,11 @@
 //! Today's code continues from the fence rows and ZooKeeper nodes that a release has stored.
 
-use std::path::Path;
-
 use zklock_testkit::{Folder, ZooKeeper};
 
 use crate::{
     counting::counter,
-    support::{Outcome, mariadb, postgres, soon},
+    dump::{Dump, Servers},
+    support::{Outcome, mariadb, postgres, soon, sqlite},
     versions::{CountUnder::FairLockAndFence, Service, new},
 };
 
@@ -16,6 +15,10 @@ const ENSEMBLE: &str = "/_c_zklock_ensemble";
 /// fence row of that path is therefore stored under a digest.
 fn long() -> String {
     "x".repeat(128)
+}
+
+fn long_chroot(zookeeper: &ZooKeeper, name: &str) -> String {
+    format!("{}/{name}/{}", zookeeper.url(), "y".repeat(400))
 }
 
 macro_rules! test {
@@ -31,8 +34,45 @@ macro_rules! test {
     };
 }
 
+#[cfg(feature = "all-releases")]
 test!(v6e8f078, zklock_6e8f078, "fenced");
-every_release!(test, "foreign fence");
+linked_releases!(test, "foreign fence");
+
+#[tokio::test]
+async fn g14_the_dumps_of_6e8f078_are_taken_over() -> Outcome {
+    async fn check<New: Service>(name: &str, database: &str) -> Outcome {
+        let zookeeper = ZooKeeper::start().await?;
+        let locks = &long_chroot(&zookeeper, name);
+        let servers = Servers { locks, database, zookeeper: Some(&zookeeper) };
+        let last_token = Dump::of("6e8f078", name).restore(&servers).await?;
+        continue_from_rows::<New>(locks, database, last_token).await
+    }
+
+    let folder = Folder::create("released")?;
+    check::<new::OnPostgres>("postgres", &postgres().await?).await?;
+    check::<new::OnMariaDb>("mariadb", &mariadb().await?).await?;
+    check::<new::OnSqlite>("sqlite", &sqlite(&folder)).await
+}
+
+#[cfg(feature = "all-releases")]
+#[tokio::test]
+#[ignore = "writes to dev/released/dumps"]
+async fn write_missing_dumps() -> Outcome {
+    use crate::versions::v6e8f078 as old;
+
+    async fn write<Old: Service>(name: &str, database: &str) -> Outcome {
+        let zookeeper = ZooKeeper::start().await?;
+        let locks = &long_chroot(&zookeeper, name);
+        let last_token = store_rows::<Old>(locks, database).await?;
+        let servers = Servers { locks, database, zookeeper: Some(&zookeeper) };
+        Dump::of("6e8f078", name).write(&servers, &last_token).await
+    }
+
+    let folder = Folder::create("released")?;
+    write::<old::OnPostgres>("postgres", &postgres().await?).await?;
+    write::<old::OnMariaDb>("mariadb", &mariadb().await?).await?;
+    write::<old::OnSqlite>("sqlite", &sqlite(&folder)).await
+}
 
 /// `refusal` is the kind of error with which the release reports a floor that an adoption has closed.
 async fn all_is_taken_over<OldPostgres: Service, OldMariaDb: Service, OldSqlite: Service>(
@@ -41,14 +81,13 @@ async fn all_is_taken_over<OldPostgres: Service, OldMariaDb: Service, OldSqlite:
     // Start a new server, so that the old code creates the ensemble id.
     let zookeeper = ZooKeeper::start().await?;
     let url = zookeeper.url();
-    let chroot = |name| format!("{url}/{name}/{}", "y".repeat(400));
+    let chroot = |name| long_chroot(&zookeeper, name);
     let folder = Folder::create("released")?;
-    let sqlite = format!("sqlite:{}?mode=rwc", Path::new(folder.path()).join("stored.db").display());
     is_taken_over::<OldPostgres, new::OnPostgres>(&chroot("postgres"), &postgres().await?).await?;
     let ensemble = zookeeper.node(ENSEMBLE).await?.map(|node| (node.data, node.czxid));
     assert!(ensemble.is_some());
     is_taken_over::<OldMariaDb, new::OnMariaDb>(&chroot("mariadb"), &mariadb().await?).await?;
-    is_taken_over::<OldSqlite, new::OnSqlite>(&chroot("sqlite"), &sqlite).await?;
+    is_taken_over::<OldSqlite, new::OnSqlite>(&chroot("sqlite"), &sqlite(&folder)).await?;
     assert_eq!(zookeeper.node(ENSEMBLE).await?.map(|node| (node.data, node.czxid)), ensemble);
     // Use no chroot here, so that a path has the same fence row on ZooKeeper as in memory.
     is_adopted::<OldPostgres, new::OnPostgres>(&url, &postgres().await?, refusal).await?;
@@ -56,10 +95,12 @@ async fn all_is_taken_over<OldPostgres: Service, OldMariaDb: Service, OldSqlite:
 }
 
 async fn is_taken_over<Old: Service, New: Service>(locks: &str, database: &str) -> Outcome {
-    const ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path NOT LIKE 'floor:%'";
-    const DIGESTS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'sha256:%'";
-    const FLOORS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'floor:%'";
+    let last_token = store_rows::<Old>(locks, database).await?;
+    continue_from_rows::<New>(locks, database, last_token).await
+}
 
+/// Leaves a floor, a plain fence row and a row with a digest. Returns the last token.
+async fn store_rows<Old: Service>(locks: &str, database: &str) -> Outcome<(String, String)> {
     let old = counter::<Old>(locks, database).await?;
     for name in ["cleaned up", "kept", &long()] {
         soon("a count by the old version", old.count(FairLockAndFence, name)).await?;
@@ -72,6 +113,13 @@ async fn is_taken_over<Old: Service, New: Service>(locks: &str, database: &str) 
     let before = Old::token(&held);
     Old::release(held).await?;
     old.close().await;
+    Ok(before)
+}
+
+async fn continue_from_rows<New: Service>(locks: &str, database: &str, before: (String, String)) -> Outcome {
+    const ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path NOT LIKE 'floor:%'";
+    const DIGESTS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'sha256:%'";
+    const FLOORS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'floor:%'";
 
     let new = New::open(locks, database, 1).await?;
     let held = new.acquire(true).await?;

@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use zklock_testkit::{Chroot, MariaDb, Postgres, ZooKeeper, wait_until};
+use zklock_testkit::{Chroot, Folder, MariaDb, Postgres, ZooKeeper, wait_until};
 
 pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -48,4 +48,8 @@ pub(crate) async fn postgres() -> Outcome<String> {
 
 pub(crate) async fn mariadb() -> Outcome<String> {
     Ok(MariaDb::shared().await?.create_database("released").await?)
+}
+
+pub(crate) fn sqlite(folder: &Folder) -> String {
+    format!("sqlite:{}?mode=rwc", folder.path().join("data.db").display())
 }

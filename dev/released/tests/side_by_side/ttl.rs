@@ -37,6 +37,6 @@ async fn a_detached_lock_is_resumed_by_the_other_version() -> Outcome {
             is_resumed!(zklock, $zklock).await??;
         };
     }
-    every_release!(check);
+    linked_releases!(check);
     Ok(())
 }

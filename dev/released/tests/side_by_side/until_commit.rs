@@ -1,6 +1,6 @@
-//! `until_commit` on every supported library excludes the `transactional` calls of 16f22fa.
+//! `until_commit` on every supported library excludes the `transactional` calls of a release.
 
-#[path = "../../../../target/released/10cb625/tests/until_commit/libraries.rs"]
+#[path = "../../../../target/released/ac175ee/tests/until_commit/libraries.rs"]
 #[allow(dead_code, reason = "these tests use only a part of the module")]
 mod libraries;
 
@@ -11,8 +11,11 @@ use self::libraries::Library;
 use crate::{
     counting::counter,
     support::{Outcome, SOON, chroot, postgres},
-    versions::{CountUnder::FairLockAndFence, Service as _, v16f22fa},
+    versions::{CountUnder::FairLockAndFence, Service as _},
 };
+
+// This is the newest release that knows nothing of `until_commit`.
+use_release_or_last!(v16f22fa, zklock_16f22fa);
 
 const LIBRARIES: [Library; 6] = [
     Library::Sqlx,
@@ -39,7 +42,7 @@ async fn g01_old_calls_and_until_commit_count_exactly_on_zookeeper() -> Outcome 
 }
 
 async fn count_exactly(store: &str, database: &str) -> Outcome {
-    let old = counter::<v16f22fa::OnPostgres>(store, database).await?;
+    let old = counter::<old::OnPostgres>(store, database).await?;
     old.count(FairLockAndFence, "one").await?;
     let new = Locks::builder(store).default_timeout(SOON).default_wait(SOON).await?;
     for library in LIBRARIES {

@@ -234,6 +234,7 @@ macro_rules! increment {
     }};
 }
 
+#[cfg(feature = "all-releases")]
 version!(v6e8f078, zklock_6e8f078);
-every_release!(version);
+linked_releases!(version);
 version!(new, zklock);

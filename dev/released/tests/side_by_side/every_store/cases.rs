@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     counting::count,
-    releases::selected_versions,
+    releases::linked_versions,
     support::{Outcome, postgres, until, until_answered},
     versions::{CountUnder::FairLockAndFence, Service},
 };
@@ -174,8 +174,12 @@ async fn is_busy(service: &impl FullService, id: u32) -> Outcome<bool> {
 /// `A` stores a fence row, a `once` record and a number of permits, and stops. `B` must continue from
 /// all of them.
 pub(super) async fn stored_data_is_taken_over<A: FullService, B: FullService>(site: &Site) -> Outcome {
-    const FENCE_ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path NOT LIKE 'floor:%'";
+    let last_token = store_data::<A>(site).await?;
+    continue_from_data::<B>(site, last_token).await
+}
 
+/// Returns the last token. The committed dumps contain this data, so a change here needs new dumps.
+pub(super) async fn store_data<A: FullService>(site: &Site) -> Outcome<(String, String)> {
     let a = A::connect(site, "a").await?;
     a.execute("CREATE TABLE counter (value BIGINT NOT NULL)").await?;
     a.execute("INSERT INTO counter VALUES (0)").await?;
@@ -185,16 +189,21 @@ pub(super) async fn stored_data_is_taken_over<A: FullService, B: FullService>(si
     let held = a.take(Kind::Mutex, "/held").await?;
     let before = A::token(&held);
     A::release(held).await?;
-    let fence_rows = a.number(FENCE_ROWS).await?;
     a.close().await;
+    Ok(before)
+}
+
+pub(super) async fn continue_from_data<B: FullService>(site: &Site, before: (String, String)) -> Outcome {
+    const FENCE_ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path NOT LIKE 'floor:%'";
 
     let b = B::connect(site, "b").await?;
+    assert_eq!(b.number(FENCE_ROWS).await?, 2, "the payment and the count have each left a fence row");
     let held = b.take(Kind::Mutex, "/held").await?;
     assert_grows(&before, &B::token(&held));
     B::release(held).await?;
 
     b.count(FairLockAndFence, "kept").await?;
-    assert_eq!(b.number(FENCE_ROWS).await?, fence_rows, "the existing fence row is reused");
+    assert_eq!(b.number(FENCE_ROWS).await?, 2, "the existing fence row is reused");
 
     assert_eq!(b.pay("first", 10).await?, 10, "a repeat returns the stored result");
     assert_eq!(b.pay("first", 11).await.expect_err("the amount differs").kind, "key reused");
@@ -221,7 +230,7 @@ pub(super) async fn processes_count_exactly<Observer: Service>(site: &Site) -> O
         if site.database.starts_with("sqlite:") { postgres().await? } else { site.database.clone() };
     let locks = site.locks.trim_end_matches("?mode=rwc");
     let both_tasks = |version| [(version, "fair lock"), (version, "fair lock and fence")];
-    let roles: Vec<_> = selected_versions().into_iter().flat_map(both_tasks).collect();
+    let roles: Vec<_> = linked_versions().into_iter().flat_map(both_tasks).collect();
     count::<Observer>(locks, &database, &roles).await
 }
 

@@ -1,14 +1,16 @@
-//! Runs every release since 5800c38 side by side with today's code on every store.
+//! Runs each linked release since 5800c38 side by side with today's code on every store.
 //!
 //! `cases` has the checks, `service` adapts all versions to one trait, and this file runs each
-//! check on each store, with each release and today's code in both roles.
+//! check on each store, with each release and today's code in both roles. `dumps` runs the check
+//! of stored data without linking the release.
 
 mod cases;
+mod dumps;
 mod service;
 
 use zklock_testkit::{Folder, Redis};
 
-use crate::support::{Outcome, chroot, mariadb, postgres};
+use crate::support::{Outcome, chroot, mariadb, postgres, sqlite};
 
 /// An empty lock store and an empty database for one test.
 struct Site {
@@ -19,13 +21,13 @@ struct Site {
     /// Whether the first service of a case runs on the tables of the other version. It then lacks
     /// its function on PostgreSQL, and may take every lock through the queue.
     first_lacks_function: bool,
-    /// Keeps a chroot or a folder alive until the test ends.
-    _resource: Box<dyn std::any::Any>,
+    /// Keeps a chroot, a server or a folder alive until the test ends.
+    resource: Box<dyn std::any::Any>,
 }
 
 impl Site {
     fn new(locks: String, database: String, resource: impl std::any::Any) -> Self {
-        Self { locks, database, migrate: true, first_lacks_function: false, _resource: Box::new(resource) }
+        Self { locks, database, migrate: true, first_lacks_function: false, resource: Box::new(resource) }
     }
 
     async fn zookeeper() -> Outcome<Self> {
@@ -53,7 +55,7 @@ impl Site {
 
     async fn sqlite() -> Outcome<Self> {
         let folder = Folder::create("released")?;
-        let url = format!("sqlite:{}?mode=rwc", folder.path().join("data.db").display());
+        let url = sqlite(&folder);
         Ok(Self::new(url.clone(), url, folder))
     }
 
@@ -69,14 +71,18 @@ impl Site {
     }
 }
 
-/// Defines one test for each case. `$service` names the database of the transactions.
+/// Defines one test for each case. `$service` names the database of the transactions. If `$by_hand` is
+/// true, each case also runs on tables that an operator has created.
 macro_rules! cases {
-    ($store:ident, $service:ident, $($test:ident => $case:ident),*) => {$(
+    ($store:ident, $service:ident, by_hand: $by_hand:expr, $($test:ident => $case:ident),*) => {$(
         #[tokio::test]
         async fn $test() -> Outcome {
             // The version that connects first creates the tables or nodes.
             timeout(SOON, cases::$case::<old::$service, new::$service>(&Site::$store().await?)).await??;
             timeout(SOON, cases::$case::<new::$service, old::$service>(&Site::$store().await?)).await??;
+            if !$by_hand {
+                return Ok(());
+            }
 
             // An operator has created the tables from the SQL of the release, and zklock must not change them.
             // That SQL has no function, without which 16cb9a2 and later use the queue on PostgreSQL.
@@ -95,10 +101,9 @@ macro_rules! cases {
     )*};
 }
 
-/// Defines the tests of one release on one store. The test of stored data always exists, and the
-/// others exist if the `cfg` predicate `$selected` holds.
+/// Defines the tests of one release on one store.
 macro_rules! release {
-    ($release:ident, $zklock:ident, $store:ident, $service:ident, [$($selected:tt)*]) => {
+    ($release:ident, $zklock:ident, $store:ident, $service:ident) => {
         mod $release {
             use tokio::time::timeout;
 
@@ -109,15 +114,15 @@ macro_rules! release {
             };
 
             cases!(
-                $store, $service,
-                g14_stored_data_is_taken_over_by_the_other_version => stored_data_is_taken_over
-            );
-            #[cfg($($selected)*)]
-            cases!(
-                $store, $service,
-                g01_queue_locks_exclude_the_other_version => queue_locks_exclude,
-                g01_readers_and_permits_are_shared_with_the_other_version => shared_locks_are_shared,
+                $store, $service, by_hand: true,
+                g14_stored_data_is_taken_over_by_the_other_version => stored_data_is_taken_over,
                 g01_transactions_exclude_the_other_version => transactions_exclude
+            );
+            // Tables that an operator has created lack only the function, which queue locks do not use.
+            cases!(
+                $store, $service, by_hand: cfg!(feature = "all-releases"),
+                g01_queue_locks_exclude_the_other_version => queue_locks_exclude,
+                g01_readers_and_permits_are_shared_with_the_other_version => shared_locks_are_shared
             );
         }
     };
@@ -130,8 +135,7 @@ macro_rules! store {
             use super::{Site, cases};
             use crate::{support::Outcome, versions::new};
 
-            older_releases!(release, $store, $service, [feature = "all-releases"]);
-            recent_releases!(release, $store, $service, [true]);
+            linked_releases!(release, $store, $service);
 
             #[tokio::test]
             async fn g01_old_and_new_processes_count_exactly() -> Outcome {

@@ -44,7 +44,8 @@ pub(super) enum Kind {
 macro_rules! full_service {
     ($version:ident, $zklock:ident, $name:ident, $database:ident, $connection:ident) => {
         // A `once` record stores the full name of its function, and any other function is refused
-        // that key. An unnamed constant gives `pay` the same name in both versions.
+        // that key. An unnamed constant gives `pay` the same name in both versions. The dumps
+        // contain that name too.
         const _: () = {
             #[$zklock::zk_lock(
                 path = "/payments/{key}", once = "{key}", same = "{amount}", timeout = "60s", locks = locks,
@@ -149,9 +150,9 @@ macro_rules! full_service {
     };
 }
 
-every_release!(full_service, OnPostgres, Postgres, PgConnection);
-every_release!(full_service, OnMariaDb, MySql, MySqlConnection);
-every_release!(full_service, OnSqlite, Sqlite, SqliteConnection);
+linked_releases!(full_service, OnPostgres, Postgres, PgConnection);
+linked_releases!(full_service, OnMariaDb, MySql, MySqlConnection);
+linked_releases!(full_service, OnSqlite, Sqlite, SqliteConnection);
 full_service!(new, zklock, OnPostgres, Postgres, PgConnection);
 full_service!(new, zklock, OnMariaDb, MySql, MySqlConnection);
 full_service!(new, zklock, OnSqlite, Sqlite, SqliteConnection);
