@@ -38,6 +38,9 @@ pub struct Ensemble {
     members: Vec<ZooKeeper>,
     proxies: Vec<Proxy>,
     links: Vec<OneWayLink>,
+    /// The members' ports for replication and elections. Only a leader listens on its replication port, so
+    /// without these claims another test could take that port, and the member could never lead.
+    _quorum_ports: Vec<Port>,
 }
 
 /// The proxies through which member `from` connects to member `to`.
@@ -76,13 +79,16 @@ impl Ensemble {
         let configs: Vec<_> = (0..servers).map(|server| ports.config(server)).collect();
         let mut members = Vec::new();
         let mut proxies = Vec::new();
-        let (clients, links) = ports.into_links()?;
-        for (server, (port, config)) in clients.into_iter().zip(configs).enumerate() {
-            let member = ZooKeeper::member(Server::spawn(settings, port, Some(server + 1), &config)?);
+        let mut quorum_ports = Vec::new();
+        let (server_ports, links) = ports.into_links()?;
+        for (server, (ports, config)) in server_ports.into_iter().zip(configs).enumerate() {
+            quorum_ports.extend([ports.replication, ports.election]);
+            let member =
+                ZooKeeper::member(Server::spawn(settings, ports.clients, Some(server + 1), &config)?);
             proxies.push(Proxy::start(member.connect_string()).await?);
             members.push(member);
         }
-        let ensemble = Self { members, proxies, links };
+        let ensemble = Self { members, proxies, links, _quorum_ports: quorum_ports };
         ensemble.wait_until_serving().await?;
         Ok(ensemble)
     }
@@ -368,8 +374,8 @@ impl Ports {
         self.links.iter().find(|link| (link.from, link.to) == (from, to))
     }
 
-    /// Starts the proxies between the servers and returns them with the servers' client ports.
-    fn into_links(self) -> Result<(Vec<Port>, Vec<OneWayLink>), Error> {
+    /// Starts the proxies between the servers and returns them with the servers' own ports.
+    fn into_links(self) -> Result<(Vec<ServerPorts>, Vec<OneWayLink>), Error> {
         let address = |port: &Port| format!("127.0.0.1:{}", port.number());
         let real = |ports: &ServerPorts| (address(&ports.replication), address(&ports.election));
         let servers: Vec<_> = self.servers.iter().map(real).collect();
@@ -396,6 +402,6 @@ impl Ports {
                 election: Proxy::on(link.election, election, votes)?,
             });
         }
-        Ok((self.servers.into_iter().map(|ports| ports.clients).collect(), links))
+        Ok((self.servers, links))
     }
 }

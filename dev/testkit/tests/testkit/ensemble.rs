@@ -1,5 +1,7 @@
 //! Tests that an ensemble elects a leader and recovers from lost members and links.
 
+use std::io::ErrorKind;
+use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 use zklock_testkit::{Direction, Ensemble, Error, Mode, ZooKeeper, wait_until};
@@ -12,6 +14,7 @@ async fn the_majority_elects_a_new_leader_after_a_kill() -> Result<(), Error> {
     let ensemble = Ensemble::start(3).await?;
     let leader = ensemble.leader().await?;
     assert_eq!(ensemble.followers().await?.len(), 2);
+    assert_quorum_ports_stay_claimed(ensemble.member(leader)).await?;
     assert_clients_are_cut_off_per_member(&ensemble).await?;
     let chroot = ensemble.chroot("mine").await?;
 
@@ -33,8 +36,7 @@ async fn the_majority_elects_a_new_leader_after_a_kill() -> Result<(), Error> {
 /// This test shows why a successful read from a follower does not prove that a lock is still held.
 #[tokio::test]
 async fn a_follower_lags_on_a_slow_link_and_answers_reads_on_a_dead_one() -> Result<(), Error> {
-    // The follower gives up after eight seconds of silence, which outlasts a stall of a busy machine.
-    let ensemble = Ensemble::start_with(3, &ZooKeeper::builder().config_line("syncLimit=16")).await?;
+    let ensemble = start_with_patient_members().await?;
     let (leader, followers) = (ensemble.leader().await?, ensemble.followers().await?);
     let (lagging, other) = (ensemble.member(followers[0]), ensemble.member(followers[1]));
     wait_until(ENOUGH, "the follower to be up to date", async || node_count(lagging).await == Some(5))
@@ -68,34 +70,49 @@ async fn a_follower_lags_on_a_slow_link_and_answers_reads_on_a_dead_one() -> Res
 async fn an_isolated_leader_takes_no_part_in_the_election_and_comes_back() -> Result<(), Error> {
     const FAVOURITE: usize = 2;
 
-    let ensemble = Ensemble::start(3).await?;
+    let ensemble = start_with_patient_members().await?;
     // The highest id only breaks a tie. On a busy machine, that member can miss an epoch and lose the election.
-    for round in 0.. {
+    let start = Instant::now();
+    loop {
         ensemble.wait_until_serving().await?;
         let leader = ensemble.leader().await?;
         if leader == FAVOURITE {
             break;
         }
-        assert!(round < 5, "the member with the highest id was never elected");
+        assert!(start.elapsed() < 3 * ENOUGH, "the member with the highest id was never elected");
         ensemble.member(leader).kill()?;
         ensemble.leader().await?;
         ensemble.member(leader).restart().await?;
     }
+
+    let favourite = ensemble.member(FAVOURITE);
     ensemble.isolate(FAVOURITE);
-    let replaced = wait_until(ENOUGH, "the others to choose", async || {
-        ensemble.leader().await.is_ok_and(|next| next < FAVOURITE)
-    });
-    replaced.await?;
+    // A question that times out only shows that the machine is slow.
     wait_until(ENOUGH, "the old leader to give up", async || {
-        ensemble.member(FAVOURITE).mode().await.is_err()
+        matches!(favourite.mode().await, Err(Error::Answer { .. }))
     })
     .await?;
-    for member in [0, 1] {
-        ensemble.member(member).wait_until_serving().await?;
-    }
+    assert_ne!(ensemble.leader().await?, FAVOURITE);
+
+    // A member serves only as part of a quorum. If another election is needed, the favourite may win it.
     ensemble.heal()?;
-    ensemble.wait_until_serving().await?;
-    assert_eq!(ensemble.member(FAVOURITE).mode().await?, Mode::Follower);
+    ensemble.wait_until_serving().await
+}
+
+/// Starts three members that tolerate eight seconds of silence, which outlasts a stall of a busy machine.
+async fn start_with_patient_members() -> Result<Ensemble, Error> {
+    let settings = ZooKeeper::builder().config_line("initLimit=16").config_line("syncLimit=16");
+    Ensemble::start_with(3, &settings).await
+}
+
+/// The testkit claims a TCP port by binding the UDP port that has the same number.
+async fn assert_quorum_ports_stay_claimed(member: &ZooKeeper) -> Result<(), Error> {
+    let config = member.word("conf").await?;
+    for name in ["quorumPort=", "electionPort="] {
+        let port = config.lines().find_map(|line| line.strip_prefix(name)).expect("a member lists its ports");
+        let error = UdpSocket::bind(format!("127.0.0.1:{port}")).expect_err("the port is claimed");
+        assert_eq!(error.kind(), ErrorKind::AddrInUse);
+    }
     Ok(())
 }
 
