@@ -8,7 +8,8 @@ use std::{
         Arc,
         atomic::{AtomicU32, Ordering},
     },
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
@@ -26,7 +27,7 @@ use zklock::{
     sqlx::{SqliteConnection, SqlitePool},
     zk_lock,
 };
-use zklock_fixtures::{Failure, Outcome, alone, empty, log, patient, queued, soon, until};
+use zklock_fixtures::{Failure, Outcome, SOON, alone, empty, log, patient, queued, soon};
 
 const HOUR: Duration = Duration::from_hours(1);
 
@@ -315,13 +316,24 @@ async fn the_pauses_follow_a_test_clock_and_a_test_transaction_allows_retries() 
     let mut shop = Shop::open().await?;
     let test = TestTransaction::begin(&shop.pool).await?;
     shop.locks = patient("memory:").test_transaction(&test).test_clock(&shop.clock).await?;
-    // In real time, the pauses would take about three minutes.
+
+    // Paused time stands still while a blocking task runs, so a slow rollback cannot time out and end the
+    // retries. In real time, the pauses would take about three minutes.
+    tokio::time::pause();
     let call = tokio::spawn(keep_failing(shop.clone()));
-    until("the attempts to be used up", async || {
-        shop.clock.advance(Duration::from_millis(1280));
-        call.is_finished()
-    })
-    .await?;
+    let clock = shop.clock.clone();
+    let advancing = tokio::task::spawn_blocking(move || {
+        let start = Instant::now();
+        while !call.is_finished() {
+            assert!(start.elapsed() < SOON, "the pauses do not follow the clock");
+            clock.advance(Duration::from_millis(1280));
+            thread::sleep(Duration::from_millis(1));
+        }
+        call
+    });
+    let call = advancing.await?;
+    tokio::time::resume();
+
     assert!(call.await?.is_err() && shop.runs() > 300, "{}", shop.runs());
     Ok(())
 }

@@ -14,7 +14,11 @@ async fn obstruct(store: &Store, event: &str, condition: &str) -> Outcome {
     let trigger = format!("CREATE TRIGGER obstruct BEFORE {event} ON zklock_line FOR EACH ROW");
     let text = match store.url.split(':').next() {
         Some("sqlite") => format!("{trigger} WHEN {condition} BEGIN SELECT RAISE(ABORT, 'obstructed'); END"),
-        Some("mysql") => format!("{trigger} DO IF({condition}, SLEEP(60), 0)"),
+        // One long SLEEP would end without an error once its client has left, and the statement would then
+        // succeed. That happens if MariaDB's timer is late, as it can be while several connections sleep.
+        Some("mysql") => format!(
+            "DELIMITER //\n{trigger} IF {condition} THEN FOR step IN 1..600 DO DO SLEEP(0.1); END FOR; END IF"
+        ),
         _ => format!(
             "CREATE FUNCTION crawl() RETURNS trigger LANGUAGE plpgsql AS \
              'BEGIN PERFORM pg_sleep(4); RAISE query_canceled; END'; \
