@@ -27,11 +27,9 @@ expect_a_test() {
 
 # Runs the job with the number $1 and the arguments that follow, and then prints its output in one piece.
 run_job() {
-    local log=$logs/$1.log start=$SECONDS result=passed niceness=0
+    local log=$logs/$1.log start=$SECONDS result=passed
     shift
-    # These jobs mostly compile, and would take the processor from the tests that have deadlines.
-    [[ $* != *'--test ui' && $* != *loom* ]] || niceness=10
-    nice -n $niceness cargo test --no-fail-fast "$@" >"$log" 2>&1 </dev/null || result=FAILED
+    cargo test --no-fail-fast "$@" >"$log" 2>&1 </dev/null || result=FAILED
     # A filter must match a test, except for the one that looks for MySQL tests in every target.
     [[ $* != *' -- '* || $* == *--ignored* ]] || expect_a_test "$log" >>"$log" || result=FAILED
     echo "<== $result in $((SECONDS - start)) s: cargo test $*" | cut -c-200 >>"$log"
@@ -39,11 +37,15 @@ run_job() {
     [[ $result == passed ]]
 }
 
-# Runs the jobs in $1 side by side, and fails if any of them fails. Cargo itself would run one executable after another.
+# Each argument is a list of jobs, which run side by side after the previous list has ended. Cargo itself would run one
+# executable after another. Fails if any job fails. A failed test is never repeated, because it may show a rare wrong result.
 run_jobs() {
-    local status=0 start=$SECONDS
+    local status=0 start=$SECONDS list number=1
     export -f run_job expect_a_test
-    nl -w1 -s' ' <<<"$1" | xargs -L1 -P "$parallel_jobs" bash -c 'run_job "$@"' job || status=1
+    for list in "$@"; do
+        nl -v$number -w1 -s' ' <<<"$list" | xargs -L1 -P "$parallel_jobs" bash -c 'run_job "$@"' job || status=1
+        number=$((number + $(wc -l <<<"$list")))
+    done
     echo
     # A long log is often cut, so the summary repeats the cause of each failure.
     sed -sn '/^failures:$/,/^test result:/p' "$logs"/*.log | grep -A3 -E '^---- |panicked at |^Error: ' || true

@@ -41,8 +41,6 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Install the Rust that rust-toolchain.toml selects
         run: rustup toolchain install --no-self-update
-      - name: Install the targets that scripts/check-targets compiles for
-        run: rustup target add aarch64-apple-darwin x86_64-pc-windows-msvc
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.debian }}

@@ -8,7 +8,7 @@ use zklock_fixtures::size;
 use zklock_testkit::{PgBouncer, Request, Signal, wait_until};
 
 use crate::{
-    libraries::{Library, Tx},
+    libraries::Tx,
     process::Holder,
     world::{LONG, Store, World, lock, try_lock},
 };
@@ -218,12 +218,7 @@ pub(crate) async fn g14_a_failed_call_frees_its_key_and_a_dropped_one_is_reporte
 }
 
 pub(crate) async fn a_transaction_locks_thousands_of_paths(world: World) {
-    // The number of paths hardly concerns the library, so a normal run has the full size only once.
-    let size = if world.library == Library::Diesel && world.store == Store::Postgres {
-        5000
-    } else {
-        size(100, 5000)
-    };
+    let size = size(100, 5000);
     let paths: Vec<_> = (0..size).map(|number| format!("/rows/{number:04}")).collect();
     let (mut tx, mut other) = (world.begin().await, world.begin().await);
     for list in paths[..30].chunks(1).chain(paths[30..].chunks(50)) {

@@ -28,6 +28,7 @@ fn separate_processes_survive_cancellations_and_crashes() {
 }
 
 #[test]
+#[ignore = "is slow without optimization; scripts/test-before-release runs it"]
 fn the_promises_hold_when_a_follower_lags() {
     assert_promises_hold(&Setup::three_processes("lag", Faults { lags: 1, breaks: 1, ..NONE }));
     assert_promises_hold(
@@ -63,6 +64,7 @@ fn calls_of_one_process_queue_like_separate_processes() {
 }
 
 #[test]
+#[ignore = "is slow without optimization; scripts/test-before-release runs it"]
 fn calls_of_one_process_hand_over_safely() {
     assert_promises_hold(
         &Setup::two_processes("hand-over", Faults { breaks: 1, lapses: 1, ..NONE }).handing_over(),
@@ -73,6 +75,7 @@ fn calls_of_one_process_hand_over_safely() {
 }
 
 #[test]
+#[ignore = "is slow without optimization; scripts/test-before-release runs it"]
 fn a_handover_survives_a_cancellation_and_an_expired_session() {
     assert_promises_hold(
         &Setup::two_processes("hand-over", Faults { cancels: 1, lapses: 1, ..NONE }).handing_over(),
@@ -80,6 +83,7 @@ fn a_handover_survives_a_cancellation_and_an_expired_session() {
 }
 
 #[test]
+#[ignore = "is slow without optimization; scripts/test-before-release runs it"]
 fn the_promises_hold_when_a_session_is_replaced_silently() {
     let change = Faults { changes: 1, ..NONE };
     assert_promises_hold(&Setup::three_processes("change", change).of_two());

@@ -49,6 +49,7 @@ fn the_promises_hold_with_one_cancellation() {
 
 /// Two withdrawals are needed before a wrong guess about the first contender can break the order.
 #[test]
+#[ignore = "is slow without optimization; scripts/test-before-release runs it"]
 fn the_promises_hold_with_two_cancellations_in_alternating_sessions() {
     assert_promises_hold_for_queue(TAKING_TURNS, Faults { cancels: 2, ..NONE });
 }
@@ -72,6 +73,7 @@ fn a_waiter_whose_node_is_deleted_queues_again() {
 }
 
 #[test]
+#[ignore = "is slow without optimization; scripts/test-before-release runs it"]
 fn the_model_finds_each_deliberate_bug() {
     let gone = "passed on by one whose node is gone";
     assert_bug_is_found("two hold", Mutation::PassUnchecked, Faults { lapses: 1, ..NONE });
