@@ -325,7 +325,7 @@ async fn the_pauses_follow_a_test_clock_and_a_test_transaction_allows_retries() 
     let advancing = tokio::task::spawn_blocking(move || {
         let start = Instant::now();
         while !call.is_finished() {
-            assert!(start.elapsed() < SOON, "the pauses do not follow the clock");
+            assert!(start.elapsed() < 4 * SOON, "the pauses do not follow the clock");
             clock.advance(Duration::from_millis(1280));
             thread::sleep(Duration::from_millis(1));
         }

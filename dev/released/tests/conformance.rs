@@ -1,3 +1,5 @@
+//! A macro that the `additions` targets share.
+
 /// Runs cases of the released conformance suite on ZooKeeper.
 macro_rules! on_zookeeper {
     ($module:ident: $($case:ident)*) => {$(

@@ -125,7 +125,9 @@ type Hashes = BTreeMap<String, BTreeMap<String, String>>;
 
 fn restore_hashes(url: &str, hashes: Hashes) -> Outcome {
     let mut client = redis::Client::open(url)?;
-    for (key, fields) in hashes {
+    for (key, mut fields) in hashes {
+        // An upgrade does not restart Redis, so the data must not name the `run_id` of another server.
+        fields.remove("run");
         redis::cmd("HSET").arg(key).arg(fields).exec(&mut client)?;
     }
     Ok(())

@@ -87,7 +87,7 @@ async fn an_isolated_leader_takes_no_part_in_the_election_and_comes_back() -> Re
 
     let favourite = ensemble.member(FAVOURITE);
     ensemble.isolate(FAVOURITE);
-    // A question that times out only shows that the machine is slow.
+    // A status query that times out only shows that the machine is slow.
     wait_until(ENOUGH, "the old leader to give up", async || {
         matches!(favourite.mode().await, Err(Error::Answer { .. }))
     })
@@ -107,7 +107,13 @@ async fn start_with_patient_members() -> Result<Ensemble, Error> {
 
 /// The testkit claims a TCP port by binding the UDP port that has the same number.
 async fn assert_quorum_ports_stay_claimed(member: &ZooKeeper) -> Result<(), Error> {
-    let config = member.word("conf").await?;
+    let mut config = String::new();
+    wait_until(ENOUGH, "the member's settings", async || {
+        config = member.word("conf").await.unwrap_or_default();
+        config.contains("quorumPort=")
+    })
+    .await?;
+
     for name in ["quorumPort=", "electionPort="] {
         let port = config.lines().find_map(|line| line.strip_prefix(name)).expect("a member lists its ports");
         let error = UdpSocket::bind(format!("127.0.0.1:{port}")).expect_err("the port is claimed");

@@ -178,7 +178,7 @@ pub(super) async fn stored_data_is_taken_over<A: FullService, B: FullService>(si
     continue_from_data::<B>(site, last_token).await
 }
 
-/// Returns the last token. The committed dumps contain this data, so a change here needs new dumps.
+/// Returns the last token. The committed dumps contain this data, so it must stay as it is.
 pub(super) async fn store_data<A: FullService>(site: &Site) -> Outcome<(String, String)> {
     let a = A::connect(site, "a").await?;
     a.execute("CREATE TABLE counter (value BIGINT NOT NULL)").await?;

@@ -75,7 +75,6 @@ fn calls_of_one_process_hand_over_safely() {
 }
 
 #[test]
-#[ignore = "is slow without optimization; scripts/test-before-release runs it"]
 fn a_handover_survives_a_cancellation_and_an_expired_session() {
     assert_promises_hold(
         &Setup::two_processes("hand-over", Faults { cancels: 1, lapses: 1, ..NONE }).handing_over(),
