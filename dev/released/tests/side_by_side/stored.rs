@@ -122,6 +122,8 @@ async fn continue_from_rows<New: Service>(locks: &str, database: &str, before: (
     const FLOORS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'floor:%'";
 
     let new = New::open(locks, database, 1).await?;
+    assert_eq!((new.number(ROWS).await?, new.number(FLOORS).await?), (2, 1), "the old rows are missing");
+
     let held = new.acquire(true).await?;
     let after = New::token(&held);
     New::release(held).await?;
