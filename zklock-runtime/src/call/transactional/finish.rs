@@ -2,15 +2,22 @@
 
 use std::sync::Arc;
 
-use super::{after_commit, inner_locks::check_inner_locks, once::set_replayed, step::Step, verdict::End};
+use super::{
+    after_commit,
+    inner_locks::check_inner_locks,
+    once::set_replayed,
+    rollback_result::{Decision, Ending, Facts, Report},
+    step::Step,
+    verdict::End,
+};
 use crate::{
     boxed::boxed,
-    call::{chain::Rollback, granted::Call},
+    call::granted::Call,
     error::{Cause, Error},
     handle::guard::Guard,
-    hold::Certainty,
+    hold::{Certainty, Hold},
     observe,
-    transaction::{self, Conflict, Database, Running, State, Tx},
+    transaction::{self, Database, Running, State, Tx},
 };
 
 /// Commits or rolls back. After a success, the lock has been released too.
@@ -28,83 +35,89 @@ pub(super) async fn finish<DB: Database>(
     match end {
         Ok(End::Commit) if tx.is_joined() => boxed(commit_joined(call, tx)).await,
         Ok(End::Commit) => commit(call, tx).await,
-        Ok(end) => boxed(roll_back(call, tx, Ok(()), end)).await,
-        Err(error) => boxed(roll_back(call, tx, Err(error), End::RollBack)).await,
+        Ok(end) => boxed(roll_back(call, tx, None, end)).await,
+        Err(error) => boxed(roll_back(call, tx, Some(error), End::RollBack)).await,
     }
 }
 
-/// Rolls back. `value` is `Ok` if the caller is to get the body's own failure or a stored result.
+/// Rolls back. Without an `error`, the caller is to get the body's own failure or a stored result.
 async fn roll_back<DB: Database>(
     call: Call,
     mut tx: Tx<'_, DB>,
-    mut value: Result<(), Error>,
+    error: Option<Error>,
     end: End,
 ) -> Step<'static> {
-    let is_repeat = end == End::Repeat;
-    // A repeated `once` call has read nothing, but needs the check for stale reads too, because the check also
-    // turns MySQL's statement profiling off again. On PostgreSQL, the body's error may be a serialization
-    // failure, which its caller expects to see.
-    let is_stale = DB::ENDS_ON_CONFLICT && value.is_ok() && tx.has_stale_snapshot();
-    let stale_read = if is_stale { tx.undo_and_check_reads().await } else { None };
-    let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
-    let is_skipped = tx.claim().is_some_and(|claim| matches!(claim.state, State::Skipped));
-    let (mut is_undone, conflict) =
-        if value.is_ok() { tx.rollback_after_body().await } else { (tx.rollback().await, None) };
-    is_undone |= is_skipped;
-    // Report a stale read instead of the body's own error, which the outdated data may have caused. If the
-    // database had already rolled back, the body's error explains why.
-    if let Some(error) = stale_read.filter(|_| !is_repeat && conflict.is_none()) {
-        value = Err(error);
-    }
-    // Check the lock before `break_error` asks the store whether an operator has broken the lock.
-    // That query can take seconds, and a timeout that passes meanwhile must not replace the error of
-    // a body that ended in time.
     let hold = call.guard.hold();
-    let status = hold.check();
-    // If the connection has failed because an operator broke the lock, report that as the cause. A
-    // stored result is still correct after a break, so a repeated call returns it anyway.
+    let running = tx.running().cloned();
+    let has_key = tx.claim().is_some();
+
+    let mut facts = roll_back_and_collect(tx, hold, error, end).await;
     if let Some(running) = running.clone().filter(|running| running.may_have_been_broken())
-        && status.is_ok()
-        && !is_repeat
-        && let Some(lost) = break_error(running, &call.guard, value.as_ref().err().cloned()).await
+        && facts.would_report_break()
     {
-        is_undone |= lost.is_rolled_back() && DB::UNDOES_ALL;
-        value = Err(lost);
+        facts.break_error = break_error(running, &call.guard, facts.call_error().cloned()).await;
     }
+    let Decision { report, is_undone, rollback } = facts.decide();
+
     if let Some(open) = call.frame.take_transaction()
         && is_undone
     {
         open.inside.undone();
     }
-    let has_conflicted = conflict.is_some_and(Conflict::is_confirmed);
-    call.frame.set_rollback(if is_undone || has_conflicted {
-        Rollback::Certain
-    } else {
-        Rollback::Unconfirmed
-    });
-    let error = match (value, status) {
-        // Callers expect an error of zklock for a stale snapshot, even if the server has noticed it first.
-        (Ok(()), Ok(())) if is_stale && conflict == Some(Conflict::RowChanged) => {
-            let error =
-                Error::TransactionEnded { path: hold.path().clone(), source: Cause::conflict(ROW_CHANGED) };
-            return failed(call, error, false);
+    call.frame.set_rollback(rollback);
+
+    match report {
+        Report::Value(ending) => {
+            observe_rollback(&call, ending);
+            Step::Done
         }
-        (Ok(()), Ok(())) => {
-            observe_rollback(&call, end, is_undone, has_conflicted);
-            return Step::Done;
+        Report::RowChanged => {
+            let source = Cause::conflict(ROW_CHANGED);
+            let error = Error::TransactionEnded { path: hold.path().clone(), source };
+            fail(call, error, false)
         }
-        // Report the lost lock instead of the body's error, which may only be a symptom of the loss.
-        (Ok(()), Err(reason)) => {
-            if is_repeat {
+        Report::Error(error) => {
+            if end == End::Repeat {
                 set_replayed(false);
             }
-            hold.error(reason)
+            let error = transaction::after_rollback(hold, error, is_undone);
+            let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
+            fail(call, error, is_repeatable)
         }
-        (Err(error), _) => error,
-    };
-    let error = transaction::after_rollback(hold, error, is_undone);
-    let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
-    failed(call, error, is_repeatable)
+    }
+}
+
+/// Rolls back `tx`, and returns all facts except an operator's break.
+async fn roll_back_and_collect<DB: Database>(
+    mut tx: Tx<'_, DB>,
+    hold: &Arc<Hold>,
+    error: Option<Error>,
+    end: End,
+) -> Facts {
+    let has_ended_in_time = hold.check().is_ok();
+    let has_skipped_body = tx.claim().is_some_and(|claim| matches!(claim.state, State::Skipped));
+
+    // A repeated `once` call has read nothing, but needs the check for stale reads too, because the check also
+    // turns MySQL's statement profiling off again. On PostgreSQL, the body's error may be a serialization
+    // failure, which its caller expects to see.
+    let has_stale_snapshot = DB::ENDS_ON_CONFLICT && error.is_none() && tx.has_stale_snapshot();
+    let stale_read = if has_stale_snapshot { tx.undo_and_check_reads().await } else { None };
+
+    let (is_undone, conflict) =
+        if error.is_none() { tx.rollback_after_body().await } else { (tx.rollback().await, None) };
+
+    Facts {
+        end,
+        error,
+        has_ended_in_time,
+        has_stale_snapshot,
+        stale_read,
+        is_undone: is_undone || has_skipped_body,
+        conflict,
+        loss: hold.check().err().map(|reason| hold.error(reason)),
+        break_error: None,
+        undoes_all_tables: DB::UNDOES_ALL,
+    }
 }
 
 const ROW_CHANGED: &str = "the transaction's snapshot is older than a lock, and MariaDB refused a row that has \
@@ -122,11 +135,11 @@ async fn break_error<DB: Database>(
 }
 
 /// Reports a rollback after which the call returns its body's own error or a stored result.
-fn observe_rollback(call: &Call, end: End, is_undone: bool, has_conflicted: bool) {
-    let outcome = match end {
-        End::Repeat => "repeated",
-        _ if is_undone => "rolled back",
-        _ if has_conflicted => {
+fn observe_rollback(call: &Call, ending: Ending) {
+    let outcome = match ending {
+        Ending::Repeated => "repeated",
+        Ending::RolledBack => "rolled back",
+        Ending::Conflict => {
             tracing::warn!(
                 target: "zklock", path = %call.guard.path(), function = call.guard.hold().function(),
                 "the body failed with a deadlock or another conflict, and the database has rolled back its \
@@ -135,7 +148,7 @@ fn observe_rollback(call: &Call, end: End, is_undone: bool, has_conflicted: bool
             "deadlock"
         }
         // The caller still gets the body's error, because that often explains why.
-        _ => {
+        Ending::Unknown => {
             tracing::warn!(
                 target: "zklock", path = %all_paths(call), function = call.guard.hold().function(),
                 "the body failed, and the rollback of its transaction could not be confirmed; some \
@@ -160,7 +173,7 @@ fn is_repeatable<DB: Database>(has_key: bool, running: Option<&Running<DB>>, err
 
 /// Returns the step that releases the lock of a failed call. If nested calls may have committed
 /// transactions of their own, the error claims no rollback and allows no repeat.
-fn failed(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
+fn fail(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
     let error = if call.frame.may_have_committed() {
         transaction::after_rollback(call.guard.hold(), error, false)
     } else if is_repeatable {
@@ -168,6 +181,7 @@ fn failed(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
     } else {
         error
     };
+
     // The runbook searches for this line, because the application may not log the error.
     if error.has_unknown_outcome() && !error.is_retryable() {
         observe::log!(warn: path = %all_paths(&call), function = call.guard.hold().function(), kind = error.kind(),
@@ -181,6 +195,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let open = call.frame.take_transaction();
     let joined = open.iter().flat_map(|open| &open.joined).map(Guard::hold);
     let hold = call.guard.hold();
+
     let refused = if let Err(error) = check_inner_locks(&call, &mut tx, open.as_ref()).await {
         Some(error)
     } else if hold.is_disconnected() || joined.clone().any(|hold| hold.is_disconnected()) {
@@ -188,6 +203,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     } else {
         None
     };
+
     // This COMMIT also covers the writes of nested calls that joined the transaction, so mark their
     // locks as committing too. From then on, a timeout can no longer end those locks. If one of
     // them has already been lost, roll back instead.
@@ -196,7 +212,9 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
             .map(|hold| hold.start_joined_commit().map_err(|reason| hold.error(reason)))
             .find_map(Result::err)
     });
-    let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
+
+    let running = tx.running().cloned();
+    let has_key = tx.claim().is_some();
     let committed = match lost {
         None => after_commit::commit(&call, open.as_ref(), tx).await,
         Some(error) => Err(transaction::after_rollback(hold, error, tx.rollback().await)),
@@ -206,6 +224,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
         observe::outcome(call.guard.span(), "committed");
         return Step::Done;
     };
+
     if let Some(running) = running.clone() {
         let lookup = Box::pin(break_error(running, &call.guard, Some(error.clone())));
         error = lookup.await.unwrap_or(error);
@@ -216,7 +235,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
         open.inside.undone();
     }
     let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
-    failed(call, error, is_repeatable)
+    fail(call, error, is_repeatable)
 }
 
 /// Makes the call's writes part of its caller's transaction. Success proves only that the call's
@@ -229,6 +248,7 @@ async fn commit_joined<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'st
         joining.outcome = "joined";
         return Step::Done;
     };
+
     // The lock was lost or timed out, but this call's writes may already be part of the outer
     // transaction. Dropping `joining` hands the lost lock to the outer transaction, which then
     // refuses to commit.
@@ -237,7 +257,7 @@ async fn commit_joined<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'st
         return Step::Failed(error);
     }
     match joining.call.take() {
-        Some(call) => failed(call, error, false),
+        Some(call) => fail(call, error, false),
         None => Step::Failed(error),
     }
 }

@@ -8,7 +8,7 @@
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12). Before a commit, `inner_locks`
-//!    checks for stale reads.
+//!    checks for stale reads. After a rollback, `rollback_result` decides what the caller gets.
 //! 6. `after_commit` starts the work that the body has registered.
 //!
 //! `call::closure` runs these steps around a closure. The attribute's generated code calls the same steps
@@ -26,6 +26,7 @@ mod join;
 mod nesting;
 pub(crate) mod once;
 mod own;
+mod rollback_result;
 pub(crate) mod step;
 pub(crate) mod storable;
 pub(crate) mod verdict;

@@ -1,0 +1,192 @@
+//! Decides what a call reports after its rollback (G12). This module does no I/O.
+
+use super::verdict::End;
+use crate::{call::chain::Rollback, error::Error, transaction::Conflict};
+
+/// What a call knows after it has rolled back.
+#[expect(clippy::struct_excessive_bools, reason = "the fields record independent facts")]
+pub(super) struct Facts {
+    pub(super) end: End,
+    /// The error of zklock that caused the rollback, or `None` if the call has a value to return.
+    pub(super) error: Option<Error>,
+    /// Whether the lock was still held when the rollback began.
+    pub(super) has_ended_in_time: bool,
+    /// Whether the transaction's snapshot was older than one of its locks.
+    pub(super) has_stale_snapshot: bool,
+    /// The error for a body that has read from such a snapshot.
+    pub(super) stale_read: Option<Error>,
+    /// Whether the rollback has proved that none of the body's writes remains.
+    pub(super) is_undone: bool,
+    /// The conflict for which the database had already rolled back.
+    pub(super) conflict: Option<Conflict>,
+    /// The error for a lock that was no longer held after the rollback.
+    pub(super) loss: Option<Error>,
+    /// The error for a lock that an operator has broken.
+    pub(super) break_error: Option<Error>,
+    /// Whether all tables of this kind of database are transactional.
+    pub(super) undoes_all_tables: bool,
+}
+
+pub(super) struct Decision {
+    pub(super) report: Report,
+    /// Whether the call and the calls around it may claim that no write remains.
+    pub(super) is_undone: bool,
+    /// The outcome for `retry`, which also accepts a conflict as proof.
+    pub(super) rollback: Rollback,
+}
+
+/// What the caller gets.
+pub(super) enum Report {
+    /// The body's own error, or a stored result.
+    Value(Ending),
+    /// zklock's error for a stale snapshot, which callers expect even if the server has noticed it first.
+    RowChanged,
+    Error(Error),
+}
+
+/// How the transaction behind a [`Report::Value`] has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ending {
+    Repeated,
+    RolledBack,
+    Conflict,
+    Unknown,
+}
+
+impl Facts {
+    pub(super) fn decide(&self) -> Decision {
+        let break_error = self.break_error.as_ref().filter(|_| self.would_report_break());
+        let is_undone =
+            self.is_undone || self.undoes_all_tables && break_error.is_some_and(Error::is_rolled_back);
+        let has_conflicted = self.conflict.is_some_and(Conflict::is_confirmed);
+
+        let report = match break_error.or(self.call_error()).or(self.relevant_loss()) {
+            Some(error) => Report::Error(error.clone()),
+            None if self.has_stale_snapshot && self.conflict == Some(Conflict::RowChanged) => {
+                Report::RowChanged
+            }
+            None if self.end == End::Repeat => Report::Value(Ending::Repeated),
+            None if is_undone => Report::Value(Ending::RolledBack),
+            None if has_conflicted => Report::Value(Ending::Conflict),
+            None => Report::Value(Ending::Unknown),
+        };
+        let rollback = if is_undone || has_conflicted { Rollback::Certain } else { Rollback::Unconfirmed };
+
+        Decision { report, is_undone, rollback }
+    }
+
+    /// Returns whether it matters that an operator has broken the lock. A stored result is correct even then.
+    pub(super) fn would_report_break(&self) -> bool {
+        self.relevant_loss().is_none() && self.end != End::Repeat
+    }
+
+    /// Returns the error of the call, regardless of its lock. A stale read replaces the body's own error, which
+    /// the outdated data may have caused. After a conflict, the body's error is the better explanation.
+    pub(super) fn call_error(&self) -> Option<&Error> {
+        let stale_read =
+            self.stale_read.as_ref().filter(|_| self.end != End::Repeat && self.conflict.is_none());
+        stale_read.or(self.error.as_ref())
+    }
+
+    /// Returns a loss of the lock of which the body's error may be a symptom. A `timeout` that has passed during
+    /// a slow rollback cannot have caused that error.
+    fn relevant_loss(&self) -> Option<&Error> {
+        self.loss.as_ref().filter(|loss| !(self.has_ended_in_time && matches!(loss, Error::Overrun { .. })))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{
+        error::{Cause, LostReason},
+        path::LockPath,
+    };
+
+    /// Returns the facts of a failed body whose rollback is unconfirmed, changed by each of `events`.
+    fn facts(events: &[&str]) -> Facts {
+        let path = || LockPath::new("/orders").unwrap();
+        let lost = |rolled_back| Error::Lost { path: path(), reason: LostReason::NodeGone, rolled_back };
+        let mut facts = Facts {
+            end: End::RollBack,
+            error: None,
+            has_ended_in_time: true,
+            has_stale_snapshot: false,
+            stale_read: None,
+            is_undone: false,
+            conflict: None,
+            loss: None,
+            break_error: None,
+            undoes_all_tables: true,
+        };
+
+        for &event in events {
+            match event {
+                "repeat" => facts.end = End::Repeat,
+                "error" => facts.error = Some(Error::config("the result cannot be stored")),
+                "late body" => facts.has_ended_in_time = false,
+                "old snapshot" => facts.has_stale_snapshot = true,
+                "stale read" => {
+                    let source = Cause::new("stale");
+                    facts.stale_read = Some(Error::NotCommitted { path: path(), rolled_back: true, source });
+                }
+                "undone" => facts.is_undone = true,
+                "deadlock" => facts.conflict = Some(Conflict::Deadlock),
+                "row changed" => facts.conflict = Some(Conflict::RowChanged),
+                "hidden conflict" => facts.conflict = Some(Conflict::Unconfirmed),
+                "timeout" => {
+                    facts.loss =
+                        Some(Error::Overrun { path: path(), held: Duration::ZERO, rolled_back: false });
+                }
+                "lost" => facts.loss = Some(lost(false)),
+                "break" => facts.break_error = Some(lost(false)),
+                "break with rollback" => facts.break_error = Some(lost(true)),
+                "MySQL" => facts.undoes_all_tables = false,
+                _ => panic!("unknown event {event}"),
+            }
+        }
+        facts
+    }
+
+    #[test]
+    fn g12_the_report_claims_only_what_the_facts_prove() {
+        use Rollback::{Certain, Unconfirmed};
+        let table: &[(&[&str], &str, bool, Rollback)] = &[
+            (&[], "Unknown", false, Unconfirmed),
+            (&["undone"], "RolledBack", true, Certain),
+            (&["deadlock"], "Conflict", false, Certain),
+            (&["hidden conflict"], "Unknown", false, Unconfirmed),
+            (&["row changed"], "Conflict", false, Certain),
+            (&["old snapshot", "row changed"], "RowChanged", false, Certain),
+            (&["old snapshot", "row changed", "lost"], "lost", false, Certain),
+            (&["old snapshot", "stale read", "undone"], "not committed", true, Certain),
+            (&["old snapshot", "stale read", "deadlock"], "Conflict", false, Certain),
+            (&["error"], "config", false, Unconfirmed),
+            (&["error", "undone", "lost"], "config", true, Certain),
+            (&["undone", "lost"], "lost", true, Certain),
+            (&["undone", "timeout"], "RolledBack", true, Certain),
+            (&["undone", "timeout", "late body"], "overrun", true, Certain),
+            (&["error", "break"], "lost", false, Unconfirmed),
+            (&["break with rollback"], "lost", true, Certain),
+            (&["break with rollback", "MySQL"], "lost", false, Unconfirmed),
+            (&["break with rollback", "timeout", "late body"], "overrun", false, Unconfirmed),
+            (&["repeat", "undone"], "Repeated", true, Certain),
+            (&["repeat", "undone", "old snapshot", "stale read"], "Repeated", true, Certain),
+            (&["repeat", "undone", "break"], "Repeated", true, Certain),
+            (&["repeat", "undone", "lost"], "lost", true, Certain),
+        ];
+
+        for &(events, report, is_undone, rollback) in table {
+            let decision = facts(events).decide();
+            let reported = match decision.report {
+                Report::Value(ending) => format!("{ending:?}"),
+                Report::RowChanged => "RowChanged".to_owned(),
+                Report::Error(error) => error.kind().to_owned(),
+            };
+            let decided = (&*reported, decision.is_undone, decision.rollback);
+            assert_eq!(decided, (report, is_undone, rollback), "{events:?}");
+        }
+    }
+}
