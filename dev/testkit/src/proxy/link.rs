@@ -42,6 +42,7 @@ struct Status {
     listening: bool,
     /// For each open connection, the value of `cuts` when the connection was accepted.
     connections: Vec<u64>,
+    accepted: usize,
     last_error: Option<io::Error>,
 }
 
@@ -97,7 +98,10 @@ impl Link {
             // Subscribe before spawning, or the task would miss a cut that precedes its first poll.
             let mut cuts = self.cuts.subscribe();
             let came_at = *cuts.borrow_and_update();
-            self.set(|status| status.connections.push(came_at));
+            self.set(|status| {
+                status.connections.push(came_at);
+                status.accepted += 1;
+            });
             let link = Arc::clone(self);
             tokio::spawn(async move {
                 let cut_by = link.serve(client, cuts).await;
@@ -136,6 +140,10 @@ impl Link {
 
     pub(crate) fn connections(&self) -> usize {
         self.status().connections.len()
+    }
+
+    pub(crate) fn accepted(&self) -> usize {
+        self.status().accepted
     }
 
     /// Blocks until the proxy's thread has opened or closed the listening socket, which takes well

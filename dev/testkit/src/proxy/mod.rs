@@ -40,8 +40,8 @@ use crate::port::Port;
 ///   [`black_hole`](Self::black_hole) and [`delay`](Self::delay).
 /// - Rules affect a single ZooKeeper, PostgreSQL or MySQL request:
 ///   [`swallow_reply`](Self::swallow_reply), [`drop_request`](Self::drop_request),
-///   [`hold_reply`](Self::hold_reply) and [`hold_request`](Self::hold_request). Rules do not work
-///   on encrypted connections.
+///   [`hold_reply`](Self::hold_reply), [`hold_request`](Self::hold_request) and
+///   [`interrupt`](Self::interrupt). Rules do not work on encrypted connections.
 ///
 /// A fault is active as soon as the method returns. Each rule has a handle that reports when the
 /// rule has fired, so tests do not need to sleep.
@@ -135,6 +135,11 @@ impl Proxy {
         self.link.connections()
     }
 
+    /// Returns how many connections the proxy has accepted since its start.
+    pub fn accepted(&self) -> usize {
+        self.link.accepted()
+    }
+
     /// Closes all current connections on both sides and discards the data in transit. The
     /// connections are closed when this method returns. The proxy still accepts new connections.
     pub fn cut(&self) {
@@ -212,6 +217,14 @@ impl Proxy {
     /// [`Rule::release`] is called.
     pub fn hold_request(&self, request: impl Into<Request>, nth: u64) -> Rule {
         self.link.rules.add(request.into(), nth, Action::HoldRequest)
+    }
+
+    /// Makes the `nth` matching SQL request fail as if it had been cancelled between two statements.
+    ///
+    /// The server runs the statements before the index `statement`, and then raises the error of
+    /// `pg_cancel_backend` or `KILL QUERY`. The index wraps around at the end of the request.
+    pub fn interrupt(&self, request: impl Into<Request>, nth: u64, statement: usize) -> Rule {
+        self.link.rules.add(request.into(), nth, Action::Interrupt(statement))
     }
 
     /// Counts matching requests from now on, without affecting them. Read the count with

@@ -35,13 +35,15 @@ pub(crate) enum Action {
     SwallowReply,
     /// Lets the server act, then holds the reply, and all later replies, in the proxy.
     HoldReply,
+    /// Makes the server fail the statement with this index, and skip the rest of the request.
+    Interrupt(usize),
     /// Only counts the request.
     Count,
 }
 
 impl Rule {
-    /// Waits until the rule has fired, which means that the proxy has cut the connection or is
-    /// holding the message. Returns at once if the rule has already fired.
+    /// Waits until the rule has fired, which means that the proxy has cut the connection, or has
+    /// held or changed the message. Returns at once if the rule has already fired.
     ///
     /// # Errors
     ///

@@ -81,6 +81,28 @@ macro_rules! situations {
                 Ok(())
             }
 
+            #[tokio::test]
+            async fn an_interrupted_message_runs_only_its_first_statements() -> Result<(), Error> {
+                let (server, url, proxy, mut connection) = setup().await?;
+                let rule = proxy.interrupt("INTO orders", 1, 3);
+                let message = "BEGIN; INSERT INTO orders VALUES (1); COMMIT; INSERT INTO orders VALUES (2)";
+                assert_cancelled(&connection.execute(message).await.unwrap_err());
+                assert!(rule.has_fired());
+                assert_eq!(server.sql(&url, "SELECT id FROM orders").await?, "1");
+                Ok(())
+            }
+
+            #[tokio::test]
+            async fn an_interrupted_prepared_statement_can_run_again() -> Result<(), Error> {
+                let (server, url, proxy, mut connection) = setup().await?;
+                proxy.interrupt("INTO orders", 1, 0);
+                assert_cancelled(&sqlx::query($insert).bind(1).execute(&mut connection).await.unwrap_err());
+                sqlx::query($insert).bind(2).execute(&mut connection).await.expect("a row");
+                assert_eq!(server.sql(&url, "SELECT id FROM orders").await?, "2");
+                assert_eq!(proxy.accepted(), 1);
+                Ok(())
+            }
+
             /// The proxy must still pair replies with requests after a reply that spans many
             /// packets.
             #[tokio::test]
@@ -107,6 +129,11 @@ macro_rules! situations {
             }
         }
     };
+}
+
+fn assert_cancelled(error: &sqlx::Error) {
+    let code = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
+    assert!(matches!(code.as_deref(), Some("57014" | "70100")), "{error}");
 }
 
 situations!(postgres, Postgres, PgConnection, "INSERT INTO orders VALUES ($1)");

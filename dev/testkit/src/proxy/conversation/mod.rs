@@ -8,6 +8,7 @@
 mod frames;
 mod mysql;
 mod postgres;
+mod statements;
 mod zookeeper;
 
 use self::mysql::MySql;

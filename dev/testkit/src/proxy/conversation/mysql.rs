@@ -1,7 +1,7 @@
 use std::collections::HashMap;
 
-use super::Step;
 use super::frames::Frames;
+use super::{Step, statements};
 use crate::proxy::request::Seen;
 use crate::proxy::rule::{Action, Rule, Rules};
 
@@ -43,7 +43,7 @@ impl MySql {
         }
         self.requests.add(bytes);
         let mut steps = Vec::new();
-        while let Some(packet) = self.requests.next(length) {
+        while let Some(mut packet) = self.requests.next(length) {
             self.encrypted |= asks_for_encryption(&packet);
             let rule = self.execution(&packet).and_then(|sql| rules.match_request(&Seen::Sql(sql)));
             self.note_request(&packet);
@@ -55,6 +55,10 @@ impl MySql {
                 Some(Action::HoldRequest) => steps.extend(rule.map(Step::Hold)),
                 Some(Action::SwallowReply | Action::HoldReply) => {
                     self.awaited = rule.map(|rule| (self.asked, rule));
+                }
+                Some(Action::Interrupt(index)) => {
+                    packet = interrupt(&packet, index);
+                    rule.inspect(Rule::fire);
                 }
                 Some(Action::Count) | None => {}
             }
@@ -131,6 +135,19 @@ impl MySql {
             self.statements.insert(number, sql);
         }
     }
+}
+
+/// Returns a replacement for `packet` that fails at the statement with the given index.
+fn interrupt(packet: &[u8], index: usize) -> Vec<u8> {
+    const FAIL: &[u8] =
+        b"SIGNAL SQLSTATE '70100' SET MYSQL_ERRNO = 1317, MESSAGE_TEXT = 'Query execution was interrupted'";
+
+    let kept = match command(packet) {
+        Some((command::QUERY, sql)) => statements::before(sql, index),
+        _ => &[],
+    };
+    let body = [&[command::QUERY], kept, FAIL].concat();
+    [&body.len().to_le_bytes()[..3], &[0], &body].concat()
 }
 
 fn length(bytes: &[u8]) -> Option<usize> {

@@ -1,7 +1,7 @@
 use std::collections::HashMap;
 
-use super::Step;
 use super::frames::{Frames, number, text};
+use super::{Step, statements};
 use crate::proxy::request::Seen;
 use crate::proxy::rule::{Action, Rule, Rules};
 
@@ -46,7 +46,7 @@ impl Postgres {
         }
         self.requests.add(bytes);
         let mut steps = Vec::new();
-        while let Some(frame) = self.next_request() {
+        while let Some(mut frame) = self.next_request() {
             let rule = self.execution(&frame).and_then(|sql| rules.match_request(&Seen::Sql(&sql)));
             match rule.as_ref().map(Rule::action) {
                 Some(Action::DropRequest) => {
@@ -57,6 +57,10 @@ impl Postgres {
                 // This message belongs to a group that `self.asked` does not count yet.
                 Some(Action::SwallowReply | Action::HoldReply) => {
                     self.awaited = rule.map(|rule| (self.asked + 1, rule));
+                }
+                Some(Action::Interrupt(index)) => {
+                    frame = interrupt(&frame, index);
+                    rule.inspect(Rule::fire);
                 }
                 Some(Action::Count) | None => {}
             }
@@ -161,17 +165,28 @@ impl Postgres {
     }
 }
 
+/// Returns a replacement for a `Query` or `Execute` message that fails at the statement with the given index.
+fn interrupt(frame: &[u8], index: usize) -> Vec<u8> {
+    const FAIL: &[u8] = b"DO $$ BEGIN RAISE query_canceled USING MESSAGE = 'canceling statement due to user request'; END $$\0";
+
+    if let [b'Q', _, _, _, _, sql @ .., 0] = frame {
+        return message(b'Q', &[statements::before(sql, index), FAIL].concat());
+    }
+
+    // Parse, bind and execute an unnamed statement without parameters.
+    let parse = message(b'P', &[&[0], FAIL, &[0; 2]].concat());
+    [parse, message(b'B', &[0; 8]), message(b'E', &[0; 5])].concat()
+}
+
+fn message(letter: u8, body: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX);
+    [&[letter][..], &length.to_be_bytes(), body].concat()
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::tests::forwarded;
     use super::*;
-
-    fn message(letter: u8, body: &[u8]) -> Vec<u8> {
-        let mut message = vec![letter];
-        message.extend((u32::try_from(body.len()).unwrap() + 4).to_be_bytes());
-        message.extend(body);
-        message
-    }
 
     fn hello(code: i32) -> Vec<u8> {
         [8_i32.to_be_bytes(), code.to_be_bytes()].concat()
