@@ -10,6 +10,7 @@ use crate::on_threads;
 
 #[test]
 fn g06_a_failed_rollback_does_not_hide_an_overrun() -> Outcome {
+    #[deny(clippy::shadow_reuse)]
     #[zk_lock(path = "/accounts/1", locks = bank.locks[0], until_commit = conn, timeout = "2s", blocking)]
     fn hang_until_paid(bank: &Bank, conn: &mut Pooled) -> Result<()> {
         set_balance(conn, 1, 0)?;

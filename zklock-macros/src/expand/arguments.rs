@@ -97,10 +97,13 @@ impl Expansion<'_> {
         let rt = &self.rt;
         let mutable = self.candidates.iter().filter(|each| each.is_mutable && each.cfgs.is_empty());
         let names: Vec<_> = mutable.map(|each| &each.name).collect();
-        if names.is_empty() {
+        if names.is_empty() && !self.waits_for_writers() {
             return rest;
         }
         let (error, err) = (local("error"), quote!(#rt::core::result::Result::Err));
+        let wait = self.waits_for_writers().then(
+            || quote!(if let #err(#error) = #rt::wait_for_writers(&mut #call).await { #err(#error) } else),
+        );
         quote! {
             let mut #call = #call;
             #(if let #err(#error) = {
@@ -108,10 +111,19 @@ impl Expansion<'_> {
                 #rt::Snapshot(&mut *#names).watch(&mut #call).await
             } {
                 #err(#error)
-            } else)* {
+            } else)* #wait {
                 #rest
             }
         }
+    }
+
+    /// Returns whether the function has a bare `until_commit`, and could be called inside a transaction.
+    pub(super) fn waits_for_writers(&self) -> bool {
+        let plan = self.plan;
+        let is_plain = plan.blocking.is_none() && plan.job.is_none() && plan.transaction.is_none();
+        cfg!(feature = "transactional")
+            && is_plain
+            && matches!(plan.until_commit, Some(UntilCommit::Enclosing))
     }
 }
 

@@ -263,11 +263,14 @@ impl Expansion<'_> {
             let [kind, via] = ["kind", "via"].map(local);
             return quote!(#rt::enter_transaction(#kind, #arguments, #via));
         }
-        if plan.kind.is_some() {
+
+        let enter = if plan.kind.is_some() {
             let kind = self.kind();
-            return quote!(#rt::enter_as(#kind, #arguments));
-        }
-        quote!(#rt::enter(#arguments))
+            quote!(#rt::enter_as(#kind, #arguments))
+        } else {
+            quote!(#rt::enter(#arguments))
+        };
+        if self.waits_for_writers() { quote!(#rt::enter_kept(#enter)) } else { enter }
     }
 
     /// Wraps the user's body in an async block or a closure that first binds the injected parameters.

@@ -105,8 +105,8 @@ impl Expansion<'_> {
             use #rt::until_commit::GiveAway as _;
             #rt::until_commit::Lender::<fn(&()) -> #output>::zklock_lend(
                 #name,
-                move |#name| #block,
-                |#name| #rt::until_commit::check_connection(#tx),
+                move |#[allow(clippy::shadow_reuse)] #name| #block,
+                |#[allow(clippy::shadow_reuse)] #name| #rt::until_commit::check_connection(#tx),
             )
         }
     }

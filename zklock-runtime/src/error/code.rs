@@ -12,6 +12,13 @@ pub(crate) fn is_outage(error: &sqlx::Error) -> bool {
     pg::is_outage(error) || my::is_outage(error)
 }
 
+/// The SQLSTATE codes of PostgreSQL and MySQL for a statement that an operator or a time limit has stopped.
+pub(crate) const INTERRUPTIONS: [&str; 2] = [pg::QUERY_CANCELED, "70100"];
+
+pub(crate) fn is_interruption(error: &sqlx::Error) -> bool {
+    code(error).is_some_and(|code| INTERRUPTIONS.contains(&&*code))
+}
+
 /// Returns whether a write was refused because its transaction or its connection is read-only. MySQL
 /// uses the same SQLSTATE as PostgreSQL.
 pub(crate) fn is_read_only_transaction(error: &sqlx::Error) -> bool {
@@ -43,8 +50,9 @@ pub(crate) mod pg {
     #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_TABLE: &str = "42P01";
     #[cfg(feature = "postgres")]
-    pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
+    pub(crate) const DISK_FULL: &str = "53100";
     #[cfg(feature = "postgres")]
+    pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
     pub(crate) const QUERY_CANCELED: &str = "57014";
     #[cfg(feature = "postgres")]
     pub(crate) const INTERNAL_ERROR: &str = "XX000";

@@ -18,7 +18,7 @@ impl Contender for Counted {
 struct Quiet;
 
 impl Stop for Quiet {
-    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), crate::error::Cause>> + Send>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }

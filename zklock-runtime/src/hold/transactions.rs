@@ -14,20 +14,20 @@ use super::{
     Hold,
     kept::{InnerLoss, Keeper},
 };
-use crate::error::Error;
+use crate::error::{Cause, Error};
 
 /// Aborts a transaction from a task that does not own its connection.
 pub(crate) trait Stop: Send + Sync {
     /// Starts to abort the transaction immediately. The future resolves when the database has
     /// confirmed the end. Calling this twice, or after the transaction has ended, is harmless.
-    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Cause>> + Send>>;
 }
 
 /// A `Stop` that does nothing, for work that keeps a lock but cannot be aborted from outside.
 pub(crate) struct Unstoppable;
 
 impl Stop for Unstoppable {
-    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Cause>> + Send>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }
@@ -155,7 +155,7 @@ impl Drop for Attached {
 struct StopAll(Vec<Arc<dyn Stop>>);
 
 impl Stop for StopAll {
-    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Cause>> + Send>> {
         // Start all aborts before awaiting the first one.
         let stops: Vec<_> = self.0.iter().map(|each| each.stop()).collect();
         Box::pin(async move {

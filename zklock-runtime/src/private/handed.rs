@@ -33,6 +33,13 @@ pub fn keep_until_commit() {
     }
 }
 
+/// Makes a call with a bare `until_commit` wait for the open transaction of an earlier holder.
+pub fn wait_for_writers(call: &mut Call) -> super::Boxed<'_, Result<(), Error>> {
+    use crate::call::transactional::{errors::before_the_body, open_writers};
+
+    Box::pin(async move { open_writers::wait_for_writers(call).await.map_err(before_the_body) })
+}
+
 /// Lets no transaction keep the lock of the running call, as `until_commit = false` asks.
 pub fn release_on_return() {
     if let Some(frame) = chain::current() {

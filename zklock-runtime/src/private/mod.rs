@@ -40,7 +40,7 @@ pub use self::{
     command::*,
     handed::{
         Argument, Fallback, Probe, Referent, Snapshot, Unwatched, keep_lock, keep_until_commit,
-        release_on_return,
+        release_on_return, wait_for_writers,
     },
     once::{
         Answers, Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, earlier, equal,
@@ -192,7 +192,15 @@ pub fn enter_as<'a>(
     locks: Option<&'a Locks>,
     paths: Result<impl Into<Paths>, Error>,
 ) -> Enter<'a> {
-    Enter(Entering::Unstarted { kind, spec, locks, paths: paths.map(Into::into) })
+    Enter(Entering::Unstarted { kind, spec, locks, paths: paths.map(Into::into), is_kept: false })
+}
+
+/// Marks a call that has not started as one with a bare `until_commit`.
+pub fn enter_kept(mut enter: Enter<'_>) -> Enter<'_> {
+    if let Entering::Unstarted { is_kept, .. } = &mut enter.0 {
+        *is_kept = true;
+    }
+    enter
 }
 
 /// A future that acquires the lock for an annotated function.
@@ -208,6 +216,7 @@ enum Entering<'a> {
         spec: &'a Spec,
         locks: Option<&'a Locks>,
         paths: Result<Paths, Error>,
+        is_kept: bool,
     },
     Waiting(BoxFuture<Result<Guard, Error>>),
     /// The call may have to ask for its lock again before its body starts.
@@ -221,14 +230,22 @@ impl Future for Enter<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut waits = match mem::replace(&mut self.0, Entering::Done) {
-            Entering::Unstarted { kind, spec, locks, paths } => {
+            Entering::Unstarted {
+                kind,
+                spec,
+                locks,
+                paths,
+                #[cfg(feature = "sqlx")]
+                is_kept,
+                ..
+            } => {
                 let request = spec.request(kind, locks, paths)?;
                 #[cfg(feature = "sqlx")]
                 if let Some(template) = spec.template {
                     request.locks.mixed_use().on_plain_request(spec.function, template);
                 }
                 #[cfg(feature = "sqlx")]
-                if transactional::borrow::may_wait_for_writers(&request) {
+                if transactional::borrow::may_wait_for_writers(&request, is_kept) {
                     self.0 = Entering::Repeatable(Box::pin(transactional::acquire(request, Via::Join)));
                     return self.poll(context);
                 }
@@ -285,7 +302,7 @@ impl Spec {
 #[track_caller]
 pub fn enter_with_period(mut enter: Enter<'_>, period: Limit) -> impl Future<Output = Result<Call, Error>> {
     let period = period.or(None);
-    if let (Some(length), Entering::Unstarted { kind, spec, locks, paths }) = (period, &enter.0)
+    if let (Some(length), Entering::Unstarted { kind, spec, locks, paths, .. }) = (period, &enter.0)
         && matches!(spec.wait, Limit::Default)
         && let Ok(request) = spec.request(*kind, *locks, paths.clone())
     {

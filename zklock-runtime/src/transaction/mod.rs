@@ -28,7 +28,7 @@ mod errors;
 pub(crate) mod fence;
 mod fence_row;
 pub(crate) mod joined;
-mod limits;
+pub(crate) mod limits;
 mod once;
 mod once_key;
 pub(crate) mod own;
@@ -48,6 +48,7 @@ pub(crate) use self::{
     driver::{Conflict, connection_id, records::Record},
     errors::{Impossible, failed},
     fence::{adopt, clean_up, row_wait::RowWait},
+    fence_row::Row,
     joined::{
         JoinStart, OuterOwner,
         conflict::AfterConflict,

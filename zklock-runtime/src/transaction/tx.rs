@@ -11,8 +11,8 @@ use sqlx::Transaction;
 use super::{
     driver::{Conflict, Database, GUARD, connection_id},
     errors::{Impossible, failed},
-    joined::{Joined, OuterOwner},
-    limits,
+    joined::{Joined, OuterOwner, kill_switch::KillSwitch},
+    limits::{self, Patience},
     once::Claim,
     once_key::Once,
     own::{abort::Running, commit, commit_work::TrackedWork, rollback, transaction::OwnTransaction},
@@ -125,13 +125,12 @@ impl<'a, DB: Database> Tx<'a, DB> {
         (self.rollback().await, running.and_then(|running| running.conflict()))
     }
 
-    /// Makes a rollback after a conflict certain, on which the option `retry` depends. The rollback gets the time
-    /// to confirm the conflict, and also covers the writes of a body that has ignored an earlier one.
+    /// Makes a rollback after a conflict certain, on which the option `retry` depends. That rollback then
+    /// also covers the writes of a body that has ignored an earlier one.
     ///
     /// With `checks_tables`, this fails if an earlier attempt may have written to a non-transactional table.
     pub(crate) async fn prepare_for_retry(&mut self, checks_tables: bool) -> Result<(), Error> {
         let Inner::Own(Some(session)) = &mut *self.inner else { return Ok(()) };
-        session.has_retry = true;
         let (running, hold) = (session.running().clone(), session.hold().clone());
         let connection = session.connection()?;
         let prepare = async {
@@ -150,8 +149,16 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    pub(super) fn has_retry(&self) -> bool {
-        matches!(&*self.inner, Inner::Own(Some(session)) if session.has_retry)
+    /// Returns the means to end the application's connection, if this is a savepoint that has them.
+    pub(crate) fn kill_switch(&self) -> Option<Arc<KillSwitch<DB>>> {
+        let Inner::Joined(joined) = &*self.inner else { return None };
+        joined.kill_switch.clone()
+    }
+
+    /// Returns the time limits of a savepoint, or `None` for the call's own transaction.
+    pub(super) fn savepoint_patience(&self) -> Option<Patience> {
+        let Inner::Joined(joined) = &*self.inner else { return None };
+        Some(joined.patience)
     }
 
     /// Returns the claim on the idempotency key, if the call has `once`.

@@ -46,6 +46,7 @@ impl OpenTransaction {
     /// began the transaction.
     pub(crate) fn keep(&mut self, owner: &Arc<Hold>, guard: Guard, certainty: Certainty) {
         for part in guard.hold().parts() {
+            self.inner_paths.insert(part.path().clone());
             let grants = self.kept.entry((guard.locks().id(), part.path().clone())).or_default();
             if grants.iter().all(|grant| grant.root_id() != part.root_id()) {
                 grants.push(part.clone());

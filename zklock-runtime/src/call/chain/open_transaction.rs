@@ -1,6 +1,11 @@
 //! Lets a nested call find the transaction that an enclosing call has begun.
 
-use std::{any::Any, collections::HashMap, sync::Arc};
+use std::{
+    any::Any,
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::inner_commits::Inside;
 #[cfg(feature = "sqlx")]
@@ -29,6 +34,10 @@ pub(crate) struct OpenTransaction {
     /// their own. Each has a guard in `joined`.
     #[cfg(feature = "sqlx")]
     pub(crate) borrowers: Vec<borrowers::Borrower>,
+    /// The paths whose fence rows nested calls may have locked. A row can outlast the lock of a failed call.
+    pub(crate) inner_paths: HashSet<LockPath>,
+    /// The time that nested calls have spent on optional checks for open writers.
+    pub(crate) check_time: Duration,
     pub(crate) inside: Inside,
 }
 
@@ -47,6 +56,8 @@ impl Frame {
             joined,
             kept: HashMap::new(),
             borrowers,
+            inner_paths: HashSet::new(),
+            check_time: Duration::ZERO,
             inside,
         };
         *body.transaction.lock() = Some(Box::new(open));

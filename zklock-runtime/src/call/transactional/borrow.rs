@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::{
     inner_locks::{detector, watch_snapshot},
     join::JoinAttempts,
+    open_writers,
 };
 use crate::{
     boxed::boxed,
@@ -22,9 +23,10 @@ use crate::{
     transaction::{Database, connection_id},
 };
 
-/// Returns whether a call without `transactional` may need the admission loop in [`borrow`].
-pub(crate) fn may_wait_for_writers(request: &LockRequest) -> bool {
-    request.options.kind.is_shared()
+/// Returns whether a call without `transactional` may need the admission loop. `is_kept` says that the call has a
+/// bare `until_commit`.
+pub(crate) fn may_wait_for_writers(request: &LockRequest, is_kept: bool) -> bool {
+    (is_kept || request.options.kind.is_shared())
         && chain::current().is_some_and(|frame| frame.find_transaction(|_, _| Some(())).is_some())
 }
 
@@ -37,6 +39,15 @@ pub(super) async fn borrow<DB: Database>(
     let id = connection_id::<DB>(connection);
     // On SQLite, the enclosing transaction is the only writer.
     let outer = call.frame.transaction_on::<DB>(id).filter(|_| !DB::ONE_WRITER);
+
+    if let Some(outer) = outer.as_ref().filter(|_| !call.guard.hold().kind().is_shared()) {
+        // If the detector is going to write the fence rows, that write waits for them.
+        if !detector(outer, call.guard.locks()).is_fenced(call.guard.hold()) {
+            boxed(open_writers::wait_in::<DB>(call, id)).await?;
+        }
+        call.admission = None;
+    }
+
     let Some((outer, mut admission)) = outer.and_then(|outer| Some((outer, call.admission.take()?))) else {
         return watch_snapshot::<DB>(connection, &call.frame).await;
     };

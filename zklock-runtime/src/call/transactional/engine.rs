@@ -68,7 +68,7 @@ pub(crate) trait Engine<DB: Database>: Sync {
         locks: Locks,
         origin: Origin<'a, DB>,
         once: Arc<Once>,
-    ) -> BoxFuture<'a, Option<Record>> {
+    ) -> BoxFuture<'a, Result<Option<Record>, Error>> {
         Box::pin(once::find_record(locks, origin, once))
     }
 
@@ -140,7 +140,7 @@ pub(crate) fn replay_without_lock<'f, 'a: 'f, DB: Database, R: 'f>(
     let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
     Box::pin(async move {
         let (Some(locks), Ok(once)) = (locks, once) else { return Err(busy) };
-        let Some(record) = engine().find_record(locks, origin, once.clone()).await else { return Err(busy) };
+        let Some(record) = engine().find_record(locks, origin, once.clone()).await? else { return Err(busy) };
         once::replayed(&once, &record, answers, DB::COMMITS_BY_DDL)
     })
 }

@@ -13,6 +13,7 @@ use crate::{
     boxed::boxed,
     call::{
         admission::{Attempted, Attempts, FirstGrant, Reply},
+        chain,
         granted::Call,
     },
     error::Error,
@@ -49,14 +50,22 @@ pub(super) async fn join<'a, DB: Database>(
     let waits_for_rows = !spec.unfenced || running.is_some() && call.guard.hold().kind().is_shared();
     let is_manual = matches!(owner, OuterOwner::Manual(_));
     let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || is_manual);
+
+    call.frame.with_transaction_on(transaction::connection_id::<DB>(outer), |_, open| {
+        open.inner_paths.extend(call.guard.hold().parts().iter().map(|part| part.path().clone()));
+    });
+
     let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, states, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
     if is_manual {
         start.set_after_conflict(after_conflict);
+        let is_inner_call = chain::current().is_some_and(|frame| frame.is_in_transaction());
+        start.add_kill_switch(is_inner_call).await.map_err(before_the_body)?;
     }
     if let Some(running) = &running {
         start.read_rows(running, false);
     }
+
     let first = FirstGrant::Granted(call.guard.hold().clone());
     if let Some(admission) = call.take_admission::<DB>().filter(|_| may_be_blocked)
         && let Err(error) = admission.run(first, &mut JoinAttempts { call, start: &mut start }).await
@@ -67,11 +76,13 @@ pub(super) async fn join<'a, DB: Database>(
         start.give_up(&error).await;
         return Err(before_the_body(error));
     }
+
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
     if let Some(running) = running {
         let detector = detector(&running, call.guard.locks());
         boxed(detector.defer(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
     }
+
     if let Some(pool) = &pool {
         let state = call.guard.locks().databases().pool_states().of(pool);
         if !spec.unfenced {

@@ -4,7 +4,7 @@
 //! 2. [`acquire`] gets the lock.
 //! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. Both
 //!    make their attempts in the loop of `call::admission`. So does `borrow`, for a reader that only receives its
-//!    caller's connection.
+//!    caller's connection, and `open_writers`, for a call with a bare `until_commit`.
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12). Before a commit, `inner_locks`
@@ -25,6 +25,7 @@ mod inner_locks;
 mod join;
 mod nesting;
 pub(crate) mod once;
+pub(crate) mod open_writers;
 mod own;
 mod rollback_result;
 pub(crate) mod step;

@@ -73,12 +73,18 @@ pub(super) async fn find_record<DB: Database>(
     locks: Locks,
     origin: Origin<'_, DB>,
     once: Arc<Once>,
-) -> Option<Record> {
+) -> Result<Option<Record>, Error> {
     let outer = match origin {
-        Origin::Installed => return look_up::<DB>(&locks, locks.databases().pool()?, once).await,
-        Origin::Pool(pool) => return look_up(&locks, pool, once).await,
+        Origin::Installed => {
+            let Some(pool) = locks.databases().pool() else { return Ok(None) };
+            return Ok(look_up::<DB>(&locks, pool, once).await);
+        }
+        Origin::Pool(pool) => return Ok(look_up(&locks, pool, once).await),
         Origin::Outer(outer) => outer,
-        Origin::Pending(outer) => outer.await.ok()?,
+        Origin::Pending(outer) => {
+            let Ok(outer) = outer.await else { return Ok(None) };
+            outer
+        }
     };
     look_up_beside::<DB>(&locks, outer, false, once).await
 }
@@ -100,7 +106,8 @@ pub(crate) async fn abandon<R, DB: Database>(
 pub(super) async fn note_repeat<DB: Database>(call: &mut Call, start: &mut JoinStart<'_, DB>) {
     let Some((connection, once)) = start.key() else { return };
     let record = look_up_beside::<DB>(call.guard.locks(), connection, true, once.clone()).await;
-    call.repeats = record.map(|record| Box::new((once, record)));
+    // The rollback to the call's savepoint, which comes next, recovers the transaction from an error.
+    call.repeats = record.ok().flatten().map(|record| Box::new((once, record)));
 }
 
 /// Returns the record of an earlier call with the key `once`, if that call has finished.
@@ -113,17 +120,20 @@ pub(super) async fn look_up<DB: Database>(
 }
 
 /// Does the same as [`look_up`] for a call in the open transaction on `connection`. `has_snapshot` says
-/// that this transaction has already run a query.
+/// that this transaction has already run a query. After an error, the transaction may be aborted.
 pub(crate) fn look_up_beside<'f, DB: Database>(
     locks: &'f Locks,
     connection: &'f mut DB::Connection,
     has_snapshot: bool,
     once: Arc<Once>,
-) -> BoxFuture<'f, Option<Record>> {
+) -> BoxFuture<'f, Result<Option<Record>, Error>> {
     let own_pool = chain::current().and_then(|frame| frame.pool_of::<DB>(connection_id::<DB>(connection)));
     let owner = own_pool.map_or_else(|| OuterOwner::Manual(locks.databases().pool()), OuterOwner::Ours);
     let states = locks.databases().pool_states();
-    Box::pin(finished_record_beside::<DB>(connection, owner, has_snapshot, states, once, lookup_time()))
+
+    let path = once.first_path.clone();
+    let record = finished_record_beside::<DB>(connection, owner, has_snapshot, states, once, lookup_time());
+    Box::pin(async move { record.await.map_err(|error| error.before_the_body(&path)) })
 }
 
 /// Returns the time limit for a lookup. Inside other locks, that is at most a quarter of their remaining

@@ -14,7 +14,10 @@ use crate::{
     hold::Certainty,
     transaction::{
         AfterConflict, BoxFuture, Database, Impossible, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
-        connection_id, no_transaction,
+        connection_id, failed,
+        joined::kill_switch::KillSwitch,
+        limits::{RESTORE_TIMEOUT, until_after},
+        no_transaction,
     },
 };
 
@@ -54,19 +57,26 @@ async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Conne
 }
 
 /// Inserts an unfinished record for `once`. Returns the name of its table, and the record of an earlier
-/// call if there is one.
+/// call if there is one. This also sets `kill_switch`, for the steps after the body.
 pub(super) async fn claim<DB: Database>(
     call: &mut Call,
     connection: &mut DB::Connection,
     once: &Arc<Once>,
+    kill_switch: &mut Option<Arc<KillSwitch<DB>>>,
 ) -> Result<(Arc<str>, Option<Record>), Error> {
     let mut tx = join::<DB>(call, connection, Some(once.clone())).await?;
+    *kill_switch = tx.kill_switch();
+
     let claim = tx.claim().ok_or(Impossible::NoClaim.into_error())?;
     let table = claim.table.clone();
     let earlier = match std::mem::replace(&mut claim.state, State::Over) {
         State::Repeats(record) => Some(record),
         State::Runs { .. } => {
-            let marked = DB::store_result(tx.connection()?, &table, once, UNFINISHED).await;
+            let mark = DB::store_result(tx.connection()?, &table, once, UNFINISHED);
+            let Some(marked) = until_after(call.guard.hold(), RESTORE_TIMEOUT, mark).await else {
+                tx.rollback().await;
+                return Err(failed(call.guard.hold(), "the database did not answer in time"));
+            };
             marked.map_err(|error| Error::Database {
                 path: once.first_path.clone(),
                 source: Cause::new(error),

@@ -8,6 +8,12 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 use super::{joined, wait_for_turn};
 #[cfg(feature = "postgres")]
 use crate::transaction::{TimeLeft, until_commit::once as on_postgres};
+#[cfg(feature = "mysql")]
+use crate::transaction::{
+    joined::{conflict::roll_back_and_detect, kill_switch::KillSwitch},
+    limits::until_after,
+    release_and_store,
+};
 use crate::{
     call::{
         granted::{Call, end},
@@ -18,10 +24,13 @@ use crate::{
             once::{Answers, look_up_beside, lookup_time, replayed, serialized, set_replayed},
         },
     },
-    error::{Cause, Error},
+    error::{Cause, Error, code::INTERRUPTIONS},
     handle::locks::Locks,
     observe,
-    transaction::{Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError},
+    transaction::{
+        Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError, limits::RESTORE_TIMEOUT,
+        own::commit::interrupted,
+    },
 };
 
 /// How long a failed call waits for its rollback. A statement of its body may still be running.
@@ -42,6 +51,8 @@ pub struct ClaimedKey {
     table: Arc<str>,
     savepoint: Savepoint,
     is_mysql: bool,
+    #[cfg(feature = "mysql")]
+    kill_switch: Option<Arc<KillSwitch<sqlx::MySql>>>,
 }
 
 /// Claims the key, or breaks with the stored result of an earlier call.
@@ -61,7 +72,8 @@ pub(crate) async fn claim<R>(
         }
         Ok((key, Some(record))) => (key, record),
         Err(error) => {
-            drop(savepoint.roll_back(tx).await);
+            let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
+            within(call, limit, savepoint.roll_back(tx)).await;
             return Err(error);
         }
     };
@@ -78,18 +90,20 @@ fn insert<'a>(
     once: &'a Arc<Once>,
 ) -> BoxFuture<'a, Result<(ClaimedKey, Option<Record>), Error>> {
     Box::pin(async move {
+        #[cfg(feature = "mysql")]
+        let mut kill_switch = None;
         let ((table, record), is_mysql) = match UntilCommitRoute::choose(tx) {
             #[cfg(feature = "postgres")]
             UntilCommitRoute::JoinPostgres(connection) => {
-                (joined::claim::<sqlx::Postgres>(call, connection, once).await?, false)
+                (joined::claim::<sqlx::Postgres>(call, connection, once, &mut None).await?, false)
             }
             #[cfg(feature = "mysql")]
             UntilCommitRoute::JoinMySql(connection) => {
-                (joined::claim::<sqlx::MySql>(call, connection, once).await?, true)
+                (joined::claim::<sqlx::MySql>(call, connection, once, &mut kill_switch).await?, true)
             }
             #[cfg(feature = "sqlite")]
             UntilCommitRoute::JoinSqlite(connection) => {
-                (joined::claim::<sqlx::Sqlite>(call, connection, once).await?, false)
+                (joined::claim::<sqlx::Sqlite>(call, connection, once, &mut None).await?, false)
             }
             #[cfg(feature = "postgres")]
             UntilCommitRoute::TakeOver => {
@@ -103,12 +117,21 @@ fn insert<'a>(
                 return Err(Impossible::LockOnUnsupportedDatabase.into_error());
             }
         };
-        Ok((ClaimedKey { once: once.clone(), table, savepoint: Savepoint::of(call), is_mysql }, record))
+
+        let key = ClaimedKey {
+            once: once.clone(),
+            table,
+            savepoint: Savepoint::of(call),
+            is_mysql,
+            #[cfg(feature = "mysql")]
+            kill_switch,
+        };
+        Ok((key, record))
     })
 }
 
 /// Returns the stored result for a call that did not get its lock, or `None` unless an earlier call with
-/// the same key has finished.
+/// the same key has finished. A lookup that may have aborted the transaction gives an error.
 pub(crate) async fn replay_without_lock<R>(
     locks: &Locks,
     tx: &mut dyn DynTransaction,
@@ -137,10 +160,12 @@ pub(crate) async fn replay_without_lock<R>(
             look_up_beside::<sqlx::Sqlite>(locks, connection, false, once.clone()).await
         }
         #[cfg(feature = "postgres")]
-        Backend::OtherLibrary => on_postgres::look_up(tx, "zklock_once", once).await,
-        _ => None,
+        Backend::OtherLibrary => on_postgres::look_up(tx, "zklock_once", once)
+            .await
+            .map_err(|error| error.before_the_body(&once.first_path)),
+        _ => Ok(None),
     };
-    Some(replayed(once, &record?, answers, false))
+    Some(record.transpose()?.and_then(|record| replayed(once, &record, answers, false)))
 }
 
 /// Stores the body's result if it `commits`. Otherwise undoes the claim and the writes of the body.
@@ -156,25 +181,17 @@ pub(crate) async fn finish<R>(
     let output = output.map_err(|interrupted| interrupted.error(call.guard.hold()));
     let error = match output.and_then(|value| call.guard.check().map(|()| value)) {
         Ok(value) if !commits(&value) => {
-            #[cfg(feature = "mysql")]
-            if let Backend::MySql(connection) = tx.connection()
-                && crate::transaction::joined::conflict::roll_back_and_detect(
-                    connection,
-                    &key.savepoint.0,
-                    call.guard.hold(),
-                )
-                .await
-            {
-                observe::outcome(call.guard.span(), "deadlock");
-                return Ok(value);
-            }
-            let outcome = if key.savepoint.roll_back(tx).await.is_ok() { "rolled back" } else { "unknown" };
-            observe::outcome(call.guard.span(), outcome);
-            return Ok(value);
+            return match key.undo_failed_body(&call, tx).await {
+                Ok(outcome) => {
+                    observe::outcome(call.guard.span(), outcome);
+                    Ok(value)
+                }
+                Err(error) => Err(end(call, error).await),
+            };
         }
         Ok(value) => {
             let answer = serialized(&key.once, answers, &value);
-            let Err(error) = async { key.store(tx, &answer?).await }.await else {
+            let Err(error) = async { key.store(&call, tx, &answer?).await }.await else {
                 observe::outcome(call.guard.span(), "joined");
                 return Ok(value);
             };
@@ -182,24 +199,77 @@ pub(crate) async fn finish<R>(
         }
         Err(error) => error,
     };
-    let background = call.guard.locks().background();
-    let is_undone = tokio::select! {
-        undone = key.savepoint.roll_back(tx) => undone.is_ok(),
-        () = background.sleep_until(background.clock().now() + ROLLBACK_TIME) => false,
-    };
+
+    let is_undone = matches!(within(&call, ROLLBACK_TIME, key.savepoint.return_to(tx)).await, Some(Ok(())));
+    if is_undone
+        && let Some(Err(cleanup)) = within(&call, ROLLBACK_TIME, key.savepoint.release(tx)).await
+        && is_interruption(&cleanup)
+    {
+        let error = interrupted(call.guard.hold(), cleanup);
+        return Err(end(call, error).await);
+    }
+
     // On MySQL, a rollback spares the tables that have no transactions.
     let is_undone = is_undone && !key.is_mysql && !call.frame.may_have_committed();
     let error = if is_undone { error.with_rolled_back(true) } else { error.with_possible_commits() };
     Err(end(call, error).await)
 }
 
+/// Awaits `step` for at most `limit`. A blocking call has no Tokio runtime, so this uses zklock's own timers.
+async fn within<T>(call: &Call, limit: Duration, step: impl Future<Output = T>) -> Option<T> {
+    let background = call.guard.locks().background();
+    tokio::select! {
+        biased;
+        value = step => Some(value),
+        () = background.sleep_until(background.clock().now() + limit) => None,
+    }
+}
+
+fn is_interruption(error: &SqlError) -> bool {
+    error.sqlstate().is_some_and(|code| INTERRUPTIONS.contains(&code))
+}
+
 impl ClaimedKey {
+    /// Undoes the claim and the writes of a body that has returned its own error, and returns the outcome for the
+    /// call's span. The caller may go on after the body's error, so an interrupted rollback must replace that error.
+    async fn undo_failed_body(
+        &self,
+        call: &Call,
+        tx: &mut dyn DynTransaction,
+    ) -> Result<&'static str, Error> {
+        let hold = call.guard.hold();
+
+        #[cfg(feature = "mysql")]
+        if let Backend::MySql(connection) = tx.connection() {
+            let has_conflicted = roll_back_and_detect(connection, &self.savepoint.0, hold);
+            match until_after(hold, RESTORE_TIMEOUT, Box::pin(has_conflicted)).await {
+                Some(true) => return Ok("deadlock"),
+                Some(false) => {}
+                None => self.kill_if_stuck(connection).await,
+            }
+        }
+
+        match self.savepoint.roll_back(tx).await {
+            Ok(()) => Ok("rolled back"),
+            Err(error) if is_interruption(&error) => Err(interrupted(hold, error)),
+            Err(_) => Ok("unknown"),
+        }
+    }
+
+    #[cfg(feature = "mysql")]
+    async fn kill_if_stuck(&self, connection: &mut sqlx::MySqlConnection) {
+        if let Some(kill_switch) = &self.kill_switch {
+            crate::boxed::boxed(kill_switch.kill_if_stuck(connection)).await;
+        }
+    }
+
     /// Replaces the `UNFINISHED` mark in the key's record with `answer`, and releases the savepoint.
     #[cfg_attr(
         not(any(feature = "postgres", feature = "sqlite")),
         allow(unreachable_code, reason = "MySQL returns early")
     )]
-    async fn store(&self, tx: &mut dyn DynTransaction, answer: &str) -> Result<(), Error> {
+    #[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only MySQL needs a time limit"))]
+    async fn store(&self, call: &Call, tx: &mut dyn DynTransaction, answer: &str) -> Result<(), Error> {
         let Self { once, savepoint, .. } = self;
         let path = || once.first_path.clone();
         let not_committed = |source| Error::NotCommitted { path: path(), rolled_back: true, source };
@@ -219,8 +289,12 @@ impl ClaimedKey {
         match tx.connection() {
             #[cfg(feature = "mysql")]
             Backend::MySql(connection) => {
-                let stored = crate::transaction::release_and_store(connection, &savepoint.0, once, answer);
-                return stored.await.map_err(on_sqlx);
+                let store = Box::pin(release_and_store(connection, &savepoint.0, once, answer));
+                let Some(stored) = until_after(call.guard.hold(), RESTORE_TIMEOUT, store).await else {
+                    self.kill_if_stuck(connection).await;
+                    return Err(not_committed(Cause::new("the database did not answer in time")));
+                };
+                return stored.map_err(on_sqlx);
             }
             #[cfg(feature = "sqlite")]
             Backend::Sqlite(connection) => {
@@ -268,7 +342,16 @@ impl Savepoint {
     }
 
     async fn roll_back(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
-        tx.query(&format!("ROLLBACK TO SAVEPOINT {}", self.0), &[]).await?;
+        self.return_to(tx).await?;
         self.release(tx).await
+    }
+
+    /// Rolls back to the savepoint. The first attempt may get the error of a statement that the body has abandoned.
+    async fn return_to(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
+        let text = format!("ROLLBACK TO SAVEPOINT {}", self.0);
+        match tx.query(&text, &[]).await {
+            Err(error) if error.sqlstate().is_some() => tx.query(&text, &[]).await.map(drop),
+            reply => reply.map(drop),
+        }
     }
 }

@@ -260,13 +260,7 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
         "{counters} last + {count}; SELECT GREATEST(0, {}) INTO @zklock_highest; \
          {counters} GREATEST(last, @zklock_highest + {count}); \
          INSERT INTO zklock_line (path, ticket, session, place, kind, caller) ",
-        list(&paths, |text, path| {
-            write!(
-                text,
-                "(SELECT COALESCE(MAX(ticket), 0) FROM zklock_line WHERE path = {})",
-                Hex(path.as_bytes())
-            )
-        }),
+        list(&paths, |text, path| text.write_str(&highest_ticket(path))),
     );
     for (index, join) in joins.iter().enumerate() {
         let _ = write!(
@@ -284,6 +278,16 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
         );
     }
     text.push_str("; ");
+}
+
+/// Returns a subquery for the highest ticket in the queue of `path`, which is zero for an empty queue. `MAX(ticket)`
+/// would also read the deleted entries of other paths that a backup still sees.
+fn highest_ticket(path: &str) -> String {
+    let path = Hex(path.as_bytes());
+    format!(
+        "(SELECT IF(l.path IS NULL, 0, (SELECT ticket FROM zklock_line WHERE path = {path} ORDER BY ticket DESC LIMIT 1)) \
+         FROM (SELECT 1) one_row LEFT JOIN zklock_line l FORCE INDEX (PRIMARY) ON l.path = {path} LIMIT 1)"
+    )
 }
 
 /// Writes the SQL that finds out whether the lock requests in `checked` are granted. A request is

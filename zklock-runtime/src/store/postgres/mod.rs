@@ -331,6 +331,10 @@ impl Server for Postgres {
             || pg::is(error, &[pg::UNKNOWN_TABLE]) && !error.to_string().contains("zklock_permits")
     }
 
+    fn is_full(error: &sqlx::Error) -> bool {
+        pg::is(error, &[pg::DISK_FULL])
+    }
+
     fn is_refusal(error: &sqlx::Error) -> bool {
         pg::is(error, &[pg::INSUFFICIENT_PRIVILEGE])
     }

@@ -1,22 +1,22 @@
 //! Provides the body's `#[tx]` parameter, as a connection or as a nested `sqlx::Transaction`.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, mem::ManuallyDrop, sync::Arc};
 
 use sqlx::Transaction;
 use sqlx_core::transaction::TransactionManager;
+use tokio::time::timeout;
 
 use crate::{
     boxed::BoxFuture,
-    error::{Cause, Error},
+    error::{Cause, Error, code::is_interruption},
     hold::Hold,
     transaction::{
-        driver::Database,
+        driver::{Database, drain},
         errors::Impossible,
         joined::conflict,
-        limits,
+        limits::{self, Patience},
         own::{
-            commit::{IgnoredFailure, ended, undone},
-            rollback,
+            commit::{IgnoredFailure, ended, not_committed, undone},
             savepoint::{SavepointState, probe_savepoint},
         },
         tx::Tx,
@@ -70,7 +70,10 @@ pub trait TxParam {
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Nested<'t, DB: Database> {
-    transaction: Transaction<'t, DB>,
+    transaction: ManuallyDrop<Transaction<'t, DB>>,
+    /// Whether dropping this value queues the rollback of `transaction`, as sqlx would. On InnoDB, that is normally
+    /// left to the rollback of the call. It can take long, and after a conflict its error would hide the conflict.
+    rolls_back_on_drop: bool,
     hold: Arc<Hold>,
     /// The name of the savepoint that zklock set before the user's function started. If a rollback
     /// to this savepoint succeeds after an error, zklock's transaction is still open.
@@ -78,7 +81,8 @@ pub struct Nested<'t, DB: Database> {
     /// Whether the connection belongs to an outer transaction, which keeps using it if this call is
     /// dropped.
     is_joined: bool,
-    has_retry: bool,
+    /// The time limits of the call's savepoint, or `None` if the call has its own transaction.
+    patience: Option<Patience>,
 }
 
 #[diagnostic::do_not_recommend]
@@ -94,7 +98,10 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
             return Box::pin(std::future::ready(Err(Impossible::UsedAfterEnd.into_error())));
         };
         Box::pin(async move {
-            let (savepoint, is_joined, has_retry) = (tx.savepoint(), tx.is_joined(), tx.has_retry());
+            let savepoint = tx.savepoint();
+            let is_joined = tx.is_joined();
+            let patience = tx.savepoint_patience();
+
             let transaction = if DB::IN_PROCESS {
                 // On SQLite, do not cancel the nested BEGIN when the lock is lost. The statement
                 // never waits for another transaction, and cancelling it would make sqlx roll back
@@ -108,7 +115,14 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                 }
             };
             match transaction {
-                Ok(transaction) => Ok(Nested { transaction, hold, savepoint, is_joined, has_retry }),
+                Ok(transaction) => Ok(Nested {
+                    transaction: ManuallyDrop::new(transaction),
+                    rolls_back_on_drop: !DB::ENDS_ON_CONFLICT,
+                    hold,
+                    savepoint,
+                    is_joined,
+                    patience,
+                }),
                 Err(error) => Err(Error::Database { path: hold.path().clone(), source: Cause::new(error) }),
             }
         })
@@ -123,58 +137,71 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
         &mut slot.transaction
     }
 
-    fn close(mut slot: Self::Slot<'_>, keep: bool) -> BoxFuture<'_, Result<(), Error>> {
+    fn close(slot: Self::Slot<'_>, keep: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            if !keep {
-                if DB::ENDS_ON_CONFLICT && slot.hold.check().is_ok() {
-                    // After a conflict, the rollback below fails, and its error would hide the conflict.
-                    let innermost = innermost_savepoint::<DB>(&slot.transaction);
-                    let check = conflict::roll_back_or_replace::<DB>(&mut slot.transaction, &innermost);
-                    // Any other call must soon cancel a statement that the body has left running.
-                    let limit = if slot.is_joined || slot.has_retry {
-                        rollback::limit_for_conflicts::<DB>(&slot.hold)
-                    } else {
-                        rollback::TIMEOUT
-                    };
-                    let _ = tokio::time::timeout(limit, check).await;
-                }
-                // Dropping `slot` makes sqlx queue a rollback of the nested transaction. There is
-                // no need to wait for it, because the caller rolls back the enclosing transaction
-                // next.
-                return Ok(());
+            if keep {
+                return slot.commit().await;
             }
-            let Nested { mut transaction, hold, savepoint, is_joined, .. } = slot;
-            let committed = if is_joined {
-                release::<DB>(&mut transaction).await
-            } else {
-                DB::TransactionManager::commit(&mut transaction).await
-            };
-            let error = match committed {
-                Ok(()) => {
-                    // The nested transaction is committed, so skip its `Drop`, which would roll
-                    // back. The code above avoids `Transaction::commit` because that method
-                    // consumes the transaction, and the error path below still needs its
-                    // connection.
-                    std::mem::forget(transaction);
-                    return Ok(());
-                }
-                Err(error) => error,
-            };
-            match probe_savepoint::<DB>(&mut transaction, &savepoint, Some(&error)).await {
-                SavepointState::Intact => {
-                    Err(undone::<DB>(&mut transaction, &hold, IgnoredFailure::Error(error)).await)
-                }
-                SavepointState::Gone => Err(ended(&hold, error)),
-                // The connection is probably broken. Return `Ok`, and let the COMMIT of the
-                // enclosing transaction report the failure. That COMMIT cannot succeed by accident:
-                // the nested transaction is leaked here, and zklock refuses to commit while a
-                // nested transaction is open.
-                SavepointState::Unknown => {
-                    std::mem::forget(transaction);
-                    Ok(())
-                }
-            }
+            slot.discard().await;
+            Ok(())
         })
+    }
+}
+
+impl<DB: Database> Nested<'_, DB> {
+    async fn commit(mut self) -> Result<(), Error> {
+        let Self { transaction, rolls_back_on_drop, hold, savepoint, is_joined, .. } = &mut self;
+        let committed = if *is_joined {
+            release::<DB>(transaction).await
+        } else {
+            DB::TransactionManager::commit(transaction).await
+        };
+
+        *rolls_back_on_drop = committed.as_ref().is_err_and(|error| !is_interruption(error));
+        let Err(error) = committed else { return Ok(()) };
+        if is_interruption(&error) {
+            // The savepoint may or may not have been released. The rollback of the call handles both cases.
+            return Err(not_committed(hold, error));
+        }
+
+        match probe_savepoint::<DB>(transaction, savepoint, Some(&error)).await {
+            SavepointState::Intact => {
+                Err(undone::<DB>(transaction, hold, IgnoredFailure::Error(error)).await)
+            }
+            SavepointState::Gone => Err(ended(hold, error)),
+            // The connection is probably broken. Return `Ok`, and let the COMMIT of the
+            // enclosing transaction report the failure. That COMMIT cannot succeed by accident,
+            // because zklock refuses to commit while a nested transaction is open.
+            SavepointState::Unknown => {
+                *rolls_back_on_drop = false;
+                Ok(())
+            }
+        }
+    }
+
+    /// Prepares for the rollback of the call, which comes next. A joined call on InnoDB must look for a conflict
+    /// first, because that rollback starts with the nested transaction.
+    async fn discard(mut self) {
+        let Some(patience) = self.patience.filter(|_| DB::ENDS_ON_CONFLICT && self.hold.check().is_ok())
+        else {
+            return;
+        };
+        self.rolls_back_on_drop = true;
+
+        let limit = conflict::limit_for_pending_reply::<DB>(&self.hold, patience);
+        if timeout(limit, drain::<DB>(&mut self.transaction)).await.is_ok() {
+            let innermost = innermost_savepoint::<DB>(&self.transaction);
+            let undo = conflict::roll_back_or_replace::<DB>(&mut self.transaction, &innermost);
+            let _ = timeout(patience.for_undo(), undo).await;
+        }
+    }
+}
+
+impl<DB: Database> Drop for Nested<'_, DB> {
+    fn drop(&mut self) {
+        if self.rolls_back_on_drop {
+            DB::TransactionManager::start_rollback(&mut self.transaction);
+        }
     }
 }
 

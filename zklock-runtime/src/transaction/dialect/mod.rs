@@ -12,6 +12,8 @@ pub(crate) mod mysql;
 pub(crate) mod postgres;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod unread_error;
 
 #[cfg(feature = "postgres")]
 pub(super) use self::postgres::DEFINITION as BEGIN_FUNCTION;

@@ -104,6 +104,10 @@ pub trait Driver: sqlx::Database {
     /// Whether a conflict with another transaction rolls back the whole transaction, with its savepoints.
     const ENDS_ON_CONFLICT: bool = false;
 
+    /// Whether an interruption can make the server drop the rest of a message without a reply, so that sqlx
+    /// waits forever.
+    const DROPS_STATEMENTS: bool = false;
+
     /// Whether the server's time limits can cover a whole transaction, and not only each statement and pause.
     const LIMITS_TOTAL_TIME: bool = false;
 
@@ -235,6 +239,12 @@ pub trait Driver: sqlx::Database {
     /// savepoint was set.
     fn return_to(connection: &mut Self::Connection, savepoint: &str) -> impl SqlFuture<()>;
 
+    /// Does the same as [`return_to`](Self::return_to) after a body, in order to learn whether `savepoint` exists.
+    /// For [`GUARD`], a dialect may leave the undoing to the rollback of the whole transaction, which must follow.
+    fn probe(connection: &mut Self::Connection, savepoint: &str) -> impl SqlFuture<()> {
+        Self::return_to(connection, savepoint)
+    }
+
     /// Returns whether `error` says that `savepoint` does not exist, or that no transaction is
     /// open. An empty name matches any savepoint.
     fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool;
@@ -280,7 +290,7 @@ pub trait Driver: sqlx::Database {
     }
 
     /// Returns the conflict that has ended the transaction, if the connection's last error shows one.
-    /// Call this only after `return_to` has found a savepoint gone.
+    /// Call this only after `probe` has found a savepoint gone.
     fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Conflict>> {
         async { Ok(None) }
     }
@@ -295,8 +305,8 @@ pub trait Driver: sqlx::Database {
         async { Ok(()) }
     }
 
-    /// Makes the next statement on the connection fail, because its transaction has ended. The error is a
-    /// retryable one if `is_rolled_back` says that none of the transaction's writes can have survived.
+    /// Makes the next statement on the connection fail, because its transaction must not commit. On MySQL, the
+    /// error is a retryable one if `is_rolled_back` says that none of the transaction's writes can have survived.
     fn fail_next_statement(_connection: &mut Self::Connection, _is_rolled_back: bool) -> impl SqlFuture<()> {
         async { Ok(()) }
     }
@@ -386,8 +396,15 @@ pub trait Abort: Driver {
     /// Cancels the transaction's running statement from a separate connection, and leaves the
     /// transaction open. The cancellation may arrive late and hit another statement, so the
     /// transaction's connection must not return to the pool afterwards.
-    fn cancel(_options: &Options<Self>, _identity: &Self::Identity) -> impl SqlFuture<()> {
-        async { Ok(()) }
+    ///
+    /// Returns whether the server was running a statement that may take long to undo.
+    fn cancel(_options: &Options<Self>, _identity: &Self::Identity) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
+    /// Returns whether the server is certainly waiting for a request on the transaction's connection.
+    fn is_idle(_options: &Options<Self>, _identity: &Self::Identity) -> impl SqlFuture<bool> {
+        async { Ok(false) }
     }
 
     /// Aborts the transaction from a separate connection. Returns `true` if it is confirmed to have
@@ -402,6 +419,16 @@ pub trait Abort: Driver {
         identity: &Self::Identity,
         row: &Row,
     ) -> impl SqlFuture<Option<CommitOutcome>>;
+
+    /// Waits until the synchronous replicas have a commit that [`resolve`](Self::resolve) has found. A COMMIT that
+    /// is terminated while it waits for them stays visible on the primary, but a failover would lose it.
+    fn await_replicas(
+        _options: &Options<Self>,
+        _identity: &Self::Identity,
+        _row: &Row,
+    ) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
 }
 
 /// The table locations that a connection found. Schema names are quoted.
@@ -492,6 +519,18 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
             Ok(()) if DB::TransactionManager::get_transaction_depth(connection) == 0 => return Ok(()),
             Err(error @ sqlx::Error::Database(_)) if tries == 0 => return Err(error),
             Ok(()) | Err(sqlx::Error::Database(_)) => tries = tries.saturating_sub(1),
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Reads the replies that are still pending, and discards the server's errors among them. This returns at once
+/// if there are none.
+pub(crate) async fn drain<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
+    loop {
+        match connection.flush().await {
+            Ok(()) => return DB::settle(connection).await,
+            Err(sqlx::Error::Database(_)) => {}
             Err(error) => return Err(error),
         }
     }

@@ -24,6 +24,11 @@ pub trait Records: Driver {
     /// [`release_guard_and_store`](Self::release_guard_and_store), instead of right after the body.
     const STORES_AFTER_CHECK: bool = Self::COMMITS_BY_DDL;
 
+    /// Prepares the statements that [`claim`](Self::claim) would otherwise prepare.
+    fn prepare_claim(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
     /// Advances the fence row, if there is one, and inserts the record, as the transaction's first
     /// statement. Blocks while another open transaction has inserted the same key.
     fn claim(

@@ -94,9 +94,11 @@ pub trait RowLocks: Driver {
     }
 
     /// Does the same as [`are_free`](Self::are_free) in a joined transaction, but may insert missing rows
-    /// to avoid locking their gaps. The caller must hold the lock.
+    /// to avoid locking their gaps. The caller must hold the lock. If the server drops statements, the
+    /// same message fills in `identity`.
     fn lock_or_create(
         connection: &mut Self::Connection,
+        _identity: Option<&Self::Identity>,
         rows: &[&Row],
         limit: Option<Duration>,
     ) -> impl SqlFuture<bool> {

@@ -63,6 +63,11 @@ pub trait Snapshots: Driver {
     fn has_read(_connection: &mut Self::Connection, _since: ReadCounters) -> impl SqlFuture<bool> {
         async { Ok(false) }
     }
+
+    /// Restores the settings that [`Visibility::Stale`] has changed, in case [`has_read`](Self::has_read) has not run.
+    fn stop_watching(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
 }
 
 /// The moment at which a transaction takes its snapshot.

@@ -7,8 +7,10 @@ use sqlx::Pool;
 use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
 use uuid::Uuid;
 
+use super::row_wait::RowWait;
 use crate::{
     boxed::BoxFuture,
+    error::code::is_interruption,
     hold::Hold,
     transaction::{
         driver::Database,
@@ -44,6 +46,23 @@ pub(crate) async fn are_free<DB: Database>(
         Box::pin(async move { check::<DB>(connection, &rows, is_shared, limit).await })
     })
     .await
+}
+
+/// Returns whether no open transaction has written one of `rows`, or `None` if no second connection replies.
+pub(crate) async fn are_free_now<DB: Database>(pool: &Pool<DB>, rows: &[Row]) -> Option<sqlx::Result<bool>> {
+    let rows: Arc<[Row]> = rows.into();
+    let are_free = second_connection::run(pool, IfPoolIsFull::Connect, None, move |connection| {
+        let rows = rows.clone();
+        Box::pin(async move {
+            match check::<DB>(connection, &rows, true, RowWait::AGAIN.limit).await {
+                Err(error) if is_interruption(&error) => {
+                    end_implicit_transaction::<DB>(connection).await.map(|()| Err(error))
+                }
+                are_free => are_free.map(Ok),
+            }
+        })
+    });
+    are_free.await
 }
 
 /// Returns the fence rows for which a call under `hold` waits. A reader inside a writer does not wait, because
@@ -82,19 +101,26 @@ pub(crate) async fn last_writer_beside<DB: Database>(
     rows: Vec<Row>,
     may_connect: bool,
 ) -> Option<Vec<u8>> {
-    let (rows, if_full) =
-        (Arc::new(rows), if may_connect { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp });
-    let read = second_connection::run(pool, if_full, Some(REPLY_TIMEOUT), move |connection| {
-        let rows = rows.clone();
-        Box::pin(async move {
-            let writer = match last_writer::<DB>(connection, &rows).await {
-                Err(sqlx::Error::Database(_)) => None,
-                writer => Some(writer?),
-            };
-            end_implicit_transaction::<DB>(connection).await.map(|()| writer)
-        })
-    });
-    read.await?
+    let pool = pool.clone();
+    let rows = Arc::new(rows);
+    let if_full = if may_connect { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp };
+
+    let read = |reply: Sender<_>| async move {
+        let read = second_connection::run(&pool, if_full, Some(8 * REPLY_TIMEOUT), move |connection| {
+            let rows = rows.clone();
+            Box::pin(async move {
+                let writer = match last_writer::<DB>(connection, &rows).await {
+                    Err(sqlx::Error::Database(_)) => None,
+                    writer => Some(writer?),
+                };
+                end_implicit_transaction::<DB>(connection).await.map(|()| writer)
+            })
+        });
+        drop(reply.send(read.await.flatten()));
+    };
+
+    // A slow read goes on without its caller, because cancelling it would close its connection.
+    timeout(REPLY_TIMEOUT / 4, RunToCompletion::new(Handle::try_current().ok()?, read)).await.ok()??
 }
 
 /// Returns a value that changes when a transaction commits one of `rows`.

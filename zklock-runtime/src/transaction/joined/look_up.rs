@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{OuterOwner, conflict::keep_failing};
+use super::{OuterOwner, conflict::keep_failing, sql_transaction::SqlError};
 use crate::transaction::{
     driver::{Database, connection_id, records::Record},
     once::{in_flight::InFlight, look_up::is_finished},
@@ -16,7 +16,7 @@ use crate::transaction::{
 
 /// Does the same as `once::finished_record` for a call in the open transaction on `connection`, and
 /// leaves that transaction as it was. `has_snapshot` says that the transaction has already run a
-/// query.
+/// query. After an error, the transaction may be aborted.
 #[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has schemas"))]
 pub(crate) async fn finished_record_beside<DB: Database>(
     connection: &mut DB::Connection,
@@ -25,37 +25,41 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     states: &PoolStates,
     once: Arc<Once>,
     time_limit: Duration,
-) -> Option<Record> {
+) -> Result<Option<Record>, SqlError> {
     // If an enclosing call has claimed the same key, the transaction would show that call's
     // unfinished record.
     if InFlight::is_around(connection_id::<DB>(connection), &once) {
-        return None;
+        return Ok(None);
     }
     let (pool, is_ours) = match owner {
         OuterOwner::Ours(pool) => (Some(pool), true),
         OuterOwner::Manual(pool) => (pool, false),
         OuterOwner::Test => (None, false),
     };
+
     // PostgreSQL reads in the transaction itself, which has the right database, schema and role.
     #[cfg(feature = "postgres")]
     if let Some(connection) = (connection as &mut dyn std::any::Any).downcast_mut::<sqlx::PgConnection>() {
         use crate::transaction::dialect::postgres::until_commit::once::{look_up, reads_latest_data};
         // A first read would fix the snapshot before the caller holds any lock.
-        if !is_ours && !has_snapshot && !reads_latest_data(connection).await {
-            return None;
+        if !is_ours && !has_snapshot && !reads_latest_data(connection).await? {
+            return Ok(None);
         }
         let table =
             pool.filter(|_| is_ours).map_or(ONCE_TABLE.into(), |pool| states.of(&pool).tables.names().once);
         return look_up(connection, &table, &once).await;
     }
+
     // On the other databases, a read in the transaction would fix its snapshot or lock a gap.
-    let (pool, location) = (pool?, DB::location(connection).await);
+    let Some(pool) = pool else { return Ok(None) };
+    let location = DB::location(connection).await;
     if let Err(error) = &location
         && !is_ours
     {
         keep_failing::<DB>(connection, error).await;
     }
-    let location = location.ok()??;
+    let Ok(Some(location)) = location else { return Ok(None) };
+
     let read = second_connection::run(&pool, IfPoolIsFull::Connect, Some(4 * time_limit), move |second| {
         let (once, location) = (once.clone(), location.clone());
         Box::pin(async move {
@@ -65,5 +69,5 @@ pub(crate) async fn finished_record_beside<DB: Database>(
             DB::read_committed(second, ONCE_TABLE, &once).await
         })
     });
-    read.await?.filter(is_finished::<DB>)
+    Ok(read.await.flatten().filter(is_finished::<DB>))
 }

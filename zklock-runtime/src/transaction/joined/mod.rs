@@ -1,50 +1,47 @@
 //! Runs a call in a savepoint of the caller's transaction.
 //!
 //! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
-//! `unfenced` only reads them.
+//! `unfenced` only reads them. `end` releases the savepoint or rolls back to it, and `kill_switch` ends a
+//! connection that would hang.
 //! `conflict` recognizes a transaction that the database has already rolled back, and `sql_transaction` adapts the
 //! transactions of other libraries for `until_commit`. `look_up` finds the stored result of a call
 //! that did not get its lock.
 
 pub(crate) mod conflict;
+mod end;
+pub(crate) mod kill_switch;
 pub(super) mod look_up;
 pub(super) mod sql_transaction;
 mod start;
 mod unfenced;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+use self::kill_switch::KillSwitch;
 pub(crate) use self::start::JoinStart;
 pub(super) use self::start::create_ahead;
 use super::{
     driver::{
-        Conflict, Database,
+        Database,
         snapshots::{ReadCounters, Visibility},
-        unwind,
     },
     errors::failed,
     fence::{self, CreateIn},
     fence_row::Row,
-    limits,
+    limits::Patience,
     once::{self, Claim},
     once_key::Once,
-    own::{
-        begin::{not_ready, refused},
-        commit::{IgnoredFailure, ended, interrupted, undone},
-        rollback,
-        savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
-    },
+    own::begin::{not_ready, refused},
     pool::{
         create_table::{Created, NotReady, Table, create_table},
         state::{PoolState, PoolStates},
-        test_transaction::{OuterConnection, run_despite_stalls},
+        test_transaction::OuterConnection,
     },
     spec::TxSpec,
-    stale_reads::stale_read_error,
 };
 use crate::{
     boxed::boxed,
@@ -75,8 +72,9 @@ pub(crate) struct Joined<'a, DB: Database> {
     pub(crate) claim: Option<Claim>,
     /// The name of the fence table, once a fenced call is ready to run its body.
     fence_table: Option<Arc<str>>,
-    /// How long the rollback waits for the connection to respond.
-    time_limit: Duration,
+    pub(super) patience: Patience,
+    /// Set if the application has begun the transaction, and its connection could hang.
+    pub(super) kill_switch: Option<Arc<KillSwitch<DB>>>,
     /// The value of [`Row::server_table`] for the fence rows that this call creates.
     server_table: Option<Arc<str>>,
     /// The pool that probably leads to the database of the outer transaction.
@@ -146,6 +144,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
         may_create: bool,
         fence_table: Option<&str>,
     ) -> Result<bool, Error> {
+        if let Some(kill_switch) = &self.kill_switch {
+            kill_switch.prepare_claim(&mut self.connection).await.map_err(|error| self.to_error(error))?;
+        }
+
         match once::claim::<DB>(&mut self.connection, None, None, records, once).await {
             Ok(claim) => {
                 self.claim = claim;
@@ -325,158 +327,5 @@ impl<'a, DB: Database> Joined<'a, DB> {
 
     pub(crate) fn hold(&self) -> &Arc<Hold> {
         &self.hold
-    }
-
-    /// Releases the savepoint. The work takes effect only if the outer transaction commits.
-    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
-        let hold = self.hold.clone();
-        // Check that the lock is held, but do not mark it as committing. Releasing a savepoint
-        // commits nothing, so the lock must still be able to time out or be lost until the outer
-        // transaction commits.
-        if let Err(reason) = hold.check() {
-            return Err(hold.error(reason).with_rolled_back(self.undo().await));
-        }
-        if let Some(error) = self.stale_read_error().await {
-            let is_undone = self.undo().await;
-            return Err(if is_undone { error } else { error.with_possible_commits() });
-        }
-        let released = tokio::select! {
-            biased;
-            released = self.release() => released,
-            // The lock was lost or timed out. No rollback is needed here, because dropping `self`
-            // queues one.
-            reason = limits::over(&hold) => return Err(hold.error(reason)),
-        };
-        let error = match released {
-            Ok(tidied) => return tidied.map_err(|error| interrupted(&hold, error)),
-            Err(error) => error,
-        };
-        let failed = match &error {
-            IgnoredFailure::Error(error) => Some(error),
-            IgnoredFailure::Depth => None,
-        };
-        let savepoint = self.savepoint();
-        let state = tokio::select! {
-            biased;
-            state = probe_savepoint::<DB>(&mut self.connection, &savepoint, failed) => state,
-            _ = limits::over(&hold) => SavepointState::Unknown,
-        };
-        Err(match (state, error) {
-            (SavepointState::Intact, error) => undone::<DB>(&mut self.connection, &hold, error).await,
-            (SavepointState::Unknown, IgnoredFailure::Error(error)) => interrupted(&hold, error),
-            (SavepointState::Gone, IgnoredFailure::Error(error)) => ended(&hold, error),
-            (_, error @ IgnoredFailure::Depth) => ended(&hold, error),
-        })
-    }
-
-    /// Returns an error if the body read from a snapshot that is older than its lock.
-    pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
-        let since = self.stale_since.take()?;
-        let error = stale_read_error::<DB>(&mut self.connection, &self.hold, since).await;
-        if matches!(error, None | Some(Error::NotCommitted { .. })) {
-            // The check for stale reads has just received a reply, so no statement of the user's
-            // function is blocking the connection. A slow rollback can then only mean a busy
-            // server, so allow it more time.
-            self.time_limit = limits::RESTORE_TIMEOUT;
-        }
-        error
-    }
-
-    /// Rolls back to the savepoint, and returns whether all work since then is known to be undone.
-    /// A statement that is still running is not cancelled, because the connection belongs to the
-    /// caller.
-    pub(crate) async fn undo(&mut self) -> bool {
-        self.undo_within(self.time_limit).await.0
-    }
-
-    /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also returns the conflict
-    /// that has rolled back the outer transaction, if there was one.
-    pub(super) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
-        let (is_undone, state) =
-            self.undo_within(self.time_limit.max(rollback::limit_for_conflicts::<DB>(&self.hold))).await;
-        if !DB::ENDS_ON_CONFLICT || state != SavepointState::Gone {
-            return (is_undone, None);
-        }
-        let (savepoint, table) = (self.savepoint(), self.fence_table.clone());
-        let replace = Box::pin(conflict::replace_lost_transaction::<DB>(
-            &mut self.connection,
-            &savepoint,
-            &self.hold,
-            table,
-            self.after_conflict,
-        ));
-        (false, tokio::time::timeout(limits::RESTORE_TIMEOUT, replace).await.unwrap_or(None))
-    }
-
-    async fn undo_within(&mut self, time_limit: Duration) -> (bool, SavepointState) {
-        let savepoint = self.savepoint();
-        let is_test = self.is_test_transaction();
-        let (mut state, mut is_undone) = (SavepointState::Unknown, false);
-        let undo = async {
-            let levels = self.levels().await?.min(1);
-            // `unwind` rolls back nested transactions that the user's function left open. If it
-            // cannot, the result is `false`, and `Drop` rolls them back later.
-            if unwind::<DB>(&mut self.connection, self.outer_depth + 1) {
-                state = probe_savepoint_with_retries::<DB>(&mut self.connection, &savepoint).await;
-            }
-            is_undone = state == SavepointState::Intact && DB::has_undone_all(&mut self.connection).await?;
-            if is_undone && levels == 1 {
-                DB::pop_savepoint(&mut self.connection, &savepoint).await?;
-            }
-            Ok::<_, sqlx::Error>(())
-        };
-        // Once `is_undone` is set, a later error or timeout does not change the result.
-        if is_test {
-            run_despite_stalls(time_limit, boxed(undo)).await;
-        } else {
-            let _ = tokio::time::timeout(time_limit, undo).await;
-        }
-        (is_undone, state)
-    }
-
-    /// Releases the savepoint, which makes this call's writes part of the outer transaction.
-    /// Returns `Err` if the release failed. Otherwise returns `Ok` with the result of the cleanup
-    /// that follows the release.
-    async fn release(&mut self) -> Result<sqlx::Result<()>, IgnoredFailure> {
-        if self.levels().await.map_err(IgnoredFailure::Error)? != 1 {
-            return Err(IgnoredFailure::Depth);
-        }
-        let savepoint = self.savepoint();
-        DB::release(&mut self.connection, &savepoint).await.map_err(IgnoredFailure::Error)?;
-        // On SQLite, the release has already lowered sqlx's transaction depth, so `Drop` has
-        // nothing to roll back. On other databases, `DB::release` has set an empty savepoint of the
-        // same name, which stays open until `pop_savepoint` removes it.
-        self.open = DB::DEPTH_IS_CURRENT;
-        Ok(DB::pop_savepoint(&mut self.connection, &savepoint).await)
-    }
-
-    /// Returns the number of open savepoints, counting this call's savepoint and all that are
-    /// nested inside it.
-    async fn levels(&mut self) -> sqlx::Result<usize> {
-        DB::settle(&mut self.connection).await?;
-        let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
-        let levels = depth.saturating_sub(self.outer_depth);
-        // If `levels` is zero, sqlx has already rolled back this call's savepoint, because a nested
-        // BEGIN was cancelled. `Drop` must not roll back again.
-        self.open &= levels > 0;
-        Ok(levels)
-    }
-}
-
-/// Queues the rollback to the savepoint, so that it runs before the outer transaction's next
-/// statement.
-impl<DB: Database> Drop for Joined<'_, DB> {
-    fn drop(&mut self) {
-        if !self.open {
-            return;
-        }
-        // Roll back this call's savepoint, and any nested transactions that the user's function
-        // left open. On SQLite, sqlx's transaction depth may be out of date, so roll back exactly
-        // one level there.
-        let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
-        let levels = if DB::DEPTH_IS_CURRENT { depth.saturating_sub(self.outer_depth) } else { 1 };
-        for _ in 0..levels {
-            DB::TransactionManager::start_rollback(&mut self.connection);
-        }
     }
 }

@@ -8,10 +8,12 @@ use uuid::Uuid;
 use super::{
     Joined, OuterOwner,
     conflict::{AfterConflict, keep_failing},
+    kill_switch::KillSwitch,
     unfenced::UnfencedRows,
 };
 use crate::{
-    error::{Cause, Error},
+    background::clock::Tick,
+    error::{Cause, Error, code::is_interruption},
     hold::Hold,
     transaction::{
         driver::{Database, row_locks::Creation},
@@ -22,9 +24,9 @@ use crate::{
             row_wait::{RowWait, TimeLeft},
         },
         fence_row::Row,
-        limits,
+        limits::{self, Patience},
         once_key::Once,
-        own::{abort::Running, rollback},
+        own::abort::Running,
         pool::{
             state::{PoolState, PoolStates},
             tables::{Names, Needs},
@@ -63,12 +65,15 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     ) -> Result<Self, Error> {
         let outer_depth = Joined::<DB>::outer_depth(&mut connection, hold).await?;
         hold.check().map_err(|reason| hold.error(reason))?;
+
+        let sent = Tick::now();
         tokio::select! {
             biased;
             set = set_savepoint::<DB>(&mut connection, hold, matches!(outer_owner, OuterOwner::Manual(_))) => set?,
             reason = limits::over(hold) => return Err(hold.error(reason)),
         }
-        let time_limit = rollback::TIMEOUT;
+        let patience = Patience::new(sent.elapsed());
+
         let pool = match &outer_owner {
             OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
             OuterOwner::Test | OuterOwner::Manual(None) => None,
@@ -81,13 +86,15 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             stale_since: None,
             claim: None,
             fence_table: None,
-            time_limit,
+            patience,
+            kill_switch: None,
             server_table: None,
             may_insert: true,
             after_conflict: AfterConflict::End,
             state: states.of_joined(pool.as_ref()),
             pool,
         };
+
         let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
         let names = async {
             match &outer_owner {
@@ -109,6 +116,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if let OuterOwner::Ours(_) = &outer_owner {
             joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
         }
+
         let mut start = Self {
             joined,
             spec,
@@ -132,6 +140,30 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Chooses what a conflict does to a transaction that the application has begun.
     pub(crate) fn set_after_conflict(&mut self, after_conflict: AfterConflict) {
         self.joined.after_conflict = after_conflict;
+    }
+
+    /// Lets the call end a connection of the application that would hang.
+    ///
+    /// `is_inner_call` says that an enclosing call uses a transaction too. If that call has joined this one, it
+    /// ends the connection itself, and a further statement here would shorten its check for stale reads.
+    pub(crate) async fn add_kill_switch(&mut self, is_inner_call: bool) -> Result<(), Error> {
+        let joined = &mut self.joined;
+        let is_covered = is_inner_call && joined.outer_depth > 1;
+        let Some(pool) = joined.pool.clone().filter(|_| DB::DROPS_STATEMENTS && !is_covered) else {
+            return Ok(());
+        };
+
+        let kill_switch = joined.kill_switch.insert(KillSwitch::new(pool, &joined.state, joined.patience));
+        if !self.spec.unfenced {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            identified = DB::identify(&mut joined.connection, &kill_switch.identity) => {
+                identified.map_err(|error| failed(&joined.hold, error))
+            }
+            reason = limits::over(&joined.hold) => Err(joined.hold.error(reason)),
+        }
     }
 
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
@@ -160,6 +192,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             {
                 match DB::advance_if_free(&mut self.joined.connection, row).await {
                     Ok(is_advanced) => self.is_advanced = is_advanced,
+                    Err(error) if is_interruption(&error) => self.recover(error).await?,
                     Err(error) => return self.recover(error).await.map(|()| true),
                 }
             }
@@ -266,12 +299,21 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
     /// Waits for `rows` under the call's grant, which allows it to create them.
     async fn lock_rows(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
-        match DB::lock_or_create(&mut self.joined.connection, &Vec::from_iter(rows), Some(limit)).await {
-            Ok(are_free) => {
-                self.checked = if are_free { rows.len() } else { 0 };
-                Ok(are_free)
+        let rows = Vec::from_iter(rows);
+        let mut repeats = 0..2;
+
+        loop {
+            let identity = self.joined.kill_switch.as_ref().map(|switch| &switch.identity);
+            match DB::lock_or_create(&mut self.joined.connection, identity, &rows, Some(limit)).await {
+                Ok(are_free) => {
+                    self.checked = if are_free { rows.len() } else { 0 };
+                    return Ok(are_free);
+                }
+                Err(error) if !is_interruption(&error) => return self.recover(error).await.map(|()| true),
+                // An interruption says nothing about the rows, and `finish` would wait for them beyond `wait`.
+                Err(error) if repeats.next().is_some() => self.recover(error).await?,
+                Err(error) => return Err(self.joined.to_error(error)),
             }
-            Err(error) => self.recover(error).await.map(|()| true),
         }
     }
 
@@ -322,12 +364,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     pub(crate) async fn give_up(mut self, error: &Error) {
         match error {
             Error::Busy { .. } => _ = self.joined.undo().await,
-            Error::TransactionEnded { .. } => {
-                // The server has just replied, so no statement is blocking the connection.
-                self.joined.time_limit = limits::RESTORE_TIMEOUT;
-                self.joined.undo_after_error().await;
-            }
-            _ => {}
+            Error::TransactionEnded { .. } => _ = self.joined.undo_after_error().await,
+            _ => self.joined.kill_if_stuck().await,
         }
     }
 
@@ -353,17 +391,20 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             // and block other paths.
             let rows = self.all_rows();
             let unchecked = Vec::from_iter(&rows[self.checked..]);
+            let identity = self.joined.kill_switch.as_ref().map(|switch| &switch.identity);
             let locked = tokio::select! {
-                locked = DB::lock_or_create(&mut self.joined.connection, &unchecked, None) => locked,
+                locked = DB::lock_or_create(&mut self.joined.connection, identity, &unchecked, None) => locked,
                 reason = limits::over(hold) => return Err(hold.error(reason)),
             };
             locked.map_err(|error| self.joined.to_error(error))?;
         }
+
         tokio::select! {
             biased;
             compared = self.unfenced_rows.compare_snapshot(&mut self.joined) => compared?,
             reason = limits::over(hold) => return Err(hold.error(reason)),
         }
+
         let Self { joined, spec, once, names, is_advanced, .. } = self;
         let Names { fence: table, once: records, .. } = names;
         let mut may_create = DB::TRANSACTIONAL_DDL && joined.state.common.migrates;

@@ -19,13 +19,14 @@ use crate::{
     boxed::boxed,
     transaction::{
         driver::{Database, records::Record},
+        limits::RESTORE_TIMEOUT,
         once_key::Once,
         pool::{state::PoolStates, tables::Needs},
     },
 };
 
-/// The time limit for getting a connection, and again for the query.
-const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit for getting a connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the record of `once` if an earlier call with its key has finished. Returns `None` if
 /// there is no such record, if the pool is too busy, or if the database fails or does not respond
@@ -44,15 +45,19 @@ pub(crate) async fn finished_record<DB: Database>(
     // could return to the pool with an open transaction.
     let task = Handle::try_current().ok()?.spawn(boxed(async move {
         let asked = Tick::now();
-        let mut connection =
-            state.shortage.overload.acquire(&pool, STEP_TIMEOUT, sleep(STEP_TIMEOUT)).await.ok()?;
-        let is_slow = asked.elapsed() > STEP_TIMEOUT.min(pool.options().get_acquire_timeout()) / 2;
+        let mut connection = state
+            .shortage
+            .overload
+            .acquire(&pool, CONNECTION_TIMEOUT, sleep(CONNECTION_TIMEOUT))
+            .await
+            .ok()?;
+        let is_slow = asked.elapsed() > CONNECTION_TIMEOUT.min(pool.options().get_acquire_timeout()) / 2;
         let read = async {
             let names =
                 state.tables.locate::<DB>(&mut *connection, Needs { fence: false, once: true }).await?;
             DB::read_committed(&mut connection, &names.once, &once).await
         };
-        if let Ok(Ok(record)) = timeout(STEP_TIMEOUT, read).await {
+        if let Ok(Ok(record)) = timeout(RESTORE_TIMEOUT, read).await {
             state.shortage.overload.record_lookup(record.is_some(), is_slow);
             return record;
         }

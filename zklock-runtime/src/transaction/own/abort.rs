@@ -20,6 +20,7 @@ use crate::{
     transaction::{
         driver::{Conflict, Database, Options},
         fence_row::Row,
+        limits::Patience,
         pool::state::PoolState,
         stale_reads::InnerLocks,
     },
@@ -47,6 +48,7 @@ pub(crate) struct Running<DB: Database> {
     pub(crate) inner_locks: InnerLocks,
     /// Whether the transaction has acquired its lock itself, as a transaction lock.
     holds_own_lock: bool,
+    patience: Mutex<Patience>,
     end: Mutex<End>,
     ended: Notify,
 }
@@ -102,6 +104,7 @@ impl<DB: Database> Running<DB> {
             rows_with_stored_ids: OnceLock::new(),
             inner_locks: InnerLocks::default(),
             holds_own_lock,
+            patience: Mutex::new(Patience::new(Duration::ZERO)),
             end: Mutex::default(),
             ended: Notify::new(),
         })
@@ -117,6 +120,15 @@ impl<DB: Database> Running<DB> {
 
     pub(crate) fn may_read_stale_data(&self) -> bool {
         DB::may_read_stale_data(&self.identity)
+    }
+
+    /// Records that the transaction has begun, and how long the server took to reply.
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        *self.patience.lock() = Patience::new(round_trip);
+    }
+
+    pub(crate) fn patience(&self) -> Patience {
+        *self.patience.lock()
     }
 
     pub(crate) fn pool(&self) -> &Pool<DB> {
@@ -191,24 +203,26 @@ impl<DB: Database> Running<DB> {
     }
 
     /// Cancels the transaction's running statement, from zklock's background thread. The connection
-    /// is not reused afterwards.
-    pub(crate) async fn cancel(self: &Arc<Self>) {
+    /// is not reused afterwards. Returns whether the server may need long to undo that statement.
+    pub(crate) async fn cancel(self: &Arc<Self>) -> bool {
         {
             let mut end = self.end.lock();
             if end.reached {
-                return;
+                return false;
             }
             end.forced = true;
         }
+
         let running = self.clone();
         let task = self.background.handle().spawn(boxed(async move {
             let options = running.options();
             let cancel = DB::cancel(&options, &running.identity);
-            // Ignore the result. The caller sees on the transaction's own connection whether the
-            // statement has stopped.
-            drop(tokio::time::timeout(CANCEL_TIMEOUT, cancel).await);
+            tokio::time::timeout(running.patience().with_login(CANCEL_TIMEOUT), cancel).await
         }));
-        let _ = task.await;
+
+        // A failure needs no report. The caller sees on the transaction's own connection whether the
+        // statement has stopped.
+        matches!(task.await, Ok(Ok(Ok(true))))
     }
 
     /// Returns whether `options` connect to the database in which this transaction runs.
@@ -219,7 +233,7 @@ impl<DB: Database> Running<DB> {
 
     /// Aborts the transaction from another connection. The abort starts immediately on zklock's
     /// background thread, and the returned future only waits for its result.
-    pub(crate) fn stop(self: &Arc<Self>) -> impl Future<Output = Result<(), Error>> + Send + use<DB> {
+    pub(crate) fn stop(self: &Arc<Self>) -> impl Future<Output = Result<(), Cause>> + Send + use<DB> {
         let task = {
             let mut end = self.end.lock();
             end.forced = !end.reached;
@@ -229,7 +243,8 @@ impl<DB: Database> Running<DB> {
                 self.background.handle().spawn(boxed(async move {
                     let options = running.options();
                     let stop = DB::stop(&options, &running.identity, running.row.as_ref());
-                    let stopped = tokio::time::timeout(STOP_TIMEOUT, stop).await;
+                    let stopped = tokio::time::timeout(running.patience().with_login(STOP_TIMEOUT), stop).await;
+
                     let is_gone = match &stopped {
                         Ok(Ok(is_found)) => !is_found,
                         Ok(Err(error @ sqlx::Error::Database(_))) => is_outage(error),
@@ -247,6 +262,7 @@ impl<DB: Database> Running<DB> {
                 }))
             })
         };
+
         let running = self.clone();
         async move {
             let Some(task) = task else { return Ok(()) };
@@ -255,7 +271,7 @@ impl<DB: Database> Running<DB> {
                 // The call ended its transaction before the abort finished.
                 () = running.ended() => Ok(()),
             };
-            outcome.map_err(|source| {
+            outcome.inspect_err(|source| {
                 if !std::mem::replace(&mut running.end.lock().is_reported, true) {
                     tracing::warn!(
                         target: "zklock", path = %running.path, %source,
@@ -264,7 +280,6 @@ impl<DB: Database> Running<DB> {
                          times it out; check that zklock can connect to the database"
                     );
                 }
-                Error::Database { path: running.path.clone(), source }
             })
         }
     }
@@ -275,7 +290,7 @@ impl<DB: Database> Running<DB> {
 pub(crate) struct Stopper<DB: Database>(pub(crate) Arc<Running<DB>>);
 
 impl<DB: Database> Stop for Stopper<DB> {
-    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Cause>> + Send>> {
         Box::pin(self.0.stop())
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | result | proof |
 //! |---|---|
-//! | `Ok` | The check succeeded. COMMIT then got a reply without an error, or `lost_commit` found the commit. |
+//! | `Ok` | The check succeeded. COMMIT then got a reply without an error, or `lost_commit` found the commit, also on the synchronous replicas. |
 //! | not committed, after COMMIT | The check succeeded. COMMIT then got an error that `Driver::is_refusal` lists, or `lost_commit` found the rollback. |
 //! | not committed, before COMMIT | zklock never sent COMMIT. `rolled_back` also needs a proof from `rollback`, or the one in `unchecked`. |
 
@@ -174,10 +174,25 @@ async fn send_commit<DB: Database>(
 const TOO_LATE: &str = "the database did not answer in time";
 
 /// Returns the result of a COMMIT that got no conclusive reply.
-async fn unanswered<DB: Database>(session: Box<OwnTransaction<DB>>, source: Source) -> Result<(), Error> {
+///
+/// This consumes the transaction. While that exists, the lock's timeout is suspended for the
+/// commit, so the caller must not resume before it is dropped.
+async fn unanswered<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: Source) -> Result<(), Error> {
     let (hold, running) = (session.hold().clone(), session.running().clone());
-    match close_and_look_up(session).await {
-        Some(CommitOutcome::Committed) => Ok(()),
+
+    let outcome = close_and_look_up(&mut session).await;
+    let is_confirmed =
+        outcome == Some(CommitOutcome::Committed) && lost_commit::is_replicated(&running).await;
+    if outcome.is_some() {
+        session.conclude();
+    }
+
+    match outcome {
+        Some(CommitOutcome::Committed) if is_confirmed => Ok(()),
+        Some(CommitOutcome::Committed) => {
+            let reason = "the primary has the commit, but no synchronous replica has confirmed it";
+            Err(unknown(&hold, format!("{source}; {reason}")))
+        }
         Some(CommitOutcome::NotCommitted) => {
             running.mark_severed();
             Err(not_committed(&hold, source))
@@ -188,13 +203,18 @@ async fn unanswered<DB: Database>(session: Box<OwnTransaction<DB>>, source: Sour
 
 /// Returns the error for a transaction whose check got no conclusive reply. zklock has not sent
 /// COMMIT, so the only question is whether the body has committed something.
-async fn unchecked<DB: Database>(session: Box<OwnTransaction<DB>>, source: Source) -> Error {
+async fn unchecked<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: Source) -> Error {
     let (hold, running) = (session.hold().clone(), session.running().clone());
     let (is_counted, has_key) = (session.is_counted(), session.claim.is_some());
-    let outcome = close_and_look_up(session).await;
+
+    let outcome = close_and_look_up(&mut session).await;
+    if outcome.is_some() {
+        session.conclude();
+    }
     if outcome.is_some_and(|outcome| outcome != CommitOutcome::Committed) {
         running.mark_severed();
     }
+
     match outcome {
         // Only the body can have committed the transaction, or made sqlx roll it back.
         _ if outcome == Some(CommitOutcome::Committed) || !is_counted => ended(&hold, source),
@@ -212,16 +232,9 @@ async fn unchecked<DB: Database>(session: Box<OwnTransaction<DB>>, source: Sourc
 
 /// Closes the connection, so that the outcome depends only on what the server has already received,
 /// and then looks the outcome up.
-///
-/// This consumes the session. While the session exists, the lock's timeout is suspended for the
-/// commit, so the caller must not resume before the session is dropped.
-async fn close_and_look_up<DB: Database>(mut session: Box<OwnTransaction<DB>>) -> Option<CommitOutcome> {
+async fn close_and_look_up<DB: Database>(session: &mut OwnTransaction<DB>) -> Option<CommitOutcome> {
     session.cut();
-    let outcome = lost_commit::resolve(session.running()).await;
-    if outcome.is_some() {
-        session.conclude();
-    }
-    outcome
+    lost_commit::resolve(session.running()).await
 }
 
 type Source = Box<dyn std::error::Error + Send + Sync>;

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::abort::Running;
 use crate::{
@@ -37,6 +37,19 @@ pub(crate) async fn resolve<DB: Database>(running: &Arc<Running<DB>>) -> Option<
     Some(query_rows(running, rows).await.unwrap_or(CommitOutcome::Unknown))
 }
 
+/// Returns whether the synchronous replicas, if there are any, have a commit that [`resolve`] has found.
+pub(crate) async fn is_replicated<DB: Database>(running: &Arc<Running<DB>>) -> bool {
+    let background = running.background().handle();
+    let running = running.clone();
+    let task = background.spawn(boxed(async move {
+        let options = running.options();
+        let replicated = DB::await_replicas(&options, &running.identity, running.row.as_ref()?);
+        timeout(running.patience().with_login(QUERY_TIMEOUT), replicated).await.ok()?.ok()
+    }));
+
+    matches!(task.await, Ok(Some(())))
+}
+
 /// Looks up the outcome once.
 pub(crate) async fn query_outcome<DB: Database>(running: &Arc<Running<DB>>) -> Option<CommitOutcome> {
     query_rows(running, fence_rows(running)).await
@@ -54,7 +67,9 @@ async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) ->
     rows.first()?;
     let task_running = running.clone();
     let task = running.background().handle().spawn(boxed(async move {
-        let (options, deadline) = (task_running.options(), Instant::now() + QUERY_TIMEOUT);
+        let options = task_running.options();
+        let deadline = Instant::now() + task_running.patience().with_login(QUERY_TIMEOUT);
+
         let mut outcome = None;
         for row in &rows {
             match timeout_at(deadline, DB::resolve(&options, &task_running.identity, row)).await {

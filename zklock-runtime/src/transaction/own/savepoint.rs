@@ -14,7 +14,8 @@ pub(crate) fn is_stale_reply<DB: Database>(error: &sqlx::Error, savepoint: &str)
 /// The result of trying to roll back to a savepoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SavepointState {
-    /// The savepoint's transaction is still open, and the work after the savepoint has been undone.
+    /// The savepoint's transaction is still open, and the work after the savepoint has been undone. On InnoDB,
+    /// the work after the guard savepoint remains until the transaction is rolled back.
     Intact,
     /// The savepoint's transaction has ended.
     Gone,
@@ -37,7 +38,7 @@ pub(crate) async fn probe_savepoint<DB: Database>(
         Some(_) => return SavepointState::Unknown,
     }
     loop {
-        return match DB::return_to(connection, savepoint).await {
+        return match DB::probe(connection, savepoint).await {
             Ok(()) => SavepointState::Intact,
             Err(error) if is_stale_reply::<DB>(&error, savepoint) => continue,
             Err(error) if DB::is_no_savepoint(&error, savepoint) => SavepointState::Gone,

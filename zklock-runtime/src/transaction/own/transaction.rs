@@ -50,8 +50,6 @@ pub(crate) struct OwnTransaction<DB: Database> {
     pub(crate) turn: Option<WriterPermit>,
     /// The `after_commit` work that depends on the COMMIT, if there is any.
     pub(super) work: Weak<TrackedWork>,
-    /// Whether the call has the option `retry`, which repeats it only after a confirmed rollback.
-    pub(crate) has_retry: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +85,6 @@ impl<DB: Database> OwnTransaction<DB> {
             claim: None,
             turn: None,
             work: Weak::new(),
-            has_retry: false,
         }
     }
 
@@ -146,10 +143,15 @@ impl<DB: Database> OwnTransaction<DB> {
     /// Restores the connection's settings and returns it to the pool. Closes the connection if that
     /// fails.
     pub(crate) async fn give_back(mut self: Box<Self>) {
-        let identity = &self.running.identity;
-        if let Some(connection) = self.connection.as_deref_mut()
-            && let Ok(Ok(())) = tokio::time::timeout(RESTORE_TIMEOUT, DB::restore(connection, identity)).await
-        {
+        let Some(connection) = self.connection.as_deref_mut() else { return };
+        let restore = async {
+            if self.running.inner_locks.has_stale_snapshot() {
+                DB::stop_watching(connection).await?;
+            }
+            DB::restore(connection, &self.running.identity).await
+        };
+
+        if let Ok(Ok(())) = tokio::time::timeout(RESTORE_TIMEOUT, restore).await {
             drop(self.connection.take());
         }
         // If the connection was not returned above, `Drop` closes it.

@@ -4,7 +4,6 @@
 use std::{
     ops::{Deref, DerefMut},
     sync::{Arc, Weak},
-    time::Duration,
 };
 
 use sqlx::{Pool, Transaction};
@@ -141,48 +140,5 @@ impl<DB: Database> DerefMut for OuterConnection<'_, DB> {
             Self::Given(connection) => connection,
             Self::Test { transaction, .. } => transaction,
         }
-    }
-}
-
-/// Waits for `rollback` in four steps of `limit / 4`, so that a stall of the process uses up only one step.
-///
-/// A call in a `TestTransaction` is retried only after a confirmed rollback, so a plain timeout would make
-/// tests of `retry` fail on a busy machine. A longer limit could use up the `timeout` of an enclosing call.
-pub(crate) async fn run_despite_stalls(limit: Duration, mut rollback: impl Future + Unpin) {
-    const STEPS: u32 = 4;
-    for _ in 0..STEPS {
-        if tokio::time::timeout(limit / STEPS, &mut rollback).await.is_ok() {
-            return;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::pending;
-
-    use tokio::time::{Instant, advance, sleep};
-
-    use super::*;
-
-    const LIMIT: Duration = Duration::from_millis(100);
-
-    #[tokio::test(start_paused = true)]
-    async fn a_rollback_continues_after_a_stall() {
-        let mut has_finished = false;
-        let rollback = async {
-            advance(10 * LIMIT).await;
-            sleep(LIMIT / 2).await;
-            has_finished = true;
-        };
-        run_despite_stalls(LIMIT, Box::pin(rollback)).await;
-        assert!(has_finished);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_blocked_rollback_ends_at_the_limit() {
-        let start = Instant::now();
-        run_despite_stalls(LIMIT, pending::<()>()).await;
-        assert_eq!(start.elapsed(), LIMIT);
     }
 }

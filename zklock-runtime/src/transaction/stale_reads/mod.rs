@@ -153,7 +153,7 @@ impl<DB: Database> Detector<'_, DB> {
     }
 
     /// Returns whether the rows of `hold` must be written, like those of a fenced call.
-    fn is_fenced(&self, hold: &Hold) -> bool {
+    pub(crate) fn is_fenced(&self, hold: &Hold) -> bool {
         DB::OVERWRITES_NEWER_ROWS && self.outer.row.is_some() && !hold.kind().is_shared()
     }
 }

@@ -51,6 +51,11 @@ pub(super) struct Deferred {
 }
 
 impl InnerLocks {
+    /// Returns whether the transaction's snapshot was found to be older than one of these locks.
+    pub(crate) fn has_stale_snapshot(&self) -> bool {
+        self.stale_since.get().is_some()
+    }
+
     /// Returns whether an inner lock has left a check for the commit.
     pub(crate) fn has_pending_checks(&self) -> bool {
         self.stale_since.get().is_some() || !self.deferred.lock().locks.is_empty()

@@ -45,9 +45,7 @@ impl<DB: Database> Tx<'_, DB> {
     /// Returns whether the transaction's snapshot lacks the commit of a lock's previous holder.
     pub(crate) fn has_stale_snapshot(&self) -> bool {
         match &*self.inner {
-            Inner::Own(_) => {
-                self.running().is_some_and(|running| running.inner_locks.stale_since.get().is_some())
-            }
+            Inner::Own(_) => self.running().is_some_and(|running| running.inner_locks.has_stale_snapshot()),
             Inner::Joined(joined) => joined.stale_since.is_some(),
         }
     }

@@ -15,11 +15,7 @@ use super::{
 };
 use crate::{
     error::{Error, LostReason},
-    transaction::{
-        body::source::Origin,
-        own::rollback::{TIMEOUT, TIMEOUT_AFTER_CANCEL},
-        tx::Tx,
-    },
+    transaction::{body::source::Origin, own::rollback::TIMEOUT_AFTER_CANCEL, tx::Tx},
 };
 
 on_each_database!(
@@ -160,7 +156,7 @@ async fn a_rollback_during_a_statement_is_confirmed<DB: TestDatabase>() {
             .unwrap_err();
         let asked = Instant::now();
         let is_known = soon(tx.rollback()).await;
-        if is_known == ends && asked.elapsed() > TIMEOUT + TIMEOUT_AFTER_CANCEL && tries > 0 {
+        if is_known == ends && asked.elapsed() > TIMEOUT_AFTER_CANCEL && tries > 0 {
             // The server was too slow to cancel the statement, so the transaction was aborted
             // instead. Try this case again.
             assert!(!is_known);

@@ -20,16 +20,31 @@ use crate::{
 };
 
 impl Abort for MySql {
-    async fn cancel(options: &Options<Self>, identity: &Identity) -> sqlx::Result<()> {
-        let Some(origin) = identity.origin.lock().clone() else { return Ok(()) };
+    async fn cancel(options: &Options<Self>, identity: &Identity) -> sqlx::Result<bool> {
+        let Some(origin) = identity.origin.lock().clone() else { return Ok(false) };
         let mut connection = connect(options).await?;
+
+        let mut is_busy = false;
         if reach(&mut connection, &origin).await? == Reach::Connection {
             raw_sql(AssertSqlSafe(format!("KILL QUERY {}", origin.connection)))
                 .execute(&mut connection)
                 .await?;
+            is_busy = is_sleeping(&mut connection, origin.connection).await? == Some(false);
         }
+
         let _ = connection.close().await;
-        Ok(())
+        Ok(is_busy)
+    }
+
+    async fn is_idle(options: &Options<Self>, identity: &Identity) -> sqlx::Result<bool> {
+        let Some(origin) = identity.origin.lock().clone() else { return Ok(false) };
+        let mut connection = connect(options).await?;
+
+        let is_idle = reach(&mut connection, &origin).await? == Reach::Connection
+            && is_sleeping(&mut connection, origin.connection).await? == Some(true);
+
+        let _ = connection.close().await;
+        Ok(is_idle)
     }
 
     async fn stop(options: &Options<Self>, identity: &Identity, row: Option<&Row>) -> sqlx::Result<bool> {
@@ -95,22 +110,67 @@ impl Abort for MySql {
             {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
+
+            // Another server that shows the commit is itself a replica that has received it.
+            let needs_replica = reached != Reach::Nothing && waits_for_replicas(&mut connection).await?;
+            *identity.needs_replica.lock() = needs_replica;
         } else if outcome.is_some() && Self::has_nontransactional_tables(&mut connection).await? {
             outcome = Some(CommitOutcome::MaybePartial);
         }
         let _ = connection.close().await;
         Ok(outcome.filter(|&outcome| outcome == CommitOutcome::Committed || reached != Reach::Nothing))
     }
+
+    /// Commits a change to the age of the fence row, because only a real change is replicated. A replica that
+    /// confirms this commit has all earlier ones.
+    async fn await_replicas(options: &Options<Self>, identity: &Identity, row: &Row) -> sqlx::Result<()> {
+        if !*identity.needs_replica.lock() {
+            return Ok(());
+        }
+        let origin = identity.origin.lock().clone().ok_or(sqlx::Error::RowNotFound)?;
+
+        // After a failover since the lookup, this commit would prove nothing.
+        let mut connection = connect(options).await?;
+        if reach(&mut connection, &origin).await? == Reach::Nothing {
+            return Err(sqlx::Error::RowNotFound);
+        }
+
+        // With `binlog_format = STATEMENT`, InnoDB accepts no write at READ COMMITTED.
+        raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ").execute(&mut connection).await?;
+        let touch =
+            query("UPDATE zklock_fence SET updated_at = updated_at + INTERVAL 1 SECOND WHERE path = ?");
+        let touched = touch.bind(row.key.as_bytes()).execute(&mut connection).await?;
+
+        let _ = connection.close().await;
+        if touched.rows_affected() == 1 { Ok(()) } else { Err(sqlx::Error::RowNotFound) }
+    }
+}
+
+/// Returns whether the connection `id` is waiting for a request, or `None` if the server does not list it.
+async fn is_sleeping(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Option<bool>> {
+    let text = format!("SELECT COMMAND = 'Sleep' FROM information_schema.PROCESSLIST WHERE ID = {id}");
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    rows.first().map(|row| row.try_get_unchecked(0)).transpose()
+}
+
+/// Returns whether a commit on this server currently waits for a semi-synchronous replica.
+async fn waits_for_replicas(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+    let text = "SHOW GLOBAL STATUS WHERE Value = 'ON' \
+                AND Variable_name IN ('Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status')";
+    Ok(!raw_sql(text).fetch_all(connection).await?.is_empty())
 }
 
 /// Opens a separate connection, with a lock wait timeout and isolation level that do not depend on
 /// the server's defaults.
 async fn connect(options: &MySqlConnectOptions) -> sqlx::Result<MySqlConnection> {
     let mut connection = outlined(options.connect()).await?;
-    let text = format!(
-        "{SETTINGS}, innodb_lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"
-    );
-    raw_sql(AssertSqlSafe(text)).execute(&mut connection).await?;
+
+    // The statements are sent separately, because an interruption between two statements of one message leaves
+    // the client without a reply.
+    raw_sql(AssertSqlSafe(format!("{SETTINGS}, innodb_lock_wait_timeout = 5")))
+        .execute(&mut connection)
+        .await?;
+    raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&mut connection).await?;
     Ok(connection)
 }
 

@@ -1,12 +1,16 @@
 //! The statements that recognize and replace a transaction which `InnoDB` has rolled back after a conflict.
 
-use std::future::poll_fn;
-
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
 use super::message::send;
-use crate::{error::code::my, transaction::driver::Conflict};
+use crate::{
+    error::code::my,
+    transaction::{
+        dialect::unread_error::leave_unread,
+        driver::{Conflict, GUARD},
+    },
+};
 
 /// Saves the connection's last error for [`last`]. These statements precede a rollback to a savepoint, whose
 /// own error replaces the last one if the savepoint is gone.
@@ -30,9 +34,20 @@ const CODES: [(Conflict, u16); 3] = [
 ];
 
 /// Rolls back to `savepoint`. If that is gone, [`last`] can afterwards find the conflict that has removed it.
-pub(super) async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
-    let (rollback, mut replies) = (format!("ROLLBACK TO SAVEPOINT {savepoint}"), Vec::new());
-    let text = format!("SHOW WARNINGS LIMIT 65535; {SAVE_LAST_ERROR}; {rollback}");
+///
+/// The guard savepoint first moves to the end of the transaction, so that nothing is undone yet. InnoDB can take
+/// minutes for that, and an abort meanwhile would lose the reply. The warning about non-transactional tables
+/// still appears, because it describes the whole transaction.
+pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
+    let rollback = format!("ROLLBACK TO SAVEPOINT {savepoint}");
+    let skip_undo = if savepoint == GUARD {
+        format!("RELEASE SAVEPOINT {GUARD}; SAVEPOINT {GUARD}; ")
+    } else {
+        String::new()
+    };
+    let text = format!("SHOW WARNINGS LIMIT 65535; {SAVE_LAST_ERROR}; {skip_undo}{rollback}");
+
+    let mut replies = Vec::new();
     let result = send(connection, &text, &mut replies).await;
     if result.as_ref().is_err_and(|error| my::number(error) == Some(my::DOES_NOT_EXIST))
         && let Some(conditions) = replies.first()
@@ -125,8 +140,6 @@ pub(super) async fn replace_transaction(
     }
 }
 
-/// Sends a statement that fails, and leaves its reply unread. sqlx reads pending replies before it sends
-/// anything, so it returns that error in place of the next statement's result, even if that is COMMIT.
 pub(super) async fn fail_next_statement(
     connection: &mut MySqlConnection,
     is_rolled_back: bool,
@@ -145,9 +158,11 @@ pub(super) async fn fail_next_statement(
             "this transaction has lost a SAVEPOINT and must not commit; check the data",
         )
     };
-    let text = format!(
-        "DO 0; SIGNAL SQLSTATE '{state}' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = 'zklock: {message}'"
-    );
-    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
-    poll_fn(|context| replies.as_mut().poll_next(context)).await.transpose().map(drop)
+    let text =
+        format!("SIGNAL SQLSTATE '{state}' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = 'zklock: {message}'");
+    leave_unread(connection, |connection| {
+        let signal = raw_sql(AssertSqlSafe(text.clone()));
+        Box::pin(async { signal.execute(connection).await.map(drop) })
+    })
+    .await
 }

@@ -9,8 +9,8 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw
 
 use super::{
     Hex, Identity,
-    message::{NO_SNAPSHOT_CHECK, Reply, replies, reply},
-    snapshot::{self, MARKER, read_twice},
+    message::{MARKER, NO_SNAPSHOT_CHECK, Reply, replies, reply},
+    snapshot::{self, read_twice},
     update,
 };
 use crate::{

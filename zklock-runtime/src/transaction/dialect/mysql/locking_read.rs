@@ -6,10 +6,7 @@
 
 use sqlx::{AssertSqlSafe, MySqlConnection, raw_sql};
 
-use super::{
-    Hex,
-    snapshot::{MARKER, OURS},
-};
+use super::{Hex, message::MARKER, snapshot::OURS};
 use crate::transaction::driver::snapshots::Dependency;
 
 /// Returns `None` unless `text` is a locking read, a query of the last insert id, or one of zklock's own SELECTs.

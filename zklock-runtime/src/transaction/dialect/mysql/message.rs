@@ -13,7 +13,12 @@ use std::{
 
 use sqlx::{AssertSqlSafe, Either, MySqlConnection, mysql::MySqlRow, raw_sql};
 
-use crate::error::code::my;
+use super::{IDENTIFY, Identity, ServerInfo};
+use crate::{background::clock::Tick, error::code::my};
+
+/// Distinguishes one of zklock's own SELECTs from the body's in `SHOW PROFILES`. No other kind of statement may
+/// have this marker, because it would hide one of the body's SELECTs.
+pub(super) const MARKER: &str = "/* zklock */ ";
 
 /// The prefix that turns `innodb_snapshot_isolation` off for one statement. Only the functions of this module
 /// may send such a statement, and the statements before the first one in its message must be safe to repeat.
@@ -51,11 +56,21 @@ pub(super) async fn send(
     text: &str,
     replies: &mut Vec<Reply>,
 ) -> sqlx::Result<()> {
+    send_and_identify(connection, None, text, replies).await
+}
+
+/// Does the same as [`send`], and fills in `identity` before the server can drop a statement.
+pub(super) async fn send_and_identify(
+    connection: &mut MySqlConnection,
+    identity: Option<&Identity>,
+    text: &str,
+    replies: &mut Vec<Reply>,
+) -> sqlx::Result<()> {
     static CONDITION: VersionCondition = VersionCondition {
         comments: &["/*M!100618", "/*M!101108", "/*M!110402"],
         current: AtomicUsize::new(0),
     };
-    CONDITION.send(connection, text, replies).await
+    CONDITION.send(connection, identity, text, replies).await
 }
 
 /// The oldest version of MariaDB that is assumed to know the setting.
@@ -72,13 +87,15 @@ impl VersionCondition {
     async fn send(
         &self,
         connection: &mut MySqlConnection,
+        identity: Option<&Identity>,
         text: &str,
         replies: &mut Vec<Reply>,
     ) -> sqlx::Result<()> {
         loop {
             let index = self.current.load(Ordering::Relaxed);
             replies.clear();
-            match collect(connection, text.replace(self.comments[0], self.comments[index]), replies).await {
+            let text = text.replace(self.comments[0], self.comments[index]);
+            match collect(connection, identity, text, replies).await {
                 Err(error)
                     if my::number(&error) == Some(my::UNKNOWN_VARIABLE)
                         && index + 1 < self.comments.len() =>
@@ -93,17 +110,27 @@ impl VersionCondition {
 
 async fn collect(
     connection: &mut MySqlConnection,
+    identity: Option<&Identity>,
     text: String,
     replies: &mut Vec<Reply>,
 ) -> sqlx::Result<()> {
+    let since = Tick::now();
+    let mut unidentified = identity.filter(|identity| identity.origin.lock().is_none());
+    let text = if unidentified.is_some() { format!("{MARKER}{IDENTIFY} LIMIT 1; {text}") } else { text };
+
     let mut rows = Vec::new();
     let mut results = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
     while let Some(result) = poll_fn(|context| results.as_mut().poll_next(context)).await {
         match result? {
             Either::Right(row) => rows.push(row),
-            Either::Left(done) => {
-                replies.push(Reply { rows: std::mem::take(&mut rows), matched: done.rows_affected() });
-            }
+            Either::Left(done) => match unidentified.take() {
+                Some(identity) => {
+                    *identity.origin.lock() = rows.pop().and_then(|row| ServerInfo::read(&row, since).ok());
+                }
+                None => {
+                    replies.push(Reply { rows: std::mem::take(&mut rows), matched: done.rows_affected() })
+                }
+            },
         }
     }
     Ok(())
@@ -127,7 +154,7 @@ mod tests {
         let (rejected, mut replies) = (network.count("100500"), Vec::new());
         for _ in 0..2 {
             let text = "DO 0; /*M!100500 SET STATEMENT no_such_setting = OFF FOR */ SELECT 1";
-            condition.send(&mut connection, text, &mut replies).await.unwrap();
+            condition.send(&mut connection, None, text, &mut replies).await.unwrap();
             assert_eq!(replies.iter().map(|reply| reply.rows.len()).collect::<Vec<_>>(), [0, 1]);
         }
         assert_eq!(rejected.seen(), 1);

@@ -64,6 +64,8 @@ pub struct Identity {
     has_suspended_autocommit: Mutex<bool>,
     /// The value of [`Limits::row_wait`].
     row_wait: Mutex<Option<Duration>>,
+    /// Whether a lookup found the commit on a server that waits for semi-synchronous replicas.
+    needs_replica: Mutex<bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -99,6 +101,7 @@ impl Driver for MySql {
 
     const UNDOES_ALL: bool = false;
     const ENDS_ON_CONFLICT: bool = true;
+    const DROPS_STATEMENTS: bool = true;
 
     async fn execute_ddl(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
@@ -112,6 +115,7 @@ impl Driver for MySql {
             is_profiling: Mutex::default(),
             has_suspended_autocommit: Mutex::default(),
             row_wait: Mutex::new(None),
+            needs_replica: Mutex::default(),
         }
     }
 
@@ -177,7 +181,14 @@ impl Driver for MySql {
     }
 
     async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
-        conflict::return_to(connection, savepoint).await
+        raw_sql(AssertSqlSafe(format!("ROLLBACK TO SAVEPOINT {savepoint}")))
+            .execute(connection)
+            .await
+            .map(drop)
+    }
+
+    async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
+        conflict::probe(connection, savepoint).await
     }
 
     async fn release(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {

@@ -20,9 +20,9 @@ use super::{
     Hex, LOCATION,
     fence::is_store_gone,
     has_no_table,
-    message::{NO_SNAPSHOT_CHECK, no_snapshot_check_within, replies, reply},
+    message::{MARKER, NO_SNAPSHOT_CHECK, no_snapshot_check_within, replies, reply},
     settings::locks_gaps,
-    snapshot::{MARKER, transaction_id},
+    snapshot::transaction_id,
 };
 use crate::transaction::{
     driver::{fence_table::FenceTable, row_locks::Creation},

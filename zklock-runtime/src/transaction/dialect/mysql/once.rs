@@ -7,15 +7,14 @@
 use std::{fmt::Write, future::poll_fn, time::Duration};
 
 use sqlx::{
-    AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlTransactionManager, query, query::Query,
-    raw_sql,
+    AssertSqlSafe, Executor as _, MySql, MySqlConnection, Row as _, SqlSafeStr as _,
+    mysql::MySqlTransactionManager, query, query::Query, raw_sql,
 };
 use sqlx_core::transaction::TransactionManager;
 
 use super::{
     Hex, IDENTIFY, Identity, LOCATION, identify,
-    message::{NO_SNAPSHOT_CHECK, reply},
-    snapshot::MARKER,
+    message::{MARKER, NO_SNAPSHOT_CHECK, reply},
 };
 use crate::{
     error::code::my,
@@ -48,6 +47,13 @@ impl Records for MySql {
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC";
 
     const COMMITS_BY_DDL: bool = true;
+
+    async fn prepare_claim(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+        match connection.prepare(SET_VARIABLES.into_sql_str()).await {
+            Err(error) if my::number(&error) != Some(my::TOO_MANY_PREPARED_STATEMENTS) => Err(error),
+            _ => Ok(()),
+        }
+    }
 
     async fn claim(
         connection: &mut MySqlConnection,
@@ -205,12 +211,13 @@ pub(super) async fn bind(connection: &mut MySqlConnection, once: &Once, result: 
     set_variables(connection, [&once.key, same, result].map(str::as_bytes)).await
 }
 
+/// The casts keep the server from reading the bytes in the connection's character set. In MariaDB's mode
+/// `EMPTY_STRING_IS_NULL`, an empty parameter arrives as NULL.
+const SET_VARIABLES: &str = "SET @zklock_key = COALESCE(CAST(? AS BINARY), X''), \
+    @zklock_same = COALESCE(CAST(? AS BINARY), X''), @zklock_result = CAST(? AS BINARY)";
+
 async fn set_variables(connection: &mut MySqlConnection, values: [&[u8]; 3]) -> sqlx::Result<()> {
-    // The casts keep the server from reading the bytes in the connection's character set.
-    let set = query(
-        "SET @zklock_key = CAST(? AS BINARY), @zklock_same = CAST(? AS BINARY), @zklock_result = CAST(? AS BINARY)",
-    );
-    match values.into_iter().fold(set, Query::bind).execute(&mut *connection).await {
+    match values.into_iter().fold(query(SET_VARIABLES), Query::bind).execute(&mut *connection).await {
         // Other clients can use up this limit of the server, which must not stop a call.
         Err(error) if my::number(&error) == Some(my::TOO_MANY_PREPARED_STATEMENTS) => {
             let [key, same, result] = values.map(Hex);
@@ -255,8 +262,7 @@ pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
          VALUES ({}, @zklock_key, {}, {}, {}, UTC_TIMESTAMP(), {})",
         if if_advanced { format!("IF(@zklock_raised = 1, {template}, NULL)") } else { template.to_string() },
         Hex(once.function.as_bytes()),
-        // In MariaDB's mode `EMPTY_STRING_IS_NULL`, an empty parameter arrives as NULL.
-        if once.parameters.is_some() { "COALESCE(@zklock_same, X'')" } else { "NULL" },
+        if once.parameters.is_some() { "@zklock_same" } else { "NULL" },
         Hex(once.path.as_bytes()),
         // Round up and add a second, because the column stores whole seconds.
         once.keep.map_or("NULL".to_owned(), |keep| {
@@ -336,7 +342,7 @@ async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str
     // The inner cast keeps the server from reading the bytes in the connection's character set.
     let stored = query(
         "UPDATE zklock_once SET answer = CONVERT(CAST(? AS BINARY) USING utf8mb4) \
-         WHERE template = ? AND once_key = ?",
+         WHERE template = ? AND once_key = COALESCE(CAST(? AS BINARY), X'')",
     )
     .bind(answer.as_bytes())
     .bind(once.template.as_bytes())

@@ -242,10 +242,12 @@ async fn lock(
     //
     // The `FOR UPDATE` reads are skipped if a path has no row in `zklock_path`. They would take a gap
     // lock there, which would block other lock holders from inserting into that table.
+    //
+    // `max_join_size` would count all entries of a long queue, although the query reads only the first.
     let text = format!(
         "{start}SET @zklock_free = 0, @zklock_decides = {decide}; COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
-         {IDENTIFY}, run, IF(server = {SERVER}, started, NULL) started, UUID_SHORT() id, {lacks_row} lacks_row, \
+         /*M! SET STATEMENT sql_big_selects = 1 FOR */ {IDENTIFY}, run, IF(server = {SERVER}, started, NULL) started, UUID_SHORT() id, {lacks_row} lacks_row, \
          TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) now, CAST(@zklock_may_label AS SIGNED) may_label, \
          @zklock_free := @zklock_decides = 1 AND NOT ({lacks_row}) AND {no_entries} is_free \
          FROM zklock_server JOIN zklock_session s ON s.id = {session} {path_rows} \
@@ -275,16 +277,17 @@ async fn lock(
 /// that are `leaving`.
 ///
 /// `NOT EXISTS` cannot prove that. MariaDB skips the subqueries of an interrupted statement without an error,
-/// and an occupied queue would then look empty (G1). A skipped `MIN(ticket) IS NULL` gives NULL instead.
+/// and an occupied queue would then look empty (G1). This subquery always has a row, so it gives NULL
+/// only if it was skipped. `MIN(ticket)` would also read the deleted entries of other paths that a backup still sees.
 fn is_queue_empty(path: &Hex<'_>, session: &Hex<'_>, leaving: &[i64]) -> String {
-    let queue = format!("FROM zklock_line WHERE path = {path}");
-    if leaving.is_empty() {
-        return format!("(SELECT MIN(ticket) IS NULL {queue})");
-    }
-    // A filter on `session` and `place` makes `MIN` read the whole queue. `NOT EXISTS` serves only as a
-    // shortcut, because it stops at the first other entry.
-    let others = format!("{queue} AND (session <> {session} OR place NOT IN ({}))", numbers(leaving));
-    format!("NOT EXISTS (SELECT 1 {others}) AND (SELECT MIN(ticket) IS NULL {others})")
+    let is_staying = match leaving {
+        [] => String::new(),
+        _ => format!(" AND (l.session <> {session} OR l.place NOT IN ({}))", numbers(leaving)),
+    };
+    format!(
+        "(SELECT l.path IS NULL FROM zklock_server one_row LEFT JOIN zklock_line l FORCE INDEX (PRIMARY) \
+         ON l.path = {path}{is_staying} WHERE one_row.only_row = 1 LIMIT 1)"
+    )
 }
 
 fn release_deciding(targets: &[Target<'_>]) -> String {
@@ -312,7 +315,8 @@ mod tests {
     async fn g01_an_interrupted_check_does_not_report_an_occupied_queue_as_empty() {
         let url = MariaDb::shared().await.unwrap().create_database("queue").await.unwrap();
         let mut connection = MySqlConnection::connect(&url).await.unwrap();
-        let setup = "CREATE TABLE zklock_line (path blob, ticket bigint, session blob, place bigint); \
+        let setup = "CREATE TABLE zklock_line (path varbinary(9) PRIMARY KEY, ticket int, session blob, place int); \
+                     CREATE TABLE zklock_server (only_row int PRIMARY KEY) SELECT 1 only_row; \
                      INSERT INTO zklock_line VALUES ('/held', 1, 'ours', 7)";
         raw_sql(setup).execute(&mut connection).await.unwrap();
 

@@ -5,7 +5,10 @@
 
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, raw_sql};
 
-use super::{Hex, message, snapshot::MARKER};
+use super::{
+    Hex,
+    message::{self, MARKER},
+};
 use crate::{error::code::my, transaction::fence_row::Row};
 
 /// Takes a shared lock on `row`, and returns `false` if the time limit in `prefix` has ended the wait.

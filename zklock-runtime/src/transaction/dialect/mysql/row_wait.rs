@@ -9,15 +9,17 @@ use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection, MySqlPool, Ro
 
 use super::{
     Hex, Identity, LOCATION, has_no_table,
-    message::{self, NO_SNAPSHOT_CHECK, no_snapshot_check_within},
+    message::{self, MARKER, NO_SNAPSHOT_CHECK, no_snapshot_check_within},
     new_rows::{self, COMMIT, IS_PLACEHOLDER},
     quiet_wait::share_quietly,
-    snapshot::MARKER,
 };
 use crate::{
     error::code::my,
     transaction::{
-        driver::row_locks::{Creation, RowLocks},
+        driver::{
+            Driver as _,
+            row_locks::{Creation, RowLocks},
+        },
         fence::list::ROWS_PER_MESSAGE,
         fence_row::Row,
         limits::BRIEF_WAIT,
@@ -38,7 +40,7 @@ impl RowLocks for MySql {
         rows: &[&Row],
         limit: Duration,
     ) -> sqlx::Result<bool> {
-        lock_all(connection, rows, Some(limit), Mode::Exclusive).await
+        lock_all(connection, None, rows, Some(limit), Mode::Exclusive).await
     }
 
     /// `InnoDB` reports a deadlock as soon as a statement begins to wait, so this polls instead.
@@ -71,7 +73,7 @@ impl RowLocks for MySql {
     ) -> sqlx::Result<bool> {
         let is_quiet = connection.is_in_transaction() && !rows.is_empty() && is_mariadb(connection).await?;
         let mode = if is_quiet { Mode::QuietlyShared } else { Mode::Shared };
-        match lock_all(connection, rows, Some(limit), mode).await {
+        match lock_all(connection, None, rows, Some(limit), mode).await {
             Err(error) if has_no_table(&error) => Ok(true),
             are_free => are_free,
         }
@@ -110,10 +112,7 @@ impl RowLocks for MySql {
 
     /// This frees row locks only if the transaction had used no `InnoDB` table before `savepoint`.
     async fn unlock(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
-        raw_sql(AssertSqlSafe(format!("ROLLBACK TO SAVEPOINT {savepoint}")))
-            .execute(connection)
-            .await
-            .map(drop)
+        Self::return_to(connection, savepoint).await
     }
 
     async fn create_ahead(
@@ -128,10 +127,11 @@ impl RowLocks for MySql {
 
     async fn lock_or_create(
         connection: &mut MySqlConnection,
+        identity: Option<&Identity>,
         rows: &[&Row],
         limit: Option<Duration>,
     ) -> sqlx::Result<bool> {
-        lock_all(connection, rows, limit, Mode::Insert).await
+        lock_all(connection, identity, rows, limit, Mode::Insert).await
     }
 
     async fn lock_timeout(connection: &mut MySqlConnection) -> sqlx::Result<Duration> {
@@ -190,6 +190,7 @@ const CONFIRMATION: Duration = Duration::from_millis(20);
 /// Locks `rows` in their order. Returns `false` if another transaction keeps one locked beyond `limit`.
 async fn lock_all(
     connection: &mut MySqlConnection,
+    identity: Option<&Identity>,
     mut rows: &[&Row],
     limit: Option<Duration>,
     mode: Mode,
@@ -202,7 +203,7 @@ async fn lock_all(
         } else {
             (rows.len().min(ROWS_PER_MESSAGE), limit)
         };
-        let locked = lock_some(connection, &rows[..count], limit, mode).await?;
+        let locked = lock_some(connection, identity, &rows[..count], limit, mode).await?;
         if is_confirming && locked == 0 {
             return Ok(false);
         }
@@ -215,6 +216,7 @@ async fn lock_all(
 /// Sends one message, and returns how many of `rows` it has locked before a wait exceeded `limit`.
 async fn lock_some(
     connection: &mut MySqlConnection,
+    identity: Option<&Identity>,
     rows: &[&Row],
     limit: Option<Duration>,
     mode: Mode,
@@ -237,7 +239,7 @@ async fn lock_some(
     });
     let text = statements.collect::<Vec<_>>().join("; ");
     let mut replies = Vec::new();
-    match message::send(connection, &text, &mut replies).await {
+    match message::send_and_identify(connection, identity, &text, &mut replies).await {
         Err(error) if limit.is_some() && MySql::is_wait_over(&error) => {}
         sent => sent?,
     }

@@ -13,28 +13,27 @@
 
 use std::fmt::Write;
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, raw_sql};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
 
 use super::{
     Hex, Identity, has_no_table, locking_read,
-    message::{NO_SNAPSHOT_CHECK, Reply, replies, reply},
+    message::{MARKER, NO_SNAPSHOT_CHECK, Reply, replies, reply},
     new_rows::read_settings,
 };
-use crate::transaction::{
-    driver::{
-        Driver as _,
-        snapshots::{Dependency, ReadCounters, Reads, SnapshotTime, Snapshots, Visibility},
+use crate::{
+    error::code::is_interruption,
+    transaction::{
+        driver::{
+            Driver as _,
+            snapshots::{Dependency, ReadCounters, Reads, SnapshotTime, Snapshots, Visibility},
+        },
+        fence::list::ROWS_PER_MESSAGE,
+        fence_row::Row,
     },
-    fence::list::ROWS_PER_MESSAGE,
-    fence_row::Row,
 };
 
 /// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.
 pub(super) const OURS: &str = "SELECT /* zklock */ ";
-
-/// Serves the same purpose in front of a SELECT that has another prefix. No other kind of statement may
-/// have this marker, because it would hide one of the body's SELECTs.
-pub(super) const MARKER: &str = "/* zklock */ ";
 
 impl Snapshots for MySql {
     const OVERWRITES_NEWER_ROWS: bool = true;
@@ -82,7 +81,13 @@ impl Snapshots for MySql {
     }
 
     async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
-        has_read(connection, since).await
+        let has_read = has_read(connection, since).await;
+        let restored = restore_profiling(connection).await;
+        has_read.and_then(|has_read| restored.map(|()| has_read))
+    }
+
+    async fn stop_watching(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+        restore_profiling(connection).await
     }
 }
 
@@ -203,7 +208,7 @@ async fn start_counting(
     limit: RowLimit,
 ) -> sqlx::Result<ReadCounters> {
     *identity.is_profiling.lock() = true;
-    let selects = count_selects(connection, limit).await?;
+    let selects = count_selects(connection).await?;
     Ok(ReadCounters { selects, last: watch(connection, ", @zklock_counting = 1", limit).await? })
 }
 
@@ -214,19 +219,27 @@ async fn watch(connection: &mut MySqlConnection, also_set: &str, limit: RowLimit
                 @zklock_history = COALESCE(@zklock_history, @@profiling_history_size), \
                 profiling_history_size = 100, profiling = 1";
     match raw_sql(AssertSqlSafe(format!("{text}{also_set}"))).execute(&mut *connection).await {
-        Ok(_) => Ok(statements(connection, limit).await?.last().map_or(0, |(number, _)| *number)),
-        Err(sqlx::Error::Database(_)) => Ok(0),
-        Err(error) => Err(error),
+        Err(error) if lacks_profiling(&error) => return Ok(0),
+        set => set?,
+    };
+
+    match statements(connection, limit).await {
+        Ok(statements) => Ok(statements.last().map_or(0, |(number, _)| *number)),
+        Err(error) => restore_profiling(connection).await.and(Err(error)),
     }
 }
 
+/// Returns whether a statement about profiling has failed because the server does not offer it.
+fn lacks_profiling(error: &sqlx::Error) -> bool {
+    error.as_database_error().is_some() && !is_interruption(error)
+}
+
 /// Returns whether a SELECT may have read from the transaction's snapshot since the counters in
-/// `since` were recorded. Also restores the session's `profiling` setting, unless [`start_counting`] needs it.
+/// `since` were recorded.
 async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
     let (_, reads) = count_reads(connection, since, RowLimit::Lift).await?;
-    let has_read = reads.has_plain_read
-        || locking_read::may_use_snapshot(connection, &Vec::from_iter(&reads.dependencies)).await?;
-    restore_profiling(connection).await.map(|()| has_read)
+    Ok(reads.has_plain_read
+        || locking_read::may_use_snapshot(connection, &Vec::from_iter(&reads.dependencies)).await?)
 }
 
 /// Returns the current counters, and the SELECTs after `since`.
@@ -235,7 +248,7 @@ async fn count_reads(
     since: ReadCounters,
     limit: RowLimit,
 ) -> sqlx::Result<(ReadCounters, Reads)> {
-    let selects = count_selects(connection, limit).await?;
+    let selects = count_selects(connection).await?;
     if selects == since.selects {
         return Ok((since, Reads::default()));
     }
@@ -251,14 +264,9 @@ async fn count_reads(
 }
 
 /// Returns the number of SELECTs that the session has run.
-async fn count_selects(connection: &mut MySqlConnection, limit: RowLimit) -> sqlx::Result<u64> {
+async fn count_selects(connection: &mut MySqlConnection) -> sqlx::Result<u64> {
     // A filter with LIKE is much faster than one with WHERE.
-    const SELECTS: &str = "SHOW SESSION STATUS LIKE 'Com_select'";
-    let mut rows = raw_sql(show(SELECTS, limit)).fetch_all(&mut *connection).await?;
-    if rows.is_empty() {
-        // The body has set `sql_select_limit` to zero.
-        rows = raw_sql(show(SELECTS, RowLimit::Lift)).fetch_all(connection).await?;
-    }
+    let rows = show_status(connection, "SHOW SESSION STATUS LIKE 'Com_select'", 1).await?;
     let count: String = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(1)?;
     count.parse().map_err(|error| sqlx::Error::Decode(Box::new(error)))
 }
@@ -268,16 +276,23 @@ async fn count_selects(connection: &mut MySqlConnection, limit: RowLimit) -> sql
 pub(super) async fn stop_counting(connection: &mut MySqlConnection) -> sqlx::Result<()> {
     let text = "SET @zklock_counting = 0, \
                 profiling = @zklock_profiling, profiling_history_size = CAST(@zklock_history AS UNSIGNED)";
-    match raw_sql(text).execute(connection).await {
-        Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
-        Err(error) => Err(error),
-    }
+    set_profiling(connection, text).await
 }
 
+/// Restores the session's `profiling` setting, unless [`start_counting`] needs it.
 async fn restore_profiling(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-    match raw_sql("SET profiling = IF(@zklock_counting, 'ON', @zklock_profiling)").execute(connection).await {
-        Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
-        Err(error) => Err(error),
+    set_profiling(connection, "SET profiling = IF(@zklock_counting, 'ON', @zklock_profiling)").await
+}
+
+/// Runs `text`, and repeats it after an interruption, because the connection will return to a pool.
+async fn set_profiling(connection: &mut MySqlConnection, text: &'static str) -> sqlx::Result<()> {
+    let mut repeats = 0..3;
+    loop {
+        match raw_sql(text).execute(&mut *connection).await {
+            Err(error) if is_interruption(&error) && repeats.next().is_some() => {}
+            Err(error) if !lacks_profiling(&error) => return Err(error),
+            _ => return Ok(()),
+        }
     }
 }
 
@@ -286,7 +301,7 @@ async fn restore_profiling(connection: &mut MySqlConnection) -> sqlx::Result<()>
 async fn statements(connection: &mut MySqlConnection, limit: RowLimit) -> sqlx::Result<Vec<(u32, String)>> {
     let rows = match raw_sql(show("SHOW PROFILES", limit)).fetch_all(connection).await {
         Ok(rows) => rows,
-        Err(sqlx::Error::Database(_)) => Vec::new(),
+        Err(error) if lacks_profiling(&error) => Vec::new(),
         Err(error) => return Err(error),
     };
     // The server truncates long statements, possibly in the middle of a UTF-8 character. Skip those
@@ -312,7 +327,7 @@ struct Counters {
 async fn counters(connection: &mut MySqlConnection) -> sqlx::Result<Counters> {
     let text = "SHOW SESSION STATUS WHERE Variable_name IN ('Com_begin', 'Com_commit', 'Com_rollback', 'Com_select')";
     let mut counters = Counters::default();
-    for row in raw_sql(show(text, RowLimit::Lift)).fetch_all(connection).await? {
+    for row in show_status(connection, text, 4).await? {
         let (name, value): (String, String) = (row.try_get(0)?, row.try_get(1)?);
         if name.eq_ignore_ascii_case("Com_select") {
             counters.selects = value.parse().unwrap_or(0);
@@ -321,6 +336,20 @@ async fn counters(connection: &mut MySqlConnection) -> sqlx::Result<Counters> {
         }
     }
     Ok(counters)
+}
+
+/// Returns the `count` rows of `statement`. This lifts `sql_select_limit` only if rows are missing, because each
+/// further statement pushes one of the body's statements out of the server's history.
+async fn show_status(
+    connection: &mut MySqlConnection,
+    statement: &str,
+    count: usize,
+) -> sqlx::Result<Vec<MySqlRow>> {
+    let rows = raw_sql(show(statement, RowLimit::Keep)).fetch_all(&mut *connection).await?;
+    if rows.len() == count {
+        return Ok(rows);
+    }
+    raw_sql(show(statement, RowLimit::Lift)).fetch_all(connection).await
 }
 
 /// What a SHOW statement does about `sql_select_limit`. Such a statement has no LIMIT clause of its own, and a

@@ -19,11 +19,11 @@ use crate::{
 };
 
 impl Abort for Postgres {
-    async fn cancel(options: &Options<Self>, identity: &Identity) -> sqlx::Result<()> {
+    async fn cancel(options: &Options<Self>, identity: &Identity) -> sqlx::Result<bool> {
         let mut connection = connect(options).await?;
         signal(&mut connection, Signal::Cancel, identity).await?;
         leave(connection).await;
-        Ok(())
+        Ok(false)
     }
 
     async fn stop(options: &Options<Self>, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
@@ -86,23 +86,56 @@ impl Abort for Postgres {
                 _ => None,
             };
         }
+
         if outcome.is_none() {
             // The transaction id did not reveal the outcome, so read the fence row, which the
             // transaction kept locked until it ended. If the row is not found, the read did not wait
             // for the transaction, and the outcome stays unknown.
             outcome = locked(&mut connection, row, &origin).await?.map(|stored| row.commit_outcome(&stored));
         }
+
         // A server with another start time is either the original one after a restart, or a different
         // server. If it was running before the transaction began, it is a different one, and may have
         // missed the commit.
-        if !is_original
-            && outcome != Some(CommitOutcome::Committed)
-            && predates(&mut connection, "pg_postmaster_start_time()", identity).await?
-        {
-            outcome = None;
+        let is_other =
+            !is_original && predates(&mut connection, "pg_postmaster_start_time()", identity).await?;
+        let is_committed = outcome == Some(CommitOutcome::Committed);
+
+        // A different server that shows the commit is itself a standby that has received it.
+        if is_committed && !is_other {
+            let names = raw_sql("SHOW synchronous_standby_names").fetch_one(&mut connection).await?;
+            identity.needs_standby.store(!names.try_get::<&str, _>(0)?.is_empty(), Ordering::Relaxed);
         }
+
         leave(connection).await;
-        Ok(outcome)
+        Ok(outcome.filter(|_| is_committed || !is_other))
+    }
+
+    /// Commits a row lock, which changes no data but is written to the log. A standby that confirms this commit
+    /// has all earlier ones. `pg_stat_replication` shows the same only to a privileged role.
+    async fn await_replicas(options: &Options<Self>, identity: &Identity, row: &Row) -> sqlx::Result<()> {
+        if !identity.needs_standby.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let origin = identity.origin.lock().clone().ok_or(sqlx::Error::RowNotFound)?;
+
+        // After a failover since the lookup, this commit would prove nothing.
+        let mut connection = connect(options).await?;
+        if origin.server != started(&mut connection).await? {
+            let stored = locked(&mut connection, row, &origin).await?;
+            stored.filter(|stored| stored.writer == row.writer).ok_or(sqlx::Error::RowNotFound)?;
+        }
+
+        let table = find_table(&mut connection, &origin).await?.ok_or(sqlx::Error::RowNotFound)?;
+        let lock = format!("SELECT 1 FROM {table} WHERE path IN ($1, $2) LIMIT 1 FOR KEY SHARE SKIP LOCKED");
+        query(AssertSqlSafe(lock)).bind(&row.floor).bind(&row.key).fetch_one(&mut connection).await?;
+
+        // The pool or the body may have turned `synchronous_commit` on, which this connection cannot see.
+        let commit = "SELECT set_config('synchronous_commit', 'on', true) \
+                      WHERE current_setting('synchronous_commit') <> 'remote_apply'; COMMIT";
+        raw_sql(commit).execute(&mut connection).await?;
+        let _ = connection.close().await;
+        Ok(())
     }
 }
 
@@ -177,22 +210,25 @@ async fn status(connection: &mut PgConnection, xid: i64) -> sqlx::Result<Option<
         .await
 }
 
-/// Reads the fence row with `FOR UPDATE`, which waits until no other transaction has it locked. It
-/// uses the table and role that `origin` recorded, because this connection lacks the pool's search
-/// path and role.
+/// Selects the role that `origin` recorded, and returns the name of its fence table. This connection lacks the
+/// pool's search path and role.
+async fn find_table(connection: &mut PgConnection, origin: &ServerInfo) -> sqlx::Result<Option<String>> {
+    // Select the role first, because it decides how the table's name must be qualified.
+    let role = origin.role.as_deref().unwrap_or("none");
+    query("SELECT set_config('role', $1, true)").bind(role).execute(&mut *connection).await?;
+
+    let name = query_scalar("SELECT oid::regclass::text FROM pg_class WHERE oid = $1");
+    name.bind(origin.table).fetch_optional(connection).await
+}
+
+/// Reads the fence row with `FOR UPDATE`, which waits until no other transaction has it locked.
 async fn locked(
     connection: &mut PgConnection,
     row: &Row,
     origin: &ServerInfo,
 ) -> sqlx::Result<Option<Stored>> {
-    // Select the role first, because it decides how the table's name must be qualified.
-    let role = origin.role.as_deref().unwrap_or("none");
-    query("SELECT set_config('role', $1, true)").bind(role).execute(&mut *connection).await?;
-    let table: Option<String> = query_scalar("SELECT oid::regclass::text FROM pg_class WHERE oid = $1")
-        .bind(origin.table)
-        .fetch_optional(&mut *connection)
-        .await?;
-    let Some(table) = table else { return Ok(None) };
+    let Some(table) = find_table(connection, origin).await? else { return Ok(None) };
+
     let text = format!("SELECT ensemble, token, attempt, writer FROM {table} WHERE path = $1 FOR UPDATE");
     let read = || query(AssertSqlSafe(text.clone())).bind(&row.key);
     let mut stored = read().fetch_optional(&mut *connection).await?;

@@ -49,6 +49,7 @@ use self::{
     schemas::LockOrder,
     sync::{out_of_sync, run_checked},
 };
+use super::unread_error::leave_unread;
 use crate::{
     background::clock::Tick,
     error::code::pg,
@@ -56,7 +57,7 @@ use crate::{
     sync::Mutex,
     transaction::{
         driver::{
-            Driver, Found, GUARD, Limits, MayRun,
+            Driver, Found, GUARD, Limits, MayRun, drain,
             function::{Arguments, Called, Version},
             is_named, roll_back_all,
             snapshots::Visibility,
@@ -86,6 +87,8 @@ pub struct Identity {
     origin: Mutex<Option<ServerInfo>>,
     /// Set when an abort found the transaction open and confirmed that it was rolled back.
     undone: AtomicBool,
+    /// Set when a lookup found the commit on a server that has synchronous standbys.
+    needs_standby: AtomicBool,
     /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
     is_read_only: AtomicBool,
     is_repeatable_read: AtomicBool,
@@ -170,6 +173,7 @@ impl Driver for Postgres {
             limits: Mutex::default(),
             lock_order: Mutex::default(),
             origin: Mutex::new(None),
+            needs_standby: AtomicBool::new(false),
             undone: AtomicBool::new(false),
             is_read_only: AtomicBool::new(false),
             is_repeatable_read: AtomicBool::new(false),
@@ -323,7 +327,24 @@ impl Driver for Postgres {
         // Release the savepoint explicitly, because PostgreSQL nests savepoints of the same name
         // and they would pile up.
         let text = format!("RELEASE SAVEPOINT {savepoint}");
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        let released = raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await;
+
+        // The error has aborted the transaction, whose COMMIT would now roll back and report success.
+        if let Err(sqlx::Error::Database(_)) = released {
+            Self::fail_next_statement(connection, false).await?;
+        }
+        released.map(drop)
+    }
+
+    async fn fail_next_statement(connection: &mut PgConnection, _: bool) -> sqlx::Result<()> {
+        const RAISE: &str = "DO $$ BEGIN RAISE query_canceled USING MESSAGE = \
+            'zklock: a joined call was interrupted, so this transaction must not commit'; END $$";
+
+        drain::<Self>(connection).await?;
+        leave_unread(connection, |connection| {
+            Box::pin(async { raw_sql(RAISE).execute(connection).await.map(drop) })
+        })
+        .await
     }
 
     async fn nested(connection: &mut PgConnection) -> sqlx::Result<Transaction<'_, Self>> {

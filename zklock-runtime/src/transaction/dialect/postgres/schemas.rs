@@ -74,16 +74,20 @@ impl LockOrder {
 ///
 /// Every statement that takes a lock also takes a snapshot. So an earlier transaction waits for the
 /// locks, and passes them on as session locks. All this is one message, so neither a pooler nor a paused
-/// client can interrupt it. After an error the connection is closed, which frees the session locks.
+/// client can interrupt it. After an error the connection is closed, which frees the session locks. A pooler
+/// closes its own connection only inside a transaction, and `AND CHAIN` leaves no moment without one.
 pub(super) fn with_locks_first(begin: String, identity: &Identity) -> String {
     let LockOrder::BeforeSnapshot(keys) = &*identity.lock_order.lock() else { return begin };
     let pending = identity.limits.lock();
     let [statement, idle] = pending.values.each_ref().map(|limit| format!("'{limit}'"));
     let first =
         format!("SELECT pg_advisory_xact_lock({}){}", identity.key, pending.columns([&statement, &idle]));
+
+    // The chained transaction inherits the isolation level, but not the settings that follow BEGIN.
+    let settings = begin.find(';').map_or("", |end| &begin[end..]);
     format!(
-        "BEGIN; {first}; SELECT pg_advisory_xact_lock(key) {keys}; SELECT pg_advisory_lock(key) {keys}; COMMIT; \
-         {begin}; SELECT pg_advisory_xact_lock(key), pg_advisory_unlock(key) {keys}; {first}"
+        "{begin}; {first}; SELECT pg_advisory_xact_lock(key) {keys}; SELECT pg_advisory_lock(key) {keys}; \
+         COMMIT AND CHAIN{settings}; SELECT pg_advisory_xact_lock(key), pg_advisory_unlock(key) {keys}; {first}"
     )
 }
 

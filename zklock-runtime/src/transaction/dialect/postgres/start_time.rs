@@ -15,13 +15,14 @@
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, postgres::PgRow, raw_sql};
 
 use super::{CHECK_CLIENT, can_check_client, function::Literal};
-use crate::{store::postgres::Keys, transaction::own::own_lock::Attempt};
+use crate::{error::code::is_interruption, store::postgres::Keys, transaction::own::own_lock::Attempt};
 
 /// Replaces the open transaction with a new one that has the same locks and the holder's `label`, and
 /// runs `statements` in it.
 ///
 /// Session locks bridge the gap between the two transactions. They are taken and released in one
-/// message, so neither a pooler nor a paused client can prolong them.
+/// message, so neither a pooler nor a paused client can prolong them. `AND CHAIN` leaves no moment without a
+/// transaction, at which a cancellation would let a pooler give the locks to another client.
 ///
 /// The new transaction also locks the tables that the first one has read. Waiters of every release
 /// recognize the holder of an expired session by its lock on `zklock_session`, and a TRUNCATE of those
@@ -37,16 +38,22 @@ pub(super) async fn begin_again(
         .map(|name| keys.iter().map(|key| format!("{name}('{key}'::int8)")).collect::<Vec<_>>().join(", "));
     let check = if can_check_client(connection, attempt.identity) { CHECK_CLIENT } else { "" };
     let text = format!(
-        "SELECT {keep}; ROLLBACK; BEGIN ISOLATION LEVEL READ COMMITTED{check}; \
+        "SELECT {keep}; ROLLBACK AND CHAIN; SET TRANSACTION ISOLATION LEVEL READ COMMITTED{check}; \
          SELECT {lock}, {release}, set_config('application_name', {}, true); \
          SELECT FROM zklock_server, zklock_run, zklock_session, zklock_line WHERE false; {statements}",
         Literal(label)
     );
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await;
+
     if let Err(sqlx::Error::Database(_)) = rows {
-        // A cancellation can leave the session locks behind. Closing the connection would not release
-        // them behind a pooler. The BEGIN gives the caller a transaction to roll back, as it expects.
-        raw_sql(AssertSqlSafe(format!("ROLLBACK; BEGIN; SELECT {release}"))).execute(connection).await?;
+        // A cancellation can leave the session locks behind, and can hit this cleanup too. Closing the connection
+        // would not release them behind a pooler.
+        let cleanup = format!("ROLLBACK AND CHAIN; SELECT {release}");
+        while let Err(error) = raw_sql(AssertSqlSafe(cleanup.clone())).execute(&mut *connection).await {
+            if !is_interruption(&error) {
+                return Err(error);
+            }
+        }
     }
     rows
 }

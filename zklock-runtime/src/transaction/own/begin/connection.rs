@@ -47,4 +47,5 @@ pub(crate) struct Begun<DB: Driver> {
     pub(in crate::transaction) identity: DB::Identity,
     /// Whether the transaction has also inserted the `once` record.
     pub(in crate::transaction) is_claimed: bool,
+    pub(in crate::transaction) round_trip: std::time::Duration,
 }

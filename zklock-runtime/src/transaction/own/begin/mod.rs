@@ -98,10 +98,11 @@ impl<DB: Database> Begin<DB> {
             Connected::Idle(connection) => connection,
             Connected::Begun(begun) => {
                 debug_assert!(!self.spec.unfenced);
-                let Begun { connection, writer, identity, is_claimed } = *begun;
+                let Begun { connection, writer, identity, is_claimed, round_trip } = *begun;
                 // The attempt that acquired the lock has already looked up the names of zklock's tables.
                 let names = self.state.tables.names();
                 let session = self.session(connection, &names, Some((writer, identity)));
+                session.running().set_round_trip(round_trip);
                 return self.start_and_reply(session, &names, Some(is_claimed), wrap, reply).await;
             }
         };

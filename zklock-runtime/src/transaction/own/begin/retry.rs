@@ -63,6 +63,8 @@ impl<DB: Database> Begin<DB> {
             }
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
+            running.set_round_trip(limits_set.elapsed());
+
             let (connection, claim) = session.connection_and_claim()?;
             let statements = Box::pin(self.first_statements(connection, claim, &running, records, function));
             let started = self.allow_for_key(statements).await;

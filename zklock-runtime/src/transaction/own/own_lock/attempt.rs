@@ -130,11 +130,12 @@ impl<DB: OwnLock> Contest<DB> {
         // Only SQLite uses the `may_run` callback, and SQLite has no transaction locks.
         let identity = DB::identity(writer, Arc::new(|| true), state);
         let mut open = Open::new(
-            Begun::<DB> { connection, writer, identity, is_claimed: false },
+            Begun::<DB> { connection, writer, identity, is_claimed: false, round_trip: Duration::ZERO },
             &self.runtime,
             &self.background,
         );
-        let Begun { connection, identity, is_claimed, .. } = open.begun.as_mut().ok_or(Missed::Failed)?;
+        let Begun { connection, identity, is_claimed, round_trip, .. } =
+            open.begun.as_mut().ok_or(Missed::Failed)?;
         let needs = Needs { fence: true, once: self.once.is_some() };
         let names = state.tables.locate::<DB>(&mut **connection, needs).await.map_err(|_| Missed::Failed)?;
         let target = |path| {
@@ -166,6 +167,8 @@ impl<DB: OwnLock> Contest<DB> {
         let token = match DB::take(connection, &attempt).await {
             Ok(TakeOutcome::Taken { token, is_claimed: has_claimed }) => {
                 *is_claimed = has_claimed;
+                // Every dialect needs at least two round trips to take a lock.
+                *round_trip = sent.elapsed() / 2;
                 token
             }
             outcome => return Err(self.on_miss(outcome, expected, open).await),

@@ -87,26 +87,32 @@ pub(crate) async fn store(
 }
 
 /// Returns the record of a finished call with the key `once`, without waiting for a running one. A
-/// savepoint keeps a failure from aborting the transaction.
-pub(crate) async fn look_up(tx: &mut dyn DynTransaction, table: &str, once: &Once) -> Option<Record> {
+/// savepoint keeps a failed read from aborting the transaction. An error means that the savepoint has failed.
+pub(crate) async fn look_up(
+    tx: &mut dyn DynTransaction,
+    table: &str,
+    once: &Once,
+) -> Result<Option<Record>, SqlError> {
     let text = format!(
         "SELECT json_build_array(function_name, parameters, path, answer)::text AS value FROM {table} \
          WHERE template = $1::text AND once_key = $2::text AND (expires_at <= now()) IS NOT TRUE \
          AND answer IS DISTINCT FROM '{UNFINISHED}' AND {FRESH_PLAN}"
     );
-    tx.query("SAVEPOINT zklock_look_up", &[]).await.ok()?;
+    tx.query("SAVEPOINT zklock_look_up", &[]).await?;
     // A migration may have locked the table. The rollback also restores the caller's `lock_timeout`.
     let found = match tx.query("SET LOCAL lock_timeout = '250ms'", &[]).await {
         Ok(_) => tx.query(&text, &[&once.template, &once.key]).await,
         failed => failed,
     };
-    tx.query("ROLLBACK TO SAVEPOINT zklock_look_up", &[]).await.ok()?;
-    tx.query("RELEASE SAVEPOINT zklock_look_up", &[]).await.ok()?;
-    decode(&found.ok()??).ok()
+    tx.query("ROLLBACK TO SAVEPOINT zklock_look_up", &[]).await?;
+    tx.query("RELEASE SAVEPOINT zklock_look_up", &[]).await?;
+
+    Ok(found.ok().flatten().and_then(|record| decode(&record).ok()))
 }
 
 /// Returns whether a read cannot change what the transaction's later statements see. `SHOW` takes no snapshot.
-pub(crate) async fn reads_latest_data(connection: &mut PgConnection) -> bool {
-    let rows = raw_sql("SHOW transaction_isolation").fetch_all(connection).await.unwrap_or_default();
-    rows.first().is_some_and(|row| row.try_get(0).is_ok_and(|level: &str| level.starts_with("read ")))
+pub(crate) async fn reads_latest_data(connection: &mut PgConnection) -> Result<bool, SqlError> {
+    let rows =
+        raw_sql("SHOW transaction_isolation").fetch_all(connection).await.map_err(SqlError::from_sqlx)?;
+    Ok(rows.first().is_some_and(|row| row.try_get(0).is_ok_and(|level: &str| level.starts_with("read "))))
 }

@@ -1,0 +1,104 @@
+//! Interrupts each statement of a call in the application's transaction, after which the application commits.
+
+use zklock::{Error, sqlx::Connection as _};
+use zklock_fixtures::{Outcome, Problem, soon};
+use zklock_testkit::Request;
+
+use super::shop::{FORMS, Form, Shop, Then, write};
+
+/// How many statements of each message are interrupted in turn.
+const STATEMENTS: usize = 3;
+
+/// The result that a call would have without an interruption.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Course {
+    Success,
+    Decline,
+    Repeat,
+    BusyInStore,
+    BusyAtRow,
+}
+
+#[tokio::test]
+async fn g12_a_commit_is_true_after_a_call_that_succeeds() -> Outcome {
+    interrupt_each_statement(&FORMS, Course::Success).await
+}
+
+#[tokio::test]
+async fn g12_a_commit_is_true_after_a_body_that_fails() -> Outcome {
+    interrupt_each_statement(&FORMS, Course::Decline).await
+}
+
+#[tokio::test]
+async fn g12_a_commit_is_true_after_a_repeat() -> Outcome {
+    interrupt_each_statement(&[Form::JoinedOnce, Form::UntilCommitOnce], Course::Repeat).await
+}
+
+#[tokio::test]
+async fn g12_a_commit_is_true_after_a_busy_lock() -> Outcome {
+    interrupt_each_statement(&[Form::JoinedOnce, Form::UntilCommitOnce], Course::BusyInStore).await
+}
+
+#[tokio::test]
+async fn g12_a_commit_is_true_after_a_locked_row() -> Outcome {
+    interrupt_each_statement(&FORMS, Course::BusyAtRow).await
+}
+
+async fn interrupt_each_statement(forms: &[Form], course: Course) -> Outcome {
+    for &form in forms {
+        let shop = Shop::open().await?;
+        let mut first = shop.direct.begin().await?;
+        shop.call(form, &mut first, 0, Then::Succeed).await?;
+        first.commit().await?;
+
+        let mut holder = shop.direct.begin().await?;
+        if course == Course::BusyAtRow {
+            shop.call(form, &mut holder, 1, Then::Succeed).await?;
+        }
+        let guard = shop.locks.mutex("/account").timeout(None).acquire().await?;
+        let _guard = (course == Course::BusyInStore).then_some(guard);
+
+        let mut position = STATEMENTS;
+        while soon("a request", Box::pin(check_request(&shop, form, course, position))).await? {
+            position += 1;
+        }
+        assert!(position > STATEMENTS, "{form:?} has sent no message");
+    }
+    Ok(())
+}
+
+/// Makes one request with an interruption at `position`. Returns `false` if the call has fewer messages.
+async fn check_request(shop: &Shop, form: Form, course: Course, position: usize) -> Outcome<bool> {
+    let id = i64::try_from(position)?;
+    let mut outer = shop.pool.begin().await?;
+    // This leaves a savepoint behind that has the same name as that of a joined call.
+    outer.begin().await?.rollback().await?;
+    write(&mut outer, -id, Then::Succeed).await?;
+
+    let rule = shop.proxy.interrupt(Request::Any, (position / STATEMENTS) as u64, position % STATEMENTS);
+    let key = if course == Course::Repeat { 0 } else { id };
+    let then = if course == Course::Decline { Then::Decline } else { Then::Succeed };
+    let result = shop.call(form, &mut outer, key, then).await;
+    if !rule.has_fired() {
+        return Ok(false);
+    }
+
+    let context = format!("{form:?} at position {position}: {result:?}");
+    if let Err(Problem::Lock(error)) = &result {
+        let text = error.to_string();
+        assert!(!text.contains("Make sure that the body") && !text.contains("the body ignored"), "{context}");
+    }
+
+    let may_go_on = matches!(
+        result,
+        Ok(())
+            | Err(Problem::Own(_)
+                | Problem::Database(_)
+                | Problem::Lock(Error::Busy { .. } | Error::NotCommitted { rolled_back: true, .. }))
+    );
+    if may_go_on && outer.commit().await.is_ok() {
+        assert!(shop.has(-id).await?, "the commit has stored nothing; {context}");
+        assert_eq!(shop.has(id).await?, result.is_ok() && course == Course::Success, "{context}");
+    }
+    Ok(true)
+}

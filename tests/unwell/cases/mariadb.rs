@@ -1,0 +1,162 @@
+use std::time::Duration;
+
+use zklock::{
+    Error, Locks,
+    sqlx::{self, Row as _},
+    zk_lock,
+};
+use zklock_fixtures::{Outcome, Problem, patient, soon, until};
+use zklock_testkit::{MariaDb as Server, Request};
+
+use self::shop::{Form, LONG, Shop, Then, number, run};
+
+mod distant;
+mod interrupted;
+mod open_writers;
+mod shop;
+mod stuck;
+
+type Database = sqlx::MySql;
+type Connection = sqlx::MySqlConnection;
+
+/// A long rollback outlasts the grace period, so its connection is killed. The proof must therefore not wait
+/// for the undoing, which a dirty read shows not to have begun.
+#[tokio::test]
+async fn g06_a_rollback_is_proven_before_anything_is_undone() -> Outcome {
+    for has_nested_transaction in [false, true] {
+        let shop = Shop { timeout: Duration::from_secs(3), ..Shop::open().await? };
+        let mut observer = shop.direct.acquire().await?.detach();
+        run(&mut observer, "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").await?;
+
+        let last_step_of_proof = shop.proxy.hold_reply("SHOW WARNINGS", 2);
+        let observe = async {
+            last_step_of_proof.fired().await?;
+            let rows = number(&mut observer, "SELECT count(*) FROM entries").await?;
+            shop.proxy.drop_request(Request::Rollback, 1);
+            last_step_of_proof.release();
+            Outcome::Ok(rows)
+        };
+        let call = async {
+            if has_nested_transaction {
+                shop.own_once(1, Then::Hang).await
+            } else {
+                shop.own(1, Then::Hang).await
+            }
+        };
+        let (result, rows) = tokio::join!(call, observe);
+
+        assert_eq!(rows?, 1);
+        assert!(matches!(result, Err(Problem::Lock(Error::Overrun { rolled_back: true, .. }))), "{result:?}");
+        assert!(!shop.has(1).await?);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_killed_commit_counts_only_after_the_wait_for_a_replica() -> Outcome {
+    let server = Server::builder().option("--log-bin=log").option("--rpl-semi-sync-master-timeout=600000");
+    let server = server.start().await?;
+    let url = server.create_database("replica").await?;
+    let shop = Shop::at(&url).await?;
+    shop.own(1, Then::Succeed).await?;
+
+    for (id, stops_waiting) in [(2, true), (3, false)] {
+        server.sql(&url, "SET GLOBAL rpl_semi_sync_master_enabled = ON").await?;
+        let second_commit = shop.proxy.count("INTERVAL 1 SECOND");
+        let mut operator = shop.direct.acquire().await?;
+        let kill = async {
+            until("the commit to be visible", async || shop.has(id).await.is_ok_and(|has| has)).await?;
+            let committing = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO = 'COMMIT'";
+            let connection = number(&mut operator, committing).await?;
+            run(&mut operator, &format!("KILL {connection}")).await?;
+
+            if stops_waiting {
+                until("a second commit", async || second_commit.seen() > 0).await?;
+                run(&mut operator, "SET GLOBAL rpl_semi_sync_master_enabled = OFF").await?;
+            }
+            Outcome::Ok(())
+        };
+        let (result, killed) = tokio::join!(soon("the call", shop.own(id, Then::Succeed)), kill);
+        killed?;
+
+        match result {
+            Err(Problem::Lock(Error::CommitUnknown { .. })) if !stops_waiting => {}
+            result => assert!(result.is_ok() && stops_waiting, "{result:?}"),
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_backup_does_not_make_calls_read_the_deleted_entries_of_other_paths() -> Outcome {
+    const FINISHED_LOCKS: &str = "SET foreign_key_checks = 0; BEGIN; \
+        INSERT INTO zklock_line (path, ticket, session, place, caller) \
+        SELECT CONCAT('/hook/', seq), seq, '', seq, REPEAT('x', 250) FROM seq_1_to_20000; \
+        DELETE FROM zklock_line WHERE path LIKE '/hook/%'; COMMIT";
+
+    let server = Server::start().await?;
+    let url = server.create_database("backup").await?;
+    let mut shop = Shop::at(&url).await?;
+    shop.locks = patient(&url).pool(shop.pool.clone()).await?;
+    let mut backup = shop.direct.acquire().await?;
+    run(&mut backup, "START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+
+    let pages_read = async || {
+        let status = sqlx::raw_sql("SHOW GLOBAL STATUS LIKE 'Innodb_buffer_pool_read_requests'");
+        Outcome::Ok(status.fetch_one(&shop.direct).await?.get::<&str, _>(1).parse::<u64>()?)
+    };
+    // The minimum leaves out the server's background work.
+    let cheapest_round = async |first: i64| {
+        let mut cheapest = u64::MAX;
+        for id in first..first + 20 {
+            let before = pages_read().await?;
+            shop.own(id, Then::Succeed).await?;
+            shop.locks.mutex(format!("/orders/{id}")).acquire().await?.release().await?;
+            cheapest = cheapest.min(pages_read().await? - before);
+        }
+        Outcome::Ok(cheapest)
+    };
+
+    let before = cheapest_round(100).await?;
+    server.sql(&url, FINISHED_LOCKS).await?;
+    let after = cheapest_round(200).await?;
+    assert!(after < before + 200, "a round has read {after} pages instead of {before}");
+    Ok(())
+}
+
+#[zk_lock(path = "/welcome", once, timeout = LONG, locks = locks, transactional)]
+async fn welcome(locks: &Locks, value: u32, #[tx] _tx: &mut Connection) -> Result<u32, Problem> {
+    Ok(value)
+}
+
+#[tokio::test]
+async fn g14_once_needs_no_key_if_an_empty_string_is_null() -> Outcome {
+    let shop = Shop::open().await?;
+    run(&mut *shop.pool.acquire().await?, "SET sql_mode = CONCAT(@@sql_mode, ',EMPTY_STRING_IS_NULL')")
+        .await?;
+    let locks = Locks::builder("memory:").pool(shop.pool.clone()).await?;
+
+    assert_eq!(welcome(&locks, 1).await?, 1);
+    assert_eq!(welcome(&locks, 2).await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_interrupted_check_for_stale_reads_turns_profiling_off_again() -> Outcome {
+    let shop = Shop::open().await?;
+
+    for (id, statement) in (1..).zip(["SHOW PROFILES", "LIKE 'Com_select'", "SET profiling ="]) {
+        let mut outer = shop.pool.begin().await?;
+        run(&mut outer, "SELECT id FROM entries").await?;
+        let mut writer = shop.direct.begin().await?;
+        shop.call(Form::Joined, &mut writer, id, Then::Succeed).await?;
+        writer.commit().await?;
+
+        let interruption = shop.proxy.interrupt(statement, 1, 0);
+        let result = shop.call(Form::Joined, &mut outer, -id, Then::Succeed).await;
+        assert!(interruption.has_fired());
+        assert_eq!(number(&mut outer, "SELECT @@profiling").await?, 0, "{statement}: {result:?}");
+        outer.rollback().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! Tests that a bare `until_commit` waits for a holder whose transaction is still open.
+
+use std::time::Duration;
+
+use zklock::{Error, zk_lock};
+use zklock_fixtures::{Outcome, Problem, soon, until};
+use zklock_testkit::Request;
+
+use super::{
+    Connection,
+    shop::{Form, LONG, Shop, Then, number},
+};
+
+const COUNT: &str = "SELECT count(*) FROM entries";
+
+/// Hides a connection from zklock.
+struct Entries<'a>(&'a mut Connection);
+
+#[zk_lock(path = "/account", until_commit, wait = wait, timeout = LONG, locks = shop.locks)]
+async fn count_hidden(shop: &Shop, wait: Duration, entries: Entries<'_>) -> Result<i64, Problem> {
+    Ok(number(entries.0, COUNT).await?)
+}
+
+#[zk_lock(path = "/account", until_commit, wait = wait, timeout = LONG, locks = shop.locks)]
+async fn count_visible(shop: &Shop, wait: Duration, tx: &mut Connection) -> Result<i64, Problem> {
+    Ok(number(tx, COUNT).await?)
+}
+
+#[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional(pool = shop.pool, unfenced, isolation = "read committed"))]
+async fn report(
+    shop: &Shop,
+    wait: Duration,
+    is_hidden: bool,
+    #[tx] tx: &mut Connection,
+) -> Result<i64, Problem> {
+    if is_hidden { count_hidden(shop, wait, Entries(tx)).await } else { count_visible(shop, wait, tx).await }
+}
+
+#[tokio::test]
+async fn g04_a_bare_until_commit_sees_the_commit_of_an_open_writer() -> Outcome {
+    for (form, is_hidden) in
+        [(Form::UntilCommitOnce, true), (Form::UntilCommitOnce, false), (Form::Joined, true)]
+    {
+        let shop = Shop::open().await?;
+        let mut writer = shop.direct.begin().await?;
+        shop.call(form, &mut writer, 1, Then::Succeed).await?;
+
+        let refused = report(&shop, Duration::ZERO, is_hidden).await;
+        assert!(matches!(refused, Err(Problem::Lock(Error::Busy { .. }))), "{form:?}: {refused:?}");
+
+        let checks = shop.proxy.count(Request::Any);
+        let commit = async {
+            until("the report to wait", async || checks.seen() > 20).await?;
+            // The writer can lock its path again meanwhile.
+            shop.locks.mutex("/account").acquire().await?.release().await?;
+            Outcome::Ok(writer.commit().await?)
+        };
+        let (count, committed) = tokio::join!(soon("the report", report(&shop, LONG, is_hidden)), commit);
+        committed?;
+        assert_eq!(count?, 1, "{form:?}");
+    }
+    Ok(())
+}
+
+#[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional)]
+async fn report_after(shop: &Shop, then: Then, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+    assert_eq!(shop.call(Form::Joined, tx, 1, then).await.is_ok(), then == Then::Succeed);
+    count_hidden(shop, Duration::ZERO, Entries(tx)).await
+}
+
+#[tokio::test]
+async fn a_bare_until_commit_does_not_wait_for_its_own_transaction() -> Outcome {
+    let shop = Shop::open().await?;
+    assert_eq!(report_after(&shop, Then::Decline).await?, 0);
+    assert_eq!(report_after(&shop, Then::Succeed).await?, 1);
+    Ok(())
+}

@@ -1,0 +1,99 @@
+use std::time::Duration;
+
+use zklock::{Error, Health, Locks, sqlx};
+use zklock_fixtures::{Outcome, Problem, patient, soon, until};
+use zklock_testkit::{Postgres as Server, Proxy, Request};
+
+use self::shop::{Shop, Then};
+
+mod distant;
+mod interrupted;
+mod open_writers;
+mod shop;
+
+type Database = sqlx::Postgres;
+type Connection = sqlx::PgConnection;
+
+#[tokio::test]
+async fn g12_a_commit_without_a_reply_counts_only_if_the_standby_has_it() -> Outcome {
+    let primary = Server::builder().setting("synchronous_commit", "on").start().await?;
+    let url = primary.url();
+    let shop = Shop::at(&url).await?;
+    let shows =
+        async |query: &str, value: &str| primary.sql(&url, query).await.is_ok_and(|found| found == value);
+
+    let replication = Proxy::start(&url).await?;
+    let _standby = Server::builder().standby_of(&replication.url(&url)).start().await?;
+    primary.sql(&url, "ALTER SYSTEM SET synchronous_standby_names = '*'").await?;
+    primary.sql(&url, "SELECT pg_reload_conf()").await?;
+    until("the standby", async || shows("SELECT sync_state FROM pg_stat_replication", "sync").await).await?;
+    shop.own(1, Then::Succeed).await?;
+
+    let reply = shop.proxy.swallow_reply(Request::Commit, 1);
+    shop.own(2, Then::Succeed).await?;
+    assert!(reply.has_fired());
+
+    replication.refuse();
+    replication.cut();
+    let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = 'COMMIT'";
+    let terminated = until("COMMIT to wait", async || shows(terminate, "t").await);
+    let (result, terminated) = tokio::join!(soon("the call", shop.own(3, Then::Succeed)), terminated);
+    terminated?;
+
+    assert!(matches!(result, Err(Problem::Lock(Error::CommitUnknown { .. }))), "{result:?}");
+    assert!(shop.has(3).await?, "the primary has committed");
+    Ok(())
+}
+
+/// A pooler gives its server connection to another client as soon as that connection has no transaction.
+#[tokio::test]
+async fn g05_a_call_that_begins_again_has_no_session_lock_outside_a_transaction() -> Outcome {
+    const LOCKS: &str = "SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (pid) \
+        WHERE locktype = 'advisory' AND state = 'idle' AND application_name = 'shop' AND datname = current_database()";
+
+    let server = Server::shared().await?;
+    let url = server.create_database("again").await?;
+    let mut shop = Shop::at(&url).await?;
+    let options = (*shop.pool.connect_options()).clone().application_name("shop");
+    shop.pool = sqlx::PgPool::connect_with(options).await?;
+    shop.locks = patient(&url).pool(shop.pool.clone()).await?;
+    let mut ids = 1..;
+
+    for statement in 1..=4 {
+        let interruption = shop.proxy.interrupt("pg_advisory_lock(", 1, statement);
+        let cleanup = shop.proxy.hold_request("; SELECT pg_advisory_unlock(", 1);
+        let calls = async {
+            while !interruption.has_fired() {
+                // A call begins again if the previous holder has begun later than the call itself.
+                server.sql(&url, "UPDATE zklock_fence SET updated_at = now() + interval '5 s'").await?;
+                shop.own(ids.next().unwrap_or_default(), Then::Succeed).await?;
+            }
+            Outcome::Ok(())
+        };
+        let check = async {
+            cleanup.fired().await?;
+            assert_eq!(server.sql(&url, LOCKS).await?, "0", "after statement {statement}");
+            cleanup.release();
+            Outcome::Ok(())
+        };
+        tokio::try_join!(calls, check)?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_full_disk_shows_in_the_health_and_calls_wait_for_space() -> Outcome {
+    const FILL: &str = "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END'; \
+        CREATE TRIGGER full_disk BEFORE INSERT ON zklock_line FOR EACH ROW EXECUTE FUNCTION fail()";
+
+    let server = Server::shared().await?;
+    let url = server.create_database("disk").await?;
+    let locks = Locks::connect(&url).await?;
+    server.sql(&url, FILL).await?;
+
+    let waiter = tokio::spawn(locks.mutex("/account").wait(Duration::from_mins(2)).timeout(None).acquire());
+    until("the health to change", async || locks.health() != Health::Ready || waiter.is_finished()).await?;
+    server.sql(&url, "DROP TRIGGER full_disk ON zklock_line").await?;
+
+    Ok(soon("the lock", waiter).await??.release().await?)
+}

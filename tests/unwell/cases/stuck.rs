@@ -1,0 +1,87 @@
+//! Tests of an application's connection that waits for a reply which MariaDB will never send.
+
+use std::time::Duration;
+
+use zklock::sqlx::Connection as _;
+use zklock_fixtures::{DropAt, Outcome, poll_times, soon, until};
+use zklock_testkit::Direction;
+
+use super::shop::{Form, Shop, Then, number, run};
+
+const SHORT: Duration = Duration::from_secs(3);
+
+/// A withheld reply has the same effect as statements that the server has dropped.
+#[tokio::test]
+async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
+    let cases = [
+        (Form::Joined, "UPDATE zklock_fence SET token", Then::Succeed),
+        (Form::Joined, "RELEASE SAVEPOINT", Then::Succeed),
+        (Form::Joined, "GET DIAGNOSTICS", Then::Decline),
+        (Form::JoinedOnce, "RELEASE SAVEPOINT _sqlx_savepoint_2", Then::Succeed),
+        (Form::JoinedOnce, "ON DUPLICATE KEY UPDATE answer", Then::Succeed),
+        (Form::UntilCommitOnce, "RELEASE SAVEPOINT zklock_once", Then::Succeed),
+        (Form::UntilCommitOnce, "RELEASE SAVEPOINT zklock_until_commit", Then::Succeed),
+        (Form::UntilCommitOnce, "GET DIAGNOSTICS", Then::Decline),
+    ];
+    let check = async |(form, message, then): (Form, &str, Then)| {
+        let shop = Shop { timeout: SHORT, ..Shop::open().await? };
+        let mut outer = shop.pool.begin().await?;
+        let id = number(&mut outer, "SELECT CONNECTION_ID()").await?;
+        let listed = format!("SELECT count(*) FROM information_schema.PROCESSLIST WHERE ID = {id}");
+        let mut observer = shop.direct.acquire().await?;
+
+        let reply = shop.proxy.hold_reply(message, 1);
+        let kill = async {
+            let is_gone = async || number(&mut observer, &listed).await.is_ok_and(|count| count == 0);
+            until(&format!("a kill after {message} in {form:?}"), is_gone).await?;
+            reply.release();
+            Outcome::Ok(())
+        };
+        let (result, ()) = tokio::try_join!(async { Ok(shop.call(form, &mut outer, 1, then).await) }, kill)?;
+
+        assert!(result.is_err() && outer.commit().await.is_err(), "{form:?}, {message}: {result:?}");
+        Outcome::Ok(())
+    };
+
+    futures_util::future::try_join_all(cases.map(check)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_connection_whose_statement_is_still_running_stays_usable() -> Outcome {
+    let shop = Shop { timeout: SHORT, ..Shop::open().await? };
+    let mut blocker = shop.direct.begin().await?;
+    run(&mut blocker, "INSERT INTO entries VALUES (1)").await?;
+
+    let mut outer = shop.pool.begin().await?;
+    run(&mut outer, "INSERT INTO entries VALUES (2)").await?;
+    assert!(shop.call(Form::Joined, &mut outer, 1, Then::Succeed).await.is_err());
+    blocker.rollback().await?;
+    outer.commit().await?;
+
+    assert!(shop.has(2).await? && !shop.has(1).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g05_a_dropped_once_call_does_not_hang_a_new_connection() -> Outcome {
+    let shop = Shop::open().await?;
+    shop.own(0, Then::Succeed).await?;
+    // With this delay, no reply arrives during the poll that has sent its request.
+    shop.proxy.delay(Duration::from_millis(2), Direction::Both);
+
+    for polls in 1.. {
+        let mut connection = shop.pool.acquire().await?;
+        connection.clear_cached_statements().await?;
+        let mut outer = connection.begin().await?;
+        let call = shop.call(Form::JoinedOnce, &mut outer, 1, Then::Succeed);
+        let has_finished = poll_times(polls, DropAt::Once, call).await.is_some();
+
+        drop(soon("the rollback", outer.rollback()).await);
+        drop(soon("the next statement", run(&mut connection, "DO 0")).await);
+        if has_finished {
+            break;
+        }
+    }
+    assert!(!shop.has(1).await?);
+    Ok(())
+}

@@ -1,0 +1,15 @@
+//! Tests on databases that are neither healthy nor dead. The tests in `cases` run on each database.
+
+#![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
+
+#[path = "cases/mariadb.rs"]
+mod mariadb;
+#[path = "cases/postgres.rs"]
+mod postgres;
+
+/// Repeats the MariaDB tests on MySQL, except those that need a server of their own.
+#[tokio::test]
+#[ignore = "needs MySQL; run scripts/test --mysql"]
+async fn the_mariadb_tests_pass_on_mysql() -> zklock_fixtures::Outcome {
+    Ok(zklock_testkit::MySql::repeat("mariadb::", &["_replica", "a_backup", "empty_string"]).await?)
+}

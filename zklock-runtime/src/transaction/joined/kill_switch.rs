@@ -1,0 +1,110 @@
+//! Ends an application's connection to MariaDB or MySQL that one of zklock's messages has left unusable.
+//!
+//! If `KILL QUERY` falls between two statements of one message, the server drops the rest, although it has announced
+//! more results. sqlx then waits for them before it sends anything else, so the application could neither roll back
+//! nor return the connection to its pool. sqlx cannot close a borrowed connection, so the server has to do that.
+
+use std::{sync::Arc, time::Duration};
+
+use sqlx::{Connection as _, Pool};
+use tokio::{runtime::Handle, time::timeout};
+use uuid::Uuid;
+
+use crate::{
+    boxed::boxed,
+    error::code::is_interruption,
+    observe::log,
+    transaction::{
+        driver::{Database, drain},
+        limits::Patience,
+        pool::state::PoolState,
+    },
+};
+
+/// How long a reply that the server has sent may take to arrive.
+const TRANSIT_TIME: Duration = Duration::from_secs(1);
+
+/// The time limit for one attempt on a second connection.
+const ATTEMPT_TIME: Duration = Duration::from_secs(2);
+
+/// Can end one connection of the application from a second connection.
+#[derive(Debug)]
+pub(crate) struct KillSwitch<DB: Database> {
+    /// The pool that probably leads to the same server. The dialect kills nothing on another server.
+    pool: Pool<DB>,
+    /// The call's first message fills this in.
+    pub(super) identity: DB::Identity,
+    patience: Patience,
+}
+
+impl<DB: Database> KillSwitch<DB> {
+    pub(super) fn new(pool: Pool<DB>, state: &Arc<PoolState>, patience: Patience) -> Arc<Self> {
+        let identity = DB::identity(Uuid::nil(), Arc::new(|| true), state);
+        Arc::new(Self { pool, identity, patience })
+    }
+
+    /// Kills `connection` if it waits for a reply although its server is idle. A slow statement is left alone.
+    pub(crate) async fn kill_if_stuck(&self, connection: &mut DB::Connection) {
+        let options = self.pool.connect_options();
+        let is_stuck = async {
+            tokio::time::sleep(self.patience.for_pending_reply()).await;
+            if !self.attempt(|| DB::is_idle(&options, &self.identity)).await {
+                return false;
+            }
+            tokio::time::sleep(TRANSIT_TIME).await;
+            true
+        };
+
+        tokio::select! {
+            biased;
+            _ = drain::<DB>(connection) => {}
+            is_stuck = is_stuck => if is_stuck { self.kill().await },
+        }
+    }
+
+    /// Prepares the statements that claim a `once` key, and kills `connection` if this future is dropped meanwhile.
+    /// sqlx cannot skip the reply to an abandoned PREPARE, and would wait forever at the next statement.
+    pub(super) async fn prepare_claim(self: &Arc<Self>, connection: &mut DB::Connection) -> sqlx::Result<()> {
+        connection.flush().await?;
+
+        let mut on_drop = KillOnDrop(Some(self.clone()));
+        let prepared = DB::prepare_claim(connection).await;
+        on_drop.0 = None;
+        prepared
+    }
+
+    async fn kill(&self) {
+        log!(warn: "a statement of zklock in the application's transaction was interrupted, and its connection \
+            would wait for a reply forever. zklock is ending that connection, which rolls the transaction back");
+
+        let options = self.pool.connect_options();
+        self.attempt(|| DB::stop(&options, &self.identity, None)).await;
+    }
+
+    /// Returns the result of `request`, or `false` if it keeps failing. The tool that has interrupted the call
+    /// may interrupt these statements too.
+    async fn attempt<F: Future<Output = sqlx::Result<bool>>>(&self, request: impl Fn() -> F) -> bool {
+        const ATTEMPTS: usize = 20;
+
+        for _ in 0..ATTEMPTS {
+            match timeout(self.patience.with_login(ATTEMPT_TIME), request()).await {
+                Ok(Ok(result)) => return result,
+                Ok(Err(error)) if is_interruption(&error) => {}
+                Ok(Err(_)) | Err(_) => break,
+            }
+        }
+        false
+    }
+}
+
+struct KillOnDrop<DB: Database>(Option<Arc<KillSwitch<DB>>>);
+
+impl<DB: Database> Drop for KillOnDrop<DB> {
+    fn drop(&mut self) {
+        if let Some(kill_switch) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(boxed(async move { kill_switch.kill().await }));
+        }
+    }
+}
