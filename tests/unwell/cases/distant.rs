@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use zklock::Error;
-use zklock_fixtures::{Outcome, Problem};
+use zklock::{Error, Locks, zk_lock};
+use zklock_fixtures::{Outcome, Problem, patient, until};
 use zklock_testkit::{Direction, Request};
 
-use super::shop::{Form, Shop, Then};
+use super::{
+    Connection, Server,
+    shop::{Form, LONG, Shop, Then},
+};
 
 async fn distant_shop() -> Outcome<Shop> {
     let shop = Shop::open().await?;
@@ -51,5 +54,32 @@ async fn g12_a_slow_lookup_finds_a_commit() -> Outcome {
 
     shop.own(2, Then::Succeed).await?;
     assert!(reply.has_fired() && shop.has(2).await?);
+    Ok(())
+}
+
+/// The pool replies soon enough for an attempt at a transaction lock, but that attempt would outlast the `wait`.
+#[tokio::test]
+async fn a_short_wait_does_not_cost_each_call_its_connection() -> Outcome {
+    #[zk_lock(path = "/account", wait = "100ms", timeout = LONG, locks = locks, transactional)]
+    async fn pay(locks: &Locks, #[tx] _tx: &mut Connection) -> Result<(), Error> {
+        Ok(())
+    }
+
+    let url = Server::shared().await?.create_database("short").await?;
+    let shop = Shop::at(&url).await?;
+    let locks = patient(&url).pool(shop.pool.clone()).await?;
+    let pay_with_idle_connection = async || {
+        until("an idle pool", async || shop.pool.num_idle() == shop.pool.size() as usize).await?;
+        until("a payment", async || pay(&locks).await.is_ok()).await
+    };
+    pay_with_idle_connection().await?;
+    shop.proxy.delay(Duration::from_millis(30), Direction::Both);
+    pay_with_idle_connection().await?;
+
+    let connections = shop.proxy.accepted();
+    for _ in 0..3 {
+        pay_with_idle_connection().await?;
+    }
+    assert_eq!(shop.proxy.accepted(), connections);
     Ok(())
 }

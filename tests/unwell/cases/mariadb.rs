@@ -160,3 +160,20 @@ async fn an_interrupted_check_for_stale_reads_turns_profiling_off_again() -> Out
     }
     Ok(())
 }
+
+#[zk_lock(path = "/account", retry = 1, timeout = LONG, locks = shop.locks, transactional(pool = shop.pool))]
+async fn pay_with_retry(shop: &Shop, #[tx] _tx: &mut Connection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_interrupted_call_with_retry_leaves_autocommit_on() -> Outcome {
+    let shop = Shop::open().await?;
+    let interruption = shop.proxy.interrupt("SESSION autocommit = 0", 1, 0);
+    pay_with_retry(&shop).await?;
+    assert!(interruption.has_fired());
+
+    run(&mut *shop.pool.acquire().await?, "INSERT INTO entries VALUES (1)").await?;
+    assert!(shop.has(1).await?, "the write was not committed");
+    Ok(())
+}

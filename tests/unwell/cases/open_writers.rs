@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zklock::{Error, zk_lock};
-use zklock_fixtures::{Outcome, Problem, soon, until};
+use zklock_fixtures::{Outcome, Problem, log, soon, until};
 use zklock_testkit::Request;
 
 use super::{
@@ -48,6 +48,9 @@ async fn g04_a_bare_until_commit_sees_the_commit_of_an_open_writer() -> Outcome 
         let refused = report(&shop, Duration::ZERO, is_hidden).await;
         assert!(matches!(refused, Err(Problem::Lock(Error::Busy { .. }))), "{form:?}: {refused:?}");
 
+        let fallback = report_after(&shop, Then::Decline).await;
+        assert!(matches!(fallback, Err(Problem::Lock(Error::Busy { .. }))), "{form:?}: {fallback:?}");
+
         let checks = shop.proxy.count(Request::Any);
         let commit = async {
             until("the report to wait", async || checks.seen() > 20).await?;
@@ -73,5 +76,16 @@ async fn a_bare_until_commit_does_not_wait_for_its_own_transaction() -> Outcome 
     let shop = Shop::open().await?;
     assert_eq!(report_after(&shop, Then::Decline).await?, 0);
     assert_eq!(report_after(&shop, Then::Succeed).await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_bare_until_commit_warns_if_it_gets_no_second_connection() -> Outcome {
+    log::start();
+    let shop = Shop::open().await?;
+    shop.proxy.refuse();
+
+    assert_eq!(report(&shop, LONG, true).await?, 0);
+    assert!(log::count(&["a call with a bare `until_commit` had no second connection"]) > 0);
     Ok(())
 }

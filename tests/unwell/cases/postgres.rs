@@ -37,10 +37,11 @@ async fn g12_a_commit_without_a_reply_counts_only_if_the_standby_has_it() -> Out
     replication.cut();
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = 'COMMIT'";
     let terminated = until("COMMIT to wait", async || shows(terminate, "t").await);
-    let (result, terminated) = tokio::join!(soon("the call", shop.own(3, Then::Succeed)), terminated);
+    let (result, terminated) = tokio::join!(soon("the call", shop.own_once(3, Then::Succeed)), terminated);
     terminated?;
 
-    assert!(matches!(result, Err(Problem::Lock(Error::CommitUnknown { .. }))), "{result:?}");
+    let Err(Problem::Lock(error @ Error::CommitUnknown { .. })) = result else { panic!("{result:?}") };
+    assert!(!error.is_retryable(), "a retry would return the result that only the primary has");
     assert!(shop.has(3).await?, "the primary has committed");
     Ok(())
 }

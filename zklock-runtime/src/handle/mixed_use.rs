@@ -62,11 +62,6 @@ impl MixedUse {
         }
     }
 
-    /// Returns whether a function with the same `template` has left its lock to the fence rows.
-    pub(crate) fn has_fence_only(&self, template: &str) -> bool {
-        self.functions().any(|function| !function.is_plain && overlap(function.template, template))
-    }
-
     /// Marks `function` as at risk, and warns about each function of the other sort that shares a template.
     fn compare(&self, function: &Function, hold: &Hold) {
         {
@@ -79,7 +74,9 @@ impl MixedUse {
             |other: &&Function| other.is_plain != function.is_plain && other.is_at_risk.get() == Some(&true);
         for other in self.functions().filter(is_rival) {
             let (plain, fenced) = if function.is_plain { (function, other) } else { (other, function) };
-            if overlap(plain.template, fenced.template) && !plain.has_warned.swap(true, Ordering::Relaxed) {
+            if shapes(plain.template).any(|shape| shapes(fenced.template).any(|each| each == shape))
+                && !plain.has_warned.swap(true, Ordering::Relaxed)
+            {
                 log!(warn: path = %hold.path(), plain = plain.name, until_commit = fenced.name,
                     "two functions lock the same template, but the plain lock does not wait for a transaction \
                     that has `until_commit`, so it can overwrite that transaction's update; use `until_commit` or \
@@ -110,11 +107,6 @@ impl MixedUse {
     fn functions(&self) -> impl Iterator<Item = &Function> {
         std::iter::successors(self.first.get(), |function| function.next.get()).map(|function| &**function)
     }
-}
-
-/// Returns whether two lists of templates have one in common.
-fn overlap(templates: &str, others: &str) -> bool {
-    shapes(templates).any(|shape| shapes(others).any(|other| other == shape))
 }
 
 /// Returns the literal parts of each template in a list, so that the names of placeholders do not matter.

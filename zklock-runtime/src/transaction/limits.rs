@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{background::clock::Tick, error::LostReason, hold::Hold};
+use crate::{error::LostReason, hold::Hold};
 
 /// The time limit for restoring a connection's settings before it returns to the pool.
 pub(crate) const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,44 +38,6 @@ pub(crate) async fn until_after<T>(
         biased;
         value = step => Some(value),
         () = expiry => None,
-    }
-}
-
-/// The time limits that tell a slow server from a silent one. They grow with the round trip of a transaction's
-/// first statement, because a limit that expires makes more work for the server, or leaves an outcome unknown.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
-    round_trip: Duration,
-    began: Tick,
-}
-
-impl Patience {
-    /// A longer measurement shows a stall or a wait for a lock, rather than the distance to the server.
-    const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(500);
-
-    /// Returns the limits for a transaction or savepoint that has just begun.
-    pub(crate) fn new(round_trip: Duration) -> Self {
-        Self { round_trip: round_trip.min(Self::LONGEST_ROUND_TRIP), began: Tick::now() }
-    }
-
-    /// Returns how long a reply may stay pending before zklock assumes that the body has left a statement running.
-    pub(crate) fn for_pending_reply(self) -> Duration {
-        Duration::from_millis(100) + 2 * self.round_trip
-    }
-
-    /// Returns the limit for a few statements that wait for nothing.
-    pub(crate) fn for_statements(self) -> Duration {
-        Duration::from_secs(2) + 6 * self.round_trip
-    }
-
-    /// Returns the limit for undoing the writes. InnoDB can take several times as long as it took to make them.
-    pub(crate) fn for_undo(self) -> Duration {
-        self.for_statements() + 4 * self.began.elapsed()
-    }
-
-    /// Adds to `limit` the time for a login and several prepared statements.
-    pub(crate) fn with_login(self, limit: Duration) -> Duration {
-        limit + 25 * self.round_trip
     }
 }
 

@@ -10,6 +10,7 @@
 //! - `own` takes a call's own transaction from BEGIN to its outcome.
 //! - `once` claims idempotency keys, and `fence` writes the holder's token to the path's row.
 //! - `pool` supplies connections, and keeps what is known about their database.
+//! - `patience` derives the limits of a rollback from the server's round trip.
 //! - `driver` declares what each dialect provides.
 //! - `spec`, `fence_row`, `once_key`, `limits` and `errors` have the values that all parts share.
 //!
@@ -32,6 +33,7 @@ pub(crate) mod limits;
 mod once;
 mod once_key;
 pub(crate) mod own;
+mod patience;
 pub(crate) mod pool;
 mod spec;
 mod stale_reads;

@@ -12,10 +12,11 @@ use super::{
     driver::{Conflict, Database, GUARD, connection_id},
     errors::{Impossible, failed},
     joined::{Joined, OuterOwner, kill_switch::KillSwitch},
-    limits::{self, Patience},
+    limits,
     once::Claim,
     once_key::Once,
     own::{abort::Running, commit, commit_work::TrackedWork, rollback, transaction::OwnTransaction},
+    patience::Patience,
     pool::{state::PoolStates, test_transaction::OuterConnection},
     spec::TxSpec,
 };

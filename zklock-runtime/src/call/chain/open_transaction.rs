@@ -36,7 +36,7 @@ pub(crate) struct OpenTransaction {
     pub(crate) borrowers: Vec<borrowers::Borrower>,
     /// The paths whose fence rows nested calls may have locked. A row can outlast the lock of a failed call.
     pub(crate) inner_paths: HashSet<LockPath>,
-    /// The time that nested calls have spent on optional checks for open writers.
+    /// The time that nested calls have spent on checks for open writers.
     pub(crate) check_time: Duration,
     pub(crate) inside: Inside,
 }

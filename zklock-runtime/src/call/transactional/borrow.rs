@@ -43,7 +43,7 @@ pub(super) async fn borrow<DB: Database>(
     if let Some(outer) = outer.as_ref().filter(|_| !call.guard.hold().kind().is_shared()) {
         // If the detector is going to write the fence rows, that write waits for them.
         if !detector(outer, call.guard.locks()).is_fenced(call.guard.hold()) {
-            boxed(open_writers::wait_in::<DB>(call, id)).await?;
+            boxed(open_writers::wait_in::<DB>(call, id, Some(connection))).await?;
         }
         call.admission = None;
     }

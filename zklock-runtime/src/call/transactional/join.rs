@@ -51,10 +51,7 @@ pub(super) async fn join<'a, DB: Database>(
     let is_manual = matches!(owner, OuterOwner::Manual(_));
     let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || is_manual);
 
-    call.frame.with_transaction_on(transaction::connection_id::<DB>(outer), |_, open| {
-        open.inner_paths.extend(call.guard.hold().parts().iter().map(|part| part.path().clone()));
-    });
-
+    let connection = transaction::connection_id::<DB>(outer);
     let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, states, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
     if is_manual {
@@ -75,6 +72,13 @@ pub(super) async fn join<'a, DB: Database>(
         }
         start.give_up(&error).await;
         return Err(before_the_body(error));
+    }
+
+    // InnoDB keeps the rows locked even if this call fails.
+    if DB::CHECK_KEEPS_LOCKS && !spec.unfenced {
+        call.frame.with_transaction_on(connection, |_, open| {
+            open.inner_paths.extend(call.guard.hold().parts().iter().map(|part| part.path().clone()));
+        });
     }
 
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);

@@ -1,11 +1,11 @@
 //! Makes a call with a bare `until_commit` wait for the open transaction of an earlier holder (G4).
 //!
 //! If the application has begun that transaction, only its fence row is still locked. The call may have its own
-//! connection hidden inside an argument, so it checks the row on a second connection. Each check returns at once,
-//! because a process has few such connections.
+//! connection hidden inside an argument, and then checks the row on a second connection. It polls, because a
+//! process has few such connections.
 //!
-//! A full pooler has no second connection, and an import may have no time for thousands of checks. The check is
-//! therefore skipped in those cases, with a warning, unless this `Locks` knows a function that leaves such rows.
+//! A full pooler has no second connection, and an import may have no time for thousands of checks. Such programs
+//! must keep working, so they get a warning instead of the check.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,8 +26,11 @@ use crate::{
 /// The pauses between the checks of a locked row.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(32));
 
-/// The optional checks of one transaction may take its remaining time divided by this number.
-const SHARE_OF_TIMEOUT: u32 = 20;
+/// The checks of one transaction may take its remaining time divided by this number.
+const SHARE_OF_TIMEOUT: u32 = 10;
+
+/// The longest wait for a second connection and its reply.
+const LONGEST_CHECK: Duration = Duration::from_secs(4);
 
 /// Waits for the writers in the database of the innermost enclosing transaction, unless `call` has already waited.
 pub(crate) async fn wait_for_writers(call: &mut Call) -> Result<(), Error> {
@@ -36,18 +39,23 @@ pub(crate) async fn wait_for_writers(call: &mut Call) -> Result<(), Error> {
     };
 
     #[cfg(feature = "postgres")]
-    wait_in::<sqlx::Postgres>(call, connection).await?;
+    wait_in::<sqlx::Postgres>(call, connection, None).await?;
     #[cfg(feature = "mysql")]
-    wait_in::<sqlx::MySql>(call, connection).await?;
+    wait_in::<sqlx::MySql>(call, connection, None).await?;
     #[cfg(feature = "sqlite")]
-    wait_in::<sqlx::Sqlite>(call, connection).await?;
+    wait_in::<sqlx::Sqlite>(call, connection, None).await?;
 
     call.admission = None;
     Ok(())
 }
 
 /// Does the same for the transaction on `connection`. On SQLite, that transaction is the only writer.
-pub(super) async fn wait_in<DB: Database>(call: &mut Call, connection: usize) -> Result<(), Error> {
+/// `visible` is that connection, if the call has received it as an argument of its own.
+pub(super) async fn wait_in<DB: Database>(
+    call: &mut Call,
+    connection: usize,
+    visible: Option<&mut DB::Connection>,
+) -> Result<(), Error> {
     let Some(outer) = call.frame.transaction_on::<DB>(connection).filter(|_| !DB::ONE_WRITER) else {
         return Ok(());
     };
@@ -64,8 +72,8 @@ pub(super) async fn wait_in<DB: Database>(call: &mut Call, connection: usize) ->
 
     // Only a `transactional` call may wait beyond its `wait` (G13).
     admission.deadline.extension = Some(Duration::ZERO);
-    let is_required = admission.template().is_some_and(|template| locks.mixed_use().has_fence_only(template));
-    let mut checks = Checks { call, connection, outer, rows, is_required };
+    let visible = visible.filter(|_| !DB::must_check_beside(&outer.identity, false));
+    let mut checks = Checks { call, connection, visible, outer, rows, has_found_writer: false };
     admission.run(FirstGrant::Granted(hold), &mut checks).await.map(drop)
 }
 
@@ -83,10 +91,10 @@ struct Checks<'c, DB: Database> {
     call: &'c mut Call,
     /// The id of the connection of `outer`.
     connection: usize,
+    visible: Option<&'c mut DB::Connection>,
     outer: Arc<Running<DB>>,
     rows: Vec<Row>,
-    /// Whether the call must fail if it cannot check its rows.
-    is_required: bool,
+    has_found_writer: bool,
 }
 
 impl<DB: Database> Checks<'_, DB> {
@@ -96,7 +104,7 @@ impl<DB: Database> Checks<'_, DB> {
         let mut pauses = PAUSES;
 
         while !self.check_rows().await? {
-            self.is_required = true;
+            self.has_found_writer = true;
             if until.remaining().is_zero() {
                 return Ok(false);
             }
@@ -106,36 +114,44 @@ impl<DB: Database> Checks<'_, DB> {
     }
 
     /// Returns whether the rows are free, or whether the call may go on without knowing that.
-    async fn check_rows(&self) -> Result<bool, Error> {
+    async fn check_rows(&mut self) -> Result<bool, Error> {
+        let start = Tick::now();
+        let budget = self
+            .call
+            .frame
+            .with_transaction_on(self.connection, |owner, open| (owner.remaining(), open.check_time));
+        let (remaining, spent) = budget.unwrap_or_default();
+
+        if self.has_found_writer {
+            return Ok(self.ask_server(remaining).await? == Some(true));
+        }
+
+        let has_time = remaining.is_none_or(|left| spent <= left / SHARE_OF_TIMEOUT);
+        let remaining = remaining.into_iter().chain(self.call.guard.remaining()).min();
+        let are_free = if has_time { self.ask_server(remaining).await? } else { None };
+
         let Call { guard, frame, .. } = &*self.call;
-        let databases = guard.locks().databases();
-        let check = row_check::are_free_now(self.outer.pool(), &self.rows);
+        frame.with_transaction_on(self.connection, |_, open| open.check_time += start.elapsed());
+        if are_free.is_none() {
+            guard.locks().databases().caveats().warn(Caveat::WritersUnchecked, guard.path());
+        }
+        Ok(are_free != Some(false))
+    }
 
-        let checked = if self.is_required {
-            let reason =
-                "no second connection was available to check for an earlier holder's open transaction";
-            Some(check.await.ok_or_else(|| failed(guard.hold(), reason))?)
+    /// Returns whether the rows are free, or `None` if no second connection replies in time.
+    async fn ask_server(&mut self, remaining: Option<Duration>) -> Result<Option<bool>, Error> {
+        let pool = self.outer.pool();
+        let reply = if let Some(connection) = &mut self.visible {
+            Some(DB::await_writers(connection, &Vec::from_iter(&self.rows), RowWait::AGAIN.limit).await)
+        } else if self.has_found_writer {
+            row_check::are_free_now(pool, &self.rows).await
         } else {
-            let budget = frame
-                .with_transaction_on(self.connection, |owner, open| (owner.remaining(), open.check_time));
-            let (remaining, spent) = budget.unwrap_or_default();
-            if remaining.is_some_and(|left| spent > left / SHARE_OF_TIMEOUT) {
-                None
-            } else {
-                let start = Tick::now();
-                let remaining = remaining.into_iter().chain(guard.remaining()).min();
-                let state = databases.pool_states().of(self.outer.pool());
-                let checked = state.second_connections.try_briefly(remaining, check).await;
-                frame.with_transaction_on(self.connection, |_, open| open.check_time += start.elapsed());
-                checked
-            }
+            let state = self.call.guard.locks().databases().pool_states().of(pool);
+            let limit = remaining.map_or(LONGEST_CHECK, |left| LONGEST_CHECK.min(left / 4));
+            state.writer_checks.try_within(limit, row_check::are_free_now(pool, &self.rows)).await
         };
 
-        let Some(are_free) = checked else {
-            databases.caveats().warn(Caveat::WritersUnchecked, guard.path());
-            return Ok(true);
-        };
-        are_free.map_err(|error| failed(guard.hold(), error))
+        reply.transpose().map_err(|error| failed(self.call.guard.hold(), error))
     }
 }
 

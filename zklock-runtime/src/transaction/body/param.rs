@@ -14,11 +14,12 @@ use crate::{
         driver::{Database, drain},
         errors::Impossible,
         joined::conflict,
-        limits::{self, Patience},
+        limits,
         own::{
             commit::{IgnoredFailure, ended, not_committed, undone},
             savepoint::{SavepointState, probe_savepoint},
         },
+        patience::Patience,
         tx::Tx,
     },
 };
@@ -188,11 +189,11 @@ impl<DB: Database> Nested<'_, DB> {
         };
         self.rolls_back_on_drop = true;
 
-        let limit = conflict::limit_for_pending_reply::<DB>(&self.hold, patience);
+        let limit = patience.for_pending_undo::<DB>(&self.hold);
         if timeout(limit, drain::<DB>(&mut self.transaction)).await.is_ok() {
             let innermost = innermost_savepoint::<DB>(&self.transaction);
             let undo = conflict::roll_back_or_replace::<DB>(&mut self.transaction, &innermost);
-            let _ = timeout(patience.for_undo(), undo).await;
+            let _ = timeout(patience.for_undo::<DB>(), undo).await;
         }
     }
 }

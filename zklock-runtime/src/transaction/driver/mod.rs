@@ -123,6 +123,9 @@ pub trait Driver: sqlx::Database {
     /// [`has_undone_all`](Self::has_undone_all) after the rollback.
     const UNDOES_ALL: bool = true;
 
+    /// Whether the time of a rollback is independent of the number of writes.
+    const UNDOES_AT_ONCE: bool = false;
+
     /// Whether zklock has a database function that does the work between BEGIN and the body.
     const HAS_FUNCTION: bool = false;
 

@@ -9,7 +9,7 @@
 //! fail. No state of the server fails COMMIT without also failing ROLLBACK, so `until_commit` does not do that: it
 //! stands for `SELECT .. FOR UPDATE`, after whose deadlock the caller's rollback succeeds.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
@@ -18,7 +18,6 @@ use crate::{
     transaction::{
         driver::{CommitOutcome, Conflict, Database},
         fence_row::Row,
-        limits::Patience,
         own::savepoint::{SavepointState, probe_savepoint_with_retries},
     },
 };
@@ -30,18 +29,6 @@ pub(crate) enum AfterConflict {
     Fail,
     /// It can be ended without an error.
     End,
-}
-
-/// Returns how long a failed call under `hold` waits for a statement that is still running. A call that gives up
-/// cannot learn of a conflict, so the limit is longer on InnoDB. It still leaves the lock time to end normally.
-pub(crate) fn limit_for_pending_reply<DB: Database>(hold: &Arc<Hold>, patience: Patience) -> Duration {
-    const LONGEST: Duration = Duration::from_secs(1);
-
-    let usual = patience.for_pending_reply();
-    if !DB::ENDS_ON_CONFLICT || hold.check().is_err() {
-        return usual;
-    }
-    hold.remaining().map_or(LONGEST, |left| LONGEST.min(left / 4)).max(usual)
 }
 
 /// Puts back an `error` that an earlier call has left for the application's COMMIT, and that the first statement
@@ -58,7 +45,7 @@ pub(crate) async fn keep_failing<DB: Database>(connection: &mut DB::Connection, 
     is_for_commit
 }
 
-/// Rolls back to `savepoint`, or replaces the transaction if a conflict has ended it. After a failed body,
+/// Probes `savepoint` with a rollback, and replaces the transaction if a conflict has ended it. After a failed body,
 /// call this before any statement that would overwrite the body's last error.
 pub(crate) async fn roll_back_or_replace<DB: Database>(connection: &mut DB::Connection, savepoint: &str) {
     if probe_savepoint_with_retries::<DB>(connection, savepoint).await == SavepointState::Gone

@@ -98,7 +98,7 @@ impl<DB: Database> Joined<'_, DB> {
     /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also returns the conflict
     /// that has rolled back the outer transaction, if there was one.
     pub(crate) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
-        let limit = conflict::limit_for_pending_reply::<DB>(&self.hold, self.patience);
+        let limit = self.patience.for_pending_undo::<DB>(&self.hold);
         let (is_undone, state) = self.roll_back(limit).await;
         if !DB::ENDS_ON_CONFLICT || state != SavepointState::Gone {
             return (is_undone, None);
@@ -151,7 +151,7 @@ impl<DB: Database> Joined<'_, DB> {
 
         // Once `is_undone` is set, a later error or timeout does not change the result.
         let undo = limits::until_after(&hold, limits::RESTORE_TIMEOUT, boxed(undo));
-        if !matches!(timeout(patience.for_undo(), undo).await, Ok(Some(_))) {
+        if !matches!(timeout(patience.for_undo::<DB>(), undo).await, Ok(Some(_))) {
             self.kill_if_stuck().await;
         }
         (is_undone, state)

@@ -16,13 +16,13 @@ use crate::{
     observe::log,
     transaction::{
         driver::{Database, drain},
-        limits::Patience,
+        patience::Patience,
         pool::state::PoolState,
     },
 };
 
-/// How long a reply that the server has sent may take to arrive.
-const TRANSIT_TIME: Duration = Duration::from_secs(1);
+/// How long a reply that the server has sent may take to arrive, which allows for several lost packets.
+const TRANSIT_TIME: Duration = Duration::from_secs(3);
 
 /// The time limit for one attempt on a second connection.
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);

@@ -32,10 +32,10 @@ use super::{
     errors::failed,
     fence::{self, CreateIn},
     fence_row::Row,
-    limits::Patience,
     once::{self, Claim},
     once_key::Once,
     own::begin::{not_ready, refused},
+    patience::Patience,
     pool::{
         create_table::{Created, NotReady, Table, create_table},
         state::{PoolState, PoolStates},

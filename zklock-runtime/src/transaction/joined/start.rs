@@ -24,9 +24,10 @@ use crate::{
             row_wait::{RowWait, TimeLeft},
         },
         fence_row::Row,
-        limits::{self, Patience},
+        limits,
         once_key::Once,
         own::abort::Running,
+        patience::Patience,
         pool::{
             state::{PoolState, PoolStates},
             tables::{Names, Needs},

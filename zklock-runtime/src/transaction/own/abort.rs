@@ -20,7 +20,7 @@ use crate::{
     transaction::{
         driver::{Conflict, Database, Options},
         fence_row::Row,
-        limits::Patience,
+        patience::Patience,
         pool::state::PoolState,
         stale_reads::InnerLocks,
     },

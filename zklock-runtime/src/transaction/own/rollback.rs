@@ -15,6 +15,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use sqlx::Connection as _;
 use tokio::time::timeout;
 
 use super::{
@@ -96,10 +97,13 @@ impl<DB: Database> OwnTransaction<DB> {
         }
 
         // The body may have failed because a failover has left this connection on a standby.
-        if self.conclude() && !DB::is_read_only(&self.running.identity) {
-            self.give_back().await;
-        } else {
+        if !self.conclude() || DB::is_read_only(&self.running.identity) {
             self.cut();
+        } else if verify && DB::ENDS_ON_CONFLICT && self.hold().check().is_err() {
+            // The caller releases the lock next, and the grace period may be too short to restore MySQL's settings.
+            self.handle.clone().spawn(boxed(self.give_back()));
+        } else {
+            self.give_back().await;
         }
         is_certain
     }
@@ -114,16 +118,22 @@ impl<DB: Database> OwnTransaction<DB> {
         };
         let connection = self.connection.as_deref_mut().ok_or(Failure::Error)?;
 
+        // sqlx has an unsent request only if it has queued the rollback of a nested transaction.
+        let limit = if verify && connection.should_flush() {
+            patience.for_pending_undo::<DB>(&timer.hold)
+        } else {
+            patience.for_pending_reply()
+        };
         let read_replies = async {
             DB::clear_interrupt(connection).await?;
             drain::<DB>(connection).await
         };
-        match timer.run::<DB, _>(patience.for_pending_reply(), read_replies).await {
+        match timer.run::<DB, _>(limit, read_replies).await {
             // Cancel only the running statement. Killing the connection is the last resort, because zklock
             // needs it to check whether the body has committed anything.
             Err(Failure::Silence) if verify && !DB::IN_PROCESS => {
                 let usual = TIMEOUT_AFTER_CANCEL.max(patience.for_pending_reply());
-                let limit = if self.running.cancel().await { patience.for_undo() } else { usual };
+                let limit = if self.running.cancel().await { patience.for_undo::<DB>() } else { usual };
                 let timer = StepTimer { hold: timer.hold.clone(), allowance: timer.allowance.max(usual) };
                 timer.run::<DB, _>(limit, drain::<DB>(connection)).await?;
             }
@@ -151,7 +161,7 @@ impl<DB: Database> OwnTransaction<DB> {
             DB::roll_back(connection).await?;
             Ok(needs_warning_check && DB::has_undone_all(connection).await?)
         };
-        if timer.run::<DB, _>(patience.for_undo(), roll_back).await? {
+        if timer.run::<DB, _>(patience.for_undo::<DB>(), roll_back).await? {
             self.phase = Phase::Certain;
         }
         Ok(())
@@ -215,8 +225,8 @@ async fn find_conflict<DB: Database>(
 /// Limits the steps of a rollback.
 struct StepTimer {
     hold: Arc<Hold>,
-    /// The limit for a step after the lock has ended. It leaves time for an abort before the reaper releases the
-    /// lock by force (G6).
+    /// The limit for each step after the lock has ended. With it, a silent connection is normally aborted before
+    /// the reaper has to step in (G6).
     allowance: Duration,
 }
 

@@ -50,8 +50,12 @@ pub struct PoolState {
     pub(crate) next_fence_sweep: Mutex<Option<Tick>>,
     pub(crate) last_once_sweep: Mutex<Option<Tick>>,
     pub(crate) shortage: Shortage,
+    /// The time of the latest BEGIN that took no lock.
+    pub(crate) round_trip: Mutex<std::time::Duration>,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) second_connections: super::availability::Availability,
+    /// Whether calls with a bare `until_commit` get their second connections, for which they wait longer.
+    pub(crate) writer_checks: super::availability::Availability,
     pub(crate) writers: WriterQueue,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) idle_limit: super::idle_limit::KnownLimit,

@@ -26,7 +26,8 @@ pub(super) const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock
 pub(super) const SUSPEND_AUTOCOMMIT: &str = "SET @zklock_autocommit = @@autocommit, SESSION autocommit = 0";
 
 /// The assignments for [`RESTORE`] that undo [`SUSPEND_AUTOCOMMIT`], even if that statement was never sent.
-pub(super) const RESTORE_AUTOCOMMIT: &str = ", SESSION autocommit = IF(COALESCE(@zklock_autocommit, @@autocommit), 'ON', 'OFF'), @zklock_autocommit = NULL";
+/// Without `+ 0`, MariaDB would pass on the text `ON`, which counts as false.
+pub(super) const RESTORE_AUTOCOMMIT: &str = ", SESSION autocommit = IF(COALESCE(@zklock_autocommit, @@autocommit + 0), 'ON', 'OFF'), @zklock_autocommit = NULL";
 
 /// An expression for the session's isolation level. MariaDB 11.1 has deprecated the name `tx_isolation`, and older
 /// versions lack its replacement. No comment can exclude a newer version, so such a version reads the old name

@@ -123,6 +123,7 @@ impl Driver for Postgres {
     const ENDS_SILENTLY: bool = false;
     const TRANSACTIONAL_DDL: bool = true;
     const LIMITS_TOTAL_TIME: bool = true;
+    const UNDOES_AT_ONCE: bool = true;
     const HAS_FUNCTION: bool = true;
 
     async fn find_function(

@@ -64,6 +64,7 @@ impl<DB: Database> Begin<DB> {
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
             running.set_round_trip(limits_set.elapsed());
+            *self.state.round_trip.lock() = limits_set.elapsed();
 
             let (connection, claim) = session.connection_and_claim()?;
             let statements = Box::pin(self.first_statements(connection, claim, &running, records, function));

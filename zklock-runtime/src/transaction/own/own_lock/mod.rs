@@ -60,6 +60,9 @@ const MAX_HOLD_BACK: Duration = Duration::from_millis(50);
 /// times out has to close its connection, so a very short limit would waste connections.
 const ATTEMPT_TIME: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 
+/// How many round trips an attempt can need, from the pool's ping to its rollback.
+const ATTEMPT_ROUND_TRIPS: u32 = 5;
+
 /// A call that gives way ([`TakeOutcome::GaveWay`]) must wait for the next holder, so its `wait` must exceed
 /// that holder's `timeout`. zklock cannot see that value, and assumes the longer of the call's own `timeout`
 /// and this one.
@@ -116,10 +119,17 @@ impl Wanted {
         if state.idle_limit.allows(needed_idle_time(options)) == Some(false) {
             return None;
         }
-        let (reservation, queued) = store.reserve(paths, request)?;
-        let (now, waiters) = (Tick::now(), databases.waiters::<DB>());
-        let (wait, [least, most]) = (request.wait_until.since(now), ATTEMPT_TIME);
+
+        let now = Tick::now();
+        let wait = request.wait_until.since(now);
+        let [least, most] = ATTEMPT_TIME;
         let time_limit = if wait.is_zero() { most } else { wait.clamp(least, most) };
+        if ATTEMPT_ROUND_TRIPS * *state.round_trip.lock() > time_limit {
+            return None;
+        }
+
+        let (reservation, queued) = store.reserve(paths, request)?;
+        let waiters = databases.waiters::<DB>();
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
         let brief = if options.kind == Kind::Unfair { UNFAIR_WAIT } else { FAIR_WAIT }.min(wait / 2);
         let until = if waiters.is_some() { now + brief } else { now };
