@@ -4,17 +4,9 @@
 //! `cargo run --release -p zklock-testkit --bin torture -- --minutes 2 --seed 1`
 //!
 //! The `supervisor` starts the lock `store`, a PostgreSQL database with one counter per lock path,
-//! and several `holder` processes. Each holder runs random operations (`work`) that read or
-//! increment a counter under its lock, and writes every `event` to a `log`. At the end, `history`
-//! compares the logs with the database. Some operations are `transfers`, which contend for a few
-//! accounts and lock up to two at once. Others take their lock inside an open transaction (`nested`).
-//!
-//! Two fault injectors run concurrently. One targets the lock store, its network and the actions of
-//! its operators (`faults`, `silence`, `operator` and `table_faults`). The other targets the holders, the
-//! database and the network between them (`process_faults`). Each injector draws from a shuffled
-//! deck, so a run of a few minutes includes every kind of fault. The faults are counted in the
-//! printed summary. With `--operations`, a third injector restores, empties and write-protects the
-//! lock store, or fails it over (`operations`).
+//! and several `holder` processes. Each holder runs random operations (`calls`) that read or
+//! increment a counter under its lock, and writes every `event` to a `log`. Meanwhile, the supervisor
+//! injects `faults`. At the end, `history` compares the logs with the database.
 //!
 //! Each fault declares which promise it suspends ([`Excuse`], usually none) and which processes it
 //! may cause errors in ([`Reach`]). An error that no concurrent fault can explain is a violation.
@@ -23,25 +15,19 @@
 //! repeated exactly.
 
 mod args;
+mod calls;
 mod event;
 mod faults;
 mod history;
 mod holder;
 mod log;
-mod nested;
-mod operations;
-mod operator;
-mod process_faults;
+mod paths;
 mod processes;
 mod random;
 mod record;
-mod silence;
-mod stalls;
+mod report;
 mod store;
 mod supervisor;
-mod table_faults;
-mod transfers;
-mod work;
 
 use std::process::ExitCode;
 

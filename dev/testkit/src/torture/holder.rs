@@ -14,13 +14,11 @@ use zklock::sqlx::{Database, MySql, PgPool, Pool, pool::PoolOptions};
 use zklock::{Error as LockError, Locks};
 
 use super::args::HolderArgs;
+use super::calls::{self, Runner, Work};
 use super::log::Log;
 use super::random::Random;
-use super::work::{Runner, Work};
+use super::store::SESSION;
 use crate::error::Error;
-
-/// The session timeout. The store passes on the locks of a process that is silent for this long.
-pub(super) const SESSION: Duration = Duration::from_secs(4);
 
 /// The command to stop starting operations. The holder replies with [`DRAINED`] once all running
 /// operations have finished.
@@ -106,7 +104,7 @@ async fn keep_working(runner: Arc<Runner>, holding: HolderArgs, task: usize, com
     while !commands.drain.load(Ordering::Acquire) {
         number += 1;
         let work = Work::draw(format!("{}-{task}-{number}", holding.name), task, runner.has_ttl, &mut random);
-        runner.work(work).await;
+        calls::run(&runner, work).await;
         tokio::time::sleep(Duration::from_millis(random.between(5, 60))).await;
     }
 }
@@ -114,7 +112,7 @@ async fn keep_working(runner: Arc<Runner>, holding: HolderArgs, task: usize, com
 /// Waits for the [`HOLD_MANY`] command, then takes thousands of locks and never releases them.
 async fn hold_many(runner: Arc<Runner>, commands: Arc<Commands>) {
     /// Together, this many paths of 400 characters exceed the largest message that a ZooKeeper
-    /// server reads. `supervisor::ensemble` lowers that limit for this purpose.
+    /// server reads. `store::ensemble` lowers that limit for this purpose.
     const MANY: usize = 3_000;
     const WAIT: Duration = Duration::from_secs(3);
 

@@ -7,7 +7,7 @@ use super::event::{Event, What};
 /// The event log of one process. Each line is written with a single unbuffered write, so that it
 /// survives a SIGKILL.
 #[derive(Debug)]
-pub(super) struct Log(File);
+pub(crate) struct Log(File);
 
 impl Log {
     pub(super) fn create(path: &Path) -> io::Result<Self> {
@@ -34,7 +34,7 @@ pub(super) fn now() -> u64 {
 
 /// Reads events from log files that are still being written.
 #[derive(Debug, Default)]
-pub(super) struct Follower {
+pub(crate) struct Follower {
     files: Vec<(PathBuf, u64)>,
     pub(super) events: Vec<Event>,
 }

@@ -23,7 +23,7 @@ const ENOUGH: Duration = Duration::from_secs(40);
 
 /// All holder processes that are currently running.
 #[derive(Debug)]
-pub(super) struct Holders {
+pub(crate) struct Holders {
     alive: Vec<Holder>,
     logs: PathBuf,
     /// The log files of started holders that have not been passed to a `Follower` yet.

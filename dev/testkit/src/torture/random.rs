@@ -1,6 +1,6 @@
 /// A deterministic random number generator (`SplitMix64`).
 #[derive(Debug, Clone)]
-pub(super) struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
     /// Creates a generator from `seed`. Each distinct `part` gives an independent sequence.
@@ -48,7 +48,7 @@ impl Random {
 /// A shuffled deck that is dealt completely before it is reshuffled. Unlike independent random
 /// draws, it makes sure that a short run includes every item.
 #[derive(Debug)]
-pub(super) struct Deck<T: 'static> {
+pub(crate) struct Deck<T: 'static> {
     all: &'static [T],
     left: Vec<T>,
 }

@@ -10,7 +10,7 @@ use crate::proxy::Rule;
 
 /// The faults, violations and counts that the supervisor's tasks record during a run.
 #[derive(Debug)]
-pub(super) struct Record {
+pub(crate) struct Record {
     until: Instant,
     windows: RefCell<Vec<FaultWindow>>,
     violations: RefCell<Vec<Violation>>,

@@ -1,13 +1,15 @@
 //! Starts and inspects the lock store of a run.
 
+pub(super) mod contender;
+mod ensemble;
+
 use std::str::FromStr;
+use std::time::Duration;
 
 use zklock::Locks;
 
-use super::holder::SESSION;
-use super::operator::{self, Contender};
-use super::transfers::{self, ACCOUNTS};
-use super::work::PATHS;
+use self::contender::Contender;
+use super::paths::{ACCOUNTS, PATHS};
 use crate::ensemble::Ensemble;
 use crate::error::Error;
 use crate::proxy::Proxy;
@@ -15,9 +17,12 @@ use crate::redis::Redis;
 use crate::server::Folder;
 use crate::sql::{MariaDb, MySql, Postgres};
 
+/// The session timeout. The store passes on the locks of a process that is silent for this long.
+pub(super) const SESSION: Duration = Duration::from_secs(4);
+
 /// The kind of lock store selected with `--store`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     ZooKeeper,
     Postgres,
     MariaDb,
@@ -46,14 +51,14 @@ impl FromStr for Kind {
 
 /// A running lock store, with its servers and proxies.
 #[derive(Debug)]
-pub(super) enum Store {
+pub(crate) enum Store {
     ZooKeeper(Ensemble),
     Tables(Box<Tables>),
 }
 
 /// A lock store in an SQL database or in Redis.
 #[derive(Debug)]
-pub(super) struct Tables {
+pub(crate) struct Tables {
     /// The URL that the holders connect to.
     pub(super) url: String,
     /// The URL for administrators, which bypasses the proxy.
@@ -68,7 +73,7 @@ pub(super) struct Tables {
 }
 
 #[derive(Debug)]
-pub(super) enum Host {
+pub(crate) enum Host {
     /// The locks are stored on the PostgreSQL server that also stores the counters.
     Postgres,
     MariaDb(Box<MariaDb>),
@@ -96,7 +101,7 @@ impl Store {
     pub(super) async fn start(kind: Kind, counters: (&Postgres, &str)) -> Result<Self, Error> {
         let (_, url) = counters;
         let (direct, host) = match kind {
-            Kind::ZooKeeper => return Ok(Self::ZooKeeper(super::supervisor::ensemble().await?)),
+            Kind::ZooKeeper => return Ok(Self::ZooKeeper(ensemble::start().await?)),
             Kind::Postgres => (url.to_owned(), Host::Postgres),
             Kind::MariaDb | Kind::MySql => {
                 if kind == Kind::MySql
@@ -126,7 +131,7 @@ impl Store {
         let observer = observer
             .map_err(|error| Error::io("connecting to the lock store")(std::io::Error::other(error)))?;
         // The holders do not log in as root, because a read-only server still lets root write.
-        host.mysql(&direct, &format!("{CREATE_USER}; {}", transfers::mysql_tables())).await?;
+        host.mysql(&direct, &format!("{CREATE_USER}; {}", mysql_tables())).await?;
         let (url, proxy) = if let Host::Sqlite(_) = host {
             (direct.clone(), None)
         } else {
@@ -161,7 +166,7 @@ impl Store {
     /// Returns the holders and waiters of all lock paths.
     pub(super) async fn contenders(&self) -> Result<Vec<Contender>, Error> {
         match self {
-            Self::ZooKeeper(ensemble) => operator::contenders(ensemble).await,
+            Self::ZooKeeper(ensemble) => contender::contenders(ensemble).await,
             Self::Tables(tables) => tables.contenders().await,
         }
     }
@@ -169,7 +174,7 @@ impl Store {
     /// Returns whether the session of `contender` is still alive.
     pub(super) async fn is_alive(&self, contender: &Contender) -> Result<bool, Error> {
         match self {
-            Self::ZooKeeper(ensemble) => operator::is_alive(ensemble, contender.session).await,
+            Self::ZooKeeper(ensemble) => contender::is_alive(ensemble, contender.session).await,
             // These stores only show a session through its queue entries, so assume that it is
             // alive.
             Self::Tables(_) => Ok(true),
@@ -202,4 +207,16 @@ impl Tables {
         }
         Ok(contenders)
     }
+}
+
+/// Returns the SQL that stores the accounts on MariaDB or MySQL. They get a database of their own,
+/// because the faults in `operations` empty and restore the whole database of the locks.
+fn mysql_tables() -> String {
+    format!(
+        "CREATE DATABASE accounts; GRANT ALL ON accounts.* TO holder;
+         CREATE TABLE accounts.counter (path varchar(100) PRIMARY KEY, value bigint NOT NULL);
+         CREATE TABLE accounts.increment (id serial, path text, value bigint, token text, op text);
+         INSERT INTO accounts.counter VALUES ('{}', 0)",
+        ACCOUNTS.join("', 0), ('")
+    )
 }

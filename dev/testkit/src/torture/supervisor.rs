@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,38 +6,29 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use super::args::{HolderArgs, SupervisorArgs};
-use super::event::{Event, Outcome, What};
-use super::faults;
+use super::calls::{self, Work};
+use super::event::{Event, Outcome};
+use super::faults::holders::Targets;
+use super::faults::{self, operations, stalls};
 use super::history::{self, History, Increment, Violation};
 use super::holder;
 use super::log::Follower;
-use super::nested::Nesting;
-use super::operations;
-use super::operator::Contender;
-use super::process_faults::{self, Targets};
+use super::paths::{ACCOUNTS, PATHS};
 use super::processes::Holders;
 use super::random::Random;
 use super::record::Record;
-use super::stalls;
+use super::report::{print_violations, report_each_minute, save_history, summary};
+use super::store::contender::Contender;
 use super::store::{Kind, Store};
-use super::table_faults;
-use super::transfers::ACCOUNTS;
-use super::work::{CROWDED, PATHS, WRAPPING, Work};
-use crate::ensemble::Ensemble;
 use crate::error::Error;
 use crate::proxy::Proxy;
 use crate::random::random;
 use crate::sql::Postgres;
 use crate::wait::wait_until;
-use crate::zookeeper::ZooKeeper;
 
 /// The time limit for locking a path after the faults have ended. The locks of a killed process are
 /// only freed after its session timeout, and the machine may be busy.
 const PROGRESS: Duration = Duration::from_secs(30);
-
-/// How many sequence numbers remain for [`WRAPPING`] at the start, so that they run out early in
-/// the run.
-const LEFT: i32 = 60;
 
 /// Runs the whole test, prints the results, and returns a failure code if there were violations.
 pub(super) async fn run(supervision: SupervisorArgs) -> Result<ExitCode, Error> {
@@ -67,7 +58,7 @@ async fn torture(
     let mut holders = Holders::start(supervision.processes, &first, logs.to_owned())?;
     tokio::try_join!(
         servers.inject_faults(Random::new(seed, &[u64::MAX, 0]), record),
-        process_faults::inject_faults(
+        faults::holders::inject_faults(
             &mut holders,
             servers.targets(),
             Random::new(seed, &[u64::MAX, 1]),
@@ -152,8 +143,10 @@ impl Servers {
     /// Injects faults into the lock store until the run's time is up.
     async fn inject_faults(&self, random: Random, record: &Record) -> Result<(), Error> {
         match &self.store {
-            Store::ZooKeeper(ensemble) => faults::inject_faults(ensemble, &self.url, random, record).await,
-            Store::Tables(tables) => table_faults::inject_faults(tables, random, record).await,
+            Store::ZooKeeper(ensemble) => {
+                faults::zookeeper::inject_faults(ensemble, &self.url, random, record).await
+            }
+            Store::Tables(tables) => faults::tables::inject_faults(tables, random, record).await,
         }
     }
 
@@ -252,38 +245,6 @@ impl Servers {
     }
 }
 
-/// Starts an ensemble of three servers in which the sequence counter of [`WRAPPING`] is about to
-/// overflow.
-pub(super) async fn ensemble() -> Result<Ensemble, Error> {
-    const CATCH_UP: Duration = Duration::from_mins(1);
-
-    // With `syncLimit=10`, an isolated leader takes five seconds to notice, which is long enough
-    // for the other members to expire a session. The lowered buffer limit makes a server read at
-    // most 1,100,000 bytes per message, so a few thousand locks of a killed process exceed it.
-    let settings = ZooKeeper::builder().config_line("syncLimit=10").jute_max_buffer(550_000);
-    let ensemble = Ensemble::start_with(3, &settings).await?;
-    let member = ensemble.member(ensemble.leader().await?);
-    // The child node keeps the directory from being deleted for being empty.
-    let child = format!("{WRAPPING}/config");
-    member.create_node(WRAPPING, b"").await?;
-    member.create_node(&child, b"").await?;
-    for member in 0..ensemble.len() {
-        wait_until(CATCH_UP, "a member to catch up", async || {
-            ensemble.member(member).children(WRAPPING).await.is_ok_and(|names| !names.is_empty())
-        })
-        .await?;
-    }
-    for member in 0..ensemble.len() {
-        ensemble.member(member).kill()?;
-    }
-    for member in 0..ensemble.len() {
-        ensemble.member(member).set_child_counter(&child, i32::MAX - LEFT)?;
-        ensemble.member(member).start_again()?;
-    }
-    ensemble.wait_until_serving().await?;
-    Ok(ensemble)
-}
-
 /// Checks that every path can still be locked and its counter incremented.
 async fn progress(holding: HolderArgs, record: &Record) -> Result<(), Error> {
     let runner = holder::open(&holding).await?;
@@ -293,7 +254,7 @@ async fn progress(holding: HolderArgs, record: &Record) -> Result<(), Error> {
         loop {
             tries += 1;
             let outcome =
-                runner.work(Work::plain(format!("end-{number}-{tries}"), path, runner.has_ttl)).await;
+                calls::run(&runner, Work::plain(format!("end-{number}-{tries}"), path, runner.has_ttl)).await;
             if outcome == Outcome::Ok {
                 break;
             }
@@ -306,111 +267,4 @@ async fn progress(holding: HolderArgs, record: &Record) -> Result<(), Error> {
     }
     runner.locks.close().await;
     Ok(())
-}
-
-async fn report_each_minute(record: &Record, logs: &Path) -> Result<(), Error> {
-    const MINUTE: Duration = Duration::from_mins(1);
-
-    let mut follower = Follower::default();
-    let mut known = Vec::new();
-    while record.remaining() > MINUTE {
-        tokio::time::sleep(MINUTE).await;
-        let found = logs_in(logs).map_err(Error::io("looking for logs"))?;
-        for log in found.into_iter().filter(|log| !known.contains(log)).collect::<Vec<_>>() {
-            known.push(log.clone());
-            follower.add(log);
-        }
-        follower.catch_up().map_err(Error::io("reading the logs"))?;
-        println!("{}", summary(&follower.events, 0, record));
-    }
-    Ok(())
-}
-
-fn logs_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let files = fs::read_dir(folder)?.map(|file| file.map(|file| file.path()));
-    let files: Vec<_> = files.collect::<Result<_, _>>()?;
-    Ok(files.into_iter().filter(|file| file.extension().is_some_and(|end| end == "jsonl")).collect())
-}
-
-/// Formats the numbers of grants, commits, outcomes and faults.
-fn summary(events: &[Event], increments: usize, record: &Record) -> String {
-    let mut outcomes: BTreeMap<Outcome, usize> = BTreeMap::new();
-    let mut granted: BTreeSet<&str> = BTreeSet::new();
-    let mut crowd = Vec::new();
-    let mut crowded = BTreeSet::new();
-    for Event { at, op, what } in events {
-        match what {
-            What::Asked { path, .. } if path == CROWDED.0 => drop(crowded.insert(op.as_str())),
-            What::Granted { .. } => {
-                granted.insert(op);
-                crowd.push((*at, op.as_str()));
-            }
-            What::End { outcome, .. } => *outcomes.entry(*outcome).or_default() += 1,
-            _ => {}
-        }
-    }
-    let left = events.iter().filter(|event| event.what == What::Leaving);
-    let waiting = left.filter(|event| !granted.contains(event.op.as_str())).count();
-    crowd.retain(|(_, op)| crowded.contains(op));
-    crowd.sort_unstable();
-    let process = |(_, op): &(u64, &str)| op.split_once('-').map(|(process, _)| process.to_owned());
-    let within = crowd.windows(2).filter(|pair| process(&pair[0]) == process(&pair[1])).count();
-
-    let mut text = format!("grants {}", granted.len());
-    if increments > 0 {
-        let _ = write!(text, ", commits {increments}");
-    }
-    let _ = write!(text, ", grants on {} {} ({within} handed over within a process)", CROWDED.0, crowd.len());
-    let transfers = granted.iter().filter(|op| op.ends_with('b')).count();
-    let _ = write!(text, ", grants of two accounts {transfers}");
-    for (label, nesting) in [
-        ("nested calls", Nesting::Joined),
-        ("until_commit", Nesting::UntilCommit),
-        ("joined calls of the application", Nesting::InApplication),
-    ] {
-        let count = granted.iter().filter(|op| op.ends_with(nesting.suffix())).count();
-        let _ = write!(text, ", grants to {label} {count}");
-    }
-    let _ = write!(text, ", cancelled before the grant {waiting}");
-    let _ = write!(text, "\n  outcomes:");
-    for (outcome, count) in outcomes {
-        let _ = write!(text, " {outcome:?} {count}");
-    }
-    let _ = write!(text, "\n  faults:");
-    for (fault, count) in record.counts() {
-        let _ = write!(text, " {fault} {count}");
-    }
-    for (what, count) in record.notes() {
-        let _ = write!(text, "; {what} {count}");
-    }
-    text
-}
-
-fn print_violations(violations: &[Violation], seed: u64) {
-    const MOST: usize = 20;
-
-    let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
-    for violation in violations {
-        *kinds.entry(violation.name()).or_default() += 1;
-    }
-    for violation in violations.iter().take(MOST) {
-        println!("VIOLATION {violation}");
-    }
-    let kinds: Vec<_> = kinds.into_iter().map(|(kind, count)| format!("{kind} {count}")).collect();
-    let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
-    println!("seed {seed}, violations: {kinds}");
-}
-
-/// Writes the faults and the committed increments to files next to the logs.
-fn save_history(logs: &Path, history: &History) -> std::io::Result<()> {
-    let mut text = String::new();
-    for fault in &history.faults {
-        let _ = writeln!(text, "{} {} {} {:?}", fault.begin, fault.end, fault.fault, fault.excuse);
-    }
-    fs::write(logs.join("faults.txt"), text)?;
-    let mut text = String::new();
-    for Increment { path, value, token, op } in &history.increments {
-        let _ = writeln!(text, "{path} {value} {token} {op}");
-    }
-    fs::write(logs.join("increments.txt"), text)
 }

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Excuse, History, LockKind, Violation, Work, ensemble_of, is_below, process_of, same_ensemble};
-use crate::torture::transfers::ACCOUNTS;
+use crate::torture::paths::ACCOUNTS;
 
 /// Checks that no lock had more holders than its kind allows, that grants followed token order, and
 /// that no waiter was overtaken.

@@ -6,22 +6,9 @@
 use zklock::sqlx::{self, AssertSqlSafe, MySqlConnection, PgConnection};
 use zklock::{Guard, zk_lock};
 
-use super::work::{Failure, Runner, Work};
-
-/// The paths of the accounts.
-pub(super) const ACCOUNTS: [&str; 3] = ["/accounts/0", "/accounts/1", "/accounts/2"];
-
-/// Returns the SQL that stores the accounts on MariaDB or MySQL. They get a database of their own,
-/// because the faults in `operations` empty and restore the whole database of the locks.
-pub(super) fn mysql_tables() -> String {
-    format!(
-        "CREATE DATABASE accounts; GRANT ALL ON accounts.* TO holder;
-         CREATE TABLE accounts.counter (path varchar(100) PRIMARY KEY, value bigint NOT NULL);
-         CREATE TABLE accounts.increment (id serial, path text, value bigint, token text, op text);
-         INSERT INTO accounts.counter VALUES ('{}', 0)",
-        ACCOUNTS.join("', 0), ('")
-    )
-}
+use super::failure::Failure;
+use super::runner::{Runner, token};
+use super::work::Work;
 
 /// Increments the counters of the accounts that `work` names, in one transaction.
 pub(super) async fn run(runner: &Runner, work: &Work) -> Result<(), Failure> {
@@ -91,7 +78,7 @@ functions!(one_on_mysql, two_on_mysql, on_mysql, MySqlConnection, "accounts.");
 
 /// Returns the statements that set a counter to `value` and record the increment.
 fn increment(schema: &str, op: &str, path: &str, value: i64, guard: &Guard) -> String {
-    let token = super::work::token(guard, path);
+    let token = token(guard, path);
     format!(
         "UPDATE {schema}counter SET value = {value} WHERE path = '{path}'; \
          INSERT INTO {schema}increment (path, value, token, op) VALUES ('{path}', {value}, '{token}', '{op}');"

@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use super::faults::lasts;
-use super::history::{Affected, Excuse, Reach, Violation};
-use super::holder::SESSION;
-use super::processes::Holders;
-use super::random::{Deck, Random};
-use super::record::Record;
-use super::store::Store;
+use super::duration::lasts;
 use crate::error::Error;
 use crate::proxy::{Direction, Proxy, Request};
 use crate::signal;
 use crate::sql::{Postgres, Shutdown};
 use crate::system::Signal;
+use crate::torture::history::{Affected, Excuse, Reach, Violation};
+use crate::torture::processes::Holders;
+use crate::torture::random::{Deck, Random};
+use crate::torture::record::Record;
+use crate::torture::store::{SESSION, Store};
 use crate::wait::wait_until;
 
 /// The network delay towards the database between faults.
@@ -21,11 +20,11 @@ const BASE_DELAY: Duration = Duration::from_millis(20);
 
 /// The servers that these faults act on, and the lock store in which their effects are observed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Targets<'a> {
-    pub(super) store: &'a Store,
-    pub(super) postgres: &'a Postgres,
+pub(crate) struct Targets<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) postgres: &'a Postgres,
     /// The proxy in front of the database.
-    pub(super) sql: &'a Proxy,
+    pub(crate) sql: &'a Proxy,
 }
 
 /// A fault of a holder process, of the database, or of the network between them.
@@ -98,7 +97,7 @@ const DECK: [Kind; 25] = [
 ];
 
 /// Injects faults until the run's time is up. The choice of faults depends only on the seed.
-pub(super) async fn inject_faults(
+pub(crate) async fn inject_faults(
     holders: &mut Holders,
     targets: Targets<'_>,
     mut random: Random,

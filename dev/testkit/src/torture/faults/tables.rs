@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::faults::lasts;
-use super::history::{Excuse, Reach};
-use super::holder::SESSION;
-use super::random::{Deck, Random};
-use super::record::Record;
-use super::store::{Host, Tables};
+use super::duration::lasts;
 use crate::error::Error;
 use crate::proxy::Direction;
+use crate::torture::history::{Excuse, Reach};
+use crate::torture::random::{Deck, Random};
+use crate::torture::record::Record;
+use crate::torture::store::{Host, SESSION, Tables};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Kind {
@@ -36,7 +35,7 @@ const DECK: [Kind; 10] = [
 ];
 
 /// Injects faults until the run's time is up. The choice of faults depends only on the seed.
-pub(super) async fn inject_faults(tables: &Tables, mut random: Random, record: &Record) -> Result<(), Error> {
+pub(crate) async fn inject_faults(tables: &Tables, mut random: Random, record: &Record) -> Result<(), Error> {
     let Some(proxy) = &tables.proxy else {
         // SQLite has no server and no network, so only the process faults apply to it.
         tokio::time::sleep(record.remaining()).await;
@@ -81,7 +80,7 @@ pub(super) async fn inject_faults(tables: &Tables, mut random: Random, record: &
                 // have timed out.
                 tokio::time::sleep(SESSION).await;
             }
-            // Only MariaDB and Redis are paused and restarted here. `process_faults` restarts
+            // Only MariaDB and Redis are paused and restarted here. `holders` restarts
             // PostgreSQL and cancels its statements.
             (_, Host::Postgres | Host::MySql(_) | Host::Sqlite(_)) | (Kind::Cancel, Host::Redis(_)) => {}
         }

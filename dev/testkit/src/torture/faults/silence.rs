@@ -6,12 +6,12 @@
 
 use zklock::Locks;
 
-use super::history::{Excuse, Reach};
-use super::holder::SESSION;
-use super::random::Random;
-use super::record::Record;
 use crate::ensemble::Ensemble;
 use crate::error::Error;
+use crate::torture::history::{Excuse, Reach};
+use crate::torture::random::Random;
+use crate::torture::record::Record;
+use crate::torture::store::SESSION;
 
 /// The number of sessions that hold a lock. About a third of them use the silent server.
 const HOLDERS: usize = 12;

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::history::Reach;
-use super::holder::SESSION;
-use super::record::Record;
-use super::store::Store;
+use crate::torture::history::Reach;
+use crate::torture::record::Record;
+use crate::torture::store::{SESSION, Store};
 
 /// Detects periods in which this process or the lock store did not respond, and records them as
 /// faults. A lock that is lost during such a stall then has a cause and is not a violation.
-pub(super) async fn watch<T>(store: &Store, record: &Record) -> T {
+pub(crate) async fn watch<T>(store: &Store, record: &Record) -> T {
     const EACH: Duration = Duration::from_millis(100);
     /// The shortest delay that counts as a stall. A few such delays between a heartbeat and its
     /// reply put the session at risk.

@@ -9,17 +9,16 @@ mod database;
 use std::time::Duration;
 
 use self::database::Database;
-use super::faults::lasts;
-use super::history::{Excuse, Reach};
-use super::holder::SESSION;
+use super::duration::lasts;
 use super::operator;
-use super::random::Random;
-use super::record::Record;
-use super::store::{Host, Tables};
 use crate::error::Error;
 use crate::proxy::Proxy;
 use crate::redis::Redis;
 use crate::sql::Postgres;
+use crate::torture::history::{Excuse, Reach};
+use crate::torture::random::Random;
+use crate::torture::record::Record;
+use crate::torture::store::{Host, SESSION, Tables};
 use crate::wait::wait_until;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -32,7 +31,7 @@ enum Operation {
 
 /// Runs rounds of operations until the run's time is up. `counters` is the server and the URL of
 /// the database that the holders write to.
-pub(super) async fn inject_faults(
+pub(crate) async fn inject_faults(
     tables: &Tables,
     counters: (&Postgres, &str),
     mut random: Random,
@@ -40,7 +39,7 @@ pub(super) async fn inject_faults(
 ) -> Result<(), Error> {
     use Operation::{FailOverAndBack, ReadOnly, Restore, Truncate};
 
-    // `table_faults` already restores Redis from a snapshot, and SQLite has no server.
+    // `tables` already restores Redis from a snapshot, and SQLite has no server.
     let round: &[Operation] = match tables.host {
         Host::Redis(_) => &[Truncate, ReadOnly, FailOverAndBack],
         Host::Sqlite(_) => &[Restore, Truncate],

@@ -1,60 +1,13 @@
 //! Increments that take their lock inside a transaction that is already open.
 
-use std::time::Duration;
-
 use zklock::sqlx::{Connection as _, PgConnection, PgTransaction};
 use zklock::{Error, Guard, zk_lock};
 
-use super::event::What;
-use super::log::now;
-use super::random::Random;
-use super::work::{Failure, HOLD, Runner, WAIT, Work, counter, path, write_counter};
-
-/// The path on which every operation has a fenced transaction. If the locks are in another store,
-/// a transaction that an operation has begun itself excludes only such operations.
-pub(super) const FENCED: (&str, bool) = ("/fenced", true);
-
-/// How an operation takes its lock inside a transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Nesting {
-    /// A call joins the transaction of an outer call.
-    Joined,
-    /// A call with the bare `until_commit` takes the lock and returns. A joined call then re-enters
-    /// the kept lock.
-    Reentered,
-    /// `Lock::until_commit` locks the path in a transaction that the operation has begun itself.
-    UntilCommit,
-    /// A call joins a transaction that the operation has begun itself.
-    InApplication,
-}
-
-impl Nesting {
-    /// Draws the nesting for an increment of `path`, or `None` for a call with its own transaction.
-    pub(super) fn draw(path: &str, random: &mut Random) -> Option<Self> {
-        match random.between(0, 8) {
-            0 => Some(Self::Joined),
-            1 => Some(Self::Reentered),
-            2..5 if path == FENCED.0 => Some(Self::UntilCommit),
-            5..7 if path == FENCED.0 => Some(Self::InApplication),
-            _ => None,
-        }
-    }
-
-    /// Returns the end of the operation's id, by which the logs and the summary recognize it.
-    pub(super) fn suffix(self) -> &'static str {
-        match self {
-            Self::Joined | Self::Reentered => "n",
-            Self::UntilCommit => "u",
-            Self::InApplication => "j",
-        }
-    }
-
-    /// Draws how long an operation keeps its own transaction open after the increment. Only the fence row
-    /// then makes other calls wait. The longest delay stays below the limit for an idle transaction.
-    pub(super) fn draw_commit_delay(random: &mut Random) -> Duration {
-        Duration::from_millis(if random.percent(50) { random.between(150, 600) } else { 0 })
-    }
-}
+use super::failure::Failure;
+use super::runner::{Runner, counter, write_counter};
+use super::work::{HOLD, Nesting, WAIT, Work, path};
+use crate::torture::event::What;
+use crate::torture::log::now;
 
 pub(super) async fn run(runner: &Runner, work: &Work) -> Result<(), Failure> {
     if matches!(work.nesting, Some(Nesting::Joined | Nesting::Reentered)) {

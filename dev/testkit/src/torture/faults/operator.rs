@@ -1,19 +1,18 @@
-//! Faults that simulate an operator's actions on a live ZooKeeper ensemble, and queries that
-//! inspect the ensemble.
+//! Faults that simulate an operator's actions on a live ZooKeeper ensemble.
 
 use std::time::Duration;
 
-use serde_json::Value;
 use zklock::Locks;
 use zklock::sqlx::PgPool;
 
-use super::history::{Excuse, Reach, Violation};
-use super::holder::SESSION;
-use super::log::now;
-use super::record::Record;
-use super::work::{CROWDED, PATHS};
 use crate::ensemble::Ensemble;
 use crate::error::Error;
+use crate::torture::history::{Excuse, Reach, Violation};
+use crate::torture::log::now;
+use crate::torture::paths::CROWDED;
+use crate::torture::record::Record;
+use crate::torture::store::SESSION;
+use crate::torture::store::contender::identity;
 use crate::zookeeper::ZooKeeper;
 
 /// Expires the session of one holder or waiter of the lock at `path`.
@@ -144,13 +143,6 @@ async fn adopt(store: &str, database: &str) -> Result<usize, String> {
     }
 }
 
-/// Returns whether a ZooKeeper session is alive. `dump` lists the sessions that own ephemeral
-/// nodes, and a zklock session always owns one.
-pub(super) async fn is_alive(ensemble: &Ensemble, session: i64) -> Result<bool, Error> {
-    let dump = ensemble.member(ensemble.leader().await?).word("dump").await?;
-    Ok(dump.lines().any(|line| line.trim() == format!("{session:#x}:")))
-}
-
 /// Returns the node names of a fair lock in queue order. The order is only correct while the
 /// sequence counter has not overflowed.
 async fn queue(server: &ZooKeeper, path: &str) -> Result<Vec<String>, Error> {
@@ -158,43 +150,4 @@ async fn queue(server: &ZooKeeper, path: &str) -> Result<Vec<String>, Error> {
     names.retain(|name| name.contains("-lock-"));
     names.sort_by_key(|name| name.rsplit_once("-lock-").map(|(_, sequence)| sequence.to_owned()));
     Ok(names)
-}
-
-/// The queue entry of a holder or a waiter.
-#[derive(Debug)]
-pub(super) struct Contender {
-    pub(super) node: String,
-    /// The identity of the process that created the entry, as stored in the entry.
-    pub(super) process: String,
-    pub(super) session: i64,
-}
-
-/// Returns the holders and waiters of all lock paths.
-pub(super) async fn contenders(ensemble: &Ensemble) -> Result<Vec<Contender>, Error> {
-    let server = ensemble.member(ensemble.leader().await?);
-    let mut contenders = Vec::new();
-    for (path, fair) in PATHS {
-        let mut nodes = vec![path.to_owned()];
-        if fair {
-            let names = server.children(path).await?;
-            nodes = names.iter().map(|name| format!("{path}/{name}")).collect();
-        }
-        for node in nodes {
-            if let Some(found) = server.node(&node).await?.filter(|node| node.ephemeral_owner != 0) {
-                // Skip container nodes, which report `i64::MIN` as their owner but belong to no
-                // session.
-                if fair || found.ephemeral_owner != i64::MIN {
-                    let (process, session) = (identity(&found.data), found.ephemeral_owner);
-                    contenders.push(Contender { node, process, session });
-                }
-            }
-        }
-    }
-    Ok(contenders)
-}
-
-/// Extracts the identity of the creating process from the data of a node.
-fn identity(data: &[u8]) -> String {
-    let tag: Value = serde_json::from_slice(data).unwrap_or_default();
-    tag["identity"].as_str().unwrap_or_default().to_owned()
 }
