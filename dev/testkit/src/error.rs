@@ -63,6 +63,14 @@ impl Error {
         let doing = doing.into();
         move |source| Self::Io { doing, source }
     }
+
+    /// Like [`io`](Self::io), for the errors of other libraries.
+    #[cfg(feature = "torture")]
+    pub(crate) fn other<E: StdError + Send + Sync + 'static>(
+        doing: impl Into<String>,
+    ) -> impl FnOnce(E) -> Self {
+        move |source| Self::io(doing)(io::Error::other(source))
+    }
 }
 
 impl fmt::Display for Error {

@@ -11,6 +11,8 @@
 //! Each fault declares which promise it suspends ([`Excuse`], usually none) and which processes it
 //! may cause errors in ([`Reach`]). An error that no concurrent fault can explain is a violation.
 //!
+//! `--unwell` selects a different run, for a database that is slow or interrupts statements (`unwell`).
+//!
 //! The seed determines the operations and the faults, but not their timing, so a run cannot be
 //! repeated exactly.
 
@@ -28,6 +30,7 @@ mod record;
 mod report;
 mod store;
 mod supervisor;
+mod unwell;
 
 use std::process::ExitCode;
 
@@ -61,6 +64,9 @@ fn run(args: Args) -> Result<ExitCode, crate::Error> {
         // started it exits.
         Args::Supervisor(supervision) => {
             start(tokio::runtime::Builder::new_current_thread())?.block_on(supervisor::run(supervision))
+        }
+        Args::Unwell(args) => {
+            start(tokio::runtime::Builder::new_multi_thread())?.block_on(Box::pin(unwell::run(args)))
         }
         Args::Holder(holding) => {
             start(tokio::runtime::Builder::new_multi_thread())?.block_on(holder::run(holding))?;

@@ -6,6 +6,7 @@ use super::store::Kind;
 pub(super) const USAGE: &str = "\
 usage: torture [--minutes N] [--seed S] [--processes P] [--tasks T] [--store STORE] [--logs FOLDER]
                [--operations]
+       torture --unwell DATABASE [--minutes N] [--seed S] [--fault FAULT]
 
 Runs processes that take zklock's locks and write to PostgreSQL, injects random faults, and checks
 the processes' logs for broken promises.
@@ -19,7 +20,13 @@ the processes' logs for broken promises.
                   or redis
   --logs FOLDER   where to keep the logs (default: a temporary folder that is removed on success)
   --operations    also restore a dump, truncate the lock tables, make the server read-only, and fail
-                  Redis over and back (ZooKeeper has its own operator faults, which are always on)";
+                  Redis over and back (ZooKeeper has its own operator faults, which are always on)
+
+With --unwell, makes locked calls of every form on a database that stays up, but is slow or
+interrupts statements. Each fault runs with the locks in that database and on ZooKeeper.
+
+  DATABASE        postgres, pgbouncer, mariadb or mysql
+  --fault FAULT   inject only one fault: cancel, time-limit, interrupt or slow-link";
 
 /// The parsed command line, which selects the role of this process.
 #[derive(Debug, Clone, PartialEq)]
@@ -27,6 +34,7 @@ pub(super) enum Args {
     Supervisor(SupervisorArgs),
     /// Run as a lock-holding process. The supervisor starts these.
     Holder(HolderArgs),
+    Unwell(UnwellArgs),
     Help,
 }
 
@@ -58,8 +66,56 @@ pub(super) struct HolderArgs {
     pub(super) tasks: usize,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct UnwellArgs {
+    pub(super) time: Duration,
+    pub(super) seed: u64,
+    pub(super) database: DatabaseKind,
+    /// The only fault to inject, or `None` for all.
+    pub(super) fault: Option<Fault>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DatabaseKind {
+    Postgres,
+    PgBouncer,
+    MariaDb,
+    MySql,
+}
+
+impl DatabaseKind {
+    pub(super) fn is_postgres(self) -> bool {
+        matches!(self, Self::Postgres | Self::PgBouncer)
+    }
+}
+
+/// A fault of the run with `--unwell`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// A tool keeps running `pg_cancel_backend` or `KILL QUERY`.
+    Cancel,
+    /// The server has a tiny time limit for statements.
+    TimeLimit,
+    /// Messages fail between two of their statements.
+    Interrupt,
+    /// A round trip takes 70, 160 or 300 ms.
+    SlowLink,
+}
+
+impl Fault {
+    pub(super) const ALL: [Self; 4] = [Self::Cancel, Self::TimeLimit, Self::Interrupt, Self::SlowLink];
+}
+
 impl Args {
     pub(super) fn parse(args: impl IntoIterator<Item = String>, drawn: u64) -> Result<Self, String> {
+        let args = Vec::from_iter(args);
+        if args.iter().any(|word| word == "--help" || word == "-h") {
+            return Ok(Self::Help);
+        }
+        if args.iter().any(|word| word == "--unwell") {
+            return UnwellArgs::parse(args.into_iter(), drawn).map(Self::Unwell);
+        }
+
         let mut args = args.into_iter().peekable();
         if args.next_if(|word| word == HolderArgs::WORD).is_some() {
             return HolderArgs::parse(args).map(Self::Holder);
@@ -74,9 +130,6 @@ impl Args {
             operations: false,
         };
         while let Some(name) = args.next() {
-            if matches!(name.as_str(), "--help" | "-h") {
-                return Ok(Self::Help);
-            }
             if name == "--operations" {
                 supervision.operations = true;
                 continue;
@@ -93,6 +146,30 @@ impl Args {
             }
         }
         Ok(Self::Supervisor(supervision))
+    }
+}
+
+impl UnwellArgs {
+    fn parse(mut args: impl Iterator<Item = String>, seed: u64) -> Result<Self, String> {
+        let mut this =
+            Self { time: Duration::from_mins(2), seed, database: DatabaseKind::Postgres, fault: None };
+        while let Some(name) = args.next() {
+            let value = args.next().ok_or_else(|| format!("{name} needs a value"))?;
+            match (name.as_str(), value.as_str()) {
+                ("--minutes", _) => this.time = minutes(&value)?,
+                ("--seed", _) => this.seed = number(&name, &value)?,
+                ("--unwell", "postgres") => this.database = DatabaseKind::Postgres,
+                ("--unwell", "pgbouncer") => this.database = DatabaseKind::PgBouncer,
+                ("--unwell", "mariadb") => this.database = DatabaseKind::MariaDb,
+                ("--unwell", "mysql") => this.database = DatabaseKind::MySql,
+                ("--fault", "cancel") => this.fault = Some(Fault::Cancel),
+                ("--fault", "time-limit") => this.fault = Some(Fault::TimeLimit),
+                ("--fault", "interrupt") => this.fault = Some(Fault::Interrupt),
+                ("--fault", "slow-link") => this.fault = Some(Fault::SlowLink),
+                _ => return Err(format!("the run with --unwell does not accept {name} {value}")),
+            }
+        }
+        Ok(this)
     }
 }
 
@@ -156,6 +233,20 @@ mod tests {
         let Ok(Args::Supervisor(flagged)) = parse("--operations --seed 3") else { panic!() };
         assert!(flagged.operations && flagged.seed == 3 && !default.operations);
         for wrong in ["--minutes", "--minutes x", "--minutes -1", "--fast 1", "--store x", "holder"] {
+            assert!(parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_unwell_run_has_its_own_options() {
+        let expected = UnwellArgs {
+            time: Duration::from_mins(1),
+            seed: 7,
+            database: DatabaseKind::MariaDb,
+            fault: Some(Fault::SlowLink),
+        };
+        assert_eq!(parse("--minutes 1 --unwell mariadb --fault slow-link"), Ok(Args::Unwell(expected)));
+        for wrong in ["--unwell", "--unwell redis", "--unwell mysql --store redis", "--fault cancel"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
     }

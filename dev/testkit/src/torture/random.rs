@@ -12,6 +12,11 @@ impl Random {
         random
     }
 
+    /// Returns an independent generator for another task.
+    pub(super) fn split(&mut self) -> Self {
+        Self(self.next())
+    }
+
     /// Returns a number in `low..high`.
     pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.next() % (high - low)

@@ -1,0 +1,213 @@
+//! A locked function for each form of call.
+
+use zklock::sqlx::{Connection as _, MySqlConnection, MySqlPool, PgConnection, PgPool};
+use zklock::{Guard, zk_lock};
+
+use super::call::{Call, Uncommitted};
+use super::failure::Failure;
+use crate::torture::unwell::journal::{CallId, Outcome, Success};
+use crate::torture::unwell::plan::{Form, Inner, ORDER};
+use crate::torture::unwell::sql::Sql;
+
+/// Each body returns the id of its call, so that a stored result reveals which call has committed.
+type Reply = Result<CallId, Failure>;
+
+/// Defines the functions for one database, because a `transactional` function cannot be generic over it.
+#[rustfmt::skip]
+macro_rules! forms {
+    ($module:ident, $connection:ident, $pool:ident) => { pub(super) mod $module {
+        use super::*;
+
+        pub(in super::super) async fn run(call: &Call, pool: &$pool) -> Result<Success, Failure> {
+            let author = match call.plan.form {
+                Form::Plain => plain(call).await,
+                Form::Reader => reader(call).await,
+                Form::Transactional => transactional(call).await,
+                Form::List => list(call).await,
+                Form::Once => once(call).await,
+                Form::Retry => retry(call).await,
+                Form::Nested(inner) => return Ok(call.on_commit(nested(call, inner).await?)),
+                Form::InApplication(inner) => return in_application(call, inner, pool).await,
+            };
+            author.map(Success::ResultOf)
+        }
+
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", read, transactional(unfenced),
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn reader(call: &Call, #[tx] _tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            Ok(call.hold(guard).await)
+        }
+
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", transactional,
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn transactional(call: &Call, #[tx] tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[zk_lock(
+            path = ["/accounts/{account}" for account in call.plan.written_accounts()], transactional,
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn list(call: &Call, #[tx] tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", transactional, once = "{call.plan.key}",
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn once(call: &Call, #[tx] tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", transactional, retry = 2, retry_if = always,
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn retry(call: &Call, #[tx] tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[zk_lock(
+            path = "/orders/{call.id}", transactional,
+            wait = call.plan.timeout, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn nested(
+            call: &Call,
+            inner: Inner,
+            #[tx] tx: &mut $connection,
+        ) -> Result<Uncommitted, Failure> {
+            Box::pin(place_order(call, inner, tx)).await
+        }
+
+        async fn in_application(call: &Call, inner: Inner, pool: &$pool) -> Result<Success, Failure> {
+            let mut connection = pool.acquire().await?;
+            let failure = match connection.begin().await {
+                Ok(mut tx) => match Box::pin(place_order(call, inner, &mut tx)).await {
+                    Ok(uncommitted) => {
+                        call.set_outcome(Outcome::Running("the application's COMMIT"));
+                        match tx.commit().await {
+                            Ok(()) => return Ok(call.on_commit(uncommitted)),
+                            Err(error) => Failure::Commit(error),
+                        }
+                    }
+                    Err(failure) => {
+                        call.set_outcome(Outcome::Running("the application's ROLLBACK"));
+                        if tx.rollback().await.is_ok() {
+                            return Err(failure);
+                        }
+                        failure
+                    }
+                },
+                Err(error) => Failure::Sql(error),
+            };
+
+            // If its own BEGIN, COMMIT or ROLLBACK fails, sqlx can return an open transaction to the pool.
+            connection.close_on_drop();
+            Err(failure)
+        }
+
+        /// Writes a row in the outer transaction, and then makes the inner call.
+        async fn place_order(call: &Call, inner: Inner, tx: &mut $connection) -> Result<Uncommitted, Failure> {
+            call.write_ledger(tx, ORDER).await?;
+            let result = match inner {
+                Inner::Joined => joined(call, tx).await,
+                Inner::JoinedOnce => joined_once(call, tx).await,
+                Inner::UntilCommit => until_commit(call, tx).await,
+                Inner::UntilCommitOnce => until_commit_once(call, tx).await,
+                Inner::Bare => bare(call, tx).await,
+                Inner::BareHidden => bare_hidden(call, tx).await,
+                Inner::Reader => inner_reader(call, tx).await,
+            };
+            call.go_on(inner, result).await
+        }
+
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", transactional(pool = outer),
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn joined(
+            call: &Call,
+            outer: &mut $connection,
+            #[tx] tx: &mut $connection,
+            #[guard] guard: &Guard,
+        ) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", transactional(pool = outer), once = "{call.plan.key}",
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn joined_once(
+            call: &Call,
+            outer: &mut $connection,
+            #[tx] tx: &mut $connection,
+            #[guard] guard: &Guard,
+        ) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", until_commit = tx,
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn until_commit(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", until_commit = tx, once = "{call.plan.key}",
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn until_commit_once(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[allow(deprecated, reason = "it only gets transactions that zklock has begun")]
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", until_commit,
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn bare(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            call.increment(tx, guard).await
+        }
+
+        #[allow(deprecated, reason = "it only gets transactions that zklock has begun")]
+        #[zk_lock(
+            path = "/accounts/{call.plan.account}", read, until_commit,
+            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn inner_reader(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
+            tx.query("SELECT balance FROM accounts").await?;
+            Ok(call.hold(guard).await)
+        }
+    } };
+}
+
+forms!(postgres, PgConnection, PgPool);
+forms!(mysql, MySqlConnection, MySqlPool);
+
+#[zk_lock(
+    path = "/accounts/{call.plan.account}",
+    wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+)]
+async fn plain(call: &Call, #[guard] guard: &Guard) -> Reply {
+    Ok(call.hold(guard).await)
+}
+
+#[zk_lock(
+    path = "/accounts/{call.plan.account}", until_commit,
+    wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+)]
+async fn bare_hidden(call: &Call, tx: &mut dyn Sql, #[guard] guard: &Guard) -> Reply {
+    call.increment(tx, guard).await
+}
+
+fn always(_: &Failure) -> bool {
+    true
+}

@@ -1,0 +1,148 @@
+//! The forms of a locked call, and the random plan of one call.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::torture::random::Random;
+
+pub(super) const ACCOUNTS: Range<u64> = 0..4;
+
+/// Stands for an account in the ledger row that a transaction writes before it makes an inner call.
+pub(super) const ORDER: u64 = 99;
+
+/// The usual `wait` and `timeout`.
+const LIMIT: Duration = Duration::from_secs(3);
+
+/// A limit that no healthy call reaches, even on a slow link or machine.
+pub(super) const LONG_LIMIT: Duration = Duration::from_mins(10);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) form: Form,
+    pub(super) account: u64,
+    /// The idempotency key, if the form has `once`.
+    pub(super) key: u64,
+    pub(super) wait: Duration,
+    pub(super) timeout: Duration,
+    /// How long the body pauses under its lock, and an outer transaction before its commit.
+    pub(super) pause: Duration,
+    /// Whether the first run of the body fails after its writes.
+    pub(super) is_declined: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// A mutex without a transaction.
+    Plain,
+    /// A read lock with an unfenced transaction.
+    Reader,
+    Transactional,
+    /// A transaction that locks and increments two accounts.
+    List,
+    Once,
+    Retry,
+    /// A call inside a `transactional` call.
+    Nested(Inner),
+    /// A call inside a transaction that the application begins and commits.
+    InApplication(Inner),
+}
+
+/// How a call takes its lock inside an open transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Inner {
+    Joined,
+    JoinedOnce,
+    UntilCommit,
+    UntilCommitOnce,
+    /// The bare `until_commit`, on a function that takes the connection.
+    Bare,
+    /// The bare `until_commit`, on a function whose connection zklock cannot see.
+    BareHidden,
+    Reader,
+}
+
+impl Plan {
+    pub(super) fn draw(random: &mut Random) -> Self {
+        let form = Form::ALL[random.index(Form::ALL.len())];
+        let wait = match random.index(10) {
+            0..3 => Duration::ZERO,
+            3 => Duration::from_millis(random.between(1, 100)),
+            _ => LIMIT,
+        };
+        let longest_pause = if random.percent(10) { 200 } else { 10 };
+        let pause = Duration::from_millis(random.between(1, longest_pause));
+        let overruns = form.inner().is_none() && random.percent(3);
+
+        Self {
+            wait,
+            timeout: if overruns { pause } else { LIMIT },
+            pause,
+            is_declined: random.percent(30),
+            ..Self::calm(form, random)
+        }
+    }
+
+    /// Returns a plan that succeeds on a healthy server if its account is free.
+    pub(super) fn calm(form: Form, random: &mut Random) -> Self {
+        // A plain lock need not wait for the application's transaction, so the two never share an account.
+        let accounts = match form {
+            Form::Plain => 0..2,
+            Form::InApplication(_) => 2..4,
+            _ => ACCOUNTS,
+        };
+
+        Self {
+            form,
+            account: random.between(accounts.start, accounts.end),
+            key: random.between(0, u64::MAX),
+            wait: LONG_LIMIT,
+            timeout: LONG_LIMIT,
+            pause: Duration::ZERO,
+            is_declined: false,
+        }
+    }
+
+    /// Returns the accounts that the body increments, in ascending order.
+    pub(super) fn written_accounts(&self) -> Vec<u64> {
+        match self.form {
+            Form::Plain | Form::Reader | Form::Nested(Inner::Reader) => Vec::new(),
+            Form::List => vec![self.account & !1, self.account | 1],
+            _ => vec![self.account],
+        }
+    }
+}
+
+impl Form {
+    pub(super) const ALL: [Self; 15] = [
+        Self::Transactional,
+        Self::Plain,
+        Self::Reader,
+        Self::List,
+        Self::Once,
+        Self::Retry,
+        Self::Nested(Inner::Joined),
+        Self::Nested(Inner::JoinedOnce),
+        Self::Nested(Inner::Bare),
+        Self::Nested(Inner::BareHidden),
+        Self::Nested(Inner::Reader),
+        Self::InApplication(Inner::Joined),
+        Self::InApplication(Inner::JoinedOnce),
+        Self::InApplication(Inner::UntilCommit),
+        Self::InApplication(Inner::UntilCommitOnce),
+    ];
+
+    pub(super) fn inner(self) -> Option<Inner> {
+        match self {
+            Self::Nested(inner) | Self::InApplication(inner) => Some(inner),
+            _ => None,
+        }
+    }
+
+    pub(super) fn has_once(self) -> bool {
+        self == Self::Once || matches!(self.inner(), Some(Inner::JoinedOnce | Inner::UntilCommitOnce))
+    }
+
+    pub(super) fn is_reader(self) -> bool {
+        matches!(self, Self::Reader | Self::Nested(Inner::Reader))
+    }
+}
