@@ -107,10 +107,22 @@ async fn read(
             }
         };
         let due = Instant::now() + link.faults.borrow().delay(way);
-        for step in steps {
+        for step in merge(steps) {
             queue.send((due, step)).await.map_err(|_| End::Broken)?;
         }
     }
+}
+
+/// Joins adjacent messages, because a write for each packet of a reply would cost more than the query.
+fn merge(steps: Vec<Step>) -> Vec<Step> {
+    let mut merged = Vec::new();
+    for step in steps {
+        match (merged.last_mut(), step) {
+            (Some(Step::Forward(earlier)), Step::Forward(bytes)) => earlier.extend(bytes),
+            (_, step) => merged.push(step),
+        }
+    }
+    merged
 }
 
 async fn write(
