@@ -32,6 +32,10 @@ use crate::zookeeper::ZooKeeper;
 /// The longest time for which one fault lasts.
 const LONGEST_ROUND: Duration = Duration::from_secs(15);
 
+/// The round trips of the slow link. Each pass through the faults takes the next one.
+const ROUND_TRIPS: [Duration; 3] =
+    [Duration::from_millis(70), Duration::from_millis(160), Duration::from_millis(300)];
+
 /// Runs each fault with the locks in the database and on ZooKeeper, and prints the results.
 pub(super) async fn run(args: UnwellArgs) -> Result<ExitCode, Error> {
     let UnwellArgs { time, seed, database, fault } = args;
@@ -46,15 +50,17 @@ pub(super) async fn run(args: UnwellArgs) -> Result<ExitCode, Error> {
 
     let mut random = Random::new(seed, &[]);
     let mut violations = 0;
-    for &(fault, is_on_zookeeper) in (0..passes).flat_map(|_| &rounds) {
-        let chroot = if is_on_zookeeper { Some(zookeeper.chroot("torture").await?) } else { None };
-        let store = chroot.as_ref().map(crate::Chroot::url);
-        let round = Round::start(&server, store.as_deref(), fault).await?;
-        let journal = round.run(total_per_round / passes, &mut random).await?;
+    for (_, round_trip) in (0..passes).zip(ROUND_TRIPS.into_iter().cycle()) {
+        for &(fault, is_on_zookeeper) in &rounds {
+            let chroot = if is_on_zookeeper { Some(zookeeper.chroot("torture").await?) } else { None };
+            let store = chroot.as_ref().map(crate::Chroot::url);
+            let round = Round::start(&server, store.as_deref(), fault, round_trip).await?;
+            let journal = round.run(total_per_round / passes, &mut random).await?;
 
-        let place = if is_on_zookeeper { "on ZooKeeper" } else { "in the database" };
-        println!("{fault:?}, locks {place}: {journal}");
-        violations += journal.violations.len();
+            let place = if is_on_zookeeper { "on ZooKeeper" } else { "in the database" };
+            println!("{fault:?}, locks {place}: {journal}");
+            violations += journal.violations.len();
+        }
     }
 
     println!("seed {seed}, violations: {violations}");

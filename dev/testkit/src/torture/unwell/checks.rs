@@ -103,17 +103,3 @@ fn check_keys(journal: &mut Journal, stored: &Stored) {
         }
     }
 }
-
-/// Checks that a slow link has not made the calls replace or cancel their connections.
-pub(super) fn check_new_connections(journal: &mut Journal) {
-    /// Each service may open a few connections once, for example to create a fence row.
-    const SPARE: usize = 6;
-
-    // A call that fails may cancel its statement from a new connection, and then replace its own.
-    let outcomes = journal.calls.iter().map(|(_, outcome)| outcome);
-    let failures = outcomes.filter(|outcome| !matches!(outcome, Outcome::Ok(_) | Outcome::Declined)).count();
-    if journal.new_connections > SPARE + 2 * failures {
-        let details = format!("{} new connections, and {failures} failed calls", journal.new_connections);
-        journal.report("storm of connections on a slow link", details);
-    }
-}

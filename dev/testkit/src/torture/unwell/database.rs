@@ -6,7 +6,7 @@ use std::time::Duration;
 use zklock::sqlx::{self, pool::PoolOptions};
 
 use super::checks::Stored;
-use super::plan::{ACCOUNTS, LONG_LIMIT};
+use super::plan::{ALL_ACCOUNTS, LONG_LIMIT};
 use super::sql::Pool;
 use crate::error::Error;
 use crate::proxy::Proxy;
@@ -76,7 +76,7 @@ impl Database {
 
         admin.query("CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint)").await?;
         admin.query("CREATE TABLE ledger (call_id bigint, account bigint)").await?;
-        for account in ACCOUNTS {
+        for account in ALL_ACCOUNTS {
             admin.query(&format!("INSERT INTO accounts VALUES ({account}, 0)")).await?;
         }
         if kind.is_postgres() {

@@ -20,6 +20,7 @@ pub(super) async fn inject(
     fault: Fault,
     database: &Database,
     time: Duration,
+    round_trip: Duration,
     mut random: Random,
 ) -> Result<(), Error> {
     let Database { kind, proxy, admin, .. } = database;
@@ -37,10 +38,7 @@ pub(super) async fn inject(
                 .map_err(Error::other("limiting statements"))?,
             Fault::Interrupt => interrupt_messages(proxy, &mut random).await?,
             Fault::SlowLink => {
-                // In a short round, too few calls would reach their rollback on the slower links.
-let round_trips: &[u64] = if time < Duration::from_secs(10) { &[70] } else { &[70, 160, 300] };
-let round_trip = Duration::from_millis(round_trips[random.index(round_trips.len())]);
-proxy.delay(round_trip / 2, Direction::Both);
+                proxy.delay(round_trip / 2, Direction::Both);
                 sleep(time).await;
             }
         }
@@ -52,31 +50,36 @@ proxy.delay(round_trip / 2, Direction::Both);
     proxy.heal()
 }
 
-/// Cancels the statements of the services every 1 to 32 ms, for one step.
+/// Cancels the statements of some connections every 1 to 8 ms, for one step. Some steps spare most
+/// connections, because few calls start while the lock connections keep failing.
 async fn cancel(kind: DatabaseKind, admin: &mut dyn Sql, random: &mut Random) -> sqlx::Result<()> {
-    const POSTGRES: &str = "SELECT pg_cancel_backend(pid) FROM pg_stat_get_activity(NULL) \
-        WHERE usesysid = 'app'::regrole AND state = 'active'";
-    const MYSQL: &str =
-        "SELECT id FROM information_schema.PROCESSLIST WHERE user = 'app' AND command <> 'Sleep'";
+    const POSTGRES: &str = "SELECT pid FROM pg_stat_activity WHERE usename = 'app'";
+    const MYSQL: &str = "SELECT id FROM information_schema.PROCESSLIST WHERE user = 'app'";
 
-    let pause = f64::from(1 << random.index(6)) / 1000.0;
-    let start = Instant::now();
+    let percent = [20, 40, 100, 100][random.index(4)];
+    let pause = f64::from(1 << random.index(4)) / 1000.0;
+    let mut ids = admin.query(if kind.is_postgres() { POSTGRES } else { MYSQL }).await?;
+    ids.retain(|_| random.percent(percent));
+
     // The server makes the pauses. Timers in this process would fire together with those of the proxy.
+    let message = if kind.is_postgres() {
+        format!(
+            "SELECT pg_sleep({pause}); SELECT count(pg_cancel_backend(pid)) FROM unnest(ARRAY[{}]::int[]) pid",
+            ids.join(", ")
+        )
+    } else if kind == DatabaseKind::MariaDb && percent == 100 {
+        format!("DO SLEEP({pause}); KILL QUERY USER app;").repeat(20)
+    } else {
+        ids.iter().fold(format!("DO SLEEP({pause})"), |message, id| message + "; KILL QUERY " + id)
+    };
+
+    let start = Instant::now();
     while start.elapsed() < STEP {
-        match kind {
-            DatabaseKind::Postgres | DatabaseKind::PgBouncer => {
-                admin.query(&format!("SELECT pg_sleep({pause}); {POSTGRES}")).await?;
-            }
-            DatabaseKind::MariaDb => {
-                admin.query(&format!("DO SLEEP({pause}); KILL QUERY USER app;").repeat(5)).await?;
-            }
-            DatabaseKind::MySql => {
-                for id in admin.query(&format!("DO SLEEP({pause}); {MYSQL}")).await? {
-                    // The connection may have ended in the meantime.
-                    let _ = admin.query(&format!("KILL QUERY {id}")).await;
-                }
-            }
-        }
+        match admin.query(&message).await {
+            // One of the connections has ended, and the next step lists them again.
+            Err(sqlx::Error::Database(error)) if error.message().starts_with("Unknown thread") => break,
+            result => result?,
+        };
     }
     Ok(())
 }
@@ -84,7 +87,11 @@ async fn cancel(kind: DatabaseKind, admin: &mut dyn Sql, random: &mut Random) ->
 /// Sets a limit that is close to the time of an ordinary statement, for one step.
 async fn limit_statements(kind: DatabaseKind, admin: &mut dyn Sql, random: &mut Random) -> sqlx::Result<()> {
     // Only MariaDB accepts less than a millisecond.
-    let micros = if kind == DatabaseKind::MariaDb { 50 << random.index(6) } else { 1_000 << random.index(4) };
+    let micros = if kind == DatabaseKind::MariaDb {
+        random.between(50, 100) << random.index(5)
+    } else {
+        1_000 << random.index(4)
+    };
     set_time_limit(kind, admin, Duration::from_micros(micros)).await?;
     sleep(STEP).await;
     Ok(())

@@ -5,7 +5,15 @@ use std::time::Duration;
 
 use crate::torture::random::Random;
 
-pub(super) const ACCOUNTS: Range<u64> = 0..4;
+/// There are two accounts for each form, so that all forms can run at once without waiting.
+pub(super) const ALL_ACCOUNTS: Range<u64> = 0..2 * Form::ALL.len() as u64;
+
+/// The accounts for which the calls contend during a fault.
+pub(super) const ACCOUNTS: Range<u64> = 0..5;
+
+/// The account that a plain lock holds nearly all the time. Each attempt on this account tests whether
+/// an interrupted statement can make a lock look free, which random calls do too rarely.
+const OCCUPIED: u64 = 4;
 
 /// Stands for an account in the ledger row that a transaction writes before it makes an inner call.
 pub(super) const ORDER: u64 = 99;
@@ -62,6 +70,7 @@ pub(super) enum Inner {
 }
 
 impl Plan {
+    /// Draws a call of any form.
     pub(super) fn draw(random: &mut Random) -> Self {
         let form = Form::ALL[random.index(Form::ALL.len())];
         let wait = match random.index(10) {
@@ -82,13 +91,31 @@ impl Plan {
         }
     }
 
+    /// Draws a call that has enough time to finish on a slow link.
+    pub(super) fn draw_patient(random: &mut Random) -> Self {
+        Self { wait: LONG_LIMIT, timeout: LONG_LIMIT, ..Self::draw(random) }
+    }
+
+    pub(super) fn hold_occupied(random: &mut Random) -> Self {
+        Self { account: OCCUPIED, pause: Duration::from_secs(1), ..Self::calm(Form::Plain, random) }
+    }
+
+    pub(super) fn try_occupied(random: &mut Random) -> Self {
+        Self {
+            account: OCCUPIED,
+            wait: Duration::ZERO,
+            timeout: LIMIT,
+            ..Self::calm(Form::Transactional, random)
+        }
+    }
+
     /// Returns a plan that succeeds on a healthy server if its account is free.
     pub(super) fn calm(form: Form, random: &mut Random) -> Self {
         // A plain lock need not wait for the application's transaction, so the two never share an account.
         let accounts = match form {
             Form::Plain => 0..2,
             Form::InApplication(_) => 2..4,
-            _ => ACCOUNTS,
+            _ => 0..OCCUPIED,
         };
 
         Self {

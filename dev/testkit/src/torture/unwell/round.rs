@@ -9,24 +9,33 @@ use tokio::time::sleep;
 
 use super::database::{Database, Server};
 use super::journal::{Journal, Outcome, SharedJournal, Success};
-use super::plan::{ACCOUNTS, Form, LONG_LIMIT, Plan};
+use super::plan::{ACCOUNTS, Form, Plan};
 use super::service::Service;
 use super::{calls, checks, faults};
 use crate::error::Error;
+use crate::proxy::Direction;
 use crate::torture::args::Fault;
 use crate::torture::random::Random;
 
-const TASKS_PER_SERVICE: usize = 3;
+/// The function that plans the calls of one task.
+type Planner = fn(&mut Random) -> Plan;
 
 pub(super) struct Round {
     services: Vec<Arc<Service>>,
     database: Database,
     fault: Fault,
+    /// The time of a round trip on a slow link.
+    round_trip: Duration,
     journal: SharedJournal,
 }
 
 impl Round {
-    pub(super) async fn start(server: &Server, store: Option<&str>, fault: Fault) -> Result<Self, Error> {
+    pub(super) async fn start(
+        server: &Server,
+        store: Option<&str>,
+        fault: Fault,
+        round_trip: Duration,
+    ) -> Result<Self, Error> {
         let database = Database::create(server).await?;
         let journal = SharedJournal::default();
         let mut services = Vec::new();
@@ -34,13 +43,16 @@ impl Round {
             let service = Service::connect(&database, store, isolation, fault, journal.clone()).await?;
             services.push(Arc::new(service));
         }
-        Ok(Self { services, database, fault, journal })
+        Ok(Self { services, database, fault, round_trip, journal })
     }
 
     /// Keeps up the fault for `time`, and returns the checked journal.
     pub(super) async fn run(self, time: Duration, random: &mut Random) -> Result<Journal, Error> {
         self.check_pools().await?;
         self.check_every_form(random).await?;
+        if self.fault == Fault::SlowLink {
+            self.check_slow_rollbacks(random).await?;
+        }
 
         // After a hang or a leak, the later checks would only wait for the same lock.
         if self.make_traffic(time, random).await? && self.check_leftovers().await? {
@@ -58,24 +70,65 @@ impl Round {
         let stored = self.database.stored().await?;
         let mut journal = std::mem::take(&mut *self.journal.lock());
         checks::check(&mut journal, &stored);
-        if self.fault == Fault::SlowLink {
-            checks::check_new_connections(&mut journal);
-        }
         Ok(journal)
+    }
+
+    /// Checks that no form cancels its rollback or replaces its connection on a slow link. A stall of the
+    /// machine can cost a connection too, so only a cost that recurs in every attempt is a violation.
+    async fn check_slow_rollbacks(&self, random: &mut Random) -> Result<(), Error> {
+        const ATTEMPTS: usize = 8;
+
+        // The first call on a path may open a connection to create its fence row.
+        self.database.wait_for(self.decline_every_form(random)).await?;
+
+        let proxy = &self.database.proxy;
+        let mut counts = Vec::new();
+        for _ in 0..ATTEMPTS {
+            let accepted = proxy.accepted();
+            proxy.delay(self.round_trip / 2, Direction::Both);
+            // A call that hangs stays in the journal as running, which `checks` reports.
+            self.database.wait_for(self.decline_every_form(random)).await?;
+            proxy.heal()?;
+            self.check_pools().await?;
+
+            match proxy.accepted() - accepted {
+                0 => return Ok(()),
+                opened => counts.push(opened),
+            }
+        }
+
+        let details = format!("at {:?} per round trip, the attempts opened {counts:?}", self.round_trip);
+        self.journal.lock().report("a slow link makes the calls open connections", details);
+        Ok(())
+    }
+
+    async fn decline_every_form(&self, random: &mut Random) {
+        let mut tasks = JoinSet::new();
+        for (index, form) in Form::ALL.into_iter().enumerate() {
+            let service = self.services[index % self.services.len()].clone();
+            let plan = Plan { account: 2 * index as u64, is_declined: true, ..Plan::calm(form, random) };
+            tasks.spawn(async move { calls::run(&service, plan).await });
+        }
+        tasks.join_all().await;
     }
 
     /// Makes calls during the fault, and returns whether all of them have ended.
     async fn make_traffic(&self, time: Duration, random: &mut Random) -> Result<bool, Error> {
         let is_over = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
-        for service in &self.services {
-            for _ in 0..TASKS_PER_SERVICE {
-                tasks.spawn(keep_calling(service.clone(), self.fault, random.split(), is_over.clone()));
+        for (index, service) in self.services.iter().enumerate() {
+            let planners: [Planner; 4] = match (self.fault, index) {
+                (Fault::SlowLink, _) => [Plan::draw, Plan::draw, Plan::draw, Plan::draw_patient],
+                (_, 0) => [Plan::draw, Plan::draw, Plan::draw, Plan::hold_occupied],
+                _ => [Plan::draw, Plan::draw, Plan::draw, Plan::try_occupied],
+            };
+            for planner in planners {
+                tasks.spawn(keep_calling(service.clone(), planner, random.split(), is_over.clone()));
             }
         }
 
         let accepted = self.database.proxy.accepted();
-        faults::inject(self.fault, &self.database, time, random.split()).await?;
+        faults::inject(self.fault, &self.database, time, self.round_trip, random.split()).await?;
         self.journal.lock().new_connections = self.database.proxy.accepted() - accepted;
         is_over.store(true, Ordering::Relaxed);
 
@@ -161,14 +214,9 @@ impl Round {
     }
 }
 
-async fn keep_calling(service: Arc<Service>, fault: Fault, mut random: Random, is_over: Arc<AtomicBool>) {
+async fn keep_calling(service: Arc<Service>, planner: Planner, mut random: Random, is_over: Arc<AtomicBool>) {
     while !is_over.load(Ordering::Relaxed) {
-        let mut plan = Plan::draw(&mut random);
-        if fault == Fault::SlowLink {
-            // A call that reaches a limit may open connections, which would hide those that a rollback opens.
-            plan = Plan { wait: LONG_LIMIT, timeout: LONG_LIMIT, is_declined: random.percent(80), ..plan };
-        }
-
+        let plan = planner(&mut random);
         calls::run(&service, plan).await;
         if plan.form.has_once() {
             calls::run(&service, Plan { is_declined: false, ..plan }).await;
