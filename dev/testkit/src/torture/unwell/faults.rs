@@ -30,9 +30,14 @@ pub(super) async fn inject(
     let start = Instant::now();
     while start.elapsed() < time {
         match fault {
-            Fault::Cancel => cancel(*kind, &mut *admin, &mut random)
-                .await
-                .map_err(Error::other("cancelling statements"))?,
+            Fault::Cancel => {
+                // The first half spares most connections, because few calls start while the
+                // lock connections keep failing.
+                let percent = if start.elapsed() < time / 2 { 20 } else { 100 };
+                cancel(*kind, &mut *admin, percent, &mut random)
+                    .await
+                    .map_err(Error::other("cancelling statements"))?;
+            }
             Fault::TimeLimit => limit_statements(*kind, &mut *admin, &mut random)
                 .await
                 .map_err(Error::other("limiting statements"))?,
@@ -50,13 +55,16 @@ pub(super) async fn inject(
     proxy.heal()
 }
 
-/// Cancels the statements of some connections every 1 to 8 ms, for one step. Some steps spare most
-/// connections, because few calls start while the lock connections keep failing.
-async fn cancel(kind: DatabaseKind, admin: &mut dyn Sql, random: &mut Random) -> sqlx::Result<()> {
+/// Cancels the statements on `percent` of the connections every 1 to 8 ms, for one step.
+async fn cancel(
+    kind: DatabaseKind,
+    admin: &mut dyn Sql,
+    percent: u64,
+    random: &mut Random,
+) -> sqlx::Result<()> {
     const POSTGRES: &str = "SELECT pid FROM pg_stat_activity WHERE usename = 'app'";
     const MYSQL: &str = "SELECT id FROM information_schema.PROCESSLIST WHERE user = 'app'";
 
-    let percent = [20, 40, 100, 100][random.index(4)];
     let pause = f64::from(1 << random.index(4)) / 1000.0;
     let mut ids = admin.query(if kind.is_postgres() { POSTGRES } else { MYSQL }).await?;
     ids.retain(|_| random.percent(percent));
