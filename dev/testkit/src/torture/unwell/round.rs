@@ -25,7 +25,7 @@ pub(super) struct Round {
     database: Database,
     fault: Fault,
     /// The time of a round trip on a slow link.
-    round_trip: Duration,
+    latency: Duration,
     journal: SharedJournal,
 }
 
@@ -34,7 +34,7 @@ impl Round {
         server: &Server,
         store: Option<&str>,
         fault: Fault,
-        round_trip: Duration,
+        latency: Duration,
     ) -> Result<Self, Error> {
         let database = Database::create(server).await?;
         let journal = SharedJournal::default();
@@ -43,7 +43,7 @@ impl Round {
             let service = Service::connect(&database, store, isolation, fault, journal.clone()).await?;
             services.push(Arc::new(service));
         }
-        Ok(Self { services, database, fault, round_trip, journal })
+        Ok(Self { services, database, fault, latency, journal })
     }
 
     /// Keeps up the fault for `time`, and returns the checked journal.
@@ -85,7 +85,7 @@ impl Round {
         let mut counts = Vec::new();
         for _ in 0..ATTEMPTS {
             let accepted = proxy.accepted();
-            proxy.delay(self.round_trip / 2, Direction::Both);
+            proxy.delay(self.latency / 2, Direction::Both);
             // A call that hangs stays in the journal as running, which `checks` reports.
             self.database.wait_for(self.decline_every_form(random)).await?;
             proxy.heal()?;
@@ -97,7 +97,7 @@ impl Round {
             }
         }
 
-        let details = format!("at {:?} per round trip, the attempts opened {counts:?}", self.round_trip);
+        let details = format!("at {:?} per round trip, the attempts opened {counts:?}", self.latency);
         self.journal.lock().report("a slow link makes the calls open connections", details);
         Ok(())
     }
@@ -128,7 +128,7 @@ impl Round {
         }
 
         let accepted = self.database.proxy.accepted();
-        faults::inject(self.fault, &self.database, time, self.round_trip, random.split()).await?;
+        faults::inject(self.fault, &self.database, time, self.latency, random.split()).await?;
         self.journal.lock().new_connections = self.database.proxy.accepted() - accepted;
         is_over.store(true, Ordering::Relaxed);
 
