@@ -24,7 +24,7 @@ pub(crate) struct Store {
     /// the environment variable instead, because other users can see the arguments of a process.
     #[arg(long, global = true, env = "ZKLOCK_URL", hide_env_values = true)]
     url: Option<String>,
-    /// How long `run` and `adopt` try to connect to the lock store
+    /// How long `run`, `adopt` and `jobs --reset` try to connect to the lock store
     ///
     /// They keep trying for this long while the store is down. The other commands ignore this option.
     /// They report a refused connection at once, and wait up to 10s for a request.

@@ -5,6 +5,7 @@ mod adopt;
 mod break_lock;
 mod completions;
 mod doctor;
+mod jobs;
 mod ls;
 mod man;
 pub(crate) mod run;
@@ -25,6 +26,7 @@ pub(crate) enum Command {
     Show(show::Args),
     Break(break_lock::Args),
     Run(run::Args),
+    Jobs(jobs::Args),
     Doctor(doctor::Args),
     Schema(schema::Args),
     Adopt(adopt::Args),
@@ -53,6 +55,7 @@ impl Command {
             Self::Break(args) => break_lock::execute(&args, context).await,
             Self::Doctor(args) => doctor::execute(&args, context).await,
             Self::Run(args) => run::execute(&args, context).await,
+            Self::Jobs(args) => jobs::execute(&args, context).await,
             Self::Schema(args) => schema::execute(&args, context),
             Self::Adopt(args) => adopt::execute(&args, context).await,
             Self::Completions(args) => completions::execute(&args),

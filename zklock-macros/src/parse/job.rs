@@ -49,6 +49,11 @@ pub(super) fn period(key: &Ident, input: ParseStream<'_>) -> syn::Result<Period>
             "zklock schedules nothing, so `once_per` takes no cron expression; give that to your scheduler, and \
              write a period such as `\"5m\"`",
         )),
+        Err(_) if text.to_lowercase().contains("mo") => Err(syn::Error::new_spanned(
+            &period,
+            "months differ in length, so a month is not a period; let your scheduler call the job once a month, \
+             and write `once_per = \"1d\"`",
+        )),
         _ => Err(invalid()),
     }
 }

@@ -6,7 +6,7 @@ use super::{blocking::wait, lock::Lock};
 use crate::{
     call::{
         blocking::{self, BlockingCall},
-        job::{self, JobRun},
+        job::{self, JobCall, JobRun},
     },
     error::Error,
     handle::guard::Guard,
@@ -56,11 +56,14 @@ impl Lock {
     /// Periods are counted from the start of 1970 in UTC, by the lock store's clock. With a
     /// [`TestClock`](crate::TestClock), they are counted from the creation of the `Locks`. A call that
     /// comes at most a tenth of the period, and at most 10 seconds, before the next period sleeps
-    /// until that period begins. This sleep does not count towards `wait`.
+    /// until that period begins. It also waits for the host's clock to reach the period, if that takes no
+    /// longer. This sleep does not count towards `wait`. The body gets its period from
+    /// [`Guard::period_start`].
     ///
     /// The request must be for one fair [`mutex`](crate::Locks::mutex), with a
     /// [`timeout`](Self::timeout), and without `ttl` or `at_least`. [`wait`](Self::wait) defaults to
     /// the period plus one timeout for each attempt, so other callers stand by while the job runs.
+    /// `outage_wait` does not shorten this default.
     pub fn once_per(self, period: Duration) -> OncePerJob {
         OncePerJob { lock: self, period, attempts: 1 }
     }
@@ -81,7 +84,7 @@ impl OncePerJob {
     ///
     /// `Ok` means that a run which started in this call's period, or later, has succeeded. The value
     /// is `true` if this call ran the body. Once the body has returned, the call tries to store the
-    /// outcome for 10 seconds, or for as long as its lock could survive an outage. It returns the
+    /// outcome for as long as it holds the lock, and for at least 10 seconds. It returns the
     /// body's result even if that fails.
     ///
     /// Write a closure as `async |guard| ..`. The compiler cannot infer the lifetime in
@@ -92,11 +95,12 @@ impl OncePerJob {
     /// - The error of `body`, if this call ran it.
     /// - [`Error::JobFailed`] if other calls have used up the period's attempts.
     /// - [`Error::Overrun`] or [`Error::Lost`] if the lock ended, which drops the body.
-    /// - [`Error::Closed`] if [`shutdown`](crate::Locks::shutdown) began before the call got the lock.
+    /// - [`Error::Closed`] if [`shutdown`](crate::Locks::shutdown) began before the call got the lock,
+    ///   unless the call is part of a running call.
     /// - [`Error::Config`] if an option is invalid or the record is damaged. Also if the call is made
     ///   inside a transaction of zklock, or under a lock on the job's own path.
-    /// - The errors of [`Lock::acquire`]. A request for the record gets up to 5 seconds even if `wait`
-    ///   is shorter.
+    /// - The errors of [`Lock::acquire`]. A request for the record gets 5 seconds even if `wait` is
+    ///   shorter, and does not time out while the store is replying to the requests ahead of it.
     ///
     /// # Cancel safety
     ///
@@ -107,7 +111,7 @@ impl OncePerJob {
         body: impl AsyncFnOnce(&Guard) -> Result<(), E>,
     ) -> Result<bool, E> {
         let function = type_name_of_val(&body);
-        let Some(run) = self.start(function).await? else { return Ok(false) };
+        let Some(run) = self.start(function, None).await? else { return Ok(false) };
         let guard = run.guard();
         // The `async` block also puts the code before the closure's own future under the lock.
         let output = guard.supervise_in(run.call().frame.clone(), async move { body(guard).await }).await;
@@ -137,15 +141,21 @@ impl OncePerJob {
     /// Panics if the operating system refuses to start the thread of [`wait`].
     pub fn run_blocking<E: From<Error>>(self, body: impl FnOnce(&Guard) -> Result<(), E>) -> Result<bool, E> {
         let mut blocking = BlockingCall::new(Some(&self.lock.locks));
-        let Some(run) = blocking.enter_job(self.start(type_name_of_val(&body)))? else { return Ok(false) };
+        let Some(run) = blocking.enter_job(self.start(type_name_of_val(&body), None))? else {
+            return Ok(false);
+        };
         let output = blocking::run(run.call(), || body(run.guard()));
         wait(run.leave(output, Result::is_ok))?.map(|()| true)
     }
 
     /// Starts the call. Unless the user has named the function, the job is named after the type of its
     /// `body`, so that each job has its own series in the metrics.
-    pub(crate) fn start(self, body: &'static str) -> BoxFuture<Result<Option<JobRun>, Error>> {
+    pub(crate) fn start(
+        self,
+        body: &'static str,
+        call: Option<JobCall>,
+    ) -> BoxFuture<Result<Option<JobRun>, Error>> {
         let request = self.lock.job_request(body.trim_end_matches("::{{closure}}"));
-        job::start(request, self.period, self.attempts)
+        job::start(request, self.period, self.attempts, call)
     }
 }

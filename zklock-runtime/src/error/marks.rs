@@ -20,6 +20,8 @@ pub(super) enum Mark {
     ReadOnly,
     /// The call has `at_least`, so the holder of its lock may have finished.
     Period,
+    /// The call of a job may have stored its start, although the body has not run.
+    AttemptUsed,
 }
 
 impl Mark {
@@ -95,6 +97,14 @@ impl Error {
             && let Self::Busy { path, .. } = &mut self
         {
             Mark::Period.put_on(path);
+        }
+        self
+    }
+
+    /// Makes the message of `Lost` say that the call may have used one of its job's attempts.
+    pub(crate) fn with_used_attempt(mut self) -> Self {
+        if let Self::Lost { path, .. } = &mut self {
+            Mark::AttemptUsed.put_on(path);
         }
         self
     }

@@ -1,6 +1,9 @@
 //! `Guard`: the public handle for one granted lock.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use crate::{
     background::clock::Tick,
@@ -43,11 +46,13 @@ pub struct Guard {
     /// has finished. Fields are dropped after `Guard::drop` has released the lock, so a slow
     /// observer cannot delay the next holder.
     span: CallSpan,
+    /// The box keeps the guard small, which is part of the future of every locked call.
+    period_start: Option<Box<SystemTime>>,
 }
 
 impl Guard {
     pub(crate) fn new(hold: Arc<Hold>, locks: Locks, span: impl Into<CallSpan>) -> Self {
-        Self { hold, locks, span: span.into() }
+        Self { hold, locks, span: span.into(), period_start: None }
     }
 
     /// Creates the guard for a granted lock, and reports the grant to the tracing span. `asked` is
@@ -129,6 +134,30 @@ impl Guard {
     /// Returns the time left until the lock's `timeout`, or `None` if it has no timeout.
     pub fn remaining(&self) -> Option<Duration> {
         self.hold().remaining()
+    }
+
+    /// Returns the start of the period for which this run of a [job](crate::OncePerJob) is recorded.
+    /// Returns `None` for any other guard, including that of a call inside the job.
+    ///
+    /// Use this time to decide which day or hour the job works on. The host's clock can be in another
+    /// period than the store's. With a [`TestClock`](crate::TestClock), the first period starts at
+    /// `UNIX_EPOCH`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let job = locks.mutex("/jobs/sample").timeout(None).once_per(std::time::Duration::from_secs(5));
+    /// job.run_blocking(|guard| {
+    ///     let start = guard.period_start().expect("this is the guard of a job");
+    ///     println!("summing up the five seconds before {start:?}");
+    ///     guard.check()
+    /// })?;
+    /// # Ok::<_, zklock::Error>(())
+    /// ```
+    pub fn period_start(&self) -> Option<SystemTime> {
+        self.period_start.as_deref().copied()
     }
 
     /// Moves the lock's deadline to `after` from now. The new deadline can be earlier or later than
@@ -245,6 +274,10 @@ impl Guard {
         hold.released().await;
         verdict?;
         hold.release_error().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn set_period_start(&mut self, start: SystemTime) {
+        self.period_start = Some(Box::new(start));
     }
 
     /// Applies the option `at_least` to a lock that has just been granted.

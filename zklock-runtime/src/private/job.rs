@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Kind, Locks, Paths, Spec};
 use crate::{
     api::job::OncePerJob,
-    call::job::{self, JobRun},
+    call::job::{self, JobCall, JobRun},
     error::Error,
     path::LockPath,
     store::BoxFuture,
@@ -45,10 +45,11 @@ pub fn enter_job(
     period: Duration,
     attempts: u32,
 ) -> BoxFuture<Result<Option<JobRun>, Error>> {
-    job::start(spec.request(Kind::Fair, locks, path.map(Paths::from)), period, attempts)
+    job::start(spec.request(Kind::Fair, locks, path.map(Paths::from)), period, attempts, None)
 }
 
 /// Does the same as [`enter_job`] for the command, which supervises its child process itself.
-pub fn start_job(job: OncePerJob) -> BoxFuture<Result<Option<JobRun>, Error>> {
-    job.start("zklock run")
+/// After `Busy` or `Unavailable`, the command may continue the same `call` with another `Locks`.
+pub fn start_job(job: OncePerJob, call: &JobCall) -> BoxFuture<Result<Option<JobRun>, Error>> {
+    job.start("zklock run", Some(call.clone()))
 }

@@ -59,11 +59,14 @@ use crate::call::transactional;
 #[cfg(feature = "sqlx")]
 pub use crate::observe::Refusal;
 pub use crate::{
-    api::outcome::{Commits, FromLockError},
+    api::{
+        admin::jobs::{JobList, StoredJob, list_jobs, reset_job},
+        outcome::{Commits, FromLockError},
+    },
     call::{
         acquire::Via,
         granted::Call,
-        job::JobRun,
+        job::{JobCall, JobRun},
         run_body::{Interrupted, Run},
     },
     handle::locks::Locks,

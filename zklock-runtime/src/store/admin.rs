@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde::{Serialize, Serializer};
+use tokio::sync::mpsc::UnboundedSender;
 
 use crate::{error::Error, kind::Kind, path::LockPath};
 
@@ -26,6 +27,10 @@ pub(crate) trait AdminStore: Send + Sync {
 
     /// Returns the number that is stored as the record of the job at `path`.
     fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>>;
+
+    /// Sends the records of the jobs whose paths start with `prefix` to `pages`, in any order and
+    /// possibly more than once. Each reply of the server gives a page, even an empty one.
+    fn jobs<'a>(&'a self, prefix: &'a str, pages: UnboundedSender<JobPage>) -> AdminReply<'a, ()>;
 
     /// Removes exactly this holder. Returns `false` if it no longer exists.
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool>;
@@ -44,6 +49,15 @@ pub(crate) trait AdminStore: Send + Sync {
 }
 
 pub(crate) type AdminReply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+
+/// A part of the result of [`AdminStore::jobs`].
+#[derive(Default)]
+pub(crate) struct JobPage {
+    /// The paths of jobs, each with its stored number.
+    pub(crate) records: Vec<(String, i64)>,
+    /// The ZooKeeper nodes that were skipped because the READ permission is missing.
+    pub(crate) unreadable: Vec<String>,
+}
 
 /// The paths that one page covers.
 #[derive(Clone, Copy, Debug)]

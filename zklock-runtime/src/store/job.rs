@@ -10,17 +10,37 @@ use serde::{Serialize, Serializer};
 
 use crate::{background::clock::Tick, error::Error, path::LockPath};
 
+/// The time that a request gets even if the call's `wait` is shorter. The request may have to open a
+/// connection first.
+pub(crate) const MIN_REQUEST_TIME: Duration = Duration::from_secs(5);
+
 /// Asks a store to apply `change`, if there is one, and then to return the record and its clock.
 /// Repeating the request is harmless, so the store does that during an outage.
 #[derive(Clone, Debug)]
 pub(crate) struct JobRequest {
     pub(crate) path: LockPath,
     pub(crate) change: Option<Change>,
-    /// The time at which the store stops trying, and returns `Unavailable`.
+    /// The time at which the store stops trying, and returns `Unavailable`. A request that waits behind
+    /// others gets `MIN_REQUEST_TIME` from the last reply, because a long queue is no outage.
     pub(crate) wait_until: Tick,
+    /// Whether the caller has taken the job's lock. The store prefers such requests, because the lock's
+    /// `timeout` would otherwise elapse behind the first reads of thousands of other jobs.
+    #[cfg_attr(
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
+        expect(dead_code, reason = "the memory store has no queue")
+    )]
+    pub(crate) is_holder: bool,
+    /// The record that the caller has read last, possibly through an earlier `Locks`. The store writes it
+    /// back if Redis has lost it.
+    #[cfg_attr(
+        not(any(feature = "sqlx", feature = "redis")),
+        expect(dead_code, reason = "only Redis loses records")
+    )]
+    pub(crate) seen: Option<Record>,
 }
 
-/// A compare-and-set. It stores `to` if the stored number is `from` or is missing.
+/// A compare-and-set. It stores `to` if the stored number is `from` or is missing. A reset also
+/// replaces a value that is not a number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change {
     pub(crate) from: i64,
@@ -69,9 +89,8 @@ impl Record {
     pub(crate) fn read(path: &LockPath, stored: Option<i64>) -> Result<Option<Self>, Error> {
         let damaged = || {
             Error::config(format!(
-                "the record of job \"{path}\" is damaged, so zklock cannot tell whether the job is due. Set \
-                 the record to 0, and the next call runs the job. The record is stored under \"job:{path}\" \
-                 in `zklock_permits` (`zklock:permits` in Redis), or in the path's child `_c_job` on ZooKeeper"
+                "the record of job \"{path}\" is damaged, so zklock cannot tell whether the job is due. Reset \
+                 the record with `zklock jobs --reset PATH`, and the next call runs the job"
             ))
         };
         let number = stored.filter(|number| *number != Self::RESET);
@@ -99,8 +118,12 @@ impl Record {
         self.started * 1_000_000 + i64::from(self.attempt * 10_000 + self.nonce * 10 + outcome)
     }
 
+    pub(crate) fn to_public(self) -> JobRecord {
+        JobRecord { started: self.start_time(), attempt: self.attempt, outcome: self.outcome }
+    }
+
     pub(crate) fn start_time(self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_millis(self.started.unsigned_abs())
+        time_of(self.started)
     }
 }
 
@@ -115,6 +138,11 @@ pub(super) fn parse(text: &[u8]) -> i64 {
 /// Converts a duration to the unit of the record.
 pub(crate) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Converts milliseconds since 1970.
+pub(crate) fn time_of(millis: i64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(millis.unsigned_abs())
 }
 
 /// The last run of a [job](crate::OncePerJob). Returned by [`Admin::job`](crate::Admin::job).

@@ -25,11 +25,9 @@ pub(super) async fn acquire<T>(
     path: &LockPath,
     args: &Args,
     store: &Store,
+    wait: Option<Duration>,
     take: impl AsyncFn(Lock) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let all_attempts = args.timeout.map(|timeout| timeout * args.attempts.unwrap_or(1));
-    let default_wait = args.once_per.zip(all_attempts).map(|(period, time)| period + time);
-    let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait.or(default_wait) };
     let function = &*function_name(&args.command[0]).leak();
     let attempt = async || {
         let lock = match args.permits {
@@ -57,6 +55,13 @@ pub(super) async fn acquire<T>(
     }
 }
 
+/// Returns how long the command waits for its lock, or `None` if there is no limit.
+pub(super) fn wait(args: &Args) -> Option<Duration> {
+    let all_attempts = args.timeout.map(|timeout| timeout * args.attempts.unwrap_or(1));
+    let default_wait = args.once_per.zip(all_attempts).map(|(period, time)| period + time);
+    if args.no_wait { Some(Duration::ZERO) } else { args.wait.or(default_wait) }
+}
+
 /// Chooses the exit code for an error of `acquire`.
 pub(super) fn on_error(error: Error, args: &Args) -> Result<Outcome, Failure> {
     match error {
@@ -72,7 +77,7 @@ pub(super) fn on_error(error: Error, args: &Args) -> Result<Outcome, Failure> {
 
 /// Returns the text that `zklock ls` shows in place of a function's name. It omits the arguments,
 /// which may contain secrets. It is short and in ASCII, so that every database can store it.
-fn function_name(program: &OsStr) -> String {
+pub(super) fn function_name(program: &OsStr) -> String {
     let bytes = usage::shown_program(program).into_bytes();
     let end = &bytes[bytes.len().saturating_sub(LONGEST_PROGRAM)..];
     let printable =

@@ -79,10 +79,12 @@ impl Group {
         spared.extend(processes::own_group());
         let mark = format!("{}:{}", getpid(), UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
         let token = guard.fencing_token();
+        let period_start = guard.period_start().and_then(|start| start.duration_since(UNIX_EPOCH).ok());
         let launcher = helper::launcher(command)?
             .env("ZKLOCK_PATH", guard.path().as_str())
             .env("ZKLOCK_TOKEN", token.to_string())
             .env("ZKLOCK_ENSEMBLE", token.ensemble().to_string())
+            .envs(period_start.map(|start| ("ZKLOCK_PERIOD_START", start.as_secs().to_string())))
             .env(helper::SUPERVISOR, &mark)
             .process_group(0)
             .spawn()?;

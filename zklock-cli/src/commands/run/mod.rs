@@ -8,9 +8,10 @@
 //! - `supervisor` kills the job as soon as the lock may have been lost (G1, G7).
 //! - `watchdog` is a second process, which kills the job if this process dies.
 //!
-//! `acquire` waits for the lock, `group` starts and signals the job, `processes` finds its
-//! descendants, `signals` catches the signals to forward, and `terminal` lets the job use the
-//! terminal. `script` explains why a script could not start, and `period` implements `--once-per`.
+//! `session` connects, `acquire` waits for the lock, `group` starts and signals the job, `processes`
+//! finds its descendants, `signals` catches the signals to forward, and `terminal` lets the job use
+//! the terminal. `script` explains why a script could not start. `period` implements `--once-per`,
+//! and `standby` its wait.
 
 mod acquire;
 mod group;
@@ -18,7 +19,9 @@ pub(crate) mod helper;
 mod period;
 mod processes;
 mod script;
+mod session;
 mod signals;
+mod standby;
 mod supervisor;
 mod terminal;
 mod watchdog;
@@ -26,10 +29,10 @@ mod watchdog;
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use rustix::process::Signal;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
-use zklock::{Guard, Lock, LockPath, Locks, LocksBuilder};
+use tokio::time::{Instant, sleep, sleep_until};
+use zklock::{Guard, Lock, LockPath, Locks};
 
-use self::{signals::Signals, supervisor::Outcome};
+use self::{session::Session, signals::Signals, supervisor::Outcome};
 use super::Context;
 use crate::{
     duration,
@@ -88,6 +91,7 @@ pub(crate) struct Args {
     ///
     /// The periods are counted from 1970 in UTC, by the lock store's clock. The other hosts wait for
     /// the result, and exit with 0 if the command has succeeded. zklock does not schedule the command.
+    /// The command gets the start of its period in `ZKLOCK_PERIOD_START`, in seconds since 1970.
     #[arg(long, value_name = "DURATION", value_parser = period::parse)]
     once_per: Option<Duration>,
     /// How often all hosts together may start the command in one period [default: 1]
@@ -167,33 +171,27 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
 }
 
 async fn connect_and_run(path: &LockPath, args: &Args, store: &Store) -> Result<Outcome, Failure> {
-    let configure = |builder: LocksBuilder| {
-        let builder = builder.session_timeout(args.session_timeout).migrate(!args.no_migrate);
-        let builder = builder.__watch_holders_of(path.clone());
-        match &args.identity {
-            Some(identity) => builder.identity(identity),
-            None => builder,
-        }
-    };
     let mut signals = Signals::catch().map_err(Failure::io("install the signal handlers"))?;
+    let mut session = Session::new(path, args, store);
     let locks = tokio::select! {
         biased;
         signal = signals.next() => return Ok(Outcome::of_signal(signal.as_raw())),
-        locks = store.connect(configure) => locks?,
+        locks = session.connect() => locks?,
     };
+
     let result = match args.once_per {
-        Some(period) => period::run_once_per(period, &locks, path, args, store, &mut signals).await,
+        Some(period) => period::run_once_per(period, locks, &mut session, &mut signals).await,
         None => run_under_lock(&locks, path, args, store, &mut signals).await,
     };
-    // Closing releases the lock. If the store does not respond, it frees the lock by itself after
-    // the session timeout, so a longer wait would gain nothing. A signal ends the wait only after a
-    // second, because signals often come in pairs, and an unfinished close blocks the next holder.
+
+    // A signal ends the wait only after a second, because signals often come in pairs, and an
+    // unfinished close blocks the next holder.
     let interrupted = async {
         sleep(Duration::from_secs(1)).await;
         signals.next().await
     };
     tokio::select! {
-        _ = timeout(args.session_timeout, locks.close()) => {}
+        () = session.close() => {}
         _ = interrupted => {}
     }
     result
@@ -209,7 +207,7 @@ async fn run_under_lock(
     let acquired = tokio::select! {
         biased;
         signal = signals.next() => return Ok(Outcome::of_signal(signal.as_raw())),
-        acquired = acquire::acquire(locks, path, args, store, Lock::acquire) => acquired,
+        acquired = acquire::acquire(locks, path, args, store, acquire::wait(args), Lock::acquire) => acquired,
     };
     let guard = match acquired {
         Ok(guard) => guard,

@@ -5,29 +5,32 @@
 
 use std::time::Duration;
 
-use zklock::{__private::start_job, Lock, LockPath, Locks};
+use tokio::time::{Instant, sleep};
+use zklock::{__private::JobRun, Locks};
 
 use super::{
     Args, acquire,
+    session::Session,
     signals::Signals,
+    standby,
     supervisor::{self, Outcome},
 };
-use crate::{duration, failure::Failure, logging::NOTICE, store::Store};
+use crate::{duration, failure::Failure, logging::NOTICE};
+
+/// The time for storing the outcome after `--timeout` or a signal, unless `--session-timeout` is longer.
+const OUTCOME_TIME: Duration = Duration::from_secs(10);
 
 pub(super) async fn run_once_per(
     period: Duration,
-    locks: &Locks,
-    path: &LockPath,
-    args: &Args,
-    store: &Store,
+    locks: Locks,
+    session: &mut Session<'_>,
     signals: &mut Signals,
 ) -> Result<Outcome, Failure> {
-    let start =
-        async |lock: Lock| start_job(lock.once_per(period).attempts(args.attempts.unwrap_or(1))).await;
+    let Session { path, args, .. } = *session;
     let started = tokio::select! {
         biased;
         signal = signals.next() => return Ok(Outcome::of_signal(signal.as_raw())),
-        started = acquire::acquire(locks, path, args, store, start) => started,
+        started = Box::pin(standby::wait(period, locks, session)) => started?,
     };
     let run = match started {
         Ok(Some(run)) => run,
@@ -37,6 +40,8 @@ pub(super) async fn run_once_per(
         }
         Err(error) => return acquire::on_error(error, args),
     };
+
+    let began = Instant::now();
     let result = supervisor::run(run.guard(), args, signals).await;
     // Many programs stop early on SIGTERM and still exit with 0, as a script with a `trap` does.
     if let (Ok(Outcome::Exited(0)), Some(signal)) = (&result, signals.stop_request()) {
@@ -46,14 +51,39 @@ pub(super) async fn run_once_per(
     match result {
         // As in the library, a run that zklock has stopped stores no outcome and counts as interrupted.
         Ok(Outcome::Overrun(_) | Outcome::Lost(_)) => drop(run),
-        _ => run.finish(matches!(result, Ok(Outcome::Exited(0)))).await,
+        _ => finish(run, matches!(result, Ok(Outcome::Exited(0))), began, args, signals).await,
     }
     result
+}
+
+/// Stores the outcome. The library keeps trying while the lock is held, and this lock has no timeout of
+/// its own, so `--timeout` and signals must end that wait.
+async fn finish(run: JobRun, has_succeeded: bool, began: Instant, args: &Args, signals: &mut Signals) {
+    let path = run.guard().path().clone();
+    let give_up = async {
+        while signals.stop_request().is_none() {
+            tokio::select! {
+                () = sleep(args.timeout.unwrap_or_default().saturating_sub(began.elapsed())) => break,
+                _ = signals.next() => {}
+            }
+        }
+        sleep(OUTCOME_TIME.max(args.session_timeout)).await;
+    };
+
+    tokio::select! {
+        () = run.finish(has_succeeded) => {}
+        () = give_up => tracing::warn!(%path, "the outcome of this job could not be stored, so other calls may \
+            take the run for an interrupted one"),
+    }
 }
 
 /// Parses the value of `--once-per`. The library has the same limits, but checks them only after the
 /// command has connected.
 pub(super) fn parse(text: &str) -> Result<Duration, String> {
+    if text.to_lowercase().contains("mo") {
+        return Err("months differ in length; let cron start the job once a month, and write 1d".to_owned());
+    }
+
     let period = duration::parse(text)?;
     let supported = Duration::from_secs(1)..=Duration::from_hours(366 * 24);
     if supported.contains(&period) { Ok(period) } else { Err("write a period from 1s to 366d".to_owned()) }

@@ -1,5 +1,6 @@
 //! Lets operators list, show and break the locks of all processes.
 
+pub(crate) mod jobs;
 mod rooms;
 
 use std::{sync::Arc, time::Duration};
@@ -96,11 +97,7 @@ impl Admin {
     ///
     /// This method is cancel safe.
     pub async fn list(&self, prefix: &str, from: Option<&str>, limit: usize) -> Result<LockPage, Error> {
-        let prefix = if prefix.is_empty() { "/" } else { prefix };
-        if !prefix.starts_with('/') {
-            let reason = "it does not begin with `/`".to_owned();
-            return Err(Error::InvalidPath { path: prefix.to_owned(), argument: None, reason });
-        }
+        let prefix = checked_prefix(prefix)?;
         let from = from.map_or(prefix, |from| from.max(prefix));
         let range = PathRange { prefix, from, limit: limit.clamp(1, MAX_PAGE) };
         let store = self.store()?;
@@ -138,11 +135,7 @@ impl Admin {
     ) -> Result<Option<JobRecord>, Error> {
         let (path, store) = (path.try_into().map_err(Into::into)?, self.store()?);
         let last = Record::read(&path, in_time(&*store, store.job(&path)).await?)?;
-        Ok(last.map(|last| JobRecord {
-            started: last.start_time(),
-            attempt: last.attempt,
-            outcome: last.outcome,
-        }))
+        Ok(last.map(Record::to_public))
     }
 
     /// Takes a lock away from `holder`, which [`list`](Self::list) or [`show`](Self::show) returned.
@@ -197,6 +190,15 @@ impl Admin {
             Source::Address(store) => Ok(store.clone()),
         }
     }
+}
+
+fn checked_prefix(prefix: &str) -> Result<&str, Error> {
+    let prefix = if prefix.is_empty() { "/" } else { prefix };
+    if !prefix.starts_with('/') {
+        let reason = "it does not begin with `/`".to_owned();
+        return Err(Error::InvalidPath { path: prefix.to_owned(), argument: None, reason });
+    }
+    Ok(prefix)
 }
 
 async fn in_time<T>(store: &dyn AdminStore, reply: AdminReply<'_, T>) -> Result<T, Error> {

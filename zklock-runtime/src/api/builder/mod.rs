@@ -375,6 +375,8 @@ impl LocksBuilder {
     /// An outage begins when no server has responded for longer than the session timeout, so
     /// shorter interruptions are not affected. A web service should set one or two seconds, so that
     /// waiting requests do not pile up. Calls succeed again as soon as a server responds.
+    ///
+    /// This limit does not apply to a [job](crate::OncePerJob) that sets no `wait` of its own.
     #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     pub fn outage_wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
         self.server.outage_wait = wait.into();

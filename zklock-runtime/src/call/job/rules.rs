@@ -1,5 +1,5 @@
 //! Decides whether a call runs a job. This module does no I/O. All times are milliseconds since 1970
-//! by the store's clock, so the clocks of the callers do not matter.
+//! by the store's clock, unless stated otherwise. A caller's clock can only delay a start briefly.
 
 use crate::store::job::{JobOutcome, Record};
 
@@ -38,7 +38,17 @@ impl Rules {
     /// A call shortly before a boundary belongs to the next period. A scheduler whose clock is a
     /// little ahead would otherwise find the previous success, and the run would be missed.
     pub(super) fn period_of_call(self, called: i64) -> i64 {
-        self.period_at(called + (self.period / 10).min(MAX_EARLY))
+        self.period_at(called + self.tolerance())
+    }
+
+    /// Returns how long a call sleeps until its period begins at `due`.
+    ///
+    /// It also waits for a host whose clock, `host_now`, is slightly behind, because a body that reads
+    /// that clock would work on the previous period. It ignores a clock that is further behind.
+    pub(super) fn time_until(self, due: i64, now: i64, host_now: i64) -> i64 {
+        let by_store = (due - now).max(0);
+        let by_host = due - host_now;
+        if by_host <= by_store + self.tolerance() { by_store.max(by_host) } else { by_store }
     }
 
     /// Decides for a call whose period starts at `due`.
@@ -63,7 +73,36 @@ impl Rules {
         time > reading.now + reading.delay + self.period
     }
 
-    fn period_at(self, time: i64) -> i64 {
+    /// Returns the start of the period that contains `time`.
+    pub(super) fn period_at(self, time: i64) -> i64 {
         time - time.rem_euclid(self.period)
+    }
+
+    /// Returns the difference between a host's clock and the store's for which a call allows.
+    fn tolerance(self) -> i64 {
+        (self.period / 10).min(MAX_EARLY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_waits_only_briefly_for_a_slow_host_clock() {
+        let rules = Rules { period: 86_400_000, attempts: 1 };
+        // The times of the store and the host count from the start of the period.
+        for (store, host, sleep) in [
+            (5, 5, 0),
+            (5, -495, 495),
+            (-2000, -2500, 2500),
+            (-2000, 60_000, 2000),
+            (0, -10_000, 10_000),
+            (0, -10_001, 0),
+            (-2000, -3_600_000, 2000),
+        ] {
+            let due = rules.period;
+            assert_eq!(rules.time_until(due, due + store, due + host), sleep, "{store} {host}");
+        }
     }
 }

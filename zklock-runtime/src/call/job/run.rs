@@ -16,7 +16,10 @@ use crate::{
     },
 };
 
-/// How long a run tries to store its outcome, unless the lease of its session lasts longer.
+/// The pause before a run asks the store again to write its outcome.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// How long a run tries to store its outcome even if its lock has ended.
 const OUTCOME_TIME: Duration = Duration::from_secs(10);
 
 /// A run whose start has been stored. Dropping it releases the lock, and leaves the run interrupted.
@@ -88,17 +91,40 @@ impl JobRun {
         })
     }
 
-    /// This write needs no lock, because it changes nothing once another run has started.
+    /// Keeps trying while the lock is held, because no standby takes the run for interrupted until then.
+    /// The write itself needs no lock, because it changes nothing once another run has started.
     async fn store(&self, outcome: JobOutcome) -> Result<(), String> {
         let locks = self.guard().locks();
+        let CallInfo { function, path, .. } = &self.info;
         let change = Change { from: self.record.encode(), to: Record { outcome, ..self.record }.encode() };
-        let at_least = locks.clock().now() + OUTCOME_TIME;
-        let wait_until = locks.store().lease().map_or(at_least, |lease| lease.valid_until().max(at_least));
-        let request = JobRequest { path: self.info.path.clone(), change: Some(change), wait_until };
-        match locks.store().job(request).await {
-            Ok(reply) if reply.stored == Some(change.to) => Ok(()),
-            Ok(_) => Err("another run has started, or the record was reset".to_owned()),
-            Err(error) => Err(error.to_string()),
+        let mut has_warned = false;
+        loop {
+            let at_least = locks.clock().now() + OUTCOME_TIME;
+            let wait_until =
+                locks.store().lease().map_or(at_least, |lease| lease.valid_until().max(at_least));
+            let request = JobRequest {
+                path: path.clone(),
+                change: Some(change),
+                wait_until,
+                is_holder: true,
+                seen: None,
+            };
+            let error = match locks.store().job(request).await {
+                Ok(reply) if reply.stored == Some(change.to) => return Ok(()),
+                Ok(_) => return Err("another run has started, or the record was reset".to_owned()),
+                Err(error @ (Error::Unavailable { .. } | Error::Backend { .. }))
+                    if self.guard().is_held() =>
+                {
+                    error
+                }
+                Err(error) => return Err(error.to_string()),
+            };
+
+            if !std::mem::replace(&mut has_warned, true) {
+                log!(warn: function, %path, %outcome, %error, "the outcome of this job is not stored yet; zklock \
+                    keeps trying for as long as it holds the job's lock");
+            }
+            locks.background().sleep_until(locks.clock().now() + PAUSE).await;
         }
     }
 }

@@ -1,46 +1,64 @@
 //! Takes a call from its request to the stored start of a run.
 
-use std::time::Duration;
+use std::{
+    future::pending,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use uuid::Uuid;
 
 use super::{
     check::check,
+    progress::JobCall,
     rules::{Decision, Reading, Rules},
     run::JobRun,
 };
 use crate::{
     background::clock::Tick,
-    call::acquire::{Acquiring, LockRequest, Via},
+    call::{
+        acquire::{Acquiring, LockRequest, Via, check_open, is_in_running_call},
+        chain,
+        nested_wait::{self, Wait},
+    },
     error::{Cause, Error},
     handle::guard::Guard,
     observe::{self, CallInfo, Event, log},
     store::{
         BoxFuture,
-        job::{Change, JobOutcome, JobRequest, Record, millis},
+        job::{Change, JobOutcome, JobRequest, MIN_REQUEST_TIME, Record, millis, time_of},
     },
 };
 
-/// The time that a request for the record gets even if the call's `wait` is shorter. The request may
-/// have to open a connection first.
-const MIN_REQUEST_TIME: Duration = Duration::from_secs(5);
+/// The time that the request for the lock gets if reading the record has used up a longer `wait`.
+const MIN_LOCK_WAIT: Duration = Duration::from_secs(1);
 
-/// Waits until the call may run its body. Returns `None` if another call has succeeded.
+/// The pause before a call repeats a request that `outage_wait` has ended.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a standby waits for the lock before it reads the start that the holder has stored.
+const SECOND_READ_AFTER: Duration = Duration::from_secs(1);
+
+/// Waits until the call may run its body. Returns `None` if another call has succeeded. `continued`
+/// is a call that has begun earlier.
 pub(crate) fn start(
     request: Result<LockRequest, Error>,
     period: Duration,
     attempts: u32,
+    continued: Option<JobCall>,
 ) -> BoxFuture<Result<Option<JobRun>, Error>> {
     Box::pin(async move {
-        let mut call = Starting::new(request?, period, attempts)?;
+        let mut call = Starting::new(request?, period, attempts, continued)?;
         let locks = call.request.locks.clone();
         locks.notify(&Event::JobChecked { call: &call.info, last_success: None });
+
+        check_open(&locks)?;
         let granted = tokio::select! {
             biased;
-            () = locks.stopping() => Err(Error::Closed),
+            () = locks.stopping(), if !is_in_running_call() => Err(Error::Closed),
             granted = call.acquire_if_due() => granted,
         };
-        let Some((guard, due)) = granted? else { return Ok(None) };
+        let Some((mut guard, due)) = granted? else { return Ok(None) };
+
         let hold = guard.hold().clone();
         let stored = tokio::select! {
             biased;
@@ -48,10 +66,14 @@ pub(crate) fn start(
             stored = call.store_start(&guard, due) => stored,
         };
         let result = match stored {
-            Ok(Some(record)) => return Ok(Some(JobRun::new(guard, call.info, record))),
+            Ok(Some(record)) => {
+                guard.set_period_start(time_of(call.rules.period_at(record.started)));
+                return Ok(Some(JobRun::new(guard, call.info, record)));
+            }
             Ok(None) => Ok(None),
-            Err(error) => Err(error.with_rolled_back(true)),
+            Err(error) => Err(call.explain_failed_start(error)),
         };
+
         observe::outcome(guard.span(), result.as_ref().map_or_else(Error::kind, |_| "repeated"));
         drop(guard);
         locks.wait_for_release(&hold).await;
@@ -64,54 +86,129 @@ struct Starting {
     request: LockRequest,
     info: CallInfo,
     rules: Rules,
-    called: Tick,
+    call: JobCall,
     wait_until: Tick,
+    /// The time until which the call repeats a request that `outage_wait` has ended.
+    repeat_until: Tick,
+    /// Whether the store may have this call's start.
+    has_sent_start: bool,
+}
+
+/// The reason for a request for the record.
+#[derive(Clone, Copy)]
+enum Access {
+    ReadWithoutLock,
+    Read,
+    Write(Change),
 }
 
 impl Starting {
-    fn new(mut request: LockRequest, period: Duration, attempts: u32) -> Result<Self, Error> {
+    fn new(
+        mut request: LockRequest,
+        period: Duration,
+        attempts: u32,
+        continued: Option<JobCall>,
+    ) -> Result<Self, Error> {
         let rules = check(&request, period, attempts)?;
+        let call = continued.unwrap_or_else(|| JobCall::new(&request.locks));
+        let now = request.locks.clock().now();
+
+        let mut repeat_until = now;
         if request.written.wait_is_default {
-            // A standby must outlast the other attempts, because no later call may come in this period.
+            // A standby must outlast the other attempts and any outage, because no later call may come in
+            // this period.
             let all_attempts = request.options.timeout.map(|timeout| timeout.saturating_mul(attempts));
             request.options.wait = all_attempts.map(|time| time.saturating_add(period));
+            let wait = Wait { limit: request.options.wait, is_default: true };
+            repeat_until =
+                nested_wait::wait_until(wait, now, request.paths.first(), chain::current().as_deref());
         }
+
         let info = CallInfo::new(request.paths.first(), &request.options, request.written.template);
-        let called = request.locks.clock().now();
-        let wait_until = request.options.wait.map_or(Tick::NEVER, |wait| called + wait);
-        Ok(Self { request, info, rules, called, wait_until })
+        let wait_until = request.options.wait.map_or(Tick::NEVER, |wait| now + wait);
+        Ok(Self { request, info, rules, call, wait_until, repeat_until, has_sent_start: false })
     }
 
     /// Returns the lock and the start of the call's period, unless the record already has the result.
     async fn acquire_if_due(&mut self) -> Result<Option<(Guard, i64)>, Error> {
-        let (reading, sent) = self.exchange(None).await?;
-        // This estimate of the call's time is never too early. An earlier time could be in the
-        // previous period, whose success must not count.
-        let due = self.rules.period_of_call(reading.now - millis(sent.since(self.called)));
+        let (reading, sent) = self.exchange(Access::ReadWithoutLock).await?;
+        let due = self.period_of_call(reading, sent);
         match self.rules.decide(due, reading) {
             Decision::Succeeded => return Ok(None),
             Decision::Exhausted(last) if last.outcome == JobOutcome::Failed => return Err(self.failed(last)),
             // Only the holder of the lock can tell a running job from an interrupted one.
             Decision::Exhausted(_) | Decision::Start { .. } => {}
         }
-        let mut request = self.request.clone();
-        let locks = &self.request.locks;
-        if due > reading.now {
-            let early = Duration::from_millis(due.abs_diff(reading.now));
+
+        let host_now = millis(UNIX_EPOCH.elapsed().unwrap_or_default());
+        let early = Duration::from_millis(self.rules.time_until(due, reading.now, host_now).unsigned_abs());
+        if !early.is_zero() {
             self.wait_until = self.wait_until + early;
-            locks.background().sleep_until(locks.clock().now() + early).await;
+            self.sleep(early).await;
         }
-        request.options.wait = request.options.wait.map(|_| self.wait_until.since(locks.clock().now()));
-        let guard = match request.start(Via::Queue) {
-            Acquiring::Ready(result) => result?,
-            Acquiring::Pending(grant) => grant.await?,
+
+        // Calls that come together all read the record before one of them starts. A standby must see that
+        // start, so that its process can write the record back if Redis and the holder both fail.
+        let second_read = async {
+            self.sleep(SECOND_READ_AFTER).await;
+            let _ = self.exchange(Access::ReadWithoutLock).await;
+            pending().await
         };
-        Ok(Some((guard, due)))
+        tokio::select! {
+            biased;
+            guard = self.acquire() => Ok(Some((guard?, due))),
+            never = second_read => never,
+        }
+    }
+
+    fn period_of_call(&self, reading: Reading, sent: Tick) -> i64 {
+        // This estimate of the call's time is never too early. An earlier time could be in the
+        // previous period, whose success must not count.
+        let estimate = self.rules.period_of_call(reading.now - millis(sent.since(self.call.called)));
+        let mut progress = self.call.progress.lock();
+        let due = progress.due.map_or(estimate, |earlier| earlier.min(estimate));
+        progress.due = Some(due);
+        due
+    }
+
+    async fn acquire(&self) -> Result<Guard, Error> {
+        loop {
+            let mut request = self.request.clone();
+            let left = self.wait_until.since(request.locks.clock().now());
+            request.options.wait = request.options.wait.map(|wait| left.max(wait.min(MIN_LOCK_WAIT)));
+            let result = match request.start(Via::Queue) {
+                Acquiring::Ready(result) => result,
+                Acquiring::Pending(grant) => grant.await,
+            };
+            match result {
+                Ok(guard) => return Ok(guard),
+                Err(error) => self.pause_in_outage(error).await?,
+            }
+        }
+    }
+
+    /// Pauses if the call should repeat the request that has failed with `error`, and returns `error` otherwise.
+    async fn pause_in_outage(&self, mut error: Error) -> Result<(), Error> {
+        let now = self.request.locks.clock().now();
+        let is_retryable = error.is_retryable();
+        let Error::Unavailable { waited, .. } = &mut error else { return Err(error) };
+        if !is_retryable || now + OUTAGE_PAUSE >= self.repeat_until {
+            *waited = now.since(self.call.called);
+            return Err(error);
+        }
+
+        self.sleep(OUTAGE_PAUSE).await;
+        check_open(&self.request.locks)
+    }
+
+    async fn sleep(&self, time: Duration) {
+        let locks = &self.request.locks;
+        locks.background().sleep_until(locks.clock().now() + time).await;
     }
 
     /// Stores the start of a run, and returns its record. Returns `None` if another call has succeeded.
-    async fn store_start(&self, guard: &Guard, due: i64) -> Result<Option<Record>, Error> {
-        let (mut reading, _) = self.exchange(None).await?;
+    async fn store_start(&mut self, guard: &Guard, due: i64) -> Result<Option<Record>, Error> {
+        let (mut reading, _) = self.exchange(Access::Read).await?;
         loop {
             guard.check()?;
             self.warn_about(reading);
@@ -126,12 +223,16 @@ impl Starting {
             if !(0..=Record::LATEST_START).contains(&record.started) {
                 return Err(self.unusable_store("its clock is not between the years 1970 and 2262"));
             }
+
             let last = reading.last;
             let change = Change { from: last.map_or(Record::RESET, Record::encode), to: record.encode() };
-            (reading, _) = self.exchange(Some(change)).await?;
+            self.has_sent_start = true;
+            (reading, _) = self.exchange(Access::Write(change)).await?;
             if reading.last == Some(record) {
                 return guard.check().map(|()| Some(record));
             }
+
+            self.has_sent_start = false;
             if reading.last == last {
                 return Err(self.unusable_store("it ignored a write to the job's record; check for triggers"));
             }
@@ -139,12 +240,26 @@ impl Starting {
     }
 
     /// Sends one request for the record. Also returns the local time that belongs to the store's time.
-    async fn exchange(&self, change: Option<Change>) -> Result<(Reading, Tick), Error> {
-        let (locks, path) = (&self.request.locks, &self.info.path);
-        let wait_until = self.wait_until.max(locks.clock().now() + MIN_REQUEST_TIME);
-        let reply = locks.store().job(JobRequest { path: path.clone(), change, wait_until }).await?;
+    async fn exchange(&self, access: Access) -> Result<(Reading, Tick), Error> {
+        let locks = &self.request.locks;
+        let path = &self.info.path;
+        let reply = loop {
+            let request = JobRequest {
+                path: path.clone(),
+                change: if let Access::Write(change) = access { Some(change) } else { None },
+                wait_until: self.wait_until.max(locks.clock().now() + MIN_REQUEST_TIME),
+                is_holder: !matches!(access, Access::ReadWithoutLock),
+                seen: self.call.progress.lock().seen,
+            };
+            match locks.store().job(request).await {
+                Ok(reply) => break reply,
+                Err(error) => self.pause_in_outage(error).await?,
+            }
+        };
+
         let delay = millis(locks.clock().elapsed(reply.sent));
         let reading = Reading { last: Record::read(path, reply.stored)?, now: reply.now, delay };
+        self.call.progress.lock().seen = reading.last;
         if let Some(last) = reading.last
             && last.outcome == JobOutcome::Succeeded
             && !self.rules.is_in_future(last.started, reading)
@@ -165,6 +280,19 @@ impl Starting {
             log!(warn: function, %path, started_ms = started, attempt, "the last run of this job was \
                 interrupted, or could not store its outcome; check how much of its work was done");
         }
+    }
+
+    /// Adds to an error of `store_start` that the body has not run, and whether an attempt may be used.
+    fn explain_failed_start(&self, error: Error) -> Error {
+        let error = error.with_rolled_back(true);
+        if !self.has_sent_start || matches!(error, Error::Refused { .. } | Error::Config { .. }) {
+            return error;
+        }
+
+        let CallInfo { function, path, .. } = &self.info;
+        log!(warn: function, %path, "this job has not run, but its start may have been stored, which uses an \
+            attempt; if the next call finds none left, run `zklock jobs --reset PATH`");
+        error.with_used_attempt()
     }
 
     fn failed(&self, last: Record) -> Error {

@@ -2,12 +2,14 @@
 
 use std::{future::ready, sync::Arc};
 
+use tokio::sync::mpsc::UnboundedSender;
+
 use super::{Shared, queue::Queue};
 use crate::{
     error::LostReason,
     hold::reaper::Reaper,
     path::LockPath,
-    store::admin::{AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange},
+    store::admin::{AdminReply, AdminStore, EntryKind, JobPage, LockEntry, LockPage, LockStatus, PathRange},
 };
 
 pub(super) struct MemoryAdmin {
@@ -43,6 +45,12 @@ impl AdminStore for MemoryAdmin {
 
     fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>> {
         Box::pin(ready(Ok(self.shared.state.lock().jobs.stored(path))))
+    }
+
+    fn jobs<'a>(&'a self, prefix: &'a str, pages: UnboundedSender<JobPage>) -> AdminReply<'a, ()> {
+        let records = self.shared.state.lock().jobs.list(prefix);
+        let _ = pages.send(JobPage { records, ..JobPage::default() });
+        Box::pin(ready(Ok(())))
     }
 
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {

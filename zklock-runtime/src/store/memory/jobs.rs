@@ -33,6 +33,11 @@ impl Jobs {
         JobReply { stored: self.stored(path), now: millis(now), sent }
     }
 
+    pub(super) fn list(&self, prefix: &str) -> Vec<(String, i64)> {
+        let matching = self.records.iter().filter(|(path, _)| path.as_str().starts_with(prefix));
+        matching.map(|(path, stored)| (path.to_string(), *stored)).collect()
+    }
+
     pub(super) fn stored(&self, path: &LockPath) -> Option<i64> {
         self.records.get(path).copied()
     }

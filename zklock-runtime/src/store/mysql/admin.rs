@@ -28,7 +28,7 @@ use crate::{
     store::{
         admin::{EntryKind, LockEntry, PathRange},
         queue::{
-            admin::{AdminServer, CHUNK, Row, Transactions},
+            admin::{AdminServer, CHUNK, JobChunk, Row, Transactions},
             server::Server,
         },
         sql::{admin, kinds::KIND, text::list},
@@ -115,6 +115,19 @@ impl AdminServer for MySql {
     async fn job_record(connection: &mut MySqlConnection, key: &str) -> sqlx::Result<Option<i64>> {
         let text = format!("SELECT permits FROM zklock_permits WHERE path = {}", Hex(key.as_bytes()));
         rows(connection, text).await?.first().map(|row| row.try_get(0)).transpose()
+    }
+
+    async fn job_records(
+        connection: &mut MySqlConnection,
+        prefix: &str,
+        cursor: Option<&str>,
+    ) -> sqlx::Result<JobChunk> {
+        let text = format!(
+            "SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}",
+            Hex(cursor.unwrap_or(prefix).as_bytes())
+        );
+        let rows = rows(connection, text).await?;
+        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get_unchecked(0)?, row.try_get(1)?))), prefix)
     }
 
     async fn remove(&self, connection: &mut MySqlConnection, holder: &LockEntry) -> Result<bool, Error> {

@@ -29,7 +29,7 @@ use crate::{
     store::{
         admin::{EntryKind, LockEntry, PathRange},
         queue::{
-            admin::{AdminServer, CHUNK, Row, Transactions},
+            admin::{AdminServer, CHUNK, JobChunk, Row, Transactions},
             server::Server,
         },
         sql::{admin, kinds::KIND},
@@ -111,6 +111,26 @@ impl AdminServer for Postgres {
             Err(error) if pg::is(&error, &[pg::UNKNOWN_TABLE]) => Ok(None),
             read => read.map(|(stored, _)| stored),
         }
+    }
+
+    async fn job_records(
+        connection: &mut Connection,
+        prefix: &str,
+        cursor: Option<&str>,
+    ) -> sqlx::Result<JobChunk> {
+        let text = format!(
+            "{BEGIN} SET LOCAL enable_sort = off; \
+             SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}; ",
+            Quoted(cursor.unwrap_or(prefix))
+        );
+        let rows = match connection.run(text).await {
+            // That table is optional. Fail only if the others are missing too, as in a wrong database.
+            Err(error) if pg::is(&error, &[pg::UNKNOWN_TABLE]) => {
+                connection.run(format!("{BEGIN} SELECT FROM zklock_line LIMIT 0; ")).await?
+            }
+            rows => rows?,
+        };
+        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))), prefix)
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {

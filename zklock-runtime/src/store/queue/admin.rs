@@ -3,20 +3,23 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use tokio::time::timeout;
+use tokio::{sync::mpsc::UnboundedSender, time::timeout};
 
-use super::{jobs, server::TryFuture};
+use super::{
+    jobs::server::{KEY_PREFIX, key},
+    server::TryFuture,
+};
 use crate::{
     error::Error,
     kind::Kind,
     observe::log,
     path::LockPath,
     store::admin::{
-        AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange, count_holders,
+        AdminReply, AdminStore, EntryKind, JobPage, LockEntry, LockPage, LockStatus, PathRange, count_holders,
     },
 };
 
-/// The maximum number of queue entries that one request reads.
+/// The maximum number of queue entries or job records that one request reads.
 pub(in crate::store) const CHUNK: usize = 1000;
 
 /// The time limit for storing a break note. A lock must be breakable even while writes hang, for
@@ -69,6 +72,14 @@ pub(in crate::store) trait AdminServer: Send + Sync {
 
     /// Returns the record of a job, which is stored under `key`.
     fn job_record(connection: &mut Self::Connection, key: &str) -> impl TryFuture<Option<i64>, Self::Error>;
+
+    /// Reads about [`CHUNK`] of the records whose keys start with `prefix`, and possibly other keys.
+    /// `cursor` is the `next` of the previous chunk.
+    fn job_records(
+        connection: &mut Self::Connection,
+        prefix: &str,
+        cursor: Option<&str>,
+    ) -> impl TryFuture<JobChunk, Self::Error>;
 
     /// Deletes the holder's queue entry, or ends its transaction. Returns `false` if the holder no
     /// longer exists.
@@ -126,6 +137,13 @@ impl Row {
     }
 }
 
+/// The result of [`AdminServer::job_records`].
+pub(in crate::store) struct JobChunk {
+    /// The keys, each with its stored number.
+    pub(in crate::store) rows: Vec<(String, i64)>,
+    pub(in crate::store) next: Option<String>,
+}
+
 /// The transaction locks that a server has found in a range.
 #[derive(Default)]
 pub(in crate::store) struct Transactions {
@@ -166,9 +184,18 @@ impl<S: AdminServer> AdminStore for S {
     fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>> {
         Box::pin(async move {
             let mut connection = self.open().await?;
-            let stored = S::job_record(&mut connection, &jobs::key(path)).await;
+            let stored = S::job_record(&mut connection, &key(path.as_str())).await;
             S::close(connection).await;
             stored.map_err(|error| self.convert(error))
+        })
+    }
+
+    fn jobs<'a>(&'a self, prefix: &'a str, pages: UnboundedSender<JobPage>) -> AdminReply<'a, ()> {
+        Box::pin(async move {
+            let mut connection = self.open().await?;
+            let result = read_jobs::<S>(&mut connection, &key(prefix), &pages).await;
+            S::close(connection).await;
+            result.map_err(|error| self.convert(error))
         })
     }
 
@@ -217,6 +244,25 @@ async fn try_to_note<S: AdminServer>(server: &S, connection: &mut S::Connection,
     log!(warn: error, "could not store a note for the holder in `zklock_permits`. zklock still tries to \
         break the lock, but the holder will report a failed connection instead of a lost lock");
     false
+}
+
+async fn read_jobs<S: AdminServer>(
+    connection: &mut S::Connection,
+    prefix: &str,
+    pages: &UnboundedSender<JobPage>,
+) -> Result<(), S::Error> {
+    let mut cursor = None;
+    loop {
+        let JobChunk { rows, next } = S::job_records(connection, prefix, cursor.as_deref()).await?;
+        let matching = rows.into_iter().filter(|(key, _)| key.starts_with(prefix));
+        let records = matching.map(|(key, stored)| (key[KEY_PREFIX.len()..].to_owned(), stored)).collect();
+        let _ = pages.send(JobPage { records, ..JobPage::default() });
+
+        if next.is_none() {
+            return Ok(());
+        }
+        cursor = next;
+    }
 }
 
 async fn read_page<S: AdminServer>(

@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::{
     expiry::{Liveness, watch_lease},
+    jobs::{self, JobServer},
     poll::{self, Activity},
     reconnect::{ReconnectPause, Renewal},
     server::{Batch, Failure, Heartbeat, Inspected, Purpose, Reply, Server, valid_for},
@@ -111,6 +112,12 @@ impl<S: Server> Driver<S> {
         }
     }
 
+    pub(super) fn unavailable(&self, asked: Tick) -> Error {
+        Error::Unavailable { servers: self.server.address(), waited: asked.elapsed(), source: None }
+    }
+}
+
+impl<S: JobServer> Driver<S> {
     /// Runs until the store is closed, and then removes the session from the server.
     pub(super) async fn run(mut self, mut session: OwnSession, connection: S::Connection) {
         let (shared, session_timeout) = (self.shared.clone(), self.session_timeout);
@@ -241,6 +248,7 @@ impl<S: Server> Driver<S> {
             if let Some(admin_request) = self.shared.next_admin_request() {
                 self.run_admin_request(session, connection, admin_request).await?;
             }
+            self.run_job_request(connection).await?;
         }
     }
 
@@ -389,8 +397,25 @@ impl<S: Server> Driver<S> {
         Err(End::Broken(error))
     }
 
-    pub(super) fn unavailable(&self, asked: Tick) -> Error {
-        Error::Unavailable { servers: self.server.address(), waited: asked.elapsed(), source: None }
+    /// Sends a pending request for a job's record.
+    async fn run_job_request(&mut self, connection: &mut S::Connection) -> Result<(), End> {
+        let pending = self.shared.lock().job_request.take();
+        let Some((request, reply)) = pending.filter(|(_, reply)| !reply.is_closed()) else { return Ok(()) };
+
+        let asked = Tick::now();
+        let exchange = outlined(jobs::server::exchange::<S>(connection, &request.path, request.change));
+        let error = match timeout(request_timeout(self.session_timeout), exchange).await {
+            Ok(Err(error)) if !error.is_server_reply() || S::is_redirect(&error) => {
+                convert_error(error, &*self.server)
+            }
+            Ok(result) => {
+                let _ = reply.send(result.map_err(|error| jobs::server::convert(error, &*self.server)));
+                return Ok(());
+            }
+            Err(_) => self.unavailable(asked),
+        };
+        let _ = reply.send(Err(error.clone()));
+        Err(End::Broken(error))
     }
 }
 

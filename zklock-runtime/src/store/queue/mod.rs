@@ -15,7 +15,7 @@
 //! - `expiry` ends this process's holds when its lease runs out (G1, G7) and detects dead processes
 //!   (G8).
 //! - `reservation` and `hold_back` coordinate the queue with transaction locks.
-//! - `jobs` reads and writes the records of jobs, on a second connection.
+//! - `jobs` reads and writes the records of jobs, normally on a second connection.
 
 mod cleanup;
 mod driver;
@@ -44,7 +44,7 @@ pub(super) mod admin;
 use std::any::TypeId;
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use self::{
     driver::Driver,
@@ -85,7 +85,7 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 struct QueueStore {
     shared: Arc<Shared>,
     admin: Arc<dyn AdminStore>,
-    jobs: mpsc::UnboundedSender<jobs::Attempt>,
+    jobs: jobs::requests::Senders,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     takes: Option<TypeId>,
     #[cfg(feature = "sqlx")]
@@ -105,7 +105,7 @@ impl QueueStore {
     ) -> Result<Self, Error> {
         let Settings { lease, connect_timeout, outage_wait, .. } = settings;
         let (started, opened) = oneshot::channel();
-        let (jobs, job_attempts) = mpsc::unbounded_channel();
+        let (jobs, job_attempts) = jobs::requests::queues();
         let (alive, running) = watch::channel(());
         let (server, timers) = (Arc::new(server), background.timers().clone());
         let admin = server.clone();
@@ -127,7 +127,7 @@ impl QueueStore {
                 shared.close();
             }
             let (stop_worker, stop) = oneshot::channel();
-            let worker = jobs::Worker::new(server.clone(), shared.clone(), lease);
+            let worker = jobs::worker::Worker::new(server.clone(), shared.clone(), lease);
             let worker = tokio::spawn(boxed(worker.run(job_attempts, stop)));
             Driver::new(server, shared, lease, connect_timeout).run(session, connection).await;
             drop(stop_worker);

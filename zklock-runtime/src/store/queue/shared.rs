@@ -24,7 +24,10 @@ use crate::{
     hold::{Done, Hold, Lease},
     kind::other_permits,
     path::LockPath,
-    store::QueueEntry,
+    store::{
+        QueueEntry,
+        job::{JobReply, JobRequest},
+    },
     sync::Mutex,
     token::Ensemble,
 };
@@ -40,6 +43,8 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// Wakes the driver when there is something to send to the server.
     pub(super) work: Notify,
+    /// Starts a check for forgotten job records when the driver has lost its connection.
+    pub(super) disconnected: Notify,
     pub(super) identity: Arc<str>,
     pub(super) server: String,
 }
@@ -48,6 +53,9 @@ pub(crate) struct Shared {
 pub(super) struct State {
     pub(super) queues: QueueState<Waiter, Holder, Done>,
     admin_requests: VecDeque<AdminRequest>,
+    /// A request for a job's record that the driver must send, because no second connection is available.
+    pub(super) job_request: Option<JobAttempt>,
+    pub(super) last_job_reply: Tick,
     pub(super) lease: Arc<Lease>,
     pub(super) ensemble: Ensemble,
     pub(super) last_reply: Tick,
@@ -94,6 +102,9 @@ pub(super) enum AdminCommand {
     Amend(Amendment),
 }
 
+/// One attempt at a request for a job's record, with the channel for its result.
+pub(super) type JobAttempt = (JobRequest, oneshot::Sender<Result<JobReply, Error>>);
+
 /// A weak reference from a queue entry to its granted lock. Never upgrade it while the state mutex
 /// is locked. The upgraded reference could become the last one, and dropping it releases the lock,
 /// which locks that mutex again.
@@ -114,6 +125,8 @@ impl Shared {
         let state = State {
             queues: QueueState::new(),
             admin_requests: VecDeque::new(),
+            job_request: None,
+            last_job_reply: Tick::now(),
             lease,
             ensemble,
             last_reply: Tick::now(),
@@ -131,7 +144,13 @@ impl Shared {
             is_unfit: false,
             has_freed: false,
         };
-        Arc::new(Self { state: Mutex::new(state), work: Notify::new(), identity, server })
+        Arc::new(Self {
+            state: Mutex::new(state),
+            work: Notify::new(),
+            disconnected: Notify::new(),
+            identity,
+            server,
+        })
     }
 
     pub(super) fn ask(&self, command: AdminCommand) -> oneshot::Receiver<Result<Vec<QueueEntry>, Error>> {
@@ -149,6 +168,14 @@ impl Shared {
 
     pub(super) fn next_admin_request(&self) -> Option<AdminRequest> {
         self.lock().admin_requests.pop_front()
+    }
+
+    /// Lets the driver send `request`. It replaces an earlier request, which the only caller has given up.
+    pub(super) async fn send_job_request(&self, request: JobRequest) -> Result<JobReply, Error> {
+        let (sender, reply) = oneshot::channel();
+        self.lock().job_request = Some((request, sender));
+        self.work.notify_one();
+        reply.await.unwrap_or(Err(Error::Closed))
     }
 
     pub(super) fn unavailable(&self, waited: Duration) -> Error {
@@ -172,7 +199,7 @@ impl Shared {
     /// batch.
     pub(super) fn next_batch_due(&self, gathered: Tick) -> Tick {
         let state = self.lock();
-        let may_wait = !state.has_freed && state.admin_requests.is_empty();
+        let may_wait = !state.has_freed && state.admin_requests.is_empty() && state.job_request.is_none();
         match (may_wait, state.queues.has_pending_work(&state.limits)) {
             (true, false) => state.limits.retry_due(),
             (true, true) if state.queues.may_gather() => gathered,
@@ -263,6 +290,10 @@ impl Shared {
         let mut state = self.lock();
         state.lease.connected(false);
         state.last_error = Some(error);
+        if let Some((_, reply)) = state.job_request.take() {
+            let _ = reply.send(Err(state.unavailable(&self.server, Duration::ZERO)));
+        }
+        self.disconnected.notify_one();
     }
 
     pub(super) fn lease(&self) -> Arc<Lease> {

@@ -24,7 +24,7 @@ use crate::{
         admin::LockEntry,
         job,
         queue::{
-            admin::{AdminServer, CHUNK, Row},
+            admin::{AdminServer, CHUNK, JobChunk, Row},
             server::{Failure, Server},
         },
     },
@@ -90,6 +90,29 @@ impl AdminServer for Redis {
         read.arg((connection.address.key("permits"), key));
         let (stored,): (Option<Vec<u8>>,) = read.query_async(&mut connection.node.commands).await?;
         Ok(stored.as_deref().map(job::parse))
+    }
+
+    async fn job_records(
+        connection: &mut Connection,
+        prefix: &str,
+        cursor: Option<&str>,
+    ) -> RedisResult<JobChunk> {
+        // A backslash makes the next byte of a pattern literal.
+        let pattern: Vec<_> = prefix.bytes().flat_map(|byte| [b'\\', byte]).chain([b'*']).collect();
+        let mut scan = cmd("HSCAN");
+        scan.arg((
+            connection.address.key("permits"),
+            cursor.unwrap_or("0"),
+            "MATCH",
+            pattern,
+            "COUNT",
+            CHUNK,
+        ));
+
+        let (next, fields): (String, Vec<(String, Vec<u8>)>) =
+            scan.query_async(&mut connection.node.commands).await?;
+        let rows = fields.into_iter().map(|(key, stored)| (key, job::parse(&stored))).collect();
+        Ok(JobChunk { rows, next: (next != "0").then_some(next) })
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {

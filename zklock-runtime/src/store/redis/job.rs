@@ -22,4 +22,8 @@ impl JobServer for Redis {
             connection.run_script(include_str!("job.lua"), Uuid::nil(), arguments).await?;
         Ok((stored.as_deref().map(parse), seconds * 1000 + micros / 1000))
     }
+
+    async fn connect_for_repair(&self) -> Option<Connection> {
+        Connection::open(&self.address, self.lease).await.ok()
+    }
 }

@@ -6,7 +6,7 @@ use sqlx::{ColumnIndex, Decode, Type};
 
 use crate::{
     error::{Cause, Error},
-    store::queue::admin::Row,
+    store::queue::admin::{CHUNK, JobChunk, Row},
 };
 
 /// The start of the `path` of a break note, which no lock path can have. A break note is a row in
@@ -39,6 +39,16 @@ where
     read.entry.function = row.try_get_unchecked(5)?;
     read.entry.since = time(row.try_get_unchecked(6)?);
     Ok(read)
+}
+
+/// Builds a chunk from `rows`, which are sorted by key. The next chunk starts with the last of them again.
+pub(in crate::store) fn job_chunk(
+    rows: impl Iterator<Item = sqlx::Result<(String, i64)>>,
+    prefix: &str,
+) -> sqlx::Result<JobChunk> {
+    let rows = rows.collect::<sqlx::Result<Vec<_>>>()?;
+    let next = rows.get(CHUNK - 1).map(|(key, _)| key.clone()).filter(|key| key.starts_with(prefix));
+    Ok(JobChunk { rows, next })
 }
 
 /// Converts microseconds since the Unix epoch.

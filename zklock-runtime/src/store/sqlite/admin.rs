@@ -1,14 +1,15 @@
 //! Lists and breaks the locks in a SQLite lock file.
 
-use sqlx::{AssertSqlSafe, query};
+use sqlx::{AssertSqlSafe, Row as _, query};
 
 use super::{Sqlite, connection::Connection};
 use crate::{
     error::{Error, code::sqlite},
     store::{
         admin::LockEntry,
+        job::parse,
         queue::{
-            admin::{AdminServer, CHUNK, Row},
+            admin::{AdminServer, CHUNK, JobChunk, Row},
             jobs::JobServer,
             server::Server,
         },
@@ -45,6 +46,19 @@ impl AdminServer for Sqlite {
 
     async fn job_record(connection: &mut Connection, key: &str) -> sqlx::Result<Option<i64>> {
         Self::exchange(connection, key, None).await.map(|(stored, _)| stored)
+    }
+
+    async fn job_records(
+        connection: &mut Connection,
+        prefix: &str,
+        cursor: Option<&str>,
+    ) -> sqlx::Result<JobChunk> {
+        let text = format!(
+            "SELECT path, CAST(permits AS text) FROM zklock_permits WHERE path >= $1 ORDER BY path LIMIT {CHUNK}"
+        );
+        let select = || query(AssertSqlSafe(text.clone())).bind(cursor.unwrap_or(prefix).to_owned());
+        let rows = connection.run(select).await?;
+        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, parse(row.try_get(1)?)))), prefix)
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {

@@ -16,12 +16,16 @@ use crate::{
 
 /// Unlike a lock, a record must survive a crash of the machine, so the write is synced to disk.
 const WRITE: &str = "PRAGMA synchronous = FULL; INSERT INTO zklock_permits VALUES ($1, $2) \
-                     ON CONFLICT (path) DO UPDATE SET permits = $2 WHERE permits = $3";
+                     ON CONFLICT (path) DO UPDATE SET permits = $2 \
+                     WHERE permits = $3 OR $2 = 0 AND typeof(permits) <> 'integer'";
 
 /// The value is read as text, because SQLite lets an integer column hold any type.
 const READ: &str = "SELECT CAST(permits AS text) FROM zklock_permits WHERE path = $1";
 
 impl JobServer for Sqlite {
+    /// The `PRAGMA` of a write would slow down all later locks, and a file has no login that could expire.
+    const MAY_USE_LOCK_CONNECTION: bool = false;
+
     async fn exchange(
         connection: &mut Connection,
         key: &str,

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use tokio::{runtime::Handle, time::timeout};
+use tokio::{runtime::Handle, sync::mpsc::UnboundedSender, time::timeout};
 use zookeeper_client as zk;
 
 use super::{
@@ -28,7 +28,8 @@ use crate::{
     path::LockPath,
     store::{
         admin::{
-            AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange, count_holders,
+            AdminReply, AdminStore, EntryKind, JobPage, LockEntry, LockPage, LockStatus, PathRange,
+            count_holders,
         },
         job::parse,
     },
@@ -78,6 +79,10 @@ impl AdminStore for ZooKeeperAdmin {
             let found = tree.answer(&node, "READ", tree.client.get_data(&node).await)?;
             Ok(found.map(|(data, _)| parse(&data)))
         }))
+    }
+
+    fn jobs<'a>(&'a self, prefix: &'a str, pages: UnboundedSender<JobPage>) -> AdminReply<'a, ()> {
+        Box::pin(self.with_tree(move |tree| async move { tree.jobs(prefix, &pages).await }))
     }
 
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
@@ -219,6 +224,47 @@ impl<'a> Tree<'a> {
         unreadable.retain(|node| range.contains(node) && page.next.as_ref().is_none_or(|next| node < next));
         unreadable.sort();
         Ok(LockPage { unreadable, ..page })
+    }
+
+    /// Finds the records of jobs by walking the nodes whose paths start with `prefix`.
+    async fn jobs(&self, prefix: &str, pages: &UnboundedSender<JobPage>) -> Result<(), Error> {
+        let mut pending = vec![parent(prefix).to_owned()];
+        while !pending.is_empty() {
+            let mut page = JobPage::default();
+            let mut jobs = Vec::new();
+            let nodes = pending.split_off(pending.len().saturating_sub(PIPELINE));
+            let replies: Vec<_> = nodes.iter().map(|node| self.client.list_children(node)).collect();
+            for (node, reply) in nodes.iter().zip(replies) {
+                // `list` explains these two errors.
+                let children = match reply.await {
+                    Err(zk::Error::BadArguments(_)) => continue,
+                    Err(zk::Error::NoAuth) if node != parent(prefix) => {
+                        page.unreadable.push(node.clone());
+                        continue;
+                    }
+                    reply => self.answer(node, "READ", reply)?.unwrap_or_default(),
+                };
+                if node.starts_with(prefix) && children.iter().any(|child| child == job::NODE) {
+                    jobs.push((node, join(node, job::NODE)));
+                }
+                let below = children.iter().map(|child| join(node, child));
+                pending
+                    .extend(below.filter(|child| child.starts_with(prefix) && LockPath::new(child).is_ok()));
+            }
+
+            let replies: Vec<_> = jobs.iter().map(|(_, node)| self.client.get_data(node)).collect();
+            for ((path, node), reply) in jobs.iter().zip(replies) {
+                match reply.await {
+                    Err(zk::Error::NoAuth) => page.unreadable.push(node.clone()),
+                    reply => {
+                        let found = self.answer(node, "READ", reply)?;
+                        page.records.extend(found.map(|(data, _)| ((*path).clone(), parse(&data))));
+                    }
+                }
+            }
+            let _ = pages.send(page);
+        }
+        Ok(())
     }
 
     /// Derives the queue of a lock from its node. The holders and the first `waiters` waiters are

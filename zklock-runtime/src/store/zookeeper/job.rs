@@ -1,7 +1,8 @@
 //! Stores the record of a job in a persistent child of the job's path.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use tokio::{sync::Semaphore, time::sleep};
 use zookeeper_client as zk;
 
 use super::{
@@ -12,8 +13,10 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     path::LockPath,
-    store::job::{Change, JobReply, parse},
+    store::job::{Change, JobReply, JobRequest, MIN_REQUEST_TIME, parse},
+    sync::Mutex,
 };
 
 /// The name of the child. Curator takes every child for a contender, and sorts this one last.
@@ -21,10 +24,57 @@ pub(super) const NODE: &str = "_c_job";
 
 /// The number of requests for records that may be in flight. Heartbeats share their connection, and
 /// the server replies in order.
-pub(super) const MAX_IN_FLIGHT: usize = 16;
+const MAX_IN_FLIGHT: usize = 16;
+
+/// The queue of this process's requests for records.
+pub(super) struct Requests {
+    in_flight: Semaphore,
+    /// Limits the calls without a lock that wait for `in_flight`, so that few are ahead of a holder.
+    without_lock: Semaphore,
+    last_reply: Mutex<Tick>,
+}
+
+impl Requests {
+    pub(super) fn new() -> Self {
+        Self {
+            in_flight: Semaphore::new(MAX_IN_FLIGHT),
+            without_lock: Semaphore::new(MAX_IN_FLIGHT),
+            last_reply: Mutex::new(Tick::now()),
+        }
+    }
+
+    /// Sends `request` when its turn has come.
+    pub(super) async fn send(
+        &self,
+        session: &Arc<Session>,
+        request: &JobRequest,
+    ) -> Result<JobReply, AttemptError> {
+        let _admitted = if request.is_holder { None } else { Some(self.without_lock.acquire().await) };
+        let _turn = self.in_flight.acquire().await;
+
+        // The box keeps the futures of thousands of waiting requests small.
+        let reply = boxed(exchange(session, &request.path, request.change)).await?;
+        *self.last_reply.lock() = Tick::now();
+        Ok(reply)
+    }
+
+    /// Returns when a request that is made now must give up. `outage` limits its wait for a silent server.
+    pub(super) async fn expiry(self: Arc<Self>, wait_until: Tick, outage: Option<Duration>) {
+        let asked = Tick::now();
+        loop {
+            let last_reply = *self.last_reply.lock();
+            let outage_end = outage.map_or(Tick::NEVER, |outage| asked.max(last_reply) + outage);
+            let deadline = wait_until.max(last_reply + MIN_REQUEST_TIME).min(outage_end);
+            if deadline <= Tick::now() {
+                return;
+            }
+            sleep(deadline.remaining()).await;
+        }
+    }
+}
 
 /// Applies `change`, and returns the record with the ensemble's time.
-pub(super) async fn exchange(
+async fn exchange(
     session: &Arc<Session>,
     path: &LockPath,
     change: Option<Change>,

@@ -2,7 +2,6 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use super::{
@@ -44,7 +43,7 @@ use crate::{
 pub(crate) struct Sessions {
     first: ZooKeeper,
     more: Arc<More>,
-    job_requests: Arc<Semaphore>,
+    job_requests: Arc<job::Requests>,
 }
 
 /// The additional sessions. Each is opened when all earlier ones are full, and then stays open.
@@ -66,7 +65,7 @@ impl Sessions {
     ) -> Result<Self, Error> {
         let first = ZooKeeper::connect(background.clone(), config.clone(), wait_until).await?;
         let (opened, turn) = (Mutex::new(Some(Vec::new())), tokio::sync::Mutex::default());
-        let job_requests = Arc::new(Semaphore::new(job::MAX_IN_FLIGHT));
+        let job_requests = Arc::new(job::Requests::new());
         Ok(Self { first, more: Arc::new(More { background, config, opened, turn }), job_requests })
     }
 }
@@ -124,15 +123,15 @@ impl Store for Sessions {
     }
 
     fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
-        let JobRequest { path, change, wait_until } = request;
-        let (config, in_flight) = (&self.more.config, self.job_requests.clone());
-        let outage = config.outage_wait.map_or(Duration::MAX, |wait| wait.max(config.session_timeout));
-        self.first.within(wait_until.remaining().min(outage), &path, move |session, path| {
-            let permit = in_flight.clone().acquire_owned();
-            async move {
-                let _permit = permit.await;
-                job::exchange(&session, &path, change).await
-            }
+        let config = &self.more.config;
+        let outage = config.outage_wait.map(|wait| wait.max(config.session_timeout));
+        let requests = self.job_requests.clone();
+        let expiry = requests.clone().expiry(request.wait_until, outage);
+
+        self.first.until(expiry, &request.path.clone(), move |session, path| {
+            let requests = requests.clone();
+            let request = JobRequest { path, ..request };
+            async move { requests.send(&session, &request).await }
         })
     }
 

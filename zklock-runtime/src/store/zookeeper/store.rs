@@ -85,13 +85,14 @@ impl ZooKeeper {
         T: Send + 'static,
         F: Future<Output = Result<T, AttemptError>> + Send,
     {
-        self.within(self.common.config.session_timeout, path, task)
+        let limit = self.common.config.session_timeout;
+        self.until(async move { tokio::time::sleep(limit).await }, path, task)
     }
 
-    /// Does the same as [`briefly`](Self::briefly) for at most `limit`.
-    pub(super) fn within<T, F>(
+    /// Does the same as [`briefly`](Self::briefly) until `expiry` returns on the background thread.
+    pub(super) fn until<T, F>(
         &self,
-        limit: Duration,
+        expiry: impl Future<Output = ()> + Send + 'static,
         path: &LockPath,
         task: impl Fn(Arc<Session>, LockPath) -> F + Send + Sync + 'static,
     ) -> BoxFuture<Result<T, Error>>
@@ -105,7 +106,7 @@ impl ZooKeeper {
             on_background(&background, move |gone| async move {
                 tokio::select! {
                     done = common.on_any_session(|session| task(session, path.clone())) => done,
-                    () = tokio::time::sleep(limit) => Err(after(started, common.config.unanswered())),
+                    () = expiry => Err(after(started, common.config.unanswered())),
                     () = gone => Err(Error::Closed),
                 }
             })

@@ -37,6 +37,11 @@ pub(super) async fn check(report: &mut Report, url: &str) {
         Ok(info) => check_server(report, info),
         Err(error) => report.skipped("version", error),
     }
+    if let Ok(info) = &info
+        && let Err(error) = check_persistence(report, &mut connection, &namespace, info).await
+    {
+        report.skipped("persistence", error);
+    }
     match cmd("EVAL").arg((LACKING_RIGHTS, 0, &namespace)).query_async::<Vec<String>>(&mut connection).await {
         Ok(lacking) if lacking.is_empty() => {}
         Ok(lacking) => {
@@ -101,6 +106,37 @@ fn check_server(report: &mut Report, info: &InfoDict) {
     if limit > 0 && number("used_memory") > limit / 10 * 9 {
         let advice = "No new lock is granted once the memory is full. Delete data, or raise `maxmemory`.";
         report.add(Level::Warning, "memory", "more than 90 % of maxmemory is in use", advice);
+    }
+}
+
+/// Reports job records that a crash would lose. Locks need no persistence, so a server without jobs passes.
+async fn check_persistence(
+    report: &mut Report,
+    connection: &mut MultiplexedConnection,
+    namespace: &str,
+    info: &InfoDict,
+) -> RedisResult<()> {
+    if info.get::<u8>("aof_enabled") != Some(0) {
+        return Ok(());
+    }
+
+    let mut cursor = 0_u64;
+    loop {
+        let mut scan = cmd("HSCAN");
+        scan.arg((format!("{namespace}permits"), cursor, "MATCH", "job:*", "COUNT", 1000));
+        let (next, records): (u64, Vec<redis::Value>) = scan.query_async(connection).await?;
+        if !records.is_empty() {
+            report.add(
+                Level::Note,
+                "persistence",
+                "the server has records of jobs, but `appendonly` is off",
+                "A crash loses the records since the last snapshot, so a job can run twice. Set `appendonly yes`.",
+            );
+        }
+        if !records.is_empty() || next == 0 {
+            return Ok(());
+        }
+        cursor = next;
     }
 }
 

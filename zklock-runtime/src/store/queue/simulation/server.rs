@@ -11,12 +11,16 @@ use crate::{
     error::Error,
     kind::Kind,
     path::LockPath,
-    store::queue::{
-        server::{
-            Amendment, Batch, Connecting, ENDED, Failure, GrantState, Heartbeat, Inspected, Reconcile, Reply,
-            Server, SessionRow, Status, Survey, Surveyed, Token,
+    store::{
+        job::Change,
+        queue::{
+            jobs::JobServer,
+            server::{
+                Amendment, Batch, Connecting, ENDED, Failure, GrantState, Heartbeat, Inspected, Reconcile,
+                Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
+            },
+            session::convert_error,
         },
-        session::convert_error,
     },
     token::Ensemble,
 };
@@ -243,6 +247,12 @@ impl Link {
             None | Some(Fault::Slow) => reply.ok_or(Fault::RequestLost),
             Some(fault) => Err(fault),
         }
+    }
+}
+
+impl JobServer for Link {
+    async fn exchange(_: &mut u32, _: &str, _: Option<Change>) -> Result<(Option<i64>, i64), Fault> {
+        unreachable!("the simulation calls no jobs")
     }
 }
 

@@ -1,0 +1,111 @@
+//! `zklock jobs [PREFIX]`
+
+use std::collections::{BTreeSet, HashSet};
+
+use serde_json::{Value, json};
+use zklock::{
+    __private::{JobList, StoredJob, list_jobs},
+    Admin, Error, JobOutcome,
+};
+
+use crate::{commands::Context, failure::Failure, output, spelling, table};
+
+pub(super) async fn execute(prefix: &str, context: &Context) -> Result<(), Failure> {
+    let admin = context.store.builder()?.admin()?;
+    spelling::warn_if_different(prefix);
+    let (jobs, unreadable) = read(&admin, prefix).await?;
+
+    if context.output.json {
+        let mut json = json!({});
+        json["jobs"] = jobs.iter().map(Job::json).collect();
+        if !unreadable.is_empty() {
+            json["unreadable"] = json!(unreadable);
+        }
+        return context.output.result("", &json);
+    }
+
+    context.output.result(&text(&jobs), &Value::Null)?;
+    for node in unreadable {
+        let node = output::escape(&node);
+        output::print_error(&format!("zklock: skipped {node}, because the READ permission is missing"));
+    }
+    Ok(())
+}
+
+/// One line of the list.
+pub(super) struct Job {
+    pub(super) path: String,
+    pub(super) stored: StoredJob,
+    is_interrupted: bool,
+}
+
+/// Returns the jobs in the order of their paths, and the ZooKeeper nodes that could not be read.
+pub(super) async fn read(admin: &Admin, prefix: &str) -> Result<(Vec<Job>, BTreeSet<String>), Error> {
+    let list = list_jobs(admin, prefix).await?;
+    let interrupted = find_interrupted(admin, &list).await?;
+    let job = |(path, stored)| Job { is_interrupted: interrupted.contains(&path), path, stored };
+    Ok((list.records.into_iter().map(job).collect(), list.unreadable))
+}
+
+/// Returns the paths whose runs have neither an outcome nor a holder.
+async fn find_interrupted(admin: &Admin, list: &JobList) -> Result<HashSet<String>, Error> {
+    let has_no_outcome =
+        |stored: &StoredJob| stored.last_run().is_some_and(|run| run.outcome == JobOutcome::Started);
+    let mut paths: BTreeSet<_> =
+        list.records.iter().filter(|(_, stored)| has_no_outcome(stored)).map(|(path, _)| path).collect();
+
+    let mut from = paths.first().copied().cloned();
+    while let (Some(start), Some(prefix)) = (from, common_prefix(&paths)) {
+        let page = admin.list(&prefix, Some(&start), usize::MAX).await?;
+        for lock in page.locks.iter().filter(|lock| !lock.holders.is_empty()) {
+            paths.remove(&lock.path);
+        }
+        // Skip the locks of the application that lie between two jobs.
+        from = page.next.and_then(|next| paths.range::<&String, _>(&next..).next().copied().cloned());
+    }
+
+    // The holders must be read between two equal records. Otherwise a run that has just finished would
+    // look interrupted.
+    let Some(prefix) = common_prefix(&paths) else { return Ok(HashSet::new()) };
+    let later = list_jobs(admin, &prefix).await?.records;
+    Ok(paths.into_iter().filter(|path| later.get(*path) == list.records.get(*path)).cloned().collect())
+}
+
+fn common_prefix(paths: &BTreeSet<&String>) -> Option<String> {
+    let pairs = paths.first()?.chars().zip(paths.last()?.chars());
+    Some(pairs.map_while(|(first, last)| (first == last).then_some(first)).collect())
+}
+
+pub(super) fn text(jobs: &[Job]) -> String {
+    let header = ["PATH", "STARTED", "ATTEMPT", "OUTCOME"].map(str::to_owned);
+    table::format(std::iter::once(header).chain(jobs.iter().map(Job::cells)))
+}
+
+impl Job {
+    fn cells(&self) -> [String; 4] {
+        let [started, attempt] = match self.stored.last_run() {
+            Some(run) => [table::age(run.started) + " ago", run.attempt.to_string()],
+            None => ["-", "-"].map(str::to_owned),
+        };
+        [self.path.clone(), started, attempt, self.outcome()]
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let no_run = || json!({ "started_ms": null, "attempt": null });
+        let mut json = self.stored.last_run().map_or_else(no_run, |run| json!(run));
+        json["path"] = json!(self.path);
+        json["outcome"] = json!(self.outcome());
+        json
+    }
+
+    fn outcome(&self) -> String {
+        let word = match self.stored.last_run().map(|run| run.outcome) {
+            Some(JobOutcome::Started) if self.is_interrupted => "interrupted",
+            Some(JobOutcome::Started) => "running",
+            Some(outcome) => return outcome.to_string(),
+            None if self.stored.is_reset() => "reset",
+            None => "damaged",
+        };
+        word.to_owned()
+    }
+}

@@ -1,0 +1,37 @@
+//! `zklock jobs`, which lists the records of jobs or resets one.
+
+mod list;
+mod reset;
+
+use std::process::ExitCode;
+
+use super::Context;
+use crate::failure::Failure;
+
+/// List the last run of each scheduled job, or reset a job so that it runs again
+///
+/// The list has every job that has started with `once_per` or --once-per. The outcome is running,
+/// succeeded, failed, interrupted, reset or damaged.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// List only the paths that start with this text
+    #[arg(default_value = "/")]
+    prefix: String,
+    /// Forget the last run of the job with exactly this path, unless the job is running
+    ///
+    /// The next call then runs the job, even if it has already succeeded in this period. zklock does
+    /// not make that call.
+    #[arg(long, value_name = "PATH", conflicts_with = "prefix")]
+    reset: Option<String>,
+    /// Do not ask for confirmation of --reset
+    #[arg(short, long, requires = "reset", conflicts_with = "prefix")]
+    yes: bool,
+}
+
+pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
+    match &args.reset {
+        Some(path) => reset::execute(path, args.yes, context).await?,
+        None => list::execute(&args.prefix, context).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}

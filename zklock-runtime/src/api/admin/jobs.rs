@@ -1,0 +1,70 @@
+//! Lists and resets the records of jobs, for `zklock jobs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::sync::mpsc;
+
+use super::{Admin, TIME_LIMIT, checked_prefix, in_time};
+use crate::{
+    error::Error,
+    handle::guard::Guard,
+    store::job::{Change, JobRecord, JobRequest, Record},
+};
+
+/// Lists the jobs whose paths start with the text `prefix`. The time limit applies to each reply of
+/// the store, so the list may have any length.
+pub async fn list_jobs(admin: &Admin, prefix: &str) -> Result<JobList, Error> {
+    let prefix = checked_prefix(prefix)?;
+    let store = admin.store()?;
+    let (sender, mut pages) = mpsc::unbounded_channel();
+    let read = store.jobs(prefix, sender);
+
+    let mut list = JobList::default();
+    let collect = async {
+        while let Some(page) = in_time(&*store, Box::pin(async { Ok(pages.recv().await) })).await? {
+            list.records.extend(page.records.into_iter().map(|(path, stored)| (path, StoredJob(stored))));
+            list.unreadable.extend(page.unreadable);
+        }
+        Ok(())
+    };
+    tokio::try_join!(read, collect)?;
+    Ok(list)
+}
+
+/// Resets the job whose lock `guard` holds. Returns `false` if its record is no longer `expected`.
+pub async fn reset_job(guard: &Guard, expected: StoredJob) -> Result<bool, Error> {
+    let request = JobRequest {
+        path: guard.path().clone(),
+        change: Some(Change { from: expected.0, to: Record::RESET }),
+        wait_until: guard.locks().clock().now() + TIME_LIMIT,
+        is_holder: true,
+        seen: None,
+    };
+    Ok(guard.locks().store().job(request).await?.stored == Some(Record::RESET))
+}
+
+/// The result of [`list_jobs`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct JobList {
+    /// The records, by the paths of their jobs.
+    pub records: BTreeMap<String, StoredJob>,
+    /// The ZooKeeper nodes that were skipped because the READ permission is missing.
+    pub unreadable: BTreeSet<String>,
+}
+
+/// The value that a store has for a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredJob(i64);
+
+impl StoredJob {
+    /// Returns the last run, unless the record was reset or is damaged.
+    pub fn last_run(self) -> Option<JobRecord> {
+        Record::decode(self.0).map(Record::to_public)
+    }
+
+    /// Returns whether an operator has reset the job since its last run.
+    pub fn is_reset(self) -> bool {
+        self.0 == Record::RESET
+    }
+}

@@ -1,0 +1,110 @@
+//! Writes back the records that a server has [forgotten](JobServer::MAY_FORGET).
+
+use std::{cmp::Reverse, collections::HashMap, time::Duration};
+
+use tokio::time::timeout;
+
+use super::server::{JobServer, exchange};
+use crate::{
+    boxed::outlined,
+    observe::log,
+    path::LockPath,
+    store::{
+        job::{Change, JobOutcome, JobReply, JobRequest, Record},
+        queue::shared::Shared,
+    },
+    sync::Mutex,
+};
+
+/// The time limit for connecting, and for each request.
+const TIME_LIMIT: Duration = Duration::from_secs(3);
+
+/// The latest record of each job that this process has called.
+#[derive(Default)]
+pub(super) struct Seen(Mutex<HashMap<LockPath, Record>>);
+
+impl Seen {
+    /// Remembers what a request knows before it is sent. The outcome of a run is true even if the
+    /// server has forgotten the start of that run.
+    pub(super) fn on_request(&self, request: &JobRequest) {
+        let mut records = self.0.lock();
+        if let Some(seen) = request.seen {
+            records.entry(request.path.clone()).or_insert(seen);
+        }
+
+        if let Some(Change { from, to }) = request.change
+            && let Some(seen) = records.get_mut(&request.path).filter(|seen| seen.encode() == from)
+            && let Some(ended) = Record::decode(to).filter(|record| record.outcome != JobOutcome::Started)
+        {
+            *seen = ended;
+        }
+    }
+
+    pub(super) fn on_reply(&self, path: &LockPath, reply: JobReply) {
+        match reply.stored.and_then(Record::decode) {
+            Some(record) => self.0.lock().insert(path.clone(), record),
+            None => self.0.lock().remove(path),
+        };
+    }
+
+    /// Returns the change that restores a forgotten record. It leaves a reset or damaged record
+    /// alone, and never restores a record from the future, which a call has replaced on purpose.
+    ///
+    /// Another process may restore an older record first, so check the reply to the change too.
+    pub(super) fn repair(&self, path: &LockPath, reply: JobReply) -> Option<Change> {
+        let to = self.0.lock().get(path).filter(|seen| seen.started <= reply.now)?.encode();
+        match reply.stored {
+            None => Some(Change { from: to, to }),
+            Some(from) => (from < to && Record::decode(from).is_some()).then_some(Change { from, to }),
+        }
+    }
+
+    /// Checks all records whenever the lock connection has broken or could not be opened again.
+    ///
+    /// A restarted server grants no locks for most of a session timeout, so the records are back before
+    /// another run can start. The driver keeps failing to connect during that time, which also repeats
+    /// a check that has failed.
+    pub(super) async fn repair_after_disconnects<S: JobServer>(&self, server: &S, shared: &Shared) {
+        loop {
+            shared.disconnected.notified().await;
+            if self.0.lock().is_empty() {
+                continue;
+            }
+            let Ok(Some(mut connection)) = timeout(TIME_LIMIT, outlined(server.connect_for_repair())).await
+            else {
+                continue;
+            };
+
+            let records = self.repair_all::<S>(&mut connection).await;
+            if records > 0 {
+                log!(warn: records, "the lock store has lost records of jobs, so zklock has written back the \
+                    last ones that this process has seen; check whether a job has run twice");
+            }
+            S::disconnect(connection).await;
+        }
+    }
+
+    /// Stops at the first failure, and returns the number of records that it has written back.
+    async fn repair_all<S: JobServer>(&self, connection: &mut S::Connection) -> usize {
+        // Running jobs come first, because their standbys are already waiting for the lock.
+        let mut records: Vec<_> = self.0.lock().clone().into_iter().collect();
+        records.sort_unstable_by_key(|(_, record)| {
+            (record.outcome != JobOutcome::Started, Reverse(record.started))
+        });
+
+        let mut repaired = 0;
+        for (path, _) in records {
+            let mut change = None;
+            loop {
+                let Ok(Ok(reply)) = timeout(TIME_LIMIT, exchange::<S>(connection, &path, change)).await
+                else {
+                    return repaired;
+                };
+                let Some(repair) = self.repair(&path, reply) else { break };
+                change = Some(repair);
+            }
+            repaired += usize::from(change.is_some());
+        }
+        repaired
+    }
+}
