@@ -82,6 +82,7 @@ pub mod reference {
         attribute: "reference/attribute.md",
         errors: "reference/errors.md",
         retry_rules: "reference/retry-rules.md",
+        at_least: "reference/at-least.md",
         nested_failures: "reference/nested-failures.md",
         blocking_calls: "reference/blocking-calls.md",
         command: "reference/command.md",

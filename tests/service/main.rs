@@ -7,6 +7,7 @@ mod axum_types;
 mod errors;
 mod health;
 mod hot_account;
+mod job_loops;
 mod jobs;
 mod leading;
 mod observing;

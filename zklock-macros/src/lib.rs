@@ -72,7 +72,7 @@ use crate::{
 /// | `timeout = "5s"` | Limits how long the lock is held before the body is stopped. `"none"` removes the limit. | 5 s |
 /// | `once_per = "5m"` | Runs a [scheduled job](../zklock/manual/guides/jobs/index.html) once in each period, whichever instances call it. It needs an explicit `timeout`, and `wait` defaults to the period plus one `timeout` for each attempt. It takes one fair mutex, and refuses the options for transactions. | |
 /// | `attempts = 3` | With `once_per`, limits how often the job starts in one period, from 1 to 99. It may be a `u32` expression. | 1 |
-/// | `at_least = "30s"` | [Keeps the lock taken](../zklock/manual/guides/jobs/index.html#the-limits-of-at_least) this long from the grant, even beyond `timeout`. Re-entering prolongs nothing. `transactional` and `until_commit` refuse it. | |
+/// | `at_least = "30s"` | [Keeps the lock taken](../zklock/manual/reference/at_least/index.html) this long from the grant, even beyond `timeout`. Re-entering prolongs nothing. `transactional` and `until_commit` refuse it. | |
 /// | `blocking`, `blocking(reentrant)` | Locks a [plain `fn`](../zklock/manual/guides/blocking/index.html), which zklock cannot stop. It needs an explicit `timeout`, and refuses `transactional` and `retry`. | an `async fn` |
 /// | `transactional` | Runs the body in a [transaction](../zklock/manual/reference/attribute/index.html#transactions). | |
 /// | `retry = 3` | With `transactional`, [runs the function again](../zklock/manual/guides/retries/index.html) after a conflict, up to this many times. It may be a `u32` expression. | one attempt |

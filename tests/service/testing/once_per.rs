@@ -1,12 +1,16 @@
 //! The exact times of a job with `once_per`, its refusals, and what it reports.
 
-use std::{future::pending, time::Duration};
+use std::{
+    future::pending,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::{Instant, sleep};
 use zklock::{
-    Error, Locks, MetricsObserver, OncePerJob, TestClock,
+    Error, Guard, Locks, MetricsObserver, OncePerJob, TestClock,
     sqlx::{SqliteConnection, SqlitePool},
+    zk_lock,
 };
 use zklock_fixtures::{
     Outcome,
@@ -153,6 +157,63 @@ async fn a_job_runs_inside_other_locks_but_not_inside_itself_or_a_transaction() 
     };
     assert!(outer.clone().run(body).await?);
     Ok(())
+}
+
+#[zk_lock(path = "/job", once_per = "1h", timeout = "3h", attempts = 2, locks = locks)]
+async fn fail_after_an_hour(locks: &Locks, hour: u32, #[guard] guard: &Guard) -> Outcome {
+    sleep(HOUR).await;
+    assert_eq!(guard.period_start(), Some(UNIX_EPOCH + hour * HOUR));
+    Err("the body fails".into())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_guard_has_the_period_of_the_recorded_start() -> Outcome {
+    let locks = locks().await?;
+    assert_eq!(locks.mutex("/plain").acquire().await?.period_start(), None);
+
+    sleep(5 * HOUR + HOUR / 2).await;
+    let (first, standby) = tokio::join!(biased; fail_after_an_hour(&locks, 5), fail_after_an_hour(&locks, 6));
+    for result in [first, standby] {
+        assert_eq!(result.unwrap_err().to_string(), "the body fails");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_job_can_call_other_jobs_during_a_shutdown() -> Outcome {
+    let locks = locks().await?;
+    let outer = hourly(&locks).run(async |_| {
+        sleep(2 * SECOND).await;
+        runs(yearly(&locks, "/inner")).await.map(|has_run| assert!(has_run))
+    });
+    let shutdown = async {
+        sleep(SECOND).await;
+        locks.shutdown(HOUR).await
+    };
+
+    let (has_run, is_clean) = tokio::join!(outer, shutdown);
+    assert!(has_run? && is_clean);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_ends_the_job_loop_of_a_leader() -> Outcome {
+    let locks = locks().await?;
+    let job = hourly(&locks);
+    let leader = tokio::spawn(locks.lead("/leader", move |_| {
+        let job = job.clone();
+        async move {
+            while runs(job.clone()).await.is_ok() {
+                sleep(SECOND).await;
+            }
+            Ok(())
+        }
+    }));
+
+    sleep(5 * SECOND).await;
+    assert!(locks.admin().job("/job").await?.is_some());
+    assert!(locks.shutdown(5 * SECOND).await);
+    Ok(leader.await??)
 }
 
 async fn expect_refusal(job: OncePerJob, advice: &str) {

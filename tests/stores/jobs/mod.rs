@@ -1,7 +1,10 @@
 //! A scheduled job runs once per tick, or an error or a warning says why it did not.
 #![allow(clippy::unwrap_used)]
 
+mod bursts;
 mod messages;
+mod outages;
+mod outcomes;
 mod recipe;
 mod records;
 mod requests;

@@ -4,9 +4,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::process::Command;
 use zklock::sqlx::{self, AssertSqlSafe, SqlitePool};
-use zklock_testkit::{MariaDb, Postgres, ZooKeeper};
+use zklock_testkit::{MariaDb, Postgres, Proxy, ZooKeeper, wait_until};
 
-use crate::support::{Running, STUBBORN, Site, Store, finish, finish_try, is_alive};
+use crate::support::{DEADLINE, Running, STUBBORN, Site, Store, finish, finish_try, is_alive};
 
 on_every_store!(other_hosts_exit_with_zero_after_a_success, a_damaged_record_stops_the_job_until_it_is_reset,);
 
@@ -113,6 +113,35 @@ async fn a_host_that_stops_waiting_uses_no_attempt() {
     expect_last_run(&site, 1, "failed").await;
 }
 
+#[tokio::test]
+async fn the_program_gets_the_start_of_its_period() {
+    let site = Site::new(Store::Sqlite).await;
+    let script = "echo ${ZKLOCK_PERIOD_START-none}";
+    assert_eq!(finish(site.run("", script)).await.expect_code(0).stdout, "none\n");
+
+    let printed = finish(job(&site, "", script)).await.expect_code(0).stdout;
+    let json = finish(site.zklock("jobs --json")).await.expect_code(0).stdout;
+    let started =
+        serde_json::from_str::<Value>(&json).unwrap()["jobs"][0]["started_ms"].as_u64().unwrap() / 1000;
+    assert_eq!(printed, format!("{}\n", started - started % (366 * 86_400)));
+}
+
+#[tokio::test]
+async fn a_signal_ends_the_wait_for_an_outcome_that_cannot_be_stored() {
+    let mut site = Site::new(Store::Postgres).await;
+    site.locks().await.close().await;
+    let refuse_outcomes = "ALTER TABLE zklock_permits ADD CHECK (permits % 10 = 0)";
+    Postgres::shared().await.unwrap().sql(&site.url, refuse_outcomes).await.unwrap();
+    let proxy = Proxy::start(&site.url).await.unwrap();
+    site.url = proxy.url(&site.url);
+    let writes = proxy.count("INSERT INTO zklock_permits");
+
+    let holder = Running::start(job(&site, "", "true"));
+    wait_until(DEADLINE, "the outcome to be sent again", async || writes.seen() >= 3).await.unwrap();
+    holder.signal(Signal::TERM);
+    holder.finish().await.expect_code(0).expect_message("could not be stored");
+}
+
 async fn a_damaged_record_stops_the_job_until_it_is_reset(store: Store) {
     let site = Site::new(store).await;
     finish(job(&site, "", "true")).await.expect_code(0);
@@ -124,7 +153,7 @@ async fn a_damaged_record_stops_the_job_until_it_is_reset(store: Store) {
     assert_eq!(finish(job(&site, "", "echo ran")).await.expect_code(0).stdout, "ran\n");
 }
 
-/// Overwrites the record of `/job` with `value`, or resets the record as the runbook says.
+/// Overwrites the record of `/job` with `value`, or resets the record with the client of its store.
 async fn change_record(site: &Site, store: Store, value: Option<&str>) {
     let sql = match value {
         Some(value) => format!("UPDATE zklock_permits SET permits = {value} WHERE path = 'job:/job'"),

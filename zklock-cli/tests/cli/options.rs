@@ -32,6 +32,7 @@ async fn mistakes_in_the_command_line_are_explained() {
         ("run /job --url memory: -- true", "only inside one process"),
         ("run /job", "<COMMAND>"),
         ("run /job --wait 5 -- true", "5 has no unit"),
+        ("run /job --once-per 1mo --timeout 1h -- true", "once a month, and write 1d"),
         ("run /job --wait 5y -- true", "y is not a unit"),
         ("run /job --wait= -- true", "such as 30s"),
         ("run /job --at-least 99999999999999999999999d -- true", "longest"),

@@ -1,4 +1,4 @@
-//! Repeats `ls`, `show` and `doctor` if the store did not reply in time.
+//! Repeats `ls`, `show`, `jobs` and `doctor` if the store did not reply in time.
 //!
 //! These commands ignore `--connect-timeout`. They have fixed time limits of a few seconds, which a
 //! server on a busy machine can exceed. They change nothing, so it is safe to run them again.
@@ -39,9 +39,12 @@ pub(crate) async fn finish_answered(mut command: Command) -> Finished {
     }
 }
 
-/// Returns `true` if `command` is `ls`, `show` or `doctor`, or a `run` whose script is one of them.
+/// Returns `true` if `command` is `ls`, `show`, `doctor` or a list of jobs, or a `run` whose script is one of them.
 pub(crate) fn only_reads(command: &Command) -> bool {
-    let is_read = |word: &str| matches!(word, "ls" | "show" | "doctor");
+    let is_read = |word: &str| matches!(word, "ls" | "show" | "doctor" | "jobs");
+    if command.as_std().get_args().any(|arg| arg == "--reset") {
+        return false;
+    }
     let program = format!("'{BINARY}' ");
     command.as_std().get_args().filter_map(std::ffi::OsStr::to_str).any(|arg| {
         is_read(arg) || arg.strip_prefix(&program).is_some_and(|script| script.split(' ').any(is_read))

@@ -74,3 +74,18 @@ pub(super) fn attempts(key: &Ident, input: ParseStream<'_>) -> syn::Result<Expr>
     }
     Ok(attempts)
 }
+
+#[cfg(test)]
+mod tests {
+    use syn::parse::Parser;
+
+    use super::*;
+
+    #[test]
+    fn a_month_gets_the_advice_for_a_monthly_job() {
+        let parser = |input: ParseStream<'_>| period(&input.parse()?, input).map(drop);
+        for text in ["once_per = \"1mo\"", "once_per = 1mo", "once_per = \"1 Month\""] {
+            assert!(parser.parse_str(text).unwrap_err().to_string().contains("once a month"), "{text}");
+        }
+    }
+}

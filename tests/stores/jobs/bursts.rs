@@ -1,0 +1,62 @@
+//! One process calls the jobs of many tenants at once.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use zklock::Locks;
+use zklock_fixtures::{
+    Outcome, chroot,
+    jobs::{YEAR, runs, yearly},
+    with_long_limits,
+};
+use zklock_testkit::{Direction, Proxy};
+
+use crate::queue::store::Store;
+
+#[tokio::test]
+async fn an_outcome_overtakes_the_reads_of_other_calls() -> Outcome {
+    let check = async |url: &str, calls: usize| {
+        let (proxy, locks) = with_finished_job(url).await?;
+        let mut others = Vec::new();
+        let body = async |_: &_| {
+            proxy.delay(Duration::from_millis(100), Direction::ToClient);
+            others.extend((0..calls).map(|_| tokio::spawn(runs(yearly(&locks, "/finished")))));
+            // This runtime has one thread, so the other calls have sent their requests when this task has run.
+            Outcome::Ok(tokio::spawn(async {}).await?)
+        };
+        assert!(yearly(&locks, "/job").run(body).await?);
+
+        let finished = others.iter().filter(|call| call.is_finished()).count();
+        assert!(finished < calls / 2, "{finished} of {calls} calls came first");
+        assert!(!runs(yearly(&with_long_limits(url).await?, "/job")).await?);
+        locks.close().await;
+        join_all(others).await;
+        Outcome::Ok(())
+    };
+    check(&Store::redis().await?.url, 1000).await?;
+    check(&chroot().await?.url(), 3000).await
+}
+
+#[tokio::test]
+async fn a_long_queue_of_requests_is_not_an_outage() -> Outcome {
+    // The calls take at least 6 s together, and a single request gets 5 s.
+    let check = async |url: &str, calls: usize| {
+        let (proxy, locks) = with_finished_job(url).await?;
+        proxy.delay(Duration::from_millis(200), Direction::ToClient);
+        let job = locks.mutex("/finished").timeout(None).wait(Duration::ZERO).once_per(YEAR);
+        let results = try_join_all((0..calls).map(|_| runs(job.clone()))).await;
+        assert!(!results?.contains(&true));
+        Outcome::Ok(())
+    };
+    let redis = Store::redis().await?;
+    let chroot = chroot().await?;
+    let zookeeper = chroot.url();
+    tokio::try_join!(check(&redis.url, 30), check(&zookeeper, 30 * 16)).map(drop)
+}
+
+async fn with_finished_job(url: &str) -> Outcome<(Proxy, Locks)> {
+    let proxy = Proxy::start(url).await?;
+    let locks = with_long_limits(&proxy.url(url)).await?;
+    assert!(runs(yearly(&locks, "/finished")).await?);
+    Ok((proxy, locks))
+}

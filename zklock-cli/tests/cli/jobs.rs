@@ -1,0 +1,149 @@
+//! `zklock jobs`
+
+use std::time::Duration;
+
+use serde_json::Value;
+use zklock::{
+    Acl, Error, Locks,
+    sqlx::{self, AssertSqlSafe, SqlitePool},
+};
+use zklock_testkit::{MariaDb, Postgres, Redis, ZooKeeper};
+
+use crate::support::{DEADLINE, Running, Site, Store, finish};
+
+on_every_store!(
+    a_job_is_listed_and_can_be_reset_except_during_a_run,
+    a_long_list_is_complete_and_its_prefix_is_literal,
+    a_damaged_record_is_listed_and_can_be_reset,
+);
+
+const JOB: &str = "--once-per 366d --timeout 1h";
+
+/// Returns the path and the outcome of each listed job.
+async fn list(site: &Site, prefix: &str) -> Vec<String> {
+    let json = finish(site.zklock(&format!("jobs {prefix} --json"))).await.expect_code(0).stdout;
+    let line =
+        |job: &Value| format!("{} {}", job["path"].as_str().unwrap(), job["outcome"].as_str().unwrap());
+    serde_json::from_str::<Value>(&json).unwrap()["jobs"].as_array().unwrap().iter().map(line).collect()
+}
+
+async fn a_job_is_listed_and_can_be_reset_except_during_a_run(store: Store) {
+    let site = Site::new(store).await;
+    let mut holder = Running::start(site.run(JOB, "echo started; cat; exit 3"));
+    holder.line().await;
+    store_records(&site, store, &[("/other".to_owned(), "1000000000000020000")]).await;
+    assert_eq!(list(&site, "").await, ["/job running", "/other interrupted"]);
+    finish(site.zklock("jobs --reset /job --yes")).await.expect_code(1).expect_message("is running");
+
+    holder.finish().await.expect_code(3);
+    let text = finish(site.zklock("jobs /j")).await.expect_code(0).stdout;
+    assert!(text.starts_with("PATH  STARTED") && text.ends_with(" ago  1        failed\n"), "{text}");
+    finish(site.zklock("jobs --reset /job")).await.expect_code(2).expect_message("--yes");
+    finish(site.zklock("jobs --reset /jo --yes --json")).await.expect_code(1).expect_message("no_job");
+    finish(site.run(JOB, "true")).await.expect_code(122).expect_message("zklock jobs --reset");
+
+    finish(site.zklock("jobs --reset /job --yes")).await.expect_code(0);
+    assert_eq!(list(&site, "/job").await, ["/job reset"]);
+    assert_eq!(finish(site.run(JOB, "echo ran")).await.expect_code(0).stdout, "ran\n");
+    assert_eq!(list(&site, "").await, ["/job succeeded", "/other interrupted"]);
+}
+
+async fn a_long_list_is_complete_and_its_prefix_is_literal(store: Store) {
+    let site = Site::new(store).await;
+    site.locks().await.set_permits("/semaphore", 3).await.unwrap();
+    assert_eq!(list(&site, "").await, [""; 0]);
+
+    let count = if store == Store::ZooKeeper { 210 } else { 2100 };
+    let odd = ["/t%", "/t'", "/t*", "/t*/below"].map(str::to_owned);
+    let paths = odd.into_iter().chain((0..count).map(|tenant| format!("/t{tenant:04}")));
+    let records: Vec<_> = paths.map(|path| (path, "1000000000000010001")).collect();
+    store_records(&site, store, &records).await;
+
+    for prefix in ["/", "/t0", "/t%", "/t'", "/t*", "/t*/", "/t_", "/t[", "/t\\", "/T", "//"] {
+        let matching = records.iter().filter(|(path, _)| path.starts_with(prefix));
+        let expected: Vec<_> = matching.map(|(path, _)| format!("{path} succeeded")).collect();
+        assert_eq!(list(&site, prefix).await, expected, "{prefix}");
+    }
+    finish(site.zklock("jobs t0")).await.expect_code(1).expect_message("does not begin with `/`");
+}
+
+async fn a_damaged_record_is_listed_and_can_be_reset(store: Store) {
+    let site = Site::new(store).await;
+    site.locks().await.close().await;
+    let values = ["-7", "yesterday", "9999999999999999999"];
+    let accepted = if matches!(store, Store::Postgres | Store::MariaDb) { 1 } else { values.len() };
+
+    for value in &values[..accepted] {
+        let path = format!("/job{value}");
+        store_records(&site, store, &[(path.clone(), value)]).await;
+        assert_eq!(list(&site, &path).await, [format!("{path} damaged")]);
+        finish(site.zklock(&format!("jobs --reset {path} --yes"))).await.expect_code(0);
+        assert_eq!(list(&site, &path).await, [format!("{path} reset")]);
+    }
+}
+
+#[tokio::test]
+async fn an_unreadable_job_is_named_and_hides_no_other() {
+    let site = Site::new(Store::ZooKeeper).await;
+    finish(site.run(JOB, "true")).await.expect_code(0);
+    let locks = Locks::builder(&site.url)
+        .connect_timeout(DEADLINE)
+        .auth("digest", "shop:secret")
+        .acl(Acl::Creator)
+        .await
+        .unwrap();
+    let job = locks.mutex("/private").timeout(None).once_per(Duration::from_secs(1));
+    job.run(async |_| Ok::<_, Error>(())).await.unwrap();
+
+    assert_eq!(list(&site, "").await, ["/job succeeded"]);
+    finish(site.zklock("jobs")).await.expect_code(0).expect_message("skipped /private");
+    finish(site.zklock("jobs --reset /private --yes")).await.expect_code(1).expect_message("READ");
+}
+
+#[tokio::test]
+async fn doctor_notes_job_records_without_appendonly() {
+    let mut site = Site::new(Store::Sqlite).await;
+    let server = Redis::start(&[]).await.unwrap();
+    site.url = server.url();
+    server.backdate(&site.url).unwrap();
+    let has_note =
+        async || finish(site.zklock("doctor")).await.expect_code(0).stdout.contains("appendonly yes");
+
+    assert!(!has_note().await);
+    finish(site.run(JOB, "true")).await.expect_code(0);
+    assert!(has_note().await);
+    server.command("CONFIG SET appendonly yes").unwrap();
+    assert!(!has_note().await);
+}
+
+/// Stores the given value for each path.
+async fn store_records(site: &Site, store: Store, records: &[(String, &str)]) {
+    let row = |(path, value): &(String, &str)| format!("('job:{}', '{value}')", path.replace('\'', "''"));
+    let sql = format!(
+        "INSERT INTO zklock_permits VALUES {}",
+        records.iter().map(row).collect::<Vec<_>>().join(", ")
+    );
+    match store {
+        Store::Postgres => drop(Postgres::shared().await.unwrap().sql(&site.url, &sql).await.unwrap()),
+        Store::MariaDb => drop(MariaDb::shared().await.unwrap().sql(&site.url, &sql).await.unwrap()),
+        Store::Sqlite => {
+            let url = format!("sqlite:{}", site.file("shop.db-locks").display());
+            let pool = SqlitePool::connect(&url).await.unwrap();
+            sqlx::raw_sql(AssertSqlSafe(sql)).execute(&pool).await.unwrap();
+            pool.close().await;
+        }
+        Store::Redis => {
+            let fields: Vec<_> = records.iter().map(|(path, value)| (format!("job:{path}"), value)).collect();
+            let mut client = redis::Client::open(site.url.as_str()).unwrap();
+            redis::cmd("HSET").arg("zklock:permits").arg(fields).exec(&mut client).unwrap();
+        }
+        Store::ZooKeeper => {
+            let server = ZooKeeper::shared().await.unwrap();
+            let chroot = site.url.strip_prefix(&server.url()).unwrap();
+            for (path, value) in records {
+                server.create_node(&format!("{chroot}{path}"), b"").await.unwrap();
+                server.create_node(&format!("{chroot}{path}/_c_job"), value.as_bytes()).await.unwrap();
+            }
+        }
+    }
+}
