@@ -46,6 +46,29 @@ async fn a_success_is_stored_after_the_password_has_expired() -> Outcome {
 }
 
 #[tokio::test]
+async fn jobs_work_after_postgres_has_closed_their_idle_connection() -> Outcome {
+    let store = Store::postgres().await?;
+    let proxy = Proxy::start(&store.url).await?;
+    let locks = with_long_limits(&proxy.url(&store.url)).await?;
+    let close_connection = async || {
+        let terminate = "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity \
+                         WHERE datname = current_database() AND query LIKE '%job:/%' AND pid <> pg_backend_pid()";
+        assert_eq!(store.sql(terminate).await?.trim(), "t");
+        Outcome::Ok(())
+    };
+    assert!(runs(yearly(&locks, "/first")).await?);
+    close_connection().await?;
+
+    let body = async |_: &_| {
+        proxy.refuse();
+        close_connection().await
+    };
+    assert!(yearly(&locks, "/second").run(body).await?);
+    assert!(!runs(yearly(&locks, "/second")).await?);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_failing_write_of_the_outcome_is_repeated_while_the_lock_is_held() -> Outcome {
     let store = Store::postgres().await?;
     let proxy = Proxy::start(&store.url).await?;

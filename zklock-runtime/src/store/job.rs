@@ -27,14 +27,14 @@ pub(crate) struct JobRequest {
     /// `timeout` would otherwise elapse behind the first reads of thousands of other jobs.
     #[cfg_attr(
         not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
-        expect(dead_code, reason = "the memory store has no queue")
+        allow(dead_code, reason = "the memory store has no queue")
     )]
     pub(crate) is_holder: bool,
     /// The record that the caller has read last, possibly through an earlier `Locks`. The store writes it
     /// back if Redis has lost it.
     #[cfg_attr(
         not(any(feature = "sqlx", feature = "redis")),
-        expect(dead_code, reason = "only Redis loses records")
+        allow(dead_code, reason = "only Redis loses records")
     )]
     pub(crate) seen: Option<Record>,
 }

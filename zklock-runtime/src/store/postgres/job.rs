@@ -5,7 +5,7 @@ use sqlx::Row;
 use super::{
     Postgres,
     connection::Connection,
-    statements::{Quoted, begin},
+    statements::{Quoted, begin, limit},
 };
 use crate::{
     error::{Error, code::pg},
@@ -27,7 +27,9 @@ impl JobServer for Postgres {
                 Quoted(key)
             )
         });
-        read_after(connection, &(begin() + &write), key).await
+        // This may be the lock connection, which would be closed if a blocked record outlasted its time limit.
+        let statements = begin() + &limit(connection.statement_timeout) + &write;
+        read_after(connection, &statements, key).await
     }
 
     fn missing_setup(error: &sqlx::Error) -> Option<Error> {
