@@ -1,9 +1,10 @@
 //! More processes wait for a job than may stay in its queue.
 
-use std::time::Duration;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::process::Signal;
 use tokio::time::sleep;
+use zklock::sqlx::{self, SqlitePool};
 use zklock_testkit::{Proxy, wait_until};
 
 use crate::support::{BINARY, DEADLINE, Running, Site, Store, finish_try};
@@ -104,4 +105,27 @@ async fn a_standby_closes_its_connections_and_takes_over_after_an_outage() {
     proxy.heal().unwrap();
     standby.finish().await.expect_code(0);
     assert!(site.file("ran").exists());
+}
+
+#[tokio::test]
+async fn a_standby_that_has_missed_an_outcome_waits_for_the_next_run() {
+    let site = Site::new(Store::Sqlite).await;
+    let _crowd = crowd(&site, YEARLY, 0).await;
+    let pool =
+        SqlitePool::connect(&format!("sqlite:{}", site.file("shop.db-locks").display())).await.unwrap();
+    // Each poll finds the first attempt of a new run.
+    let new_runs = async {
+        loop {
+            let record = format!("{}010000", UNIX_EPOCH.elapsed().unwrap().as_millis() + 900);
+            sqlx::query("UPDATE zklock_permits SET permits = $1").bind(record).execute(&pool).await.unwrap();
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+
+    let began = Instant::now();
+    tokio::select! {
+        finished = finish_try(|| site.run("--once-per 1s --timeout 3s", "true")) => finished.expect_code(75),
+        never = new_runs => never,
+    };
+    assert!(began.elapsed() >= Duration::from_secs(8), "{:?}", began.elapsed());
 }

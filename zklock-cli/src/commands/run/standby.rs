@@ -30,26 +30,54 @@ pub(super) async fn wait(
     period: Duration,
     mut locks: Locks,
     session: &mut Session<'_>,
-) -> Result<Result<Option<JobRun>, Error>, Failure> {
-    let Session { path, args, store, .. } = *session;
+) -> Result<Turn, Failure> {
+    let args = session.args;
     let call = JobCall::new(&locks);
-    let start =
-        async |lock: Lock| start_job(lock.once_per(period).attempts(args.attempts.unwrap_or(1)), &call).await;
-
     let began = Instant::now();
     let wait = acquire::wait(args).unwrap_or(Duration::MAX);
+    let mut turn = wait_for(wait, period, &call, &mut locks, session).await?;
+
+    // The next run can replace an outcome between two polls. Its own outcome counts for this call too, but
+    // the default wait does not allow for a second run.
+    if matches!(turn, Err(Error::Busy { .. })) && call.has_missed_outcome() && args.wait.is_none() {
+        turn = wait_for(wait, period, &call, &mut locks, session).await?;
+    }
+
+    if let Err(Error::Busy { waited, .. }) = &mut turn
+        && !wait.is_zero()
+    {
+        *waited = began.elapsed();
+    }
+    Ok(turn)
+}
+
+/// The run of this process, or `None` if another run has succeeded.
+type Turn = Result<Option<JobRun>, Error>;
+
+/// Polls while the queue is crowded, and spends the rest of `wait` in the queue.
+async fn wait_for(
+    wait: Duration,
+    period: Duration,
+    call: &JobCall,
+    locks: &mut Locks,
+    session: &mut Session<'_>,
+) -> Result<Turn, Failure> {
+    let Session { path, args, store, .. } = *session;
+    let start =
+        async |lock: Lock| start_job(lock.once_per(period).attempts(args.attempts.unwrap_or(1)), call).await;
+    let began = Instant::now();
     let polling_left = || wait.saturating_sub(began.elapsed() + LAST_WAIT);
     let interval = poll_interval(period, args);
 
     let mut was_crowded = false;
     while !polling_left().is_zero() {
-        let is_crowded = timeout(polling_left(), is_crowded(&locks, session)).await.unwrap_or(false);
+        let is_crowded = timeout(polling_left(), is_crowded(locks, session)).await.unwrap_or(false);
         let pause = if is_crowded {
-            match acquire::acquire(&locks, path, args, store, Some(Duration::ZERO), &start).await {
+            match acquire::acquire(locks, path, args, store, Some(Duration::ZERO), &start).await {
                 Err(Error::Busy { .. } | Error::Unavailable { .. }) => jitter(interval),
                 result => return Ok(result),
             }
-        } else if was_crowded && would_replace_record(&call, &locks, session).await {
+        } else if was_crowded && would_replace_record(call, locks, session).await {
             // The other disconnected standbys must first read their result.
             interval
         } else {
@@ -59,10 +87,9 @@ pub(super) async fn wait(
             tracing::info!(target: NOTICE, "many processes wait for job \"{path}\", so this one disconnects and polls");
         }
 
-        drop(locks);
         session.close().await;
         sleep(pause.min(polling_left())).await;
-        locks = loop {
+        *locks = loop {
             match session.connect().await {
                 Err(failure) if failure.kind() == "unavailable" && !polling_left().is_zero() => {
                     sleep(jitter(interval).min(polling_left())).await;
@@ -73,13 +100,7 @@ pub(super) async fn wait(
     }
 
     let left = polling_left() + wait.min(LAST_WAIT);
-    let mut result = acquire::acquire(&locks, path, args, store, Some(left), &start).await;
-    if let Err(Error::Busy { waited, .. }) = &mut result
-        && !wait.is_zero()
-    {
-        *waited = began.elapsed();
-    }
-    Ok(result)
+    Ok(acquire::acquire(locks, path, args, store, Some(left), &start).await)
 }
 
 /// Returns the longest pause between two polls. It grows with the number of processes that one host's

@@ -259,7 +259,7 @@ impl Starting {
 
         let delay = millis(locks.clock().elapsed(reply.sent));
         let reading = Reading { last: Record::read(path, reply.stored)?, now: reply.now, delay };
-        self.call.progress.lock().seen = reading.last;
+        self.call.progress.lock().on_read(reading.last);
         if let Some(last) = reading.last
             && last.outcome == JobOutcome::Succeeded
             && !self.rules.is_in_future(last.started, reading)
