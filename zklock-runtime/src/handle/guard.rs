@@ -46,13 +46,11 @@ pub struct Guard {
     /// has finished. Fields are dropped after `Guard::drop` has released the lock, so a slow
     /// observer cannot delay the next holder.
     span: CallSpan,
-    /// The box keeps the guard small, which is part of the future of every locked call.
-    period_start: Option<Box<SystemTime>>,
 }
 
 impl Guard {
     pub(crate) fn new(hold: Arc<Hold>, locks: Locks, span: impl Into<CallSpan>) -> Self {
-        Self { hold, locks, span: span.into(), period_start: None }
+        Self { hold, locks, span: span.into() }
     }
 
     /// Creates the guard for a granted lock, and reports the grant to the tracing span. `asked` is
@@ -137,7 +135,7 @@ impl Guard {
     }
 
     /// Returns the start of the period for which this run of a [job](crate::OncePerJob) is recorded.
-    /// Returns `None` for any other guard, including that of a call inside the job.
+    /// Returns `None` if this is not the guard of a job's lock.
     ///
     /// Use this time to decide which day or hour the job works on. The host's clock can be in another
     /// period than the store's. With a [`TestClock`](crate::TestClock), the first period starts at
@@ -157,7 +155,7 @@ impl Guard {
     /// # Ok::<_, zklock::Error>(())
     /// ```
     pub fn period_start(&self) -> Option<SystemTime> {
-        self.period_start.as_deref().copied()
+        self.hold().period_start()
     }
 
     /// Moves the lock's deadline to `after` from now. The new deadline can be earlier or later than
@@ -274,10 +272,6 @@ impl Guard {
         hold.released().await;
         verdict?;
         hold.release_error().map_or(Ok(()), Err)
-    }
-
-    pub(crate) fn set_period_start(&mut self, start: SystemTime) {
-        self.period_start = Some(Box::new(start));
     }
 
     /// Applies the option `at_least` to a lock that has just been granted.

@@ -36,7 +36,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use tokio::sync::Notify;
@@ -233,6 +233,15 @@ impl Hold {
 
     pub(crate) fn function(&self) -> &'static str {
         self.function
+    }
+
+    /// Returns the start of the period of the job that runs under this lock.
+    pub(crate) fn period_start(&self) -> Option<SystemTime> {
+        self.root().slot.lock().work.as_ref()?.period_start
+    }
+
+    pub(crate) fn set_period_start(&self, start: SystemTime) {
+        self.slot.lock().work().period_start = Some(start);
     }
 
     pub(crate) fn kind(&self) -> Kind {

@@ -53,6 +53,8 @@ pub(super) struct Work {
     pub(super) release_error: Option<Box<Error>>,
     /// Set for a lock with `at_least`, and notified if that lock is lost after its call has ended.
     pub(super) lost_in_period: Option<Arc<Notify>>,
+    /// The period of the job that runs under this lock. Few locks have one, so it is not in `Hold` either.
+    pub(super) period_start: Option<std::time::SystemTime>,
 }
 
 /// An open transaction that keeps a lock from being released.

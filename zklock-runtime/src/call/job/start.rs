@@ -57,7 +57,7 @@ pub(crate) fn start(
             () = locks.stopping(), if !is_in_running_call() => Err(Error::Closed),
             granted = call.acquire_if_due() => granted,
         };
-        let Some((mut guard, due)) = granted? else { return Ok(None) };
+        let Some((guard, due)) = granted? else { return Ok(None) };
 
         let hold = guard.hold().clone();
         let stored = tokio::select! {
@@ -67,7 +67,7 @@ pub(crate) fn start(
         };
         let result = match stored {
             Ok(Some(record)) => {
-                guard.set_period_start(time_of(call.rules.period_at(record.started)));
+                hold.set_period_start(time_of(call.rules.period_at(record.started)));
                 return Ok(Some(JobRun::new(guard, call.info, record)));
             }
             Ok(None) => Ok(None),
