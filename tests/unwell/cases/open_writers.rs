@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use zklock::{Error, zk_lock};
+use zklock::{Error, sqlx, zk_lock};
 use zklock_fixtures::{Outcome, Problem, log, soon, until};
 use zklock_testkit::Request;
 
 use super::{
-    Connection,
+    Connection, Database,
     shop::{Form, LONG, Shop, Then, number},
 };
 
@@ -26,7 +26,7 @@ async fn count_visible(shop: &Shop, wait: Duration, tx: &mut Connection) -> Resu
     Ok(number(tx, COUNT).await?)
 }
 
-#[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional(pool = shop.pool, unfenced, isolation = "read committed"))]
+#[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional(pool = shop.pool, isolation = "read committed"))]
 async fn report(
     shop: &Shop,
     wait: Duration,
@@ -41,7 +41,12 @@ async fn g04_a_bare_until_commit_sees_the_commit_of_an_open_writer() -> Outcome 
     for (form, is_hidden) in
         [(Form::UntilCommitOnce, true), (Form::UntilCommitOnce, false), (Form::Joined, true)]
     {
+        // On InnoDB, a call with a visible connection writes the fence row, and waits for it in the server.
+        if !is_hidden && <Database as sqlx::Database>::NAME == "MySQL" {
+            continue;
+        }
         let shop = Shop::open().await?;
+        shop.own(0, Then::Succeed).await?;
         let mut writer = shop.direct.begin().await?;
         shop.call(form, &mut writer, 1, Then::Succeed).await?;
 
@@ -60,7 +65,7 @@ async fn g04_a_bare_until_commit_sees_the_commit_of_an_open_writer() -> Outcome 
         };
         let (count, committed) = tokio::join!(soon("the report", report(&shop, LONG, is_hidden)), commit);
         committed?;
-        assert_eq!(count?, 1, "{form:?}");
+        assert_eq!(count?, 2, "{form:?}");
     }
     Ok(())
 }
@@ -83,9 +88,28 @@ async fn a_bare_until_commit_does_not_wait_for_its_own_transaction() -> Outcome 
 async fn a_bare_until_commit_warns_if_it_gets_no_second_connection() -> Outcome {
     log::start();
     let shop = Shop::open().await?;
+    shop.own(0, Then::Succeed).await?;
     shop.proxy.refuse();
 
-    assert_eq!(report(&shop, LONG, true).await?, 0);
+    assert_eq!(report(&shop, LONG, true).await?, 1);
     assert!(log::count(&["a call with a bare `until_commit` had no second connection"]) > 0);
+    Ok(())
+}
+
+#[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional(unfenced))]
+async fn report_unfenced(shop: &Shop, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+    count_visible(shop, Duration::ZERO, tx).await
+}
+
+#[tokio::test]
+async fn a_bare_until_commit_in_an_unfenced_call_warns_of_a_known_writer() -> Outcome {
+    log::start();
+    let shop = Shop::open().await?;
+    let mut writer = shop.direct.begin().await?;
+    shop.call(Form::UntilCommitOnce, &mut writer, 1, Then::Succeed).await?;
+    writer.commit().await?;
+
+    assert_eq!(report_unfenced(&shop).await?, 1);
+    assert_eq!(log::count(&["two functions lock the same template", module_path!()]), 1);
     Ok(())
 }

@@ -52,6 +52,13 @@ impl MixedUse {
         self.undecided(hold).filter(|_| is_own()).for_each(|function| self.compare(function, hold));
     }
 
+    /// Records that a transaction keeps the plain lock `hold`, whose call has not waited for an open writer.
+    pub(crate) fn on_unchecked_call(&self, hold: &Hold) {
+        if hold.kind() != Kind::Read {
+            self.undecided(hold).for_each(|function| self.compare(function, hold));
+        }
+    }
+
     /// Records that only the fence rows will keep `hold` until the commit.
     pub(crate) fn on_fence_only(&self, hold: &Arc<Hold>, template: Option<&'static str>) {
         let is_own = hold.parts().iter().any(|part| !part.is_nested());
@@ -79,7 +86,7 @@ impl MixedUse {
             {
                 log!(warn: path = %hold.path(), plain = plain.name, until_commit = fenced.name,
                     "two functions lock the same template, but the plain lock does not wait for a transaction \
-                    that has `until_commit`, so it can overwrite that transaction's update; use `until_commit` or \
+                    that has `until_commit`, so it can overwrite that transaction's update; use `until_commit = tx` or \
                     `transactional` in both functions");
             }
         }

@@ -5,7 +5,8 @@
 //! process has few such connections.
 //!
 //! A full pooler has no second connection, and an import may have no time for thousands of checks. Such programs
-//! must keep working, so they get a warning instead of the check.
+//! must keep working, so they get a warning instead of the check. So does a call in an unfenced transaction, which
+//! may commit beside an open writer.
 
 use std::{sync::Arc, time::Duration};
 
@@ -67,6 +68,11 @@ pub(super) async fn wait_in<DB: Database>(
     let parts = hold.parts().iter().filter(|part| !may_have_row(&call.frame, part));
     let rows: Vec<_> = parts.map(|part| Row::new(part, uuid::Uuid::nil(), table.clone())).collect();
     if rows.is_empty() {
+        return Ok(());
+    }
+
+    if outer.row.is_none() {
+        locks.mixed_use().on_unchecked_call(&hold);
         return Ok(());
     }
 

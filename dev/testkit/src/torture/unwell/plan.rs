@@ -112,8 +112,9 @@ impl Plan {
     /// Returns a plan that succeeds on a healthy server if its account is free.
     pub(super) fn calm(form: Form, random: &mut Random) -> Self {
         // A plain lock need not wait for the application's transaction, so the two never share an account.
+        // The same holds for a hidden connection, because a fault can take away the second connection of its check.
         let accounts = match form {
-            Form::Plain => 0..2,
+            Form::Plain | Form::Nested(Inner::BareHidden) => 0..2,
             Form::InApplication(_) => 2..4,
             _ => 0..OCCUPIED,
         };
