@@ -28,10 +28,18 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
         let mut outer = shop.pool.begin().await?;
         let id = number(&mut outer, "SELECT CONNECTION_ID()").await?;
         let listed = format!("SELECT count(*) FROM information_schema.PROCESSLIST WHERE ID = {id}");
+        let idle = format!("{listed} AND INFO IS NULL");
         let mut observer = shop.direct.acquire().await?;
 
         let reply = shop.proxy.hold_reply(message, 1);
         let kill = async {
+            reply.fired().await?;
+            until("an idle server", async || {
+                number(&mut observer, &idle).await.is_ok_and(|count| count == 1)
+            })
+            .await?;
+            run(&mut observer, &format!("KILL QUERY {id}")).await?;
+
             let is_gone = async || number(&mut observer, &listed).await.is_ok_and(|count| count == 0);
             until(&format!("a kill after {message} in {form:?}"), is_gone).await?;
             reply.release();

@@ -84,7 +84,7 @@ impl<DB: Database> KillSwitch<DB> {
     /// Returns the result of `request`, or `false` if it keeps failing. The tool that has interrupted the call
     /// may interrupt these statements too.
     async fn attempt<F: Future<Output = sqlx::Result<bool>>>(&self, request: impl Fn() -> F) -> bool {
-        const ATTEMPTS: usize = 20;
+        const ATTEMPTS: usize = 50;
 
         for _ in 0..ATTEMPTS {
             match timeout(self.patience.with_login(ATTEMPT_TIME), request()).await {

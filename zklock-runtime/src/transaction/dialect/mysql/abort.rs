@@ -148,7 +148,10 @@ impl Abort for MySql {
 
 /// Returns whether the connection `id` is waiting for a request, or `None` if the server does not list it.
 async fn is_sleeping(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Option<bool>> {
-    let text = format!("SELECT COMMAND = 'Sleep' FROM information_schema.PROCESSLIST WHERE ID = {id}");
+    // After `KILL QUERY`, MariaDB shows even an idle connection as killed.
+    let text = format!(
+        "SELECT COMMAND IN ('Sleep', 'Killed') AND INFO IS NULL FROM information_schema.PROCESSLIST WHERE ID = {id}"
+    );
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
     rows.first().map(|row| row.try_get_unchecked(0)).transpose()
 }
