@@ -80,6 +80,18 @@ async fn check_request(shop: &Shop, form: Form, course: Course, position: usize)
     let then = if course == Course::Decline { Then::Decline } else { Then::Succeed };
     let result = shop.call(form, &mut outer, key, then).await;
     if !rule.has_fired() {
+        let is_expected = match course {
+            Course::Success | Course::Repeat => result.is_ok(),
+            Course::Decline => matches!(result, Err(Problem::Own(_))),
+            Course::BusyInStore | Course::BusyAtRow => {
+                matches!(result, Err(Problem::Lock(Error::Busy { .. })))
+            }
+        };
+        assert!(is_expected, "{form:?} without an interruption: {result:?}");
+
+        shop.proxy.heal()?;
+        outer.commit().await?;
+        assert!(shop.has(-id).await?);
         return Ok(false);
     }
 

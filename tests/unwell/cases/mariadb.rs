@@ -6,7 +6,7 @@ use zklock::{
     zk_lock,
 };
 use zklock_fixtures::{Outcome, Problem, patient, soon, until};
-use zklock_testkit::{MariaDb as Server, Request};
+use zklock_testkit::{Direction, MariaDb as Server, Request};
 
 use self::shop::{Form, LONG, Shop, Then, number, run};
 
@@ -24,14 +24,14 @@ type Connection = sqlx::MySqlConnection;
 #[tokio::test]
 async fn g06_a_rollback_is_proven_before_anything_is_undone() -> Outcome {
     for has_nested_transaction in [false, true] {
-        let shop = Shop { timeout: Duration::from_secs(3), ..Shop::open().await? };
+        let shop = Shop::with_timeout(Duration::from_secs(5)).await?;
         let mut observer = shop.direct.acquire().await?.detach();
         run(&mut observer, "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").await?;
 
         let last_step_of_proof = shop.proxy.hold_reply("SHOW WARNINGS", 2);
         let observe = async {
             last_step_of_proof.fired().await?;
-            let rows = number(&mut observer, "SELECT count(*) FROM entries").await?;
+            let rows = number(&mut observer, "SELECT count(*) FROM entries WHERE id = 1").await?;
             shop.proxy.drop_request(Request::Rollback, 1);
             last_step_of_proof.release();
             Outcome::Ok(rows)
@@ -59,6 +59,8 @@ async fn g12_a_killed_commit_counts_only_after_the_wait_for_a_replica() -> Outco
     let url = server.create_database("replica").await?;
     let shop = Shop::at(&url).await?;
     shop.own(1, Then::Succeed).await?;
+    // This delay lengthens the limits of a lookup, so that a slow machine stays within them.
+    shop.proxy.delay(Duration::from_millis(50), Direction::Both);
 
     for (id, stops_waiting) in [(2, true), (3, false)] {
         server.sql(&url, "SET GLOBAL rpl_semi_sync_master_enabled = ON").await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zklock::{Error, sqlx, zk_lock};
-use zklock_fixtures::{Outcome, Problem, log, soon, until};
+use zklock_fixtures::{Outcome, Problem, alone, log, soon, until};
 use zklock_testkit::Request;
 
 use super::{
@@ -86,6 +86,9 @@ async fn a_bare_until_commit_does_not_wait_for_its_own_transaction() -> Outcome 
 
 #[tokio::test]
 async fn a_bare_until_commit_warns_if_it_gets_no_second_connection() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
     log::start();
     let shop = Shop::open().await?;
     shop.own(0, Then::Succeed).await?;

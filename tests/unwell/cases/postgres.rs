@@ -2,9 +2,9 @@ use std::time::Duration;
 
 use zklock::{Error, Health, Locks, sqlx};
 use zklock_fixtures::{Outcome, Problem, patient, soon, until};
-use zklock_testkit::{Postgres as Server, Proxy, Request};
+use zklock_testkit::{Direction, Postgres as Server, Proxy, Request, Rule};
 
-use self::shop::{Shop, Then};
+use self::shop::{Form, Shop, Then};
 
 mod distant;
 mod interrupted;
@@ -28,6 +28,8 @@ async fn g12_a_commit_without_a_reply_counts_only_if_the_standby_has_it() -> Out
     primary.sql(&url, "SELECT pg_reload_conf()").await?;
     until("the standby", async || shows("SELECT sync_state FROM pg_stat_replication", "sync").await).await?;
     shop.own(1, Then::Succeed).await?;
+    // This delay lengthens the limits of a lookup, so that a slow machine stays within them.
+    shop.proxy.delay(Duration::from_millis(50), Direction::Both);
 
     let reply = shop.proxy.swallow_reply(Request::Commit, 1);
     shop.own(2, Then::Succeed).await?;
@@ -43,6 +45,31 @@ async fn g12_a_commit_without_a_reply_counts_only_if_the_standby_has_it() -> Out
     let Err(Problem::Lock(error @ Error::CommitUnknown { .. })) = result else { panic!("{result:?}") };
     assert!(!error.is_retryable(), "a retry would return the result that only the primary has");
     assert!(shop.has(3).await?, "the primary has committed");
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_rollback_that_keeps_failing_replaces_the_error_of_the_body() -> Outcome {
+    let shop = Shop::open().await?;
+    let mut outer = shop.pool.begin().await?;
+    let rules = [1, 2].map(|nth| shop.proxy.interrupt("ROLLBACK TO SAVEPOINT zklock_until_commit", nth, 0));
+
+    let result = shop.call(Form::UntilCommitOnce, &mut outer, 1, Then::Decline).await;
+    assert!(rules.iter().all(Rule::has_fired));
+    assert!(matches!(result, Err(Problem::Lock(Error::TransactionEnded { .. }))), "{result:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_later_call_does_not_hide_an_interrupted_cleanup_from_commit() -> Outcome {
+    let shop = Shop::open().await?;
+    let mut outer = shop.pool.begin().await?;
+    let cleanup = shop.proxy.interrupt("RELEASE SAVEPOINT _sqlx", 1, 0);
+
+    for then in [Then::Decline, Then::Succeed] {
+        assert!(shop.call(Form::Joined, &mut outer, 1, then).await.is_err());
+    }
+    assert!(cleanup.has_fired() && outer.commit().await.is_err());
     Ok(())
 }
 

@@ -47,6 +47,16 @@ impl Shop {
         Self::at(&Server::shared().await?.create_database("unwell").await?).await
     }
 
+    /// Opens a shop whose calls have a short `timeout`, which need not cover the setup of a first call.
+    pub(super) async fn with_timeout(timeout: Duration) -> Outcome<Self> {
+        let shop = Self::open().await?;
+        let mut first = shop.pool.begin().await?;
+        shop.call(Form::Joined, &mut first, 0, Then::Succeed).await?;
+        first.commit().await?;
+        shop.own_once(-1, Then::Succeed).await?;
+        Ok(Self { timeout, ..shop })
+    }
+
     pub(super) async fn at(url: &str) -> Outcome<Self> {
         let direct = Pool::<Database>::connect(url).await?;
         let fence = zklock::fence_table_sql::<Database>();

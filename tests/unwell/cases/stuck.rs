@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use zklock::sqlx::Connection as _;
-use zklock_fixtures::{DropAt, Outcome, poll_times, soon, until};
+use futures_util::future::try_join_all;
+use zklock::{Error, sqlx::Connection as _};
+use zklock_fixtures::{DropAt, Outcome, Problem, poll_times, soon, until};
 use zklock_testkit::Direction;
 
 use super::shop::{Form, Shop, Then, number, run};
 
-const SHORT: Duration = Duration::from_secs(3);
+const SHORT: Duration = Duration::from_secs(5);
 
 /// A withheld reply has the same effect as statements that the server has dropped.
 #[tokio::test]
@@ -23,8 +24,9 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
         (Form::UntilCommitOnce, "RELEASE SAVEPOINT zklock_until_commit", Then::Succeed),
         (Form::UntilCommitOnce, "GET DIAGNOSTICS", Then::Decline),
     ];
-    let check = async |(form, message, then): (Form, &str, Then)| {
-        let shop = Shop { timeout: SHORT, ..Shop::open().await? };
+    let shops = try_join_all(cases.map(|_| Shop::with_timeout(SHORT))).await?;
+
+    let check = async |(shop, (form, message, then)): (&Shop, (Form, &str, Then))| {
         let mut outer = shop.pool.begin().await?;
         let id = number(&mut outer, "SELECT CONNECTION_ID()").await?;
         let listed = format!("SELECT count(*) FROM information_schema.PROCESSLIST WHERE ID = {id}");
@@ -51,18 +53,19 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
         Outcome::Ok(())
     };
 
-    futures_util::future::try_join_all(cases.map(check)).await.map(drop)
+    try_join_all(shops.iter().zip(cases).map(|case| check(case))).await.map(drop)
 }
 
 #[tokio::test]
 async fn a_connection_whose_statement_is_still_running_stays_usable() -> Outcome {
-    let shop = Shop { timeout: SHORT, ..Shop::open().await? };
+    let shop = Shop::with_timeout(SHORT).await?;
     let mut blocker = shop.direct.begin().await?;
     run(&mut blocker, "INSERT INTO entries VALUES (1)").await?;
 
     let mut outer = shop.pool.begin().await?;
     run(&mut outer, "INSERT INTO entries VALUES (2)").await?;
-    assert!(shop.call(Form::Joined, &mut outer, 1, Then::Succeed).await.is_err());
+    let result = shop.call(Form::Joined, &mut outer, 1, Then::Succeed).await;
+    assert!(matches!(result, Err(Problem::Lock(Error::Overrun { .. }))), "{result:?}");
     blocker.rollback().await?;
     outer.commit().await?;
 

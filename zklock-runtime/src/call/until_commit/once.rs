@@ -24,7 +24,10 @@ use crate::{
             once::{Answers, look_up_beside, lookup_time, replayed, serialized, set_replayed},
         },
     },
-    error::{Cause, Error, code::INTERRUPTIONS},
+    error::{
+        Cause, Error,
+        code::{INTERRUPTIONS, pg},
+    },
     handle::locks::Locks,
     observe,
     transaction::{
@@ -203,7 +206,7 @@ pub(crate) async fn finish<R>(
     let is_undone = matches!(within(&call, ROLLBACK_TIME, key.savepoint.return_to(tx)).await, Some(Ok(())));
     if is_undone
         && let Some(Err(cleanup)) = within(&call, ROLLBACK_TIME, key.savepoint.release(tx)).await
-        && is_interruption(&cleanup)
+        && may_have_aborted(&cleanup)
     {
         let error = interrupted(call.guard.hold(), cleanup);
         return Err(end(call, error).await);
@@ -225,8 +228,9 @@ async fn within<T>(call: &Call, limit: Duration, step: impl Future<Output = T>) 
     }
 }
 
-fn is_interruption(error: &SqlError) -> bool {
-    error.sqlstate().is_some_and(|code| INTERRUPTIONS.contains(&code))
+/// Returns whether a cleanup that has failed with `error` leaves an open transaction that must not commit.
+fn may_have_aborted(error: &SqlError) -> bool {
+    error.sqlstate().is_some_and(|code| INTERRUPTIONS.contains(&code) || code == pg::IN_FAILED_TRANSACTION)
 }
 
 impl ClaimedKey {
@@ -251,7 +255,7 @@ impl ClaimedKey {
 
         match self.savepoint.roll_back(tx).await {
             Ok(()) => Ok("rolled back"),
-            Err(error) if is_interruption(&error) => Err(interrupted(hold, error)),
+            Err(error) if may_have_aborted(&error) => Err(interrupted(hold, error)),
             Err(_) => Ok("unknown"),
         }
     }

@@ -86,13 +86,18 @@ impl<DB: Database> KillSwitch<DB> {
     async fn attempt<F: Future<Output = sqlx::Result<bool>>>(&self, request: impl Fn() -> F) -> bool {
         const ATTEMPTS: usize = 50;
 
+        let mut other_failures = 0..2;
         for _ in 0..ATTEMPTS {
             match timeout(self.patience.with_login(ATTEMPT_TIME), request()).await {
                 Ok(Ok(result)) => return result,
                 Ok(Err(error)) if is_interruption(&error) => {}
+                Ok(Err(_)) | Err(_) if other_failures.next().is_some() => {}
                 Ok(Err(_)) | Err(_) => break,
             }
         }
+
+        log!(warn: "a connection of the application is still waiting for a reply, and zklock got no second \
+            connection to check or end it; if its transaction stays open, end it with `KILL`");
         false
     }
 }

@@ -36,7 +36,7 @@ use std::{
 };
 
 use sqlx::{
-    AssertSqlSafe, PgConnection, Postgres, Row as _, SqlSafeStr, Transaction,
+    AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, SqlSafeStr, Transaction,
     postgres::{PgConnectOptions, PgDatabaseError, PgSeverity, PgTransactionManager, types::Oid},
     raw_sql,
 };
@@ -312,6 +312,14 @@ impl Driver for Postgres {
     }
 
     async fn savepoint(connection: &mut PgConnection) -> sqlx::Result<()> {
+        // An error that an earlier call has left for COMMIT must still reach that statement.
+        if let Err(error) = connection.flush().await {
+            if pg::is(&error, &[pg::QUERY_CANCELED, pg::IN_FAILED_TRANSACTION]) {
+                Self::fail_next_statement(connection, false).await?;
+            }
+            return Err(error);
+        }
+
         // Run a harmless query first, which fails if the caller's transaction is already aborted.
         // If the SAVEPOINT failed instead, sqlx would react by rolling back the caller's
         // transaction.

@@ -15,7 +15,7 @@
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, postgres::PgRow, raw_sql};
 
 use super::{CHECK_CLIENT, can_check_client, function::Literal};
-use crate::{error::code::is_interruption, store::postgres::Keys, transaction::own::own_lock::Attempt};
+use crate::{store::postgres::Keys, transaction::own::own_lock::Attempt};
 
 /// Replaces the open transaction with a new one that has the same locks and the holder's `label`, and
 /// runs `statements` in it.
@@ -49,8 +49,9 @@ pub(super) async fn begin_again(
         // A cancellation can leave the session locks behind, and can hit this cleanup too. Closing the connection
         // would not release them behind a pooler.
         let cleanup = format!("ROLLBACK AND CHAIN; SELECT {release}");
+        let mut repeats = 0..100;
         while let Err(error) = raw_sql(AssertSqlSafe(cleanup.clone())).execute(&mut *connection).await {
-            if !is_interruption(&error) {
+            if error.as_database_error().is_none() || repeats.next().is_none() {
                 return Err(error);
             }
         }
