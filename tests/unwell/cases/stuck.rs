@@ -80,19 +80,19 @@ async fn g05_a_dropped_once_call_does_not_hang_a_new_connection() -> Outcome {
     // With this delay, no reply arrives during the poll that has sent its request.
     shop.proxy.delay(Duration::from_millis(2), Direction::Both);
 
-    for polls in 1.. {
+    for polls in 1..1000 {
         let mut connection = shop.pool.acquire().await?;
         connection.clear_cached_statements().await?;
         let mut outer = connection.begin().await?;
         let call = shop.call(Form::JoinedOnce, &mut outer, 1, Then::Succeed);
-        let has_finished = poll_times(polls, DropAt::Once, call).await.is_some();
+        let has_finished = poll_times(polls, DropAt::Once, call).await.is_some_and(|result| result.is_ok());
 
         drop(soon("the rollback", outer.rollback()).await);
         drop(soon("the next statement", run(&mut connection, "DO 0")).await);
         if has_finished {
-            break;
+            assert!(!shop.has(1).await?);
+            return Ok(());
         }
     }
-    assert!(!shop.has(1).await?);
-    Ok(())
+    Err("no call has succeeded".into())
 }
