@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use crate::kind::Kind;
 
-/// The `function` of a leader's lock.
-pub(crate) const LEADER: &str = "lead";
-
 /// The options of one lock request. They come from the attribute or from a `Lock`, with the
 /// defaults of the `Locks` already filled in.
 #[derive(Clone, Copy, Debug)]

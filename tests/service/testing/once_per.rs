@@ -180,11 +180,13 @@ async fn the_guard_has_the_period_of_the_recorded_start() -> Outcome {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_job_can_call_other_jobs_during_a_shutdown() -> Outcome {
+async fn an_inner_job_does_not_start_during_a_shutdown() -> Outcome {
     let locks = locks().await?;
     let outer = hourly(&locks).run(async |_| {
         sleep(2 * SECOND).await;
-        runs(yearly(&locks, "/inner")).await.map(|has_run| assert!(has_run))
+        let inner = runs(yearly(&locks, "/inner")).await;
+        assert!(matches!(inner, Err(Error::Closed)), "{inner:?}");
+        locks.admin().job("/inner").await.map(|record| assert_eq!(record, None))
     });
     let shutdown = async {
         sleep(SECOND).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use zklock::Locks;
+use zklock::{Error, Locks};
 use zklock_fixtures::{
     Outcome, chroot,
     jobs::{YEAR, runs, yearly},
@@ -38,14 +38,20 @@ async fn an_outcome_overtakes_the_reads_of_other_calls() -> Outcome {
 }
 
 #[tokio::test]
-async fn a_long_queue_of_requests_is_not_an_outage() -> Outcome {
+async fn a_long_queue_of_requests_ends_only_a_written_wait() -> Outcome {
     // The calls take at least 6 s together, and a single request gets 5 s.
     let check = async |url: &str, calls: usize| {
         let (proxy, locks) = with_finished_job(url).await?;
         proxy.delay(Duration::from_millis(200), Direction::ToClient);
-        let job = locks.mutex("/finished").timeout(None).wait(Duration::ZERO).once_per(YEAR);
-        let results = try_join_all((0..calls).map(|_| runs(job.clone()))).await;
-        assert!(!results?.contains(&true));
+        let lock = locks.mutex("/finished").timeout(Duration::from_secs(1));
+        let patient = lock.clone().once_per(YEAR);
+        let written = lock.wait(Duration::ZERO).once_per(YEAR);
+        let jobs = std::iter::repeat_n(patient, calls).chain([written]);
+        let mut results = try_join_all(jobs.map(|job| tokio::spawn(runs(job)))).await?;
+
+        let last = results.pop();
+        assert!(matches!(last, Some(Err(Error::Unavailable { .. }))), "{last:?}");
+        assert!(results.iter().all(|result| matches!(result, Ok(false))), "{results:?}");
         Outcome::Ok(())
     };
     let redis = Store::redis().await?;

@@ -1,15 +1,15 @@
 //! The start and the outcome of a run reach the store, although a connection or the server fails.
 
-use std::pin::pin;
+use std::{pin::pin, time::Duration};
 
 use tokio::sync::{Notify, mpsc};
 use zklock::{
     Error, Event, JobOutcome, Locks, Observer,
-    sqlx::{self, Connection, PgConnection},
+    sqlx::{self, Connection, MySqlConnection, PgConnection},
 };
 use zklock_fixtures::{
     Outcome, SOON,
-    jobs::{runs, yearly},
+    jobs::{fail, runs, yearly},
     log, soon, until, with_long_limits,
 };
 use zklock_testkit::Proxy;
@@ -24,6 +24,35 @@ async fn jobs_work_while_the_server_refuses_new_connections(store: Store) -> Out
 
     assert!(runs(yearly(&locks, "/job")).await?);
     assert!(!runs(yearly(&at(&store.url).await?, "/job")).await?);
+    Ok(())
+}
+
+on!(the_lock_connection_does_not_wait_for_a_locked_record: postgres, mariadb);
+async fn the_lock_connection_does_not_wait_for_a_locked_record(store: Store) -> Outcome {
+    let proxy = Proxy::start(&store.url).await?;
+    let locks = with_long_limits(&proxy.url(&store.url)).await?;
+    proxy.refuse();
+    let job = yearly(&locks, "/job").attempts(2);
+    fail(job.clone()).await;
+
+    let block = sqlx::raw_sql("BEGIN; DELETE FROM zklock_permits");
+    let blocker: Box<dyn Send> = if store.url.starts_with("postgres") {
+        let mut connection = PgConnection::connect(&store.url).await?;
+        block.execute(&mut connection).await?;
+        Box::new(connection)
+    } else {
+        let mut connection = MySqlConnection::connect(&store.url).await?;
+        block.execute(&mut connection).await?;
+        Box::new(connection)
+    };
+    let writes = proxy.count("INSERT INTO zklock_permits");
+    let call = tokio::spawn(runs(job));
+
+    // If each write waited 2 s for the row, this many would not fit into the deadline.
+    until("the write to be repeated", async || writes.seen() > SOON.as_secs() / 2).await?;
+    locks.mutex("/other").acquire().await?.release().await?;
+    drop(blocker);
+    assert!(call.await??);
     Ok(())
 }
 
@@ -69,7 +98,7 @@ async fn jobs_work_after_postgres_has_closed_their_idle_connection() -> Outcome 
 }
 
 #[tokio::test]
-async fn a_failing_write_of_the_outcome_is_repeated_while_the_lock_is_held() -> Outcome {
+async fn a_failing_write_of_the_outcome_is_repeated() -> Outcome {
     let store = Store::postgres().await?;
     let proxy = Proxy::start(&store.url).await?;
     let locks = with_long_limits(&proxy.url(&store.url)).await?;
@@ -86,23 +115,45 @@ async fn a_failing_write_of_the_outcome_is_repeated_while_the_lock_is_held() -> 
 }
 
 #[tokio::test]
-async fn records_return_to_a_crashed_redis_before_it_grants_locks() -> Outcome {
+async fn an_outcome_that_is_never_stored_does_not_keep_the_lock() -> Outcome {
+    let check = async |code: &str, timeout: Option<Duration>| {
+        let store = Store::postgres().await?;
+        let locks = at(&store.url).session_timeout(SOON / 2).await?;
+        let refuse_outcomes = format!(
+            "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE {code}; END'; \
+             CREATE TRIGGER refuse BEFORE UPDATE ON zklock_permits FOR EACH ROW EXECUTE FUNCTION refuse()"
+        );
+        store.sql(&refuse_outcomes).await?;
+
+        let job = locks.mutex("/job").timeout(timeout).once_per(Duration::from_secs(1));
+        assert!(soon("the call to give up", runs(job)).await?);
+        expect_record(&store.url, "/job", JobOutcome::Started).await
+    };
+    let rejected = check("check_violation", Some(Duration::from_hours(1)));
+    tokio::try_join!(rejected, check("lock_not_available", None)).map(drop)
+}
+
+#[tokio::test]
+async fn only_records_in_use_return_to_a_crashed_redis_before_it_grants_locks() -> Outcome {
     let server = running_redis(&[]).await?;
     // After the crash, Redis grants no locks for longer than this test waits.
     let locks = with_long_limits(&server.url()).await?;
     assert!(runs(yearly(&locks, "/finished")).await?);
+    server.command("HSET zklock:permits job:/finished 0")?;
 
     let checked = Notify::new();
     let call = yearly(&locks, "/running").run(async |_| {
         server.restart().await?;
         expect_record(&server.url(), "/running", JobOutcome::Started).await?;
-        expect_record(&server.url(), "/finished", JobOutcome::Succeeded).await?;
         checked.notify_one();
         Outcome::Ok(())
     });
     let outcome = async {
         checked.notified().await;
-        expect_record(&server.url(), "/running", JobOutcome::Succeeded).await
+        expect_record(&server.url(), "/running", JobOutcome::Succeeded).await?;
+        // A second round has written that outcome, so the first round has skipped the reset job.
+        assert_eq!(Locks::builder(&server.url()).admin()?.job("/finished").await?, None);
+        Ok(())
     };
     tokio::select! {
         result = outcome => result,

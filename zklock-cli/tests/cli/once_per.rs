@@ -130,7 +130,9 @@ async fn the_program_gets_the_start_of_its_period() {
 async fn a_signal_ends_the_wait_for_an_outcome_that_cannot_be_stored() {
     let mut site = Site::new(Store::Postgres).await;
     site.locks().await.close().await;
-    let refuse_outcomes = "ALTER TABLE zklock_permits ADD CHECK (permits % 10 = 0)";
+    let refuse_outcomes = "\
+        CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE lock_not_available; END'; \
+        CREATE TRIGGER refuse BEFORE UPDATE ON zklock_permits FOR EACH ROW EXECUTE FUNCTION refuse()";
     Postgres::shared().await.unwrap().sql(&site.url, refuse_outcomes).await.unwrap();
     let proxy = Proxy::start(&site.url).await.unwrap();
     site.url = proxy.url(&site.url);

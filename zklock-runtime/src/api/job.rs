@@ -56,9 +56,9 @@ impl Lock {
     /// Periods are counted from the start of 1970 in UTC, by the lock store's clock. With a
     /// [`TestClock`](crate::TestClock), they are counted from the creation of the `Locks`. A call that
     /// comes at most a tenth of the period, and at most 10 seconds, before the next period sleeps
-    /// until that period begins. It also waits for the host's clock to reach the period, if that takes no
-    /// longer. This sleep does not count towards `wait`. The body gets its period from
-    /// [`Guard::period_start`].
+    /// until that period begins. If the host's clock is behind the store's by no more than that same
+    /// margin, the call sleeps until both clocks have reached the period. This sleep does not count
+    /// towards `wait`. The body gets its period from [`Guard::period_start`].
     ///
     /// The request must be for one fair [`mutex`](crate::Locks::mutex), with a
     /// [`timeout`](Self::timeout), and without `ttl` or `at_least`. [`wait`](Self::wait) defaults to
@@ -84,8 +84,8 @@ impl OncePerJob {
     ///
     /// `Ok` means that a run which started in this call's period, or later, has succeeded. The value
     /// is `true` if this call ran the body. Once the body has returned, the call tries to store the
-    /// outcome for as long as it holds the lock, and for at least 10 seconds. It returns the
-    /// body's result even if that fails.
+    /// outcome for 10 seconds. If the store is unavailable, the call continues while it holds the lock,
+    /// or for about one period if it has no timeout. It returns the body's result even if that fails.
     ///
     /// Write a closure as `async |guard| ..`. The compiler cannot infer the lifetime in
     /// `|guard| async { .. }`.
@@ -95,12 +95,12 @@ impl OncePerJob {
     /// - The error of `body`, if this call ran it.
     /// - [`Error::JobFailed`] if other calls have used up the period's attempts.
     /// - [`Error::Overrun`] or [`Error::Lost`] if the lock ended, which drops the body.
-    /// - [`Error::Closed`] if [`shutdown`](crate::Locks::shutdown) began before the call got the lock,
-    ///   unless the call is part of a running call.
+    /// - [`Error::Closed`] if [`shutdown`](crate::Locks::shutdown) began before the call got the lock.
     /// - [`Error::Config`] if an option is invalid or the record is damaged. Also if the call is made
     ///   inside a transaction of zklock, or under a lock on the job's own path.
-    /// - The errors of [`Lock::acquire`]. A request for the record gets 5 seconds even if `wait` is
-    ///   shorter, and does not time out while the store is replying to the requests ahead of it.
+    /// - The errors of [`Lock::acquire`]. A request for the record gets up to 5 seconds even if `wait`
+    ///   is shorter. With the default `wait`, it does not time out while the store is replying to the
+    ///   requests ahead of it.
     ///
     /// # Cancel safety
     ///

@@ -20,8 +20,7 @@ impl Locks {
     ///   make from an annotated function or inside [`Guard::run`](crate::Guard::run).
     /// - Work that a call has registered with `after_commit` counts as part of that call.
     /// - [`at_least`](crate::Lock::at_least) no longer keeps any lock taken.
-    /// - Calls of a [job](crate::OncePerJob) that do not have their lock yet fail with `Closed`,
-    ///   unless a running call other than a leader has made them.
+    /// - Calls of a [job](crate::OncePerJob) that do not have their lock yet fail with `Closed`.
     /// - Leaders are asked to stop; see [`Term::is_stopping`](crate::Term::is_stopping). Candidates
     ///   that are not leading withdraw from their elections.
     ///

@@ -60,7 +60,7 @@ use crate::call::transactional;
 pub use crate::observe::Refusal;
 pub use crate::{
     api::{
-        admin::jobs::{JobList, StoredJob, list_jobs, reset_job},
+        admin::jobs::{JobList, StoredJob, list_jobs, read_job, reset_job},
         outcome::{Commits, FromLockError},
     },
     call::{

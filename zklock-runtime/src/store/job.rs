@@ -3,6 +3,7 @@
 
 use std::{
     fmt,
+    sync::Weak,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -20,9 +21,15 @@ pub(crate) const MIN_REQUEST_TIME: Duration = Duration::from_secs(5);
 pub(crate) struct JobRequest {
     pub(crate) path: LockPath,
     pub(crate) change: Option<Change>,
-    /// The time at which the store stops trying, and returns `Unavailable`. A request that waits behind
-    /// others gets `MIN_REQUEST_TIME` from the last reply, because a long queue is no outage.
+    /// The time at which the store stops trying, and returns `Unavailable`.
     pub(crate) wait_until: Tick,
+    /// Whether the request may wait behind others after `wait_until`, until `MIN_REQUEST_TIME` after the
+    /// store's last reply. A long queue is no outage, but must not prolong a written `wait` (G13).
+    #[cfg_attr(
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
+        allow(dead_code, reason = "the memory store has no queue")
+    )]
+    pub(crate) outlasts_queue: bool,
     /// Whether the caller has taken the job's lock. The store prefers such requests, because the lock's
     /// `timeout` would otherwise elapse behind the first reads of thousands of other jobs.
     #[cfg_attr(
@@ -30,13 +37,21 @@ pub(crate) struct JobRequest {
         allow(dead_code, reason = "the memory store has no queue")
     )]
     pub(crate) is_holder: bool,
-    /// The record that the caller has read last, possibly through an earlier `Locks`. The store writes it
-    /// back if Redis has lost it.
+    /// A reference that is alive while the request's call is in progress. During that time, the store
+    /// writes the record back in the background if Redis loses it.
     #[cfg_attr(
         not(any(feature = "sqlx", feature = "redis")),
         allow(dead_code, reason = "only Redis loses records")
     )]
-    pub(crate) seen: Option<Record>,
+    pub(crate) call: Weak<()>,
+}
+
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+impl JobRequest {
+    /// Returns when the request gives up, given the time of the store's last reply for any record.
+    pub(crate) fn deadline(&self, last_reply: Tick) -> Tick {
+        if self.outlasts_queue { self.wait_until.max(last_reply + MIN_REQUEST_TIME) } else { self.wait_until }
+    }
 }
 
 /// A compare-and-set. It stores `to` if the stored number is `from` or is missing. A reset also
@@ -90,7 +105,7 @@ impl Record {
         let damaged = || {
             Error::config(format!(
                 "the record of job \"{path}\" is damaged, so zklock cannot tell whether the job is due. Reset \
-                 the record with `zklock jobs --reset PATH`, and the next call runs the job"
+                 the record with `zklock jobs --reset {path}`, and the next call runs the job"
             ))
         };
         let number = stored.filter(|number| *number != Self::RESET);

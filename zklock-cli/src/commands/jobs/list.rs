@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashSet};
 
 use serde_json::{Value, json};
 use zklock::{
-    __private::{JobList, StoredJob, list_jobs},
-    Admin, Error, JobOutcome,
+    __private::{JobList, StoredJob, list_jobs, read_job},
+    Admin, Error, JobOutcome, LockPath,
 };
 
 use crate::{commands::Context, failure::Failure, output, spelling, table};
@@ -40,19 +40,30 @@ pub(super) struct Job {
 }
 
 /// Returns the jobs in the order of their paths, and the ZooKeeper nodes that could not be read.
-pub(super) async fn read(admin: &Admin, prefix: &str) -> Result<(Vec<Job>, BTreeSet<String>), Error> {
+async fn read(admin: &Admin, prefix: &str) -> Result<(Vec<Job>, BTreeSet<String>), Error> {
     let list = list_jobs(admin, prefix).await?;
     let interrupted = find_interrupted(admin, &list).await?;
     let job = |(path, stored)| Job { is_interrupted: interrupted.contains(&path), path, stored };
     Ok((list.records.into_iter().map(job).collect(), list.unreadable))
 }
 
+/// Returns the job at exactly `path`.
+pub(super) async fn read_one(admin: &Admin, path: &LockPath) -> Result<Option<Job>, Error> {
+    let Some(stored) = read_job(admin, path).await? else { return Ok(None) };
+    let is_interrupted = has_no_outcome(stored)
+        && admin.show(path.clone()).await?.holders.is_empty()
+        && read_job(admin, path).await? == Some(stored);
+    Ok(Some(Job { path: path.as_str().to_owned(), stored, is_interrupted }))
+}
+
+fn has_no_outcome(stored: StoredJob) -> bool {
+    stored.last_run().is_some_and(|run| run.outcome == JobOutcome::Started)
+}
+
 /// Returns the paths whose runs have neither an outcome nor a holder.
 async fn find_interrupted(admin: &Admin, list: &JobList) -> Result<HashSet<String>, Error> {
-    let has_no_outcome =
-        |stored: &StoredJob| stored.last_run().is_some_and(|run| run.outcome == JobOutcome::Started);
     let mut paths: BTreeSet<_> =
-        list.records.iter().filter(|(_, stored)| has_no_outcome(stored)).map(|(path, _)| path).collect();
+        list.records.iter().filter(|(_, stored)| has_no_outcome(**stored)).map(|(path, _)| path).collect();
 
     let mut from = paths.first().copied().cloned();
     while let (Some(start), Some(prefix)) = (from, common_prefix(&paths)) {

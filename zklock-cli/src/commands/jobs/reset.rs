@@ -15,10 +15,7 @@ pub(super) async fn execute(typed: &str, is_confirmed: bool, context: &Context) 
     let path = LockPath::try_from(typed)?;
     spelling::warn_if_different(typed);
     let admin = context.store.builder()?.admin()?;
-    let (jobs, _) = list::read(&admin, path.as_str()).await?;
-    let Some(job) = jobs.iter().find(|job| job.path == path.as_str()) else {
-        // The list skips a record that may not be read, whereas this request reports it.
-        admin.job(path.clone()).await?;
+    let Some(job) = &list::read_one(&admin, &path).await? else {
         return Err(refusal(
             "no_job",
             &format!("no job has a record at {path}; `zklock jobs` lists their paths"),

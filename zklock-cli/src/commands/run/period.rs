@@ -56,8 +56,8 @@ pub(super) async fn run_once_per(
     result
 }
 
-/// Stores the outcome. The library keeps trying while the lock is held, and this lock has no timeout of
-/// its own, so `--timeout` and signals must end that wait.
+/// Stores the outcome. This lock has no timeout of its own, so the library could keep trying for a whole
+/// period. `--timeout` and signals end that wait earlier.
 async fn finish(run: JobRun, has_succeeded: bool, began: Instant, args: &Args, signals: &mut Signals) {
     let path = run.guard().path().clone();
     let give_up = async {

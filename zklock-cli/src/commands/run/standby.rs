@@ -1,48 +1,77 @@
-//! Waits for the turn or the result of a job, without using up the store's connections.
+//! Waits for the turn or the result of a job, without using up a database's connections.
 //!
-//! While a run hangs, cron keeps adding processes, and each waiting process has two connections. Only
-//! the first few therefore wait in the lock's queue, from which they take over at once. The others
-//! disconnect, and poll until the record has their result or the queue has room.
+//! A standby normally waits in the lock's queue, with two connections. While a run hangs, cron keeps
+//! adding standbys, which would fill PostgreSQL or MySQL. Once enough standbys of later periods are
+//! queued to take over at once, a further one needs only their result, so it disconnects and polls.
 
 use std::{
+    cmp::Ordering,
     hash::{BuildHasher, RandomState},
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use tokio::time::{Instant, sleep, timeout};
 use zklock::{
     __private::{JobCall, JobRun, start_job},
-    Error, Lock, Locks,
+    Error, JobOutcome, Lock, Locks,
 };
 
-use super::{Args, acquire, session::Session};
-use crate::{failure::Failure, logging::NOTICE};
+use super::{acquire, session::Session};
+use crate::{
+    failure::Failure,
+    logging::NOTICE,
+    store::{Database, Dialect},
+};
 
-/// The number of waiting commands at which further ones stay out of the queue.
-const MAX_QUEUED: usize = 4;
+/// The number of queued commands at which further ones poll. If the next run hangs too, twice as many
+/// are queued, which still leaves about a quarter of PostgreSQL's default of 100 connections.
+const MAX_QUEUED: usize = 16;
+
+/// The longest pause between two polls. A period below a minute has a shorter pause.
+const MAX_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A standby spends this last part of its wait in the queue, so the wait ends with the store's verdict.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
-/// Waits until this process may run the job, or another run has given its result. The outer error is a
-/// failure to connect again.
+/// Waits until this process may run the job, or returns `None` if another run has succeeded. The outer
+/// error is a failure to connect again.
 pub(super) async fn wait(
     period: Duration,
     mut locks: Locks,
     session: &mut Session<'_>,
-) -> Result<Turn, Failure> {
-    let args = session.args;
+) -> Result<Result<Option<JobRun>, Error>, Failure> {
+    let Session { path, args, store, .. } = *session;
     let call = JobCall::new(&locks);
+    let start =
+        async |lock: Lock| start_job(lock.once_per(period).attempts(args.attempts.unwrap_or(1)), &call).await;
     let began = Instant::now();
     let wait = acquire::wait(args).unwrap_or(Duration::MAX);
-    let mut turn = wait_for(wait, period, &call, &mut locks, session).await?;
+    let polling_left = || wait.saturating_sub(began.elapsed() + LAST_WAIT);
 
-    // The next run can replace an outcome between two polls. Its own outcome counts for this call too, but
-    // the default wait does not allow for a second run.
-    if matches!(turn, Err(Error::Busy { .. })) && call.has_missed_outcome() && args.wait.is_none() {
-        turn = wait_for(wait, period, &call, &mut locks, session).await?;
+    let may_poll = wait > LAST_WAIT
+        && Database::at(store.url()?).is_some_and(|database| database.dialect != Dialect::Sqlite);
+    if may_poll && timeout(polling_left(), is_crowded(period, &locks, session)).await.unwrap_or(false) {
+        // This attempt reads the store's clock, which gives the call its period.
+        match acquire::acquire(&locks, path, args, store, Some(Duration::ZERO), &start).await {
+            Err(Error::Busy { .. } | Error::Unavailable { .. }) => {}
+            result => return Ok(result),
+        }
     }
 
+    if let Some(due) = call.period_start().filter(|_| call.is_behind_hanging_run()) {
+        tracing::info!(target: NOTICE, "many processes wait for job \"{path}\", so this one disconnects and polls");
+        session.close().await;
+        locks = loop {
+            let _ = timeout(polling_left(), poll(period, due, session)).await;
+            match session.connect().await {
+                Err(failure) if failure.kind() == "unavailable" && !polling_left().is_zero() => {}
+                connected => break connected?,
+            }
+        };
+    }
+
+    let left = polling_left() + wait.min(LAST_WAIT);
+    let mut turn = acquire::acquire(&locks, path, args, store, Some(left), &start).await;
     if let Err(Error::Busy { waited, .. }) = &mut turn
         && !wait.is_zero()
     {
@@ -51,75 +80,67 @@ pub(super) async fn wait(
     Ok(turn)
 }
 
-/// The run of this process, or `None` if another run has succeeded.
-type Turn = Result<Option<JobRun>, Error>;
+/// Returns whether enough commands of later periods wait behind a run. The first check needs no
+/// further connection, and is the only one for most jobs.
+async fn is_crowded(period: Duration, locks: &Locks, session: &Session<'_>) -> bool {
+    locks.inspect(session.path.clone()).await.is_ok_and(|queue| queue.len() > MAX_QUEUED)
+        && matches!(Queue::read(period, session).await, Ok(Some(queue)) if queue.later_waiters >= MAX_QUEUED)
+}
 
-/// Polls while the queue is crowded, and spends the rest of `wait` in the queue.
-async fn wait_for(
-    wait: Duration,
-    period: Duration,
-    call: &JobCall,
-    locks: &mut Locks,
-    session: &mut Session<'_>,
-) -> Result<Turn, Failure> {
-    let Session { path, args, store, .. } = *session;
-    let start =
-        async |lock: Lock| start_job(lock.once_per(period).attempts(args.attempts.unwrap_or(1)), call).await;
-    let began = Instant::now();
-    let polling_left = || wait.saturating_sub(began.elapsed() + LAST_WAIT);
-    let interval = poll_interval(period, args);
+/// Returns when the standby of the period `due` should connect again, to read its result or to queue.
+async fn poll(period: Duration, due: SystemTime, session: &Session<'_>) {
+    loop {
+        // The pause is well below the period, because the next period's run replaces the result.
+        sleep(jitter(MAX_INTERVAL.min(period / 4))).await;
 
-    let mut was_crowded = false;
-    while !polling_left().is_zero() {
-        let is_crowded = timeout(polling_left(), is_crowded(locks, session)).await.unwrap_or(false);
-        let pause = if is_crowded {
-            match acquire::acquire(locks, path, args, store, Some(Duration::ZERO), &start).await {
-                Err(Error::Busy { .. } | Error::Unavailable { .. }) => jitter(interval),
-                result => return Ok(result),
+        let queue = match Queue::read(period, session).await {
+            Ok(Some(queue)) => queue,
+            // If all standbys queued after an outage, they would fill the server.
+            Err(failure) if failure.kind() == "unavailable" => {
+                tracing::info!(target: NOTICE, "the lock store is unavailable, so this process polls again later");
+                continue;
             }
-        } else if was_crowded && would_replace_record(call, locks, session).await {
-            // The other disconnected standbys must first read their result.
-            interval
-        } else {
-            break;
+            Ok(None) | Err(_) => return,
         };
-        if !std::mem::replace(&mut was_crowded, is_crowded) {
-            tracing::info!(target: NOTICE, "many processes wait for job \"{path}\", so this one disconnects and polls");
+        let waiters = match queue.run_period.cmp(&due) {
+            Ordering::Less => queue.later_waiters,
+            Ordering::Equal => return,
+            // A standby has taken over. If all older ones queued for its result, they would fill the server.
+            Ordering::Greater => queue.waiters,
+        };
+        if waiters < MAX_QUEUED {
+            return;
         }
-
-        session.close().await;
-        sleep(pause.min(polling_left())).await;
-        *locks = loop {
-            match session.connect().await {
-                Err(failure) if failure.kind() == "unavailable" && !polling_left().is_zero() => {
-                    sleep(jitter(interval).min(polling_left())).await;
-                }
-                connected => break connected?,
-            }
-        };
     }
-
-    let left = polling_left() + wait.min(LAST_WAIT);
-    Ok(acquire::acquire(locks, path, args, store, Some(left), &start).await)
 }
 
-/// Returns the longest pause between two polls. It grows with the number of processes that one host's
-/// scheduler can start during a run, so that they poll only a few times per second together.
-fn poll_interval(period: Duration, args: &Args) -> Duration {
-    let between_calls = period.min(Duration::from_mins(1));
-    let processes = args.timeout.unwrap_or_default().div_duration_f64(between_calls);
-    Duration::from_secs_f64((processes / 4.0).clamp(1.0, 60.0))
+/// The commands that wait behind a run. Only those with this command's program count, because other
+/// users of the lock might not take over.
+struct Queue {
+    /// The start of the run's period.
+    run_period: SystemTime,
+    waiters: usize,
+    /// The number of waiters that have joined after the run's period.
+    later_waiters: usize,
 }
 
-/// Counts only the waiters with this command's program. Other users of the lock might never leave room.
-async fn is_crowded(locks: &Locks, session: &Session<'_>) -> bool {
-    let function = Some(acquire::function_name(&session.args.command[0]));
-    let queue = locks.inspect(session.path.clone()).await.unwrap_or_default();
-    queue.iter().filter(|entry| !entry.is_holder && entry.function == function).count() >= MAX_QUEUED
-}
+impl Queue {
+    /// Reads the queue without opening a session. Returns `None` if no run is under way.
+    async fn read(period: Duration, session: &Session<'_>) -> Result<Option<Self>, Failure> {
+        let Session { path, args, store, .. } = *session;
+        let admin = store.builder()?.admin()?;
+        let last_run = admin.job(path.clone()).await?;
+        let Some(run) = last_run.filter(|run| run.outcome == JobOutcome::Started) else { return Ok(None) };
+        let offset =
+            run.started.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() % period.as_millis();
+        let run_period = run.started - Duration::from_millis(offset.try_into().unwrap_or_default());
 
-async fn would_replace_record(call: &JobCall, locks: &Locks, session: &Session<'_>) -> bool {
-    matches!(locks.admin().job(session.path.clone()).await, Ok(Some(run)) if call.is_later_than(&run))
+        let function = Some(acquire::function_name(&args.command[0]));
+        let mut waiters = admin.show(path.clone()).await?.waiters;
+        waiters.retain(|waiter| waiter.function == function);
+        let later_waiters = waiters.iter().filter(|waiter| waiter.since >= Some(run_period + period)).count();
+        Ok(Some(Self { run_period, waiters: waiters.len(), later_waiters }))
+    }
 }
 
 /// Returns between half of `interval` and all of it, so that the standbys do not connect together.

@@ -1,6 +1,9 @@
 //! Lists and resets the records of jobs, for `zklock jobs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Weak,
+};
 
 use tokio::sync::mpsc;
 
@@ -8,6 +11,7 @@ use super::{Admin, TIME_LIMIT, checked_prefix, in_time};
 use crate::{
     error::Error,
     handle::guard::Guard,
+    path::LockPath,
     store::job::{Change, JobRecord, JobRequest, Record},
 };
 
@@ -31,6 +35,12 @@ pub async fn list_jobs(admin: &Admin, prefix: &str) -> Result<JobList, Error> {
     Ok(list)
 }
 
+/// Reads the record at `path`, even if it was reset or is damaged.
+pub async fn read_job(admin: &Admin, path: &LockPath) -> Result<Option<StoredJob>, Error> {
+    let store = admin.store()?;
+    Ok(in_time(&*store, store.job(path)).await?.map(StoredJob))
+}
+
 /// Resets the job whose lock `guard` holds. Returns `false` if its record is no longer `expected`.
 pub async fn reset_job(guard: &Guard, expected: StoredJob) -> Result<bool, Error> {
     let request = JobRequest {
@@ -38,7 +48,8 @@ pub async fn reset_job(guard: &Guard, expected: StoredJob) -> Result<bool, Error
         change: Some(Change { from: expected.0, to: Record::RESET }),
         wait_until: guard.locks().clock().now() + TIME_LIMIT,
         is_holder: true,
-        seen: None,
+        outlasts_queue: false,
+        call: Weak::new(),
     };
     Ok(guard.locks().store().job(request).await?.stored == Some(Record::RESET))
 }

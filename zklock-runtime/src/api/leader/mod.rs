@@ -22,7 +22,7 @@ use crate::{
     hold::{Hold, Stop, Unstoppable},
     kind::Kind,
     observe::{Event, log},
-    options::{LEADER, LockOptions},
+    options::LockOptions,
     path::LockPath,
     store::BoxFuture,
     token::FencingToken,
@@ -229,7 +229,7 @@ fn reenter(hold: &Arc<Hold>, locks: &Locks) -> Result<Guard, Error> {
 
 impl_debug!(Term, |term| path: term.path(), token: term.fencing_token(), is_leading: term.is_leading());
 
-const OPTIONS: LockOptions = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: LEADER };
+const OPTIONS: LockOptions = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "lead" };
 
 /// The pauses before rejoining the election after the work has failed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_BACKOFF);

@@ -34,7 +34,7 @@ use crate::{
     hold::Hold,
     kind::Kind,
     observe::{CallInfo, CallSpan},
-    options::{LEADER, LockOptions},
+    options::LockOptions,
     path::{LockPath, list::Paths, room},
     store::{self, BoxFuture, Granting, Request},
 };
@@ -270,15 +270,6 @@ pub(super) fn check_open(locks: &Locks) -> Result<(), Error> {
         return Err(Error::Closed);
     }
     Ok(())
-}
-
-/// Returns whether the caller is part of work that `shutdown` lets finish. A leader is asked to stop instead.
-pub(super) fn is_in_running_call() -> bool {
-    let mut is_running = IS_RUNNING_CALL.try_with(|()| ()).is_ok();
-    if let Some(frame) = chain::current() {
-        frame.each_hold(|hold| is_running |= hold.function() != LEADER);
-    }
-    is_running
 }
 
 fn check_kind(locks: &Locks, path: &LockPath, kind: Kind) -> Result<(), Error> {

@@ -1,13 +1,8 @@
 //! What one call of a job has learned so far.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::SystemTime};
 
-use crate::{
-    background::clock::Tick,
-    handle::locks::Locks,
-    store::job::{JobOutcome, JobRecord, Record, time_of},
-    sync::Mutex,
-};
+use crate::{background::clock::Tick, handle::locks::Locks, store::job::time_of, sync::Mutex};
 
 /// One call of a job. It outlives its `Locks`, so a standby that reconnects keeps its period.
 #[derive(Clone, Debug)]
@@ -20,19 +15,7 @@ pub struct JobCall {
 pub(super) struct Progress {
     /// The start of the call's period, once the call has read the store's clock.
     pub(super) due: Option<i64>,
-    /// The record that the call has read last.
-    pub(super) seen: Option<Record>,
-    has_missed_outcome: bool,
-}
-
-impl Progress {
-    pub(super) fn on_read(&mut self, record: Option<Record>) {
-        if let (Some(due), Some(earlier), Some(later)) = (self.due, self.seen, record) {
-            let was_awaited = earlier.started >= due && earlier.outcome == JobOutcome::Started;
-            self.has_missed_outcome |= was_awaited && later.started > earlier.started && later.attempt == 1;
-        }
-        self.seen = record;
-    }
+    pub(super) is_behind_hanging_run: bool,
 }
 
 impl JobCall {
@@ -41,13 +24,13 @@ impl JobCall {
         Self { called: locks.clock().now(), progress: Arc::default() }
     }
 
-    /// Returns whether the run of a later period has replaced a run whose outcome this call was waiting for.
-    pub fn has_missed_outcome(&self) -> bool {
-        self.progress.lock().has_missed_outcome
+    /// Returns the start of the call's period, once the call has read the store's clock.
+    pub fn period_start(&self) -> Option<SystemTime> {
+        self.progress.lock().due.map(time_of)
     }
 
-    /// Returns whether `run` started before the period of this call, and so cannot give its result.
-    pub fn is_later_than(&self, run: &JobRecord) -> bool {
-        self.progress.lock().due.is_some_and(|due| run.started < time_of(due))
+    /// Returns whether the call has found a run of an earlier period that has lasted more than a whole period.
+    pub fn is_behind_hanging_run(&self) -> bool {
+        self.progress.lock().is_behind_hanging_run
     }
 }

@@ -67,6 +67,13 @@ impl Rules {
         }
     }
 
+    /// Returns whether a run of a period before `due` still has no outcome after more than a whole period.
+    pub(super) fn is_behind_hanging_run(self, due: i64, reading: Reading) -> bool {
+        reading.last.is_some_and(|last| {
+            last.outcome == JobOutcome::Started && last.started < due.min(reading.now - self.period)
+        })
+    }
+
     /// Returns whether `time` must come from a wrong clock. A record with such a time is ignored,
     /// because it would stop the job until then.
     pub(super) fn is_in_future(self, time: i64, reading: Reading) -> bool {

@@ -19,7 +19,7 @@ use crate::{
 /// The pause before a run asks the store again to write its outcome.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a run tries to store its outcome even if its lock has ended.
+/// How long a run tries to store its outcome even if its lock has ended, or the store rejects the write.
 const OUTCOME_TIME: Duration = Duration::from_secs(10);
 
 /// A run whose start has been stored. Dropping it releases the lock, and leaves the run interrupted.
@@ -28,13 +28,29 @@ pub struct JobRun {
     call: Call,
     info: CallInfo,
     record: Record,
+    period: Duration,
+    /// The target of [`JobRequest::call`].
+    in_progress: Arc<()>,
     /// Makes `shutdown` wait for the outcome even if the lock has ended.
     _shutdown_delay: Arc<()>,
 }
 
 impl JobRun {
-    pub(super) fn new(guard: Guard, info: CallInfo, record: Record) -> Self {
-        Self { _shutdown_delay: guard.locks().delay_shutdown(), call: Call::new(guard, false), info, record }
+    pub(super) fn new(
+        guard: Guard,
+        info: CallInfo,
+        record: Record,
+        period: Duration,
+        in_progress: Arc<()>,
+    ) -> Self {
+        Self {
+            _shutdown_delay: guard.locks().delay_shutdown(),
+            call: Call::new(guard, false),
+            info,
+            record,
+            period,
+            in_progress,
+        }
     }
 
     /// Returns the locked call under which the body runs.
@@ -91,12 +107,12 @@ impl JobRun {
         })
     }
 
-    /// Keeps trying while the lock is held, because no standby takes the run for interrupted until then.
-    /// The write itself needs no lock, because it changes nothing once another run has started.
+    /// This write needs no lock, because it changes nothing once another run has started.
     async fn store(&self, outcome: JobOutcome) -> Result<(), String> {
         let locks = self.guard().locks();
         let CallInfo { function, path, .. } = &self.info;
         let change = Change { from: self.record.encode(), to: Record { outcome, ..self.record }.encode() };
+        let began = locks.clock().now();
         let mut has_warned = false;
         loop {
             let at_least = locks.clock().now() + OUTCOME_TIME;
@@ -107,24 +123,33 @@ impl JobRun {
                 change: Some(change),
                 wait_until,
                 is_holder: true,
-                seen: None,
+                outlasts_queue: true,
+                call: Arc::downgrade(&self.in_progress),
             };
             let error = match locks.store().job(request).await {
                 Ok(reply) if reply.stored == Some(change.to) => return Ok(()),
                 Ok(_) => return Err("another run has started, or the record was reset".to_owned()),
-                Err(error @ (Error::Unavailable { .. } | Error::Backend { .. }))
-                    if self.guard().is_held() =>
-                {
-                    error
-                }
+                Err(error) if self.may_retry(&error, locks.clock().elapsed(began)) => error,
                 Err(error) => return Err(error.to_string()),
             };
 
             if !std::mem::replace(&mut has_warned, true) {
                 log!(warn: function, %path, %outcome, %error, "the outcome of this job is not stored yet; zklock \
-                    keeps trying for as long as it holds the job's lock");
+                    keeps the job's lock and tries again");
             }
             locks.background().sleep_until(locks.clock().now() + PAUSE).await;
         }
+    }
+
+    /// Decides whether to send the outcome again. No standby takes the run for interrupted while its lock
+    /// is held, but an error that never ends must not block the runs of later periods.
+    fn may_retry(&self, error: &Error, elapsed: Duration) -> bool {
+        let limit = match error {
+            Error::Unavailable { .. } if self.guard().remaining().is_some() => Duration::MAX,
+            Error::Unavailable { .. } => self.period.max(OUTCOME_TIME),
+            Error::Backend { .. } => OUTCOME_TIME,
+            _ => return false,
+        };
+        elapsed < limit && self.guard().is_held()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     future::pending,
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -16,7 +17,7 @@ use super::{
 use crate::{
     background::clock::Tick,
     call::{
-        acquire::{Acquiring, LockRequest, Via, check_open, is_in_running_call},
+        acquire::{Acquiring, LockRequest, Via},
         chain,
         nested_wait::{self, Wait},
     },
@@ -28,9 +29,6 @@ use crate::{
         job::{Change, JobOutcome, JobRequest, MIN_REQUEST_TIME, Record, millis, time_of},
     },
 };
-
-/// The time that the request for the lock gets if reading the record has used up a longer `wait`.
-const MIN_LOCK_WAIT: Duration = Duration::from_secs(1);
 
 /// The pause before a call repeats a request that `outage_wait` has ended.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
@@ -51,10 +49,9 @@ pub(crate) fn start(
         let locks = call.request.locks.clone();
         locks.notify(&Event::JobChecked { call: &call.info, last_success: None });
 
-        check_open(&locks)?;
         let granted = tokio::select! {
             biased;
-            () = locks.stopping(), if !is_in_running_call() => Err(Error::Closed),
+            () = locks.stopping() => Err(Error::Closed),
             granted = call.acquire_if_due() => granted,
         };
         let Some((guard, due)) = granted? else { return Ok(None) };
@@ -68,7 +65,7 @@ pub(crate) fn start(
         let result = match stored {
             Ok(Some(record)) => {
                 hold.set_period_start(time_of(call.rules.period_at(record.started)));
-                return Ok(Some(JobRun::new(guard, call.info, record)));
+                return Ok(Some(JobRun::new(guard, call.info, record, period, call.in_progress)));
             }
             Ok(None) => Ok(None),
             Err(error) => Err(call.explain_failed_start(error)),
@@ -92,6 +89,8 @@ struct Starting {
     repeat_until: Tick,
     /// Whether the store may have this call's start.
     has_sent_start: bool,
+    /// The target of [`JobRequest::call`].
+    in_progress: Arc<()>,
 }
 
 /// The reason for a request for the record.
@@ -126,13 +125,23 @@ impl Starting {
 
         let info = CallInfo::new(request.paths.first(), &request.options, request.written.template);
         let wait_until = request.options.wait.map_or(Tick::NEVER, |wait| now + wait);
-        Ok(Self { request, info, rules, call, wait_until, repeat_until, has_sent_start: false })
+        Ok(Self {
+            request,
+            info,
+            rules,
+            call,
+            wait_until,
+            repeat_until,
+            has_sent_start: false,
+            in_progress: Arc::default(),
+        })
     }
 
     /// Returns the lock and the start of the call's period, unless the record already has the result.
     async fn acquire_if_due(&mut self) -> Result<Option<(Guard, i64)>, Error> {
         let (reading, sent) = self.exchange(Access::ReadWithoutLock).await?;
         let due = self.period_of_call(reading, sent);
+        self.call.progress.lock().is_behind_hanging_run = self.rules.is_behind_hanging_run(due, reading);
         match self.rules.decide(due, reading) {
             Decision::Succeeded => return Ok(None),
             Decision::Exhausted(last) if last.outcome == JobOutcome::Failed => return Err(self.failed(last)),
@@ -175,7 +184,7 @@ impl Starting {
         loop {
             let mut request = self.request.clone();
             let left = self.wait_until.since(request.locks.clock().now());
-            request.options.wait = request.options.wait.map(|wait| left.max(wait.min(MIN_LOCK_WAIT)));
+            request.options.wait = request.options.wait.map(|_| left);
             let result = match request.start(Via::Queue) {
                 Acquiring::Ready(result) => result,
                 Acquiring::Pending(grant) => grant.await,
@@ -198,7 +207,7 @@ impl Starting {
         }
 
         self.sleep(OUTAGE_PAUSE).await;
-        check_open(&self.request.locks)
+        Ok(())
     }
 
     async fn sleep(&self, time: Duration) {
@@ -249,7 +258,8 @@ impl Starting {
                 change: if let Access::Write(change) = access { Some(change) } else { None },
                 wait_until: self.wait_until.max(locks.clock().now() + MIN_REQUEST_TIME),
                 is_holder: !matches!(access, Access::ReadWithoutLock),
-                seen: self.call.progress.lock().seen,
+                outlasts_queue: self.request.written.wait_is_default,
+                call: Arc::downgrade(&self.in_progress),
             };
             match locks.store().job(request).await {
                 Ok(reply) => break reply,
@@ -259,7 +269,6 @@ impl Starting {
 
         let delay = millis(locks.clock().elapsed(reply.sent));
         let reading = Reading { last: Record::read(path, reply.stored)?, now: reply.now, delay };
-        self.call.progress.lock().on_read(reading.last);
         if let Some(last) = reading.last
             && last.outcome == JobOutcome::Succeeded
             && !self.rules.is_in_future(last.started, reading)
@@ -291,7 +300,7 @@ impl Starting {
 
         let CallInfo { function, path, .. } = &self.info;
         log!(warn: function, %path, "this job has not run, but its start may have been stored, which uses an \
-            attempt; if the next call finds none left, run `zklock jobs --reset PATH`");
+            attempt; if the next call finds none left, run `zklock jobs --reset {path}`");
         error.with_used_attempt()
     }
 

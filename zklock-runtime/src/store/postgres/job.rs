@@ -18,23 +18,39 @@ impl JobServer for Postgres {
         key: &str,
         change: Option<Change>,
     ) -> sqlx::Result<(Option<i64>, i64)> {
-        // The row is also written if it already has the new value. An earlier attempt may have
-        // committed only locally, and only a transaction that writes waits for the standby.
-        let write = change.map_or_else(String::new, |Change { from, to }| {
-            format!(
-                "INSERT INTO zklock_permits AS p VALUES ({}, {to}) \
-                 ON CONFLICT (path) DO UPDATE SET permits = {to} WHERE p.permits IN ({from}, {to}); ",
-                Quoted(key)
-            )
-        });
-        // This may be the lock connection, which would be closed if a blocked record outlasted its time limit.
-        let statements = begin() + &limit(connection.statement_timeout) + &write;
+        read_after(connection, &(begin() + &write(key, change)), key).await
+    }
+
+    async fn try_exchange(
+        connection: &mut Connection,
+        key: &str,
+        change: Option<Change>,
+    ) -> sqlx::Result<(Option<i64>, i64)> {
+        // One millisecond is the shortest limit, because 0 turns the limit off.
+        let statements = begin()
+            + &limit(connection.statement_timeout)
+            + "SET LOCAL lock_timeout = 1; "
+            + &write(key, change);
         read_after(connection, &statements, key).await
     }
 
     fn missing_setup(error: &sqlx::Error) -> Option<Error> {
         pg::is(error, &[pg::UNKNOWN_TABLE]).then(missing_job_table)
     }
+}
+
+/// Returns the statement that applies `change`.
+///
+/// The row is also written if it already has the new value. An earlier attempt may have committed only
+/// locally, and only a transaction that writes waits for the standby.
+fn write(key: &str, change: Option<Change>) -> String {
+    change.map_or_else(String::new, |Change { from, to }| {
+        format!(
+            "INSERT INTO zklock_permits AS p VALUES ({}, {to}) \
+             ON CONFLICT (path) DO UPDATE SET permits = {to} WHERE p.permits IN ({from}, {to}); ",
+            Quoted(key)
+        )
+    })
 }
 
 /// Runs `statements`, which begin a transaction, and then reads the record and the server's clock.

@@ -403,7 +403,7 @@ impl<S: JobServer> Driver<S> {
         let Some((request, reply)) = pending.filter(|(_, reply)| !reply.is_closed()) else { return Ok(()) };
 
         let asked = Tick::now();
-        let exchange = outlined(jobs::server::exchange::<S>(connection, &request.path, request.change));
+        let exchange = outlined(jobs::server::try_exchange::<S>(connection, &request.path, request.change));
         let error = match timeout(request_timeout(self.session_timeout), exchange).await {
             Ok(Err(error)) if !error.is_server_reply() || S::is_redirect(&error) => {
                 convert_error(error, &*self.server)

@@ -15,7 +15,7 @@ use crate::{
     background::clock::Tick,
     boxed::boxed,
     path::LockPath,
-    store::job::{Change, JobReply, JobRequest, MIN_REQUEST_TIME, parse},
+    store::job::{Change, JobReply, JobRequest, parse},
     sync::Mutex,
 };
 
@@ -59,12 +59,13 @@ impl Requests {
     }
 
     /// Returns when a request that is made now must give up. `outage` limits its wait for a silent server.
-    pub(super) async fn expiry(self: Arc<Self>, wait_until: Tick, outage: Option<Duration>) {
+    pub(super) async fn expiry(self: Arc<Self>, request: JobRequest, outage: Option<Duration>) {
         let asked = Tick::now();
         loop {
             let last_reply = *self.last_reply.lock();
-            let outage_end = outage.map_or(Tick::NEVER, |outage| asked.max(last_reply) + outage);
-            let deadline = wait_until.max(last_reply + MIN_REQUEST_TIME).min(outage_end);
+            let silent_since = if request.outlasts_queue { asked.max(last_reply) } else { asked };
+            let outage_end = outage.map_or(Tick::NEVER, |outage| silent_since + outage);
+            let deadline = request.deadline(last_reply).min(outage_end);
             if deadline <= Tick::now() {
                 return;
             }

@@ -126,11 +126,11 @@ impl Store for Sessions {
         let config = &self.more.config;
         let outage = config.outage_wait.map(|wait| wait.max(config.session_timeout));
         let requests = self.job_requests.clone();
-        let expiry = requests.clone().expiry(request.wait_until, outage);
+        let expiry = requests.clone().expiry(request.clone(), outage);
 
         self.first.until(expiry, &request.path.clone(), move |session, path| {
             let requests = requests.clone();
-            let request = JobRequest { path, ..request };
+            let request = JobRequest { path, ..request.clone() };
             async move { requests.send(&session, &request).await }
         })
     }

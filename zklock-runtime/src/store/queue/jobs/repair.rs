@@ -1,6 +1,6 @@
 //! Writes back the records that a server has [forgotten](JobServer::MAY_FORGET).
 
-use std::{cmp::Reverse, collections::HashMap, time::Duration};
+use std::{cmp::Reverse, collections::HashMap, sync::Weak, time::Duration};
 
 use tokio::time::timeout;
 
@@ -21,17 +21,19 @@ const TIME_LIMIT: Duration = Duration::from_secs(3);
 
 /// The latest record of each job that this process has called.
 #[derive(Default)]
-pub(super) struct Seen(Mutex<HashMap<LockPath, Record>>);
+pub(super) struct Seen {
+    records: Mutex<HashMap<LockPath, Record>>,
+    /// The calls of each job, some of which may have ended.
+    calls: Mutex<HashMap<LockPath, Vec<Weak<()>>>>,
+}
 
 impl Seen {
     /// Remembers what a request knows before it is sent. The outcome of a run is true even if the
     /// server has forgotten the start of that run.
     pub(super) fn on_request(&self, request: &JobRequest) {
-        let mut records = self.0.lock();
-        if let Some(seen) = request.seen {
-            records.entry(request.path.clone()).or_insert(seen);
-        }
+        self.add_call(request);
 
+        let mut records = self.records.lock();
         if let Some(Change { from, to }) = request.change
             && let Some(seen) = records.get_mut(&request.path).filter(|seen| seen.encode() == from)
             && let Some(ended) = Record::decode(to).filter(|record| record.outcome != JobOutcome::Started)
@@ -40,10 +42,27 @@ impl Seen {
         }
     }
 
+    fn add_call(&self, request: &JobRequest) {
+        let mut calls = self.calls.lock();
+        let calls = calls.entry(request.path.clone()).or_default();
+        calls.retain(|call| call.strong_count() > 0 && !call.ptr_eq(&request.call));
+        calls.push(request.call.clone());
+    }
+
+    /// Returns the records of the jobs that have a call in progress. An operator may have reset any other
+    /// job unnoticed, and writing its old success back would skip the rerun.
+    fn records_in_use(&self) -> Vec<(LockPath, Record)> {
+        let mut calls = self.calls.lock();
+        calls.retain(|_, calls| calls.iter().any(|call| call.strong_count() > 0));
+
+        let records = self.records.lock();
+        calls.keys().filter_map(|path| Some((path.clone(), *records.get(path)?))).collect()
+    }
+
     pub(super) fn on_reply(&self, path: &LockPath, reply: JobReply) {
         match reply.stored.and_then(Record::decode) {
-            Some(record) => self.0.lock().insert(path.clone(), record),
-            None => self.0.lock().remove(path),
+            Some(record) => self.records.lock().insert(path.clone(), record),
+            None => self.records.lock().remove(path),
         };
     }
 
@@ -52,14 +71,14 @@ impl Seen {
     ///
     /// Another process may restore an older record first, so check the reply to the change too.
     pub(super) fn repair(&self, path: &LockPath, reply: JobReply) -> Option<Change> {
-        let to = self.0.lock().get(path).filter(|seen| seen.started <= reply.now)?.encode();
+        let to = self.records.lock().get(path).filter(|seen| seen.started <= reply.now)?.encode();
         match reply.stored {
             None => Some(Change { from: to, to }),
             Some(from) => (from < to && Record::decode(from).is_some()).then_some(Change { from, to }),
         }
     }
 
-    /// Checks all records whenever the lock connection has broken or could not be opened again.
+    /// Checks the records in use whenever the lock connection has broken or could not be opened again.
     ///
     /// A restarted server grants no locks for most of a session timeout, so the records are back before
     /// another run can start. The driver keeps failing to connect during that time, which also repeats
@@ -67,7 +86,7 @@ impl Seen {
     pub(super) async fn repair_after_disconnects<S: JobServer>(&self, server: &S, shared: &Shared) {
         loop {
             shared.disconnected.notified().await;
-            if self.0.lock().is_empty() {
+            if self.records_in_use().is_empty() {
                 continue;
             }
             let Ok(Some(mut connection)) = timeout(TIME_LIMIT, outlined(server.connect_for_repair())).await
@@ -87,7 +106,7 @@ impl Seen {
     /// Stops at the first failure, and returns the number of records that it has written back.
     async fn repair_all<S: JobServer>(&self, connection: &mut S::Connection) -> usize {
         // Running jobs come first, because their standbys are already waiting for the lock.
-        let mut records: Vec<_> = self.0.lock().clone().into_iter().collect();
+        let mut records = self.records_in_use();
         records.sort_unstable_by_key(|(_, record)| {
             (record.outcome != JobOutcome::Started, Reverse(record.started))
         });

@@ -10,7 +10,7 @@ use crate::{
     error::{Cause, Error},
     store::{
         BoxFuture,
-        job::{JobReply, JobRequest, MIN_REQUEST_TIME},
+        job::{JobReply, JobRequest},
         queue::{QueueStore, shared::JobAttempt},
     },
 };
@@ -53,7 +53,7 @@ impl QueueStore {
                 let state = shared.lock();
                 let outage =
                     outage_wait.map_or(Tick::NEVER, |wait| (asked + wait).max(state.last_reply + lease));
-                request.wait_until.max(state.last_job_reply + MIN_REQUEST_TIME).min(outage)
+                request.deadline(state.last_job_reply).min(outage)
             };
             let expiry = async {
                 while Tick::now() < deadline() && !shared.is_closed() {

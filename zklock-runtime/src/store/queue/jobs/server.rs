@@ -23,7 +23,7 @@ pub(crate) trait JobServer: Server {
     /// Whether an ordinary restart of the server can lose acknowledged writes.
     const MAY_FORGET: bool = false;
 
-    /// Whether [`exchange`](Self::exchange) may use the lock connection if no other can be opened.
+    /// Whether requests may use the lock connection if no other can be opened.
     const MAY_USE_LOCK_CONNECTION: bool = true;
 
     /// Applies `change` to the number under `key`, in one round trip. Returns the number that is
@@ -33,6 +33,16 @@ pub(crate) trait JobServer: Server {
         key: &str,
         change: Option<Change>,
     ) -> impl TryFuture<(Option<i64>, i64), Self::Error>;
+
+    /// Does the same as [`exchange`](Self::exchange), but fails with a transient error if another
+    /// transaction has locked the record. A wait on the lock connection would delay heartbeats and locks.
+    fn try_exchange(
+        connection: &mut Self::Connection,
+        key: &str,
+        change: Option<Change>,
+    ) -> impl TryFuture<(Option<i64>, i64), Self::Error> {
+        Self::exchange(connection, key, change)
+    }
 
     /// Connects to a server that may have forgotten records, even if it grants no locks yet.
     fn connect_for_repair(&self) -> impl Future<Output = Option<Self::Connection>> + Send {
@@ -58,6 +68,17 @@ pub(crate) async fn exchange<S: JobServer>(
 ) -> Result<JobReply, S::Error> {
     let sent = Tick::now();
     let (stored, now) = S::exchange(connection, &key(path.as_str()), change).await?;
+    Ok(JobReply { stored, now, sent })
+}
+
+/// Makes one round trip that does not wait for a locked record.
+pub(crate) async fn try_exchange<S: JobServer>(
+    connection: &mut S::Connection,
+    path: &LockPath,
+    change: Option<Change>,
+) -> Result<JobReply, S::Error> {
+    let sent = Tick::now();
+    let (stored, now) = S::try_exchange(connection, &key(path.as_str()), change).await?;
     Ok(JobReply { stored, now, sent })
 }
 
