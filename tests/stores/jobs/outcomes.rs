@@ -100,16 +100,13 @@ async fn jobs_work_after_postgres_has_closed_their_idle_connection() -> Outcome 
 #[tokio::test]
 async fn a_failing_write_of_the_outcome_is_repeated() -> Outcome {
     let store = Store::postgres().await?;
-    let proxy = Proxy::start(&store.url).await?;
-    let locks = with_long_limits(&proxy.url(&store.url)).await?;
-    store.sql("ALTER TABLE zklock_permits ADD CONSTRAINT no_outcome CHECK (permits % 10 = 0)").await?;
-    let writes = proxy.count("INSERT INTO zklock_permits");
+    let locks = with_long_limits(&store.url).await?;
+    let reject_twice = "CREATE SEQUENCE writes; ALTER TABLE zklock_permits ADD CONSTRAINT rejects_twice \
+        CHECK (CASE WHEN permits % 10 = 0 THEN true ELSE nextval('writes') > 2 END)";
+    store.sql(reject_twice).await?;
 
-    let call = tokio::spawn(runs(yearly(&locks, "/job")));
-    until("the outcome to be sent again", async || writes.seen() >= 3).await?;
-    store.sql("ALTER TABLE zklock_permits DROP CONSTRAINT no_outcome").await?;
-
-    assert!(call.await??);
+    assert!(runs(yearly(&locks, "/job")).await?);
+    assert_eq!(store.sql("SELECT last_value > 2 FROM writes").await?.trim(), "t");
     assert!(!runs(yearly(&locks, "/job")).await?);
     Ok(())
 }

@@ -90,3 +90,16 @@ async fn polling_standbys_keep_their_exit_codes_and_outlast_an_outage() {
     proxy.heal().unwrap();
     patient.finish().await.expect_code(122);
 }
+
+#[tokio::test]
+async fn a_standby_polls_again_after_an_error_reply_but_not_forever() {
+    let site = Site::new(Store::Postgres).await;
+    let _crowd = crowd(&site, 0).await;
+    backdate_run(&site, Store::Postgres).await;
+    let mut polling = standby(&site, FREQUENT, true).await;
+
+    let break_table = "ALTER TABLE zklock_permits RENAME permits TO renamed";
+    Postgres::shared().await.unwrap().sql(&site.url, break_table).await.unwrap();
+    while !polling.line().await.contains("has rejected a poll") {}
+    polling.finish().await.expect_code(125);
+}

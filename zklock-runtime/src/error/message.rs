@@ -219,7 +219,7 @@ fn lost(
             return write!(
                 f,
                 "lock \"{path}\" was lost ({reason}) while its job was starting. The job has not run, but \
-                 may have used an attempt; if the next call finds none left, run `zklock jobs --reset {path}`"
+                 may have used an attempt; if the next call finds none left, run `zklock jobs --reset PATH`"
             );
         }
         LostReason::Expired => {
@@ -325,7 +325,7 @@ fn job_failed(f: &mut fmt::Formatter<'_>, path: &LockPath, attempts: u32, interr
     write!(
         f,
         "job \"{path}\" {ending}, and has no attempt left in this period ({attempts} used); {advice}. The job \
-         can run again in the next period, or after `zklock jobs --reset {path}`"
+         can run again in the next period, or after `zklock jobs --reset PATH`"
     )
 }
 

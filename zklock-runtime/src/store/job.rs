@@ -105,7 +105,7 @@ impl Record {
         let damaged = || {
             Error::config(format!(
                 "the record of job \"{path}\" is damaged, so zklock cannot tell whether the job is due. Reset \
-                 the record with `zklock jobs --reset {path}`, and the next call runs the job"
+                 the record with `zklock jobs --reset PATH`, and the next call runs the job"
             ))
         };
         let number = stored.filter(|number| *number != Self::RESET);
@@ -206,6 +206,24 @@ impl fmt::Display for JobOutcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+    fn replies_to_other_requests_prolong_only_a_default_wait() {
+        let wait_until = Tick::now();
+        let last_reply = wait_until + Duration::from_secs(60);
+        let request = |outlasts_queue| JobRequest {
+            path: "/job".parse().unwrap(),
+            change: None,
+            wait_until,
+            outlasts_queue,
+            is_holder: false,
+            call: Weak::new(),
+        };
+
+        assert_eq!(request(true).deadline(last_reply), last_reply + MIN_REQUEST_TIME);
+        assert_eq!(request(false).deadline(last_reply), wait_until);
+    }
 
     #[test]
     fn a_record_has_the_documented_digits() {

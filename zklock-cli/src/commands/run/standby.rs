@@ -30,6 +30,10 @@ const MAX_QUEUED: usize = 16;
 /// The longest pause between two polls. A period below a minute has a shorter pause.
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The number of error replies in a row that end the polling. A database that is full or starting
+/// replies with errors for a while, but so does one that will never accept the request.
+const MAX_REJECTIONS: u32 = 8;
+
 /// A standby spends this last part of its wait in the queue, so the wait ends with the store's verdict.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
@@ -89,6 +93,7 @@ async fn is_crowded(period: Duration, locks: &Locks, session: &Session<'_>) -> b
 
 /// Returns when the standby of the period `due` should connect again, to read its result or to queue.
 async fn poll(period: Duration, due: SystemTime, session: &Session<'_>) {
+    let mut rejections = 0;
     loop {
         // The pause is well below the period, because the next period's run replaces the result.
         sleep(jitter(MAX_INTERVAL.min(period / 4))).await;
@@ -100,8 +105,15 @@ async fn poll(period: Duration, due: SystemTime, session: &Session<'_>) {
                 tracing::info!(target: NOTICE, "the lock store is unavailable, so this process polls again later");
                 continue;
             }
+            Err(_) if rejections + 1 < MAX_REJECTIONS => {
+                rejections += 1;
+                tracing::info!(target: NOTICE, "the lock store has rejected a poll, so this process polls again later");
+                continue;
+            }
             Ok(None) | Err(_) => return,
         };
+        rejections = 0;
+
         let waiters = match queue.run_period.cmp(&due) {
             Ordering::Less => queue.later_waiters,
             Ordering::Equal => return,

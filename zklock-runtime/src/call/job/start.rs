@@ -300,7 +300,7 @@ impl Starting {
 
         let CallInfo { function, path, .. } = &self.info;
         log!(warn: function, %path, "this job has not run, but its start may have been stored, which uses an \
-            attempt; if the next call finds none left, run `zklock jobs --reset {path}`");
+            attempt; if the next call finds none left, run `zklock jobs --reset PATH`");
         error.with_used_attempt()
     }
 

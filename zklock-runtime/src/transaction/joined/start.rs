@@ -70,7 +70,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         let sent = Tick::now();
         tokio::select! {
             biased;
-            set = set_savepoint::<DB>(&mut connection, hold, matches!(outer_owner, OuterOwner::Manual(_))) => set?,
+            result = set_savepoint::<DB>(&mut connection, hold, matches!(outer_owner, OuterOwner::Manual(_))) => result?,
             reason = limits::over(hold) => return Err(hold.error(reason)),
         }
         let patience = Patience::new(sent.elapsed());

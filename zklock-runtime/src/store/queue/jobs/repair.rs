@@ -49,14 +49,18 @@ impl Seen {
         calls.push(request.call.clone());
     }
 
-    /// Returns the records of the jobs that have a call in progress. An operator may have reset any other
-    /// job unnoticed, and writing its old success back would skip the rerun.
+    /// Returns the records of the jobs that are unfinished or have a call in progress. An operator may
+    /// have reset any other job unnoticed, and writing its old success back would skip the rerun.
     fn records_in_use(&self) -> Vec<(LockPath, Record)> {
         let mut calls = self.calls.lock();
         calls.retain(|_, calls| calls.iter().any(|call| call.strong_count() > 0));
 
         let records = self.records.lock();
-        calls.keys().filter_map(|path| Some((path.clone(), *records.get(path)?))).collect()
+        records
+            .iter()
+            .filter(|(path, record)| record.outcome == JobOutcome::Started || calls.contains_key(*path))
+            .map(|(path, record)| (path.clone(), *record))
+            .collect()
     }
 
     pub(super) fn on_reply(&self, path: &LockPath, reply: JobReply) {
@@ -125,5 +129,22 @@ impl Seen {
             repaired += usize::from(change.is_some());
         }
         repaired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unfinished_run_is_written_back_after_its_call_has_ended() {
+        let seen = Seen::default();
+        for (path, outcome) in [("/interrupted", JobOutcome::Started), ("/done", JobOutcome::Succeeded)] {
+            let record = Record { started: 1_800_000_000_000, attempt: 1, nonce: 0, outcome };
+            seen.records.lock().insert(path.parse().unwrap(), record);
+        }
+
+        let paths: Vec<_> = seen.records_in_use().iter().map(|(path, _)| path.to_string()).collect();
+        assert_eq!(paths, ["/interrupted"]);
     }
 }

@@ -102,7 +102,7 @@ impl<S: JobServer> Worker<S> {
         Ok(reply)
     }
 
-    /// Makes one round trip. The route is kept only after a success.
+    /// Makes one round trip. A connection is kept only after a success.
     async fn send(&mut self, request: &JobRequest) -> Result<JobReply, Error> {
         // After a failover, the old server may still reply. The driver notices that and reconnects,
         // and the records must follow the locks to the new server.
@@ -129,8 +129,10 @@ impl<S: JobServer> Worker<S> {
         let result = result.map_err(|_| self.shared.unavailable(limit))?;
         self.request_limits = TIME_LIMITS;
 
+        if result.is_ok() || matches!(route, Route::LockConnection { .. }) {
+            self.route = Some((route, reconnects));
+        }
         let reply = result?;
-        self.route = Some((route, reconnects));
         self.shared.lock().last_job_reply = Tick::now();
         Ok(reply)
     }
