@@ -128,7 +128,7 @@ async fn collect(
                     *identity.origin.lock() = rows.pop().and_then(|row| ServerInfo::read(&row, since).ok());
                 }
                 None => {
-                    replies.push(Reply { rows: std::mem::take(&mut rows), matched: done.rows_affected() })
+                    replies.push(Reply { rows: std::mem::take(&mut rows), matched: done.rows_affected() });
                 }
             },
         }
