@@ -319,8 +319,11 @@ mod mariadb {
             let (mut tx, ids) = (pool.begin().await?, id..id + 1);
             let earlier_timeouts = timeouts(&mut tx).await?;
             place(&locks, &mut *tx, ids.clone()).await?;
-            let counters =
-                [network.count("zklock_fence"), network.count("@@hostname"), network.count(Request::Any)];
+            let counters = [
+                network.count("zklock_fence"),
+                network.count("HEX(DATABASE())"),
+                network.count(Request::Any),
+            ];
             place(&locks, &mut *tx, ids).await?;
             let counts = counters.map(|counter| counter.seen());
             let has_timed_out = timeouts(&mut tx).await? != earlier_timeouts;

@@ -53,7 +53,7 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
         Outcome::Ok(())
     };
 
-    try_join_all(shops.iter().zip(cases).map(|case| check(case))).await.map(drop)
+    try_join_all(shops.iter().zip(cases).map(check)).await.map(drop)
 }
 
 #[tokio::test]

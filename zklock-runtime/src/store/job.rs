@@ -211,7 +211,7 @@ mod tests {
     #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     fn replies_to_other_requests_prolong_only_a_default_wait() {
         let wait_until = Tick::now();
-        let last_reply = wait_until + Duration::from_secs(60);
+        let last_reply = wait_until + MIN_REQUEST_TIME;
         let request = |outlasts_queue| JobRequest {
             path: "/job".parse().unwrap(),
             change: None,

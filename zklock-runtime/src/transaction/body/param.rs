@@ -89,12 +89,13 @@ pub struct Nested<'t, DB: Database> {
 #[diagnostic::do_not_recommend]
 impl<DB: Database> TxParam for Transaction<'_, DB> {
     type Database = DB;
-    type Slot<'t> = Nested<'t, DB>;
+    /// The box keeps the future of the annotated function small.
+    type Slot<'t> = Box<Nested<'t, DB>>;
     type Param<'t> = Transaction<'t, DB>;
 
     const IS_NESTED: bool = true;
 
-    fn open<'t>(tx: &'t mut Tx<'_, DB>) -> BoxFuture<'t, Result<Nested<'t, DB>, Error>> {
+    fn open<'t>(tx: &'t mut Tx<'_, DB>) -> BoxFuture<'t, Result<Self::Slot<'t>, Error>> {
         let Some(hold) = tx.hold().cloned() else {
             return Box::pin(std::future::ready(Err(Impossible::UsedAfterEnd.into_error())));
         };
@@ -116,14 +117,14 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                 }
             };
             match transaction {
-                Ok(transaction) => Ok(Nested {
+                Ok(transaction) => Ok(Box::new(Nested {
                     transaction: ManuallyDrop::new(transaction),
                     rolls_back_on_drop: !DB::ENDS_ON_CONFLICT,
                     hold,
                     savepoint,
                     is_joined,
                     patience,
-                }),
+                })),
                 Err(error) => Err(Error::Database { path: hold.path().clone(), source: Cause::new(error) }),
             }
         })
