@@ -68,12 +68,13 @@ pub(crate) async fn serve(
     let metrics = install_recorder()?;
 
     // Neither step waits for the database. The short limits keep requests from piling up while the
-    // database is overloaded or down.
+    // database is overloaded or down, and `max_calls` allows four open calls for each connection.
     let pool =
         PgPoolOptions::new().max_connections(20).acquire_timeout(Duration::from_secs(2)).connect_lazy(url)?;
     let locks = Locks::database(pool.clone())
         .default_wait(Duration::from_secs(3))
         .default_timeout(Duration::from_secs(10))
+        .max_calls(80)
         .outage_wait(Duration::from_secs(1))
         .observer(MetricsObserver::new())
         .connect_lazy()?;
@@ -233,6 +234,8 @@ impl IntoResponse for Problem {
             Self::NoKey => (400, self.to_string(), false),
             Self::NotReady => (503, self.to_string(), true),
             Self::Declined => (402, self.to_string(), false),
+            // zklock warns of an overload itself. A line for each refused request would flood the log.
+            Self::Lock(error @ Error::Overloaded { .. }) => (503, error.kind().to_owned(), true),
             Self::Lock(error) => {
                 tracing::warn!(kind = error.kind(), %error, "a locked call failed");
                 // After `Closed`, the client's next attempt reaches another instance.

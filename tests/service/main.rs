@@ -10,6 +10,7 @@ mod hot_account;
 mod job_loops;
 mod jobs;
 mod leading;
+mod max_calls;
 mod observing;
 mod production_service;
 mod retrying;

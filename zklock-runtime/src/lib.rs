@@ -16,7 +16,7 @@
 //! | `store` | The lock stores (memory, PostgreSQL, MySQL, SQLite, Redis and ZooKeeper) behind one private trait. |
 //! | `hold` | The state of one granted lock, its lease, and the reaper that enforces its deadline. |
 //! | `background` | The background thread, its timers and the clock. |
-//! | `backoff`, `boxed`, `debug`, `error`, `kind`, `observe`, `options`, `sync`, `token`, `path`, `typed` | The basic types that all layers share. |
+//! | `backoff`, `boxed`, `call_limit`, `debug`, `error`, `kind`, `observe`, `options`, `sync`, `token`, `path`, `typed` | The basic types that all layers share. |
 //!
 //! The one exception is `observe`, which reads holds and the clock in order to describe them.
 //!
@@ -38,6 +38,7 @@ mod background;
 mod backoff;
 mod boxed;
 mod call;
+mod call_limit;
 mod collect;
 mod error;
 mod handle;

@@ -110,13 +110,15 @@ async fn send_receipt(pool: PgPool, account: i64, payment: i64) -> sqlx::Result<
 
 /// Logs `error`, whose message can name hosts and other accounts, and gives the client only its kind.
 fn error_response(error: &anyhow::Error) -> HttpResponse {
-    tracing::warn!("a request failed: {error:#}");
     let is_retryable = zklock::is_retryable(&**error);
     let (status, kind) = match error.downcast_ref::<zklock::Error>() {
         Some(error) => (error.http_status(), error.kind()),
         None if is_retryable => (503, "conflict"),
         None => (500, "internal"),
     };
+    if kind != "overloaded" {
+        tracing::warn!("a request failed: {error:#}");
+    }
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = HttpResponse::build(status);
     // After `Closed`, the client's next attempt reaches another instance.

@@ -42,6 +42,8 @@ pub struct Lock {
     at_least: Option<Period>,
     wait_is_default: bool,
     pub(super) timeout_is_default: bool,
+    /// `true` for the lock of a leader, to which `max_calls` does not apply.
+    pub(super) is_exempt: bool,
 }
 
 impl Locks {
@@ -143,7 +145,15 @@ impl Lock {
             wait: defaults.wait,
             function: "mutex",
         };
-        Self { locks, paths, options, at_least: None, wait_is_default: true, timeout_is_default: true }
+        Self {
+            locks,
+            paths,
+            options,
+            at_least: None,
+            wait_is_default: true,
+            timeout_is_default: true,
+            is_exempt: false,
+        }
     }
 
     /// Sets whether the lock is granted in the order of the requests across all processes. The
@@ -219,6 +229,7 @@ impl Lock {
             wait_is_default: self.wait_is_default,
             timeout_is_default: self.timeout_is_default,
             template: None,
+            is_exempt: self.is_exempt,
         };
         let request = LockRequest { locks: self.locks, paths: self.paths?, options: self.options, written };
         if let Some(period) = self.at_least {
@@ -317,6 +328,7 @@ impl Lock {
     /// - [`Error::Unavailable`] if the lock store did not respond within `wait`.
     /// - [`Error::InvalidPath`], [`Error::WrongKind`] or [`Error::Config`] if the request is
     ///   invalid, for example because `timeout` is zero.
+    /// - [`Error::Overloaded`] if the builder's `max_calls` refused the call.
     /// - [`Error::Deadlock`] if the holder is waiting for a lock that the caller holds.
     /// - [`Error::Refused`] or [`Error::Backend`] if the lock store rejected the request.
     /// - [`Error::Closed`] if the `Locks` has been closed or is shutting down.

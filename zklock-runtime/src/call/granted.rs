@@ -57,6 +57,14 @@ impl Call {
         Some(admission)
     }
 
+    /// Records for `max_calls` that the caller's transaction keeps this call's paths.
+    #[cfg(feature = "sqlx")]
+    pub(super) fn record_holder(&self) {
+        if let Some(permit) = self.guard.span().permit() {
+            permit.record_holder();
+        }
+    }
+
     /// Continues under `hold`, which may be a new grant of the same paths. The body must not have started.
     #[cfg(feature = "sqlx")]
     pub(super) fn continue_with(&mut self, hold: &Arc<Hold>) {

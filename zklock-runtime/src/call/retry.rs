@@ -17,6 +17,7 @@ use super::{
 use crate::{
     background::clock::Tick,
     backoff::{Backoff, jitter},
+    call_limit::CallPermit,
     error::{Cause, Error},
     hold::Hold,
     observe::log,
@@ -35,6 +36,8 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(100);
 pub(crate) struct Retry {
     /// The request of the next attempt. Its `wait` is what the earlier attempts have left.
     request: LockRequest,
+    /// Counts the call towards `max_calls` across all attempts and pauses.
+    permit: Option<CallPermit>,
     /// The number of attempts that may follow the first one.
     limit: u32,
     /// The number of attempts that have followed the first one.
@@ -65,6 +68,7 @@ impl Retry {
         let asked = request.locks.clock().now();
         Self {
             request,
+            permit: None,
             limit,
             repeats: 0,
             pauses: PAUSES,
@@ -77,13 +81,17 @@ impl Retry {
     }
 
     /// Starts an attempt, and returns its request.
-    pub(crate) fn start_attempt(&mut self, via: &Via) -> LockRequest {
+    pub(crate) fn start_attempt(&mut self, via: &Via) -> Result<LockRequest, Error> {
         // A joined call would fail again on the same snapshot. Only its caller can begin a new transaction.
         if matches!(via, Via::Join) {
             self.limit = 0;
+        } else if self.permit.is_none() {
+            self.permit = self.request.take_permit()?;
+            self.request.written.is_exempt = true;
         }
+
         self.asked = self.request.locks.clock().now();
-        self.request.clone()
+        Ok(self.request.clone())
     }
 
     /// Records that the body of `call` is about to run. `keep` is the lifetime of its `once` key.
@@ -152,10 +160,15 @@ impl Retry {
             }
         };
         // `wait` already covers a busy lock and an outage. A deadlock lasts until the caller releases its own
-        // locks, and an overrun has used up the time that the caller was willing to spend.
+        // locks, and an overrun has used up the time that the caller was willing to spend. Repeating a refused
+        // call would keep it in memory, which `max_calls` must prevent.
         let is_final = matches!(
             error,
-            Error::Busy { .. } | Error::Unavailable { .. } | Error::Deadlock { .. } | Error::Overrun { .. }
+            Error::Busy { .. }
+                | Error::Unavailable { .. }
+                | Error::Deadlock { .. }
+                | Error::Overrun { .. }
+                | Error::Overloaded { .. }
         );
         if !may_repeat || is_final || !error.is_retryable() {
             return None;

@@ -24,8 +24,8 @@ pub(crate) const KEY_HEADER: &str = "Idempotency-Key";
 /// [`shutdown`](crate::Locks::shutdown), so that no handler gets `Closed` between two calls.
 ///
 /// The response contains no paths, keys, host names or messages of the database. For a status of
-/// 500 or above, zklock logs the full error instead. The error is also stored in the response's
-/// extensions, where a middleware can find it.
+/// 500 or above, zklock logs the full error instead, unless it is [`Overloaded`](Error::Overloaded). The
+/// error is also stored in the response's extensions, where a middleware can find it.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         let status = self.report();
@@ -48,7 +48,7 @@ impl IntoResponse for Error {
 }
 
 /// Lets an annotated handler return `Result<T, StatusCode>`. The status is the error's
-/// [`http_status`](Error::http_status). If that is 500 or above, zklock logs the full error.
+/// [`http_status`](Error::http_status). zklock logs the same errors as for a full response.
 impl From<Error> for StatusCode {
     fn from(error: Error) -> Self {
         error.report()
@@ -67,7 +67,8 @@ impl Error {
     /// Returns the status, and logs a server error, whose cause the client does not get to see.
     fn report(&self) -> StatusCode {
         let status = StatusCode::from_u16(self.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        if status.is_server_error() {
+        // `max_calls` logs its own warning, once a minute instead of once for each request of a flood.
+        if status.is_server_error() && !matches!(self, Self::Overloaded { .. }) {
             tracing::warn!(target: "zklock", kind = self.kind(), error = %self, status = status.as_u16(), "a request failed");
         }
         status

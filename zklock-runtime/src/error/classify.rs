@@ -36,7 +36,7 @@ impl Error {
     /// call in the cycle is waiting for it.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Busy { .. } | Self::Fenced { .. } | Self::Deadlock { .. } => true,
+            Self::Busy { .. } | Self::Fenced { .. } | Self::Deadlock { .. } | Self::Overloaded { .. } => true,
             Self::Lost { path, rolled_back, .. } => *rolled_back || Mark::Repeatable.is_on(path),
             Self::NotCommitted { rolled_back, source, .. } => {
                 (*rolled_back || source.is_idempotent) && !source.is_permanent() && !source.is_violation()
@@ -89,6 +89,7 @@ impl Error {
             Self::Backend { .. } => "backend",
             Self::FenceTable { .. } => "fence table",
             Self::Database { .. } => "database",
+            Self::Overloaded { .. } => "overloaded",
         }
     }
 
@@ -177,6 +178,7 @@ impl Error {
             | Self::Closed
             | Self::Config { .. }
             | Self::Backend { .. }
+            | Self::Overloaded { .. }
             | Self::Database { .. } => false,
         }
     }
@@ -209,6 +211,7 @@ impl Error {
             | Self::WrongKind { path, .. }
             | Self::Deadlock { path, .. }
             | Self::NestedTransaction { path, .. }
+            | Self::Overloaded { path, .. }
             | Self::Database { path, .. } => Some(path),
             Self::Refused { path, .. } | Self::Backend { path, .. } => path.as_ref(),
             Self::InvalidPath { .. }

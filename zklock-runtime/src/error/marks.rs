@@ -53,6 +53,7 @@ impl Error {
             | Self::NestedTransaction { path, .. }
             | Self::Refused { path: Some(path), .. }
             | Self::Backend { path: Some(path), .. }
+            | Self::Overloaded { path, .. }
             | Self::Database { path, .. } => Mark::AfterCommit.put_on(path),
             Self::Unavailable { source, .. } => {
                 let explanation = || Cause::new("an earlier nested call has committed its own transaction");

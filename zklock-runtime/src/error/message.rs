@@ -115,6 +115,11 @@ impl Error {
             Self::JobFailed { path, attempts, interrupted } => job_failed(f, path, *attempts, *interrupted),
             Self::WrongKind { path, found } => wrong_kind(f, path, found),
             Self::Deadlock { path, cycle } => deadlock(f, path, cycle),
+            Self::Overloaded { path, max_calls } => write!(
+                f,
+                "the call for lock \"{path}\" did not start, because this process has too many open calls in total \
+                 or for that path (`max_calls` is {max_calls}); retry later"
+            ),
             Self::NestedTransaction { path, outer, reason } => write!(
                 f,
                 "the call under lock \"{path}\" cannot start a transaction inside the transaction of `{outer}`: \

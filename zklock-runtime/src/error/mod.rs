@@ -297,6 +297,14 @@ pub enum Error {
         /// The error that the database or its driver returned.
         source: Cause,
     },
+    /// [`max_calls`](crate::LocksBuilder::max_calls) refused the call, which did not ask for its lock.
+    #[non_exhaustive]
+    Overloaded {
+        /// The requested path. For a list, this is a path that has too many open calls, or the first one.
+        path: LockPath,
+        /// The limit on all open calls, of which one path gets at most half.
+        max_calls: usize,
+    },
 }
 
 impl Error {

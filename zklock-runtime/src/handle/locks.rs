@@ -12,11 +12,12 @@ use tokio::sync::{Notify, futures::Notified};
 
 use crate::{
     background::{clock::Clock, thread::Background},
+    call_limit::CallLimit,
     error::Error,
     handle::{deadlock::WaitGraph, health::Reporter},
     hold::{Hold, MinimumPeriods, reaper::Reaper},
     kind::Kind,
-    observe::{Health, HeldLock, Observer, Snapshot, WaitingLock},
+    observe::{Health, HeldLock, Observer, Snapshot, Throttle, WaitingLock},
     path::LockPath,
     store::{QueueEntry, Store, lazy::Lazy},
 };
@@ -66,6 +67,8 @@ pub(crate) struct Inner {
     wait_graph: Arc<WaitGraph>,
     background: Arc<Background>,
     defaults: Defaults,
+    call_limit: Option<Arc<CallLimit>>,
+    refusal_warning: Throttle,
     leader_stall: LeaderStall,
     reporter: Option<Reporter>,
     /// Set by both `shutdown` and `close`. New calls are refused from then on.
@@ -105,6 +108,7 @@ pub(crate) struct LeaderStall {
 pub(crate) struct Parts {
     pub(crate) is_in_memory: bool,
     pub(crate) defaults: Defaults,
+    pub(crate) max_calls: Option<usize>,
     pub(crate) grace: Duration,
     pub(crate) leader_stall: LeaderStall,
     pub(crate) observer: Option<Arc<dyn Observer>>,
@@ -142,6 +146,8 @@ impl Locks {
             lazy,
             background,
             defaults: parts.defaults,
+            call_limit: parts.max_calls.map(CallLimit::new),
+            refusal_warning: Throttle::default(),
             leader_stall: parts.leader_stall,
             reporter: parts.observer.map(Reporter::new),
             is_stopping: AtomicBool::new(false),
@@ -295,6 +301,14 @@ impl Locks {
         if !self.is_stopping() {
             stopping.await;
         }
+    }
+
+    pub(crate) fn call_limit(&self) -> Option<&Arc<CallLimit>> {
+        self.0.call_limit.as_ref()
+    }
+
+    pub(crate) fn refusal_warning(&self) -> &Throttle {
+        &self.0.refusal_warning
     }
 
     pub(crate) fn leader_stall(&self) -> LeaderStall {

@@ -101,7 +101,10 @@ impl Observer for MetricsObserver {
                     histogram!(HOLD, &labels).record(held);
                 } else {
                     add(WAITING, &labels, -1);
-                    histogram!(WAIT, &labels).record(waited);
+                    // A flood of immediate refusals would hide how long the admitted calls wait.
+                    if outcome != "overloaded" {
+                        histogram!(WAIT, &labels).record(waited);
+                    }
                 }
                 let [function, template] = labels;
                 counter!(CALLS, &[function, template, ("outcome", outcome)]).increment(1);

@@ -4,6 +4,7 @@
 //! - `refusal` delays that report for a `once` call that may still return a stored result.
 //! - `metrics` is an observer for the crate of that name, and `gauges` keeps its gauges current.
 //! - `health` has the states for a readiness probe.
+//! - `throttle` limits how often a warning is logged.
 //! - This file has the snapshot types, which describe held and awaited locks.
 
 #[cfg(feature = "metrics")]
@@ -15,6 +16,7 @@ mod observer;
 #[cfg(feature = "sqlx")]
 mod refusal;
 mod span;
+mod throttle;
 
 use std::{
     fmt,
@@ -26,10 +28,13 @@ use std::{
 pub use self::metrics::MetricsObserver;
 #[cfg(feature = "sqlx")]
 pub use self::refusal::Refusal;
-pub(crate) use self::span::{CallSpan, outcome};
 pub use self::{
     health::Health,
     observer::{CallInfo, Event, Observer},
+};
+pub(crate) use self::{
+    span::{CallSpan, outcome},
+    throttle::Throttle,
 };
 use crate::{
     hold::{Hold, State},

@@ -7,6 +7,7 @@ use tracing::{Span, field, span::Entered};
 use super::{CallInfo, Event, Observer, tell};
 use crate::{
     background::clock::{Clock, Tick},
+    call_limit::CallPermit,
     error::{Error, LostReason},
     hold::{Hold, State},
     options::LockOptions,
@@ -16,12 +17,14 @@ use crate::{
 
 /// The tracing span of one call, together with the state that the observer's events need.
 ///
-/// The value is part of every call's future. If the span is disabled and there is no observer, it
-/// is a null pointer and allocates nothing.
+/// The value is part of every call's future. If the span is disabled, and there is neither an observer
+/// nor `max_calls`, it is a null pointer and allocates nothing.
 pub(crate) struct CallSpan(Option<Box<Enabled>>);
 
 struct Enabled {
     span: Span,
+    /// The permit of `max_calls`. It is stored here, because only the span lasts for exactly one call.
+    permit: Option<CallPermit>,
     observed: Option<Observed>,
 }
 
@@ -57,8 +60,7 @@ impl CallSpan {
     /// Reports the call's request, and from now on all of its events, to `observer`.
     pub(crate) fn observe(&mut self, observer: &Arc<dyn Observer>, call: CallInfo, clock: &Clock) {
         tell(|| observer.on_event(&Event::Requested { call: &call }));
-        let enabled = self.0.get_or_insert_with(|| Box::new(Enabled { span: Span::none(), observed: None }));
-        enabled.observed = Some(Observed {
+        self.enable().observed = Some(Observed {
             observer: observer.clone(),
             call,
             clock: clock.clone(),
@@ -66,6 +68,20 @@ impl CallSpan {
             granted: None,
             outcome: Mutex::new("dropped"),
         });
+    }
+
+    /// Keeps `permit` until the call has finished.
+    pub(crate) fn keep(&mut self, permit: CallPermit) {
+        self.enable().permit = Some(permit);
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn permit(&self) -> Option<&CallPermit> {
+        self.0.as_ref()?.permit.as_ref()
+    }
+
+    fn enable(&mut self) -> &mut Enabled {
+        self.0.get_or_insert_with(|| Box::new(Enabled { span: Span::none(), permit: None, observed: None }))
     }
 
     pub(crate) fn enter(&self) -> Option<Entered<'_>> {
@@ -118,13 +134,13 @@ impl CallSpan {
 
 impl From<Span> for CallSpan {
     fn from(span: Span) -> Self {
-        Self((!span.is_disabled()).then(|| Box::new(Enabled { span, observed: None })))
+        Self((!span.is_disabled()).then(|| Box::new(Enabled { span, permit: None, observed: None })))
     }
 }
 
 /// Records how the call ended. A later outcome replaces an earlier one.
 pub(crate) fn outcome(span: &CallSpan, outcome: &'static str) {
-    let Some(Enabled { span, observed }) = span.0.as_deref() else { return };
+    let Some(Enabled { span, observed, .. }) = span.0.as_deref() else { return };
     if let Some(observed) = observed {
         *observed.outcome.lock() = outcome;
     }

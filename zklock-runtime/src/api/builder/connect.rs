@@ -44,6 +44,7 @@ impl LocksBuilder {
     ///
     /// This method is cancel safe. Dropping the future leaves no session or thread behind.
     pub async fn connect(mut self) -> Result<Locks, Error> {
+        self.check_max_calls()?;
         self.url = self.normalized_url();
         if self.url == "memory:" {
             return self.open_memory();
@@ -89,6 +90,7 @@ impl LocksBuilder {
     ///
     /// Returns [`Error::Config`] if the URL or an option is invalid.
     pub fn connect_lazy(mut self) -> Result<Locks, Error> {
+        self.check_max_calls()?;
         self.url = self.normalized_url();
         if self.url == "memory:" {
             return self.open_memory();
@@ -137,6 +139,15 @@ impl LocksBuilder {
         #[cfg(feature = "sqlx")]
         if self.databases.has_test_transaction() {
             return Err(only_in_memory("test_transaction"));
+        }
+        Ok(())
+    }
+
+    fn check_max_calls(&self) -> Result<(), Error> {
+        if self.max_calls == Some(0) {
+            return Err(Error::config(
+                "a `max_calls` of zero would refuse every call; use `None` for no limit",
+            ));
         }
         Ok(())
     }
@@ -283,6 +294,7 @@ impl LocksBuilder {
         Parts {
             is_in_memory: false,
             defaults: self.defaults,
+            max_calls: self.max_calls,
             grace: self.grace,
             leader_stall: LeaderStall { log_after, limit: self.leader_stall_limit },
             observer: self.observer.take(),

@@ -64,6 +64,7 @@ pub struct LocksBuilder {
     has_sqlite_pool: bool,
     identity: String,
     defaults: Defaults,
+    max_calls: Option<usize>,
     grace: Duration,
     leader_stall_limit: Option<Duration>,
     observer: Option<Arc<dyn Observer>>,
@@ -148,6 +149,7 @@ impl Locks {
             has_sqlite_pool: false,
             identity: default_identity(),
             defaults: Defaults { timeout: Some(Duration::from_secs(5)), wait: Some(Duration::from_secs(30)) },
+            max_calls: None,
             grace: Duration::from_secs(1),
             leader_stall_limit: None,
             observer: None,
@@ -206,6 +208,31 @@ impl LocksBuilder {
     /// default is 30 seconds.
     pub fn default_wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
         self.defaults.wait = wait.into();
+        self
+    }
+
+    /// Limits the number of calls that wait for a lock or hold one, so that a flooded service keeps its
+    /// throughput and its memory stays bounded. By default, there is no limit.
+    ///
+    /// A call is admitted if its path has fewer open calls than there are free places, so one crowded path
+    /// gets at most half of `limit`, rounded up. Other calls fail at once with
+    /// [`Error::Overloaded`](crate::Error::Overloaded). Inner calls, `after_commit` work, leaders, jobs and
+    /// resumed locks are neither counted nor refused.
+    /// [The checklist](../zklock/manual/operating/checklist/index.html#overload) says how to choose the limit.
+    /// With a limit of zero, connecting fails with [`Error::Config`](crate::Error::Config).
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// let locks = zklock::Locks::builder("memory:").max_calls(1).await?;
+    /// let _guard = locks.mutex("/orders/1").acquire().await?;
+    ///
+    /// let error = locks.mutex("/orders/2").acquire().await.unwrap_err();
+    /// assert_eq!(error.kind(), "overloaded");
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
+    pub fn max_calls(mut self, limit: impl Into<Option<usize>>) -> Self {
+        self.max_calls = limit.into();
         self
     }
 

@@ -293,7 +293,8 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
 async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<Guard, Error> {
     let mut logged = None;
     loop {
-        let lock = locks.mutex(path).function(OPTIONS.function).timeout(None).wait(None);
+        let mut lock = locks.mutex(path).function(OPTIONS.function).timeout(None).wait(None);
+        lock.is_exempt = true;
         let error = match lock.acquire().await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,

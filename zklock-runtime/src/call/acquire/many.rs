@@ -3,7 +3,7 @@
 
 use std::{mem, sync::Arc};
 
-use super::{Acquiring, Attempt, Trace, Via, Written, check_timeout, first_attempt, wait};
+use super::{Attempt, Via, check_timeout, first_attempt, wait};
 use crate::{
     background::clock::Tick,
     call::{
@@ -19,24 +19,6 @@ use crate::{
 };
 
 /// Acquires the locks on all `paths`. If one of them fails, the others are released.
-pub(crate) fn start_all(
-    locks: Locks,
-    paths: Paths,
-    options: LockOptions,
-    written: Written,
-    via: Via,
-) -> Acquiring {
-    let paths = match paths.single() {
-        Ok(path) => return super::start(locks, path, options, written, via),
-        Err(paths) => paths,
-    };
-    let trace = Trace::start(&locks, &paths, paths.first(), &options, written);
-    Acquiring::Pending(Box::pin(async move {
-        let hold = acquire_all(&locks, &paths, options, written.wait_is_default, via, trace.asked).await;
-        trace.finish(locks, hold)
-    }))
-}
-
 pub(crate) async fn acquire_all(
     locks: &Locks,
     paths: &Paths,

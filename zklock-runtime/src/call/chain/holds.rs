@@ -39,6 +39,11 @@ impl Frame {
         self.bodies().filter(|body| body.transaction.lock().is_some()).map(|body| &body.hold)
     }
 
+    /// Returns whether this chain has a locked call, and not only a scope or a boundary.
+    pub(crate) fn is_in_call(&self) -> bool {
+        self.bodies().next().is_some()
+    }
+
     /// Returns whether this call or an enclosing call writes in a transaction, whoever has begun it.
     pub(crate) fn is_in_transaction(&self) -> bool {
         self.bodies().any(|body| body.is_transactional.load(Ordering::Relaxed))

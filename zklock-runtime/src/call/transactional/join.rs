@@ -96,6 +96,8 @@ pub(super) async fn join<'a, DB: Database>(
             state.sweep_once_records(pool, &claim.table);
         }
     }
+
+    call.record_holder();
     Ok(tx)
 }
 

@@ -88,6 +88,7 @@ pub(crate) fn lock(
             }
             UntilCommitRoute::Unsupported(database) => Err(unsupported_database(path, database)),
         }?;
+        call.record_holder();
         call.frame.set_turn(turn);
         call.frame.mark_as_transactional();
         #[cfg(any(feature = "mysql", feature = "sqlite"))]

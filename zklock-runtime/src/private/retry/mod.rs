@@ -35,7 +35,7 @@ impl Attempts {
     /// Starts an attempt, and returns the argument of `enter_joining`.
     pub fn request(&mut self, via: &Via) -> Request {
         Request(match &mut *self.0 {
-            Ok(retry) => Ok(retry.start_attempt(via)),
+            Ok(retry) => retry.start_attempt(via),
             Err(error) => Err(error.clone()),
         })
     }

@@ -18,7 +18,12 @@ use sqlx::{Pool, pool::PoolConnection};
 use tokio::time::sleep;
 
 use super::request::{Request, has_room};
-use crate::{background::clock::Tick, sync::Mutex, transaction::driver::Driver};
+use crate::{
+    background::clock::Tick,
+    observe::{Throttle, log},
+    sync::Mutex,
+    transaction::driver::Driver,
+};
 
 /// How long a pool counts as overloaded after a queued request has timed out.
 const OVERLOAD_PERIOD: Duration = Duration::from_secs(10);
@@ -39,6 +44,7 @@ pub(crate) struct Overload {
     open_time: SetupTime,
     /// The number of slow lookups that have found nothing since the overload began or a lookup succeeded.
     fruitless_lookups: AtomicU32,
+    warning: Throttle,
 }
 
 /// The reason why a request got no connection.
@@ -83,12 +89,23 @@ impl Overload {
             setup_time.record(turn_taken.elapsed());
         }
         if had_to_queue && matches!(result, Err(None | Some(sqlx::Error::PoolTimedOut))) {
-            if !self.is_overloaded() {
-                self.fruitless_lookups.store(0, Relaxed);
-            }
-            *self.last_timeout.lock() = Some(Tick::now());
+            self.record_timeout(pool);
         }
         result.map_err(|error| Missed { error, had_to_queue })
+    }
+
+    fn record_timeout<DB: Driver>(&self, pool: &Pool<DB>) {
+        if !self.is_overloaded() {
+            self.fruitless_lookups.store(0, Relaxed);
+        }
+        *self.last_timeout.lock() = Some(Tick::now());
+
+        if self.warning.try_pass(Tick::now()) {
+            let options = pool.options();
+            log!(warn: max_connections = options.get_max_connections(), acquire_timeout = ?options.get_acquire_timeout(),
+                "calls are timing out in the queue of a full pool. If the service is overloaded, keep the pool's \
+                `acquire_timeout` short, and set or lower `max_calls`; this is logged at most once a minute");
+        }
     }
 
     pub(crate) fn is_overloaded(&self) -> bool {

@@ -106,7 +106,7 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDat
     age_all_rows(&lab).await;
     *locks.databases().pool_states().of(&lab.pool).next_fence_sweep.lock() = Some(Tick::now());
     let options = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "tests::body" };
-    let written = Written { wait_is_default: false, timeout_is_default: false, template: None };
+    let written = Written::default();
     let paths = LockPath::new("/new").unwrap().into();
     let request = LockRequest { locks: locks.clone(), paths, options, written };
     let mut call = soon(acquire(request, Via::Queue)).await.unwrap();

@@ -1,0 +1,59 @@
+//! An overload shows in the response, the metrics and the log, without flooding the log.
+
+use std::time::Duration;
+
+use axum::response::IntoResponse;
+use metrics_exporter_prometheus::PrometheusBuilder;
+use zklock::{
+    Error, Locks, MetricsObserver, TestClock,
+    sqlx::{PgConnection, postgres::PgPoolOptions},
+};
+use zklock_fixtures::{alone, empty, log};
+
+use super::{assert_refused, limited};
+
+#[tokio::test]
+async fn each_refusal_is_counted_and_one_a_minute_is_logged() {
+    if !alone() {
+        return;
+    }
+    log::start();
+    let metrics = PrometheusBuilder::new().install_recorder().unwrap();
+    let clock = TestClock::new();
+    let locks = limited("memory:", 1).test_clock(&clock).observer(MetricsObserver::new()).await.unwrap();
+    let _guard = locks.mutex("/a").timeout(None).acquire().await.unwrap();
+
+    for _ in 0..100 {
+        let error = locks.mutex("/b").function("flood").acquire().await.unwrap_err();
+        assert!(zklock::is_retryable(&error) && !error.may_have_committed());
+        let response = error.into_response();
+        assert_eq!(response.status(), 503);
+        assert!(response.headers().contains_key("retry-after"));
+    }
+    let text = metrics.render();
+    assert!(text.contains("outcome=\"overloaded\"} 100"), "{text}");
+    assert!(!text.contains("zklock_wait_seconds_count{function=\"flood\""), "{text}");
+    assert_eq!(log::count(&["max_calls"]), 1);
+
+    clock.advance(Duration::from_mins(1));
+    assert_refused(locks.mutex("/b").acquire().await);
+    assert_eq!(log::count(&["max_calls"]), 2);
+}
+
+#[tokio::test]
+async fn an_overloaded_pool_names_the_cure_once() {
+    if !alone() {
+        return;
+    }
+    log::start();
+    let (url, _owner) = empty::postgres().await.unwrap();
+    let pool = PgPoolOptions::new().max_connections(1).connect(&url).await.unwrap();
+    let locks = Locks::builder("memory:").pool(pool.clone()).await.unwrap();
+    let _only_connection = pool.acquire().await.unwrap();
+
+    for _ in 0..3 {
+        let lock = locks.mutex("/a").timeout(Duration::from_millis(200));
+        lock.transaction(async |_: &mut PgConnection| Ok::<_, Error>(())).await.unwrap_err();
+    }
+    assert_eq!(log::count(&["`acquire_timeout`", "`max_calls`"]), 1);
+}

@@ -1,0 +1,144 @@
+//! `max_calls` with each form of transactional call.
+
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    task::{Context, Poll, Waker},
+};
+
+use tokio::sync::oneshot;
+use zklock::{
+    Error, Locks,
+    sqlx::{self, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_fixtures::{Outcome, empty};
+
+use super::{assert_refused, limited};
+use crate::support::{Events, soon, until};
+
+macro_rules! on_database {
+    ($name:ident, $pool:ty, $connection:ty) => {
+        mod $name {
+            use super::*;
+
+            #[zk_lock(path = "/a", once = "{key}", retry = 3, locks = locks, transactional)]
+            async fn own(locks: &Locks, key: u32, #[tx] _tx: &mut $connection) -> Result<(), Error> {
+                Ok(())
+            }
+
+            #[zk_lock(path = "/a", locks = locks, transactional(pool = outer))]
+            async fn joined(
+                locks: &Locks,
+                outer: &mut $connection,
+                #[tx] _tx: &mut $connection,
+            ) -> Result<(), Error> {
+                Ok(())
+            }
+
+            #[tokio::test]
+            async fn a_refusal_is_not_retried_and_leaves_the_transaction_usable() -> Outcome {
+                let (url, _owner) = empty::$name().await?;
+                let pool = <$pool>::connect(&url).await?;
+                let events = Events::default();
+                let locks = limited(&url, 1).pool(pool.clone()).observer(events.clone()).await?;
+                own(&locks, 1).await?;
+
+                let guard = locks.mutex("/b").acquire().await?;
+                let mut tx = pool.begin().await?;
+                assert_refused(own(&locks, 2).await);
+                assert_refused(locks.mutex("/a").transaction(async |_: &mut $connection| Ok(())).await);
+                assert_refused(joined(&locks, &mut tx).await);
+                assert_refused(locks.mutex("/a").until_commit(&mut tx).await);
+                assert_eq!(events.count("waited and overloaded"), 4);
+
+                drop(guard);
+                locks.mutex("/a").until_commit(&mut tx).await?;
+                joined(&locks, &mut tx).await?;
+                tx.commit().await?;
+                Ok(own(&locks, 2).await?)
+            }
+
+            #[tokio::test]
+            async fn a_transaction_locks_its_crowded_path_again() -> Outcome {
+                let (url, _owner) = empty::$name().await?;
+                let pool = <$pool>::connect(&url).await?;
+                let events = Events::default();
+                let locks = limited(&url, 4).pool(pool.clone()).observer(events.clone()).await?;
+                own(&locks, 0).await?;
+                let spawn = |key| {
+                    let locks = locks.clone();
+                    tokio::spawn(async move { own(&locks, key).await })
+                };
+
+                let mut tx = pool.begin().await?;
+                let mut waiters = Vec::new();
+                for key in [1, 2] {
+                    locks.mutex("/a").until_commit(&mut tx).await?;
+                    events.take();
+                    waiters.push(spawn(key));
+                    until("the call to be admitted", || events.count("requested /a") == 1).await;
+                }
+                assert_refused(spawn(3).await?);
+
+                joined(&locks, &mut tx).await?;
+                locks.mutex("/a").until_commit(&mut tx).await?;
+                tx.commit().await?;
+                for waiter in waiters {
+                    waiter.await??;
+                }
+                Ok(())
+            }
+        }
+    };
+}
+
+on_database!(postgres, PgPool, PgConnection);
+on_database!(mariadb, sqlx::MySqlPool, sqlx::MySqlConnection);
+
+#[zk_lock(path = "/a", retry = 2, locks = locks, transactional)]
+async fn conflict_twice(locks: &Locks, attempts: &AtomicU32, #[tx] tx: &mut PgConnection) -> Outcome {
+    if attempts.fetch_add(1, Relaxed) < 2 {
+        sqlx::raw_sql("DO $$ BEGIN RAISE serialization_failure; END $$").execute(tx).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_call_keeps_its_place_between_its_attempts() -> Outcome {
+    let (url, _owner) = empty::postgres().await?;
+    let locks = limited("memory:", 1).pool(PgPool::connect(&url).await?).await?;
+    let attempts = AtomicU32::new(0);
+
+    let mut call = pin!(conflict_twice(&locks, &attempts));
+    poll_fn(|context| {
+        let polled = call.as_mut().poll(context);
+        let rival = pin!(locks.mutex("/b").acquire()).poll(&mut Context::from_waker(Waker::noop()));
+        assert_eq!(matches!(rival, Poll::Ready(Err(Error::Overloaded { .. }))), polled.is_pending());
+        polled
+    })
+    .await?;
+    assert_eq!(attempts.load(Relaxed), 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn work_after_the_commit_is_neither_refused_nor_counted() -> Outcome {
+    let (url, _owner) = empty::postgres().await?;
+    let locks = limited("memory:", 1).pool(PgPool::connect(&url).await?).await?;
+    let (start, started) = oneshot::channel::<()>();
+    let (finish, finished) = oneshot::channel();
+    let receipt = locks.mutex("/receipt");
+    let work = async move {
+        started.await.unwrap();
+        finish.send(receipt.acquire().await).unwrap();
+        Ok::<_, Error>(())
+    };
+    locks.mutex("/a").transaction(async |tx: &mut PgConnection| zklock::after_commit(tx, work).await).await?;
+
+    let _guard = locks.mutex("/b").acquire().await?;
+    start.send(()).unwrap();
+    assert!(soon(finished).await?.is_ok());
+    Ok(())
+}

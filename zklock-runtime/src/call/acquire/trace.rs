@@ -1,0 +1,63 @@
+//! Reports the start and the result of a lock request.
+
+use std::{sync::Arc, time::Duration};
+
+use super::LockRequest;
+use crate::{
+    background::clock::Tick,
+    call::chain,
+    call_limit::CallPermit,
+    error::Error,
+    handle::{guard::Guard, locks::Locks},
+    hold::Hold,
+    observe::{CallInfo, CallSpan},
+};
+
+/// The tracing span and start time of one lock request.
+pub(crate) struct Trace {
+    span: CallSpan,
+    pub(crate) asked: Tick,
+    is_try: bool,
+    timeout_is_default: bool,
+}
+
+impl Trace {
+    /// Starts the tracing span for `request`, and notifies the observer. The span keeps `permit` until the
+    /// call has finished.
+    pub(crate) fn start(request: &LockRequest, permit: Option<CallPermit>) -> Self {
+        let LockRequest { locks, paths, options, written } = request;
+        let mut span = CallSpan::new(paths, options);
+        if let Some(permit) = permit {
+            span.keep(permit);
+        }
+        if let Some(observer) = locks.observer() {
+            span.observe(observer, CallInfo::new(paths.first(), options, written.template), locks.clock());
+        }
+
+        let is_try = options.wait == Some(Duration::ZERO);
+        Self { span, asked: locks.clock().now(), is_try, timeout_is_default: written.timeout_is_default }
+    }
+
+    pub(crate) fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
+        let Self { span, asked, is_try, timeout_is_default } = self;
+        match hold {
+            Ok(hold) => {
+                if !timeout_is_default {
+                    hold.mark_timeout_as_written();
+                }
+                Ok(Guard::granted(hold, locks, span, asked))
+            }
+            Err(mut error) => {
+                // The deadline counts from `asked`. A store starts to measure later, so it can report
+                // less than `wait` for a call that has waited in full.
+                if !is_try && let Error::Busy { waited, .. } = &mut error {
+                    *waited = locks.clock().elapsed(asked);
+                }
+                span.refused(locks.clock(), asked, &error);
+                #[cfg(feature = "sqlx")]
+                crate::observe::Refusal::keep(span);
+                Err(chain::note_inner_commits(error))
+            }
+        }
+    }
+}
