@@ -28,11 +28,11 @@ use crate::{
 };
 
 /// Measures zklock beside hand-written locking, rslock and Curator. Run it in a release build on an
-/// otherwise idle machine. Without arguments, it takes about ten minutes.
+/// otherwise idle machine. Without arguments, it takes about 13 minutes.
 #[derive(Parser)]
 struct Args {
     /// The stores to measure.
-    #[arg(default_values = ["postgres", "hosted-postgres", "mariadb", "sqlite", "zookeeper-postgres", "zookeeper-mariadb", "redis", "zookeeper"])]
+    #[arg(default_values = ["postgres", "hosted-postgres", "mariadb", "sqlite", "zookeeper-postgres", "zookeeper-mariadb", "remote-zookeeper-postgres", "remote-zookeeper-mariadb", "redis", "zookeeper"])]
     stores: Vec<Store>,
 
     /// The payments to measure on each database, separated by commas. `2x4x1` means 2 instances, 4
@@ -73,9 +73,13 @@ enum Store {
     ZookeeperPostgres,
     /// The same in MariaDB.
     ZookeeperMariadb,
+    /// `zookeeper-postgres` with 0.5 ms added to each round trip to either server.
+    RemoteZookeeperPostgres,
+    /// The same in MariaDB.
+    RemoteZookeeperMariadb,
     Redis,
     Zookeeper,
-    /// A service on PostgreSQL that gets 5 and 50 times the calls that it can serve. This takes five
+    /// A service on PostgreSQL that gets 5 and 50 times the calls that it can serve. This takes four
     /// minutes, and ignores the options.
     OverloadedPostgres,
     /// The same on MariaDB.
@@ -102,10 +106,16 @@ async fn main() -> anyhow::Result<()> {
             Store::Mariadb => payment::mariadb(&workloads, plan, &mut payments).await,
             Store::Sqlite => payment::sqlite(&workloads, plan, &mut payments).await,
             Store::ZookeeperPostgres => {
-                payment::zookeeper_postgres(&workloads, plan, &mut beside_curator).await
+                payment::zookeeper_postgres(Hosting::Local, &workloads, plan, &mut beside_curator).await
             }
             Store::ZookeeperMariadb => {
-                payment::zookeeper_mariadb(&workloads, plan, &mut beside_curator).await
+                payment::zookeeper_mariadb(Hosting::Local, &workloads, plan, &mut beside_curator).await
+            }
+            Store::RemoteZookeeperPostgres => {
+                payment::zookeeper_postgres(Hosting::Remote, &workloads, plan, &mut beside_curator).await
+            }
+            Store::RemoteZookeeperMariadb => {
+                payment::zookeeper_mariadb(Hosting::Remote, &workloads, plan, &mut beside_curator).await
             }
             Store::OverloadedPostgres => overload::postgres().await,
             Store::OverloadedMariadb => overload::mariadb().await,

@@ -17,8 +17,40 @@ use crate::{
     report::{print_header, print_row},
 };
 
-const COLUMNS: [&str; 7] =
-    ["calls", "pool", "calm, commits/s", "load × 5", "load × 50", "new connections", "MB at × 50"];
+const COLUMNS: [&str; 10] = [
+    "calls",
+    "pool",
+    "`max_calls`",
+    "calm, commits/s",
+    "load × 5",
+    "MB",
+    "load × 50",
+    "MB",
+    "beside a crowded key",
+    "new connections",
+];
+
+/// The name of a row, the service's argument for it, and whether the locks are on ZooKeeper.
+type Calls = (&'static str, &'static str, bool);
+
+const BY_HAND: Calls = ("by hand", "by-hand", false);
+const IN_DATABASE: Calls = ("locks in the database", "plain", false);
+const IN_DATABASE_ONCE: Calls = ("the same with `retry` and `once`", "retry-and-once", false);
+const ON_ZOOKEEPER: Calls = ("locks on ZooKeeper", "plain", true);
+const ON_ZOOKEEPER_ONCE: Calls = ("the same with `retry` and `once`", "retry-and-once", true);
+
+/// The calls, the size of the pool, and `max_calls`.
+const ROWS: [(Calls, &str, Option<&str>); 9] = [
+    (BY_HAND, "4", None),
+    (IN_DATABASE, "4", None),
+    (IN_DATABASE_ONCE, "4", Some("16")),
+    (BY_HAND, "32", None),
+    (IN_DATABASE, "32", None),
+    (IN_DATABASE, "32", Some("128")),
+    (IN_DATABASE_ONCE, "32", Some("128")),
+    (ON_ZOOKEEPER, "32", Some("128")),
+    (ON_ZOOKEEPER_ONCE, "32", Some("128")),
+];
 
 pub(crate) async fn postgres() -> anyhow::Result<()> {
     measure("PostgreSQL", async || {
@@ -44,30 +76,20 @@ async fn measure<S>(
 ) -> anyhow::Result<()> {
     let zookeeper = curator::start_server().await?;
     print_header(&format!("Overload on {database}"), &COLUMNS);
-    for connections in ["4", "32"] {
-        for (name, way, is_on_zookeeper) in [
-            ("by hand", "by-hand", false),
-            ("locks in the database", "plain", false),
-            ("the same with `retry` and `once`", "retry-and-once", false),
-            ("locks on ZooKeeper", "plain", true),
-            ("the same with `retry` and `once`", "retry-and-once", true),
-        ] {
-            let (url, port, _server) = start().await?;
-            let url = delay::proxied(&url, port)?;
-            let mut service = Command::new(std::env::current_exe()?);
-            service.args(["service", way, connections, &url]).kill_on_drop(true).stdout(Stdio::piped());
-            // anyhow would otherwise capture a backtrace for each rejected call.
-            service.env("RUST_LIB_BACKTRACE", "0");
-            if is_on_zookeeper {
-                service.arg(zookeeper.chroot("bench").await?.url());
-            }
-            let output = service.spawn()?.wait_with_output().await?;
-            ensure!(output.status.success(), "the service `{way}` with {connections} connections failed");
-            print_row(
-                name,
-                &String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect::<Vec<_>>(),
-            );
+    for ((name, way, is_on_zookeeper), connections, max_calls) in ROWS {
+        let (url, port, _server) = start().await?;
+        let url = delay::proxied(&url, port)?;
+        let mut service = Command::new(std::env::current_exe()?);
+        service.args(["service", way, connections, &url]).kill_on_drop(true).stdout(Stdio::piped());
+        service.args(max_calls.map(|limit| format!("--max-calls={limit}")));
+        // anyhow would otherwise capture a backtrace for each rejected call.
+        service.env("RUST_LIB_BACKTRACE", "0");
+        if is_on_zookeeper {
+            service.arg(zookeeper.chroot("bench").await?.url());
         }
+        let output = service.spawn()?.wait_with_output().await?;
+        ensure!(output.status.success(), "the service `{way}` with {connections} connections failed");
+        print_row(name, &String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect::<Vec<_>>());
     }
     Ok(())
 }

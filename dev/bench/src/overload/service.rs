@@ -23,6 +23,8 @@ const WAIT: Duration = Duration::from_secs(3);
 const WARM_UP: Duration = Duration::from_secs(3);
 const MEASURED: Duration = Duration::from_secs(4);
 
+const CROWDED_ACCOUNT: u32 = u32::MAX;
+
 static NEXT_ORDER: AtomicU32 = AtomicU32::new(0);
 static COMMITS: AtomicU32 = AtomicU32::new(0);
 static UNKNOWN_OUTCOMES: AtomicU32 = AtomicU32::new(0);
@@ -35,6 +37,8 @@ pub(crate) struct Service {
     database: String,
     /// The lock store, if that is not the database.
     store: Option<String>,
+    #[arg(long)]
+    max_calls: Option<usize>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -53,18 +57,18 @@ macro_rules! measure_on {
             sleep(BODY).await;
             Ok(())
         }
-        #[zk_lock(path = "/orders/{order}", transactional)]
-        async fn plain(order: u32, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
+        #[zk_lock(path = "/accounts/{account}", transactional)]
+        async fn plain(account: u32, order: u32, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
             body(order, tx).await
         }
-        #[zk_lock(path = "/orders/{order}", retry = 3, once, transactional)]
-        async fn retry_and_once(order: u32, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
+        #[zk_lock(path = "/accounts/{account}", retry = 3, once = "{account} {order}", transactional)]
+        async fn retry_and_once(account: u32, order: u32, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
             body(order, tx).await
         }
-        async fn pay(way: Way, pool: Pool<$database>, order: u32) -> anyhow::Result<()> {
+        async fn pay(way: Way, pool: Pool<$database>, account: u32, order: u32) -> anyhow::Result<()> {
             match way {
-                Way::Plain => plain(order).await,
-                Way::RetryAndOnce => retry_and_once(order).await,
+                Way::Plain => plain(account, order).await,
+                Way::RetryAndOnce => retry_and_once(account, order).await,
                 Way::ByHand => {
                     let mut tx = pool.begin().await?;
                     body(order, &mut tx).await?;
@@ -74,7 +78,7 @@ macro_rules! measure_on {
         }
         let pool = $service.connect::<$database>().await?;
         sqlx::raw_sql("CREATE TABLE payments (id bigint NOT NULL)").execute(&pool).await?;
-        $service.measure(|order| pay($service.way, pool.clone(), order)).await?;
+        $service.measure(|account, order| pay($service.way, pool.clone(), account, order)).await?;
         // The server may still be busy with abandoned connections, so this pool has sqlx's long timeout.
         let pool = Pool::<$database>::connect(&$service.database).await?;
         sqlx::query_scalar("SELECT count(*) FROM payments").fetch_one(&pool).await?
@@ -104,23 +108,34 @@ impl Service {
             Some(store) => Locks::builder(store).pool(pool.clone()),
             None => Locks::database(pool.clone()),
         };
-        builder.default_wait(WAIT).await?.install();
+        builder.default_wait(WAIT).max_calls(self.max_calls).await?.install();
         Ok(pool)
     }
 
-    async fn measure<F>(&self, pay: impl Fn(u32) -> F) -> anyhow::Result<()>
+    /// `pay` takes an account and an order.
+    async fn measure<F>(&self, pay: impl Fn(u32, u32) -> F) -> anyhow::Result<()>
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
-        let calm = commit_rate(Load::Calm { open_calls: self.connections as usize }, &pay).await?;
+        let pay_new = |order| pay(order, order);
+        let calm = commit_rate(Load::Calm { open_calls: self.connections as usize }, pay_new).await?;
         let opened = OPENED_CONNECTIONS.load(Relaxed);
-        println!("{}\n{}", self.connections, number(calm));
+        let max_calls = self.max_calls.map_or("none".to_owned(), |limit| limit.to_string());
+        println!("{}\n{max_calls}\n{}", self.connections, number(calm));
+
+        let load = |factor| Load::Fixed { per_second: calm * factor };
         for factor in [5.0, 50.0] {
-            let rate = commit_rate(Load::Fixed { per_second: calm * factor }, &pay).await?;
-            println!("{}", number(rate / calm));
+            println!("{}", number(commit_rate(load(factor), pay_new).await? / calm));
+            println!("{}", peak_megabytes().map_or("unknown".to_owned(), |peak| peak.to_string()));
         }
-        println!("{}", OPENED_CONNECTIONS.load(Relaxed) - opened);
-        println!("{}", peak_megabytes().map_or("unknown".to_owned(), |peak| peak.to_string()));
+
+        // Without a limit, the server would still be busy with the last load.
+        if self.max_calls.is_some() {
+            let crowd = commit_rate(load(50.0), |order| pay(CROWDED_ACCOUNT, order));
+            let (others, _) = tokio::try_join!(commit_rate(load(0.5), pay_new), crowd)?;
+            print!("{}", number(others / (calm * 0.5)));
+        }
+        println!("\n{}", OPENED_CONNECTIONS.load(Relaxed) - opened);
         Ok(())
     }
 }

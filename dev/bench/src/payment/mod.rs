@@ -50,6 +50,8 @@ const COLUMNS: [&str; 8] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hosting {
     Local,
+    /// Each round trip takes half a millisecond longer.
+    Remote,
     /// The network and the disk are as slow as those of a hosted database.
     Hosted,
 }
@@ -88,10 +90,12 @@ pub(crate) async fn sqlite(workloads: &[Workload], plan: Plan, summary: &mut Sum
 impl Hosting {
     /// Returns the name of the setup, and the URL that the instances connect to.
     fn apply(self, name: &str, url: String, port: Option<u16>) -> anyhow::Result<(String, String)> {
-        if self == Self::Local {
-            return Ok((name.to_owned(), url));
-        }
-        Ok((format!("hosted {name}"), delay::proxied(&url, port)?))
+        let adjective = match self {
+            Self::Local => return Ok((name.to_owned(), url)),
+            Self::Remote => "remote",
+            Self::Hosted => "hosted",
+        };
+        Ok((format!("{adjective} {name}"), delay::proxied(&url, port)?))
     }
 }
 

@@ -5,7 +5,7 @@ use anyhow::{Context as _, bail};
 use zklock_testkit::{MariaDb, Postgres};
 
 use super::{
-    check_total,
+    Hosting, check_total,
     instance::{Instance, OnMariaDb, OnPostgres},
     or_default, uniform, visit_all_accounts,
     workload::{ACCOUNTS, Load, Style, Workload},
@@ -19,30 +19,33 @@ use crate::{
 const WORKLOADS: &str = "1x1x1000g,1x1x1000,1x20x1000g,1x20x1000,2x1x1g,2x1x1,2x4x1g,2x4x1,2x1x1s";
 
 pub(crate) async fn zookeeper_postgres(
+    hosting: Hosting,
     workloads: &[Workload],
     plan: Plan,
     summary: &mut Summary,
 ) -> anyhow::Result<()> {
     let server = Postgres::builder().fsync(true).start().await?;
-    let url = server.create_database("bench").await?;
+    let (name, url) = hosting.apply("PostgreSQL", server.create_database("bench").await?, server.port())?;
     let jdbc_url = jdbc_url("postgresql", &url)?;
-    measure::<OnPostgres>("PostgreSQL", &url, &jdbc_url, workloads, plan, summary).await
+    measure::<OnPostgres>(hosting, &name, &url, &jdbc_url, workloads, plan, summary).await
 }
 
 pub(crate) async fn zookeeper_mariadb(
+    hosting: Hosting,
     workloads: &[Workload],
     plan: Plan,
     summary: &mut Summary,
 ) -> anyhow::Result<()> {
     let server = MariaDb::builder().fsync(true).start().await?;
-    let url = server.create_database("bench").await?;
+    let (name, url) = hosting.apply("MariaDB", server.create_database("bench").await?, server.port())?;
     // sqlx prepares its statements on the server, and PostgreSQL's JDBC driver does so by default.
     let jdbc_url = jdbc_url("mariadb", &url)? + "&useServerPrepStmts=true";
-    measure::<OnMariaDb>("MariaDB", &url, &jdbc_url, workloads, plan, summary).await
+    measure::<OnMariaDb>(hosting, &name, &url, &jdbc_url, workloads, plan, summary).await
 }
 
 /// Measures all `workloads` on one database, and prints a row for each.
 async fn measure<I: Instance>(
+    hosting: Hosting,
     database: &str,
     url: &str,
     jdbc_url: &str,
@@ -60,16 +63,18 @@ async fn measure<I: Instance>(
         or_default(workloads, WORKLOADS)?.into_iter().map(supported).collect::<Result<Vec<_>, _>>()?;
 
     let zookeeper = curator::start_server().await?;
+    let (_, store) = hosting.apply("ZooKeeper", zookeeper.url() + "/", Some(zookeeper.port()))?;
+    let store = store.trim_end_matches('/');
     let mut instances = Vec::new();
     for _ in 0..loads.iter().map(|load| load.instances).max().unwrap_or(1) {
-        instances.push(I::connect(url, Some(&zookeeper.url())).await?);
+        instances.push(I::connect(url, Some(store)).await?);
     }
     instances[0].set_up().await?;
     for instance in &instances {
         visit_all_accounts(instance).await?;
     }
 
-    let mut curator = Curator::start(zookeeper.connect_string(), Some(jdbc_url))?;
+    let mut curator = Curator::start(store.trim_start_matches("zk://"), Some(jdbc_url))?;
     let mut run = async |load: Load, contestant, time| match contestant {
         Contestant::Zklock => uniform(&instances, load, contestant, time).await,
         Contestant::Baseline => {
