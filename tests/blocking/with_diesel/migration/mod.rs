@@ -1,12 +1,12 @@
-//! The guide's migration, in an instance that is killed during a statement.
+//! The guide's migration, after an instance that was killed or has vanished.
 
 mod recipe;
 
-use std::thread;
+use std::{thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::BigInt};
 use zklock::blocking::wait;
-use zklock_fixtures::{Outcome, World, child::Child, empty, until};
+use zklock_fixtures::{Outcome, PATIENCE, World, child::Child, empty, until};
 
 /// Converts euros to cents, unless that has been done. The test's advisory lock makes the statement slow.
 const SCRIPT: &str = "DO $$ BEGIN IF (SELECT version FROM prices) = 1 THEN \
@@ -39,8 +39,25 @@ fn a_killed_migration_is_not_applied_again() -> Outcome {
     Ok(())
 }
 
+#[test]
+fn a_migration_gives_up_behind_a_vanished_host_until_its_connection_is_ended() -> Outcome {
+    let (url, _) = wait(empty::postgres())?;
+    let locks = zklock::Locks::memory();
+    let create = |patience| wait(locks.scope(async { recipe::migrate(&url, "CREATE TABLE prices ()", patience) }));
+    let mut vanished = PgConnection::establish(&url)?;
+    vanished.batch_execute("SELECT pg_advisory_lock(7001)")?;
+
+    let error = create(Duration::from_millis(100)).unwrap_err();
+    assert!(error.to_string().contains("advisory lock 7001"), "{error}");
+
+    let guide = include_str!("../../../../docs/guides/blocking.md");
+    let remedy = guide.split("```").find_map(|block| block.strip_prefix("sql")).unwrap();
+    PgConnection::establish(&url)?.batch_execute(remedy)?;
+    Ok(create(PATIENCE)?)
+}
+
 pub(crate) fn migrate(url: &str) -> anyhow::Result<()> {
-    recipe::migrate(url, SCRIPT)
+    recipe::migrate(url, SCRIPT, PATIENCE)
 }
 
 fn number(db: &mut PgConnection, query: &str) -> i64 {

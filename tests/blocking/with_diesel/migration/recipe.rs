@@ -6,11 +6,13 @@ use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Bool
 use zklock::zk_lock;
 
 #[zk_lock(path = "/migrations", timeout = "none", wait = "15m", blocking)]
-pub(crate) fn migrate(url: &str, script: &str) -> anyhow::Result<()> {
+pub(crate) fn migrate(url: &str, script: &str, patience: Duration) -> anyhow::Result<()> {
     let db = &mut PgConnection::establish(url)?;
-    // The server may still be running a statement of an instance that was killed.
+    let start = std::time::Instant::now();
     while !diesel::select(sql::<Bool>("pg_try_advisory_lock(7001)")).get_result::<bool>(db)? {
-        sleep(Duration::from_millis(200));
+        anyhow::ensure!(start.elapsed() < patience, "an earlier migration still holds advisory lock 7001");
+        eprintln!("waiting for advisory lock 7001");
+        sleep(Duration::from_secs(1));
     }
     // With diesel_migrations, write this instead:
     // db.run_pending_migrations(MIGRATIONS).map_err(anyhow::Error::from_boxed)?;
