@@ -50,6 +50,7 @@ pub mod guides {
         testing: "guides/testing.md",
         sea_orm: "guides/sea-orm.md" ["_all-tests", "sea-orm"],
         other_libraries: "guides/other-libraries.md" ["_all-tests", "diesel-async-0_10"],
+        moving: "guides/moving.md" ["_all-tests", "mysql"],
     }
 }
 
