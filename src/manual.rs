@@ -74,6 +74,7 @@ pub mod operating {
         runbook: "operating/runbook.md",
         restoring_and_moving: "operating/restoring-and-moving.md",
         upgrading: "operating/upgrading.md",
+        older_releases: "operating/older-releases.md",
     }
 }
 
