@@ -43,7 +43,8 @@ fn a_killed_migration_is_not_applied_again() -> Outcome {
 fn a_migration_gives_up_behind_a_vanished_host_until_its_connection_is_ended() -> Outcome {
     let (url, _) = wait(empty::postgres())?;
     let locks = zklock::Locks::memory();
-    let create = |patience| wait(locks.scope(async { recipe::migrate(&url, "CREATE TABLE prices ()", patience) }));
+    let create =
+        |patience| wait(locks.scope(async { recipe::migrate(&url, "CREATE TABLE prices ()", patience) }));
     let mut vanished = PgConnection::establish(&url)?;
     vanished.batch_execute("SELECT pg_advisory_lock(7001)")?;
 
