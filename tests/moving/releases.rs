@@ -1,7 +1,7 @@
 //! One deposit, as each release of a service makes it.
 
 use anyhow::{Result, ensure};
-use futures_util::{FutureExt, future::LocalBoxFuture};
+use futures_util::{FutureExt, future::BoxFuture};
 use redis::AsyncTypedCommands;
 use sqlx::{Connection, MySqlConnection, MySqlPool, PgConnection, PgPool};
 use zklock::zk_lock;
@@ -32,12 +32,12 @@ pub(crate) enum Release {
 }
 
 impl Instance {
-    pub(crate) fn deposit(&self, release: Release) -> LocalBoxFuture<'_, Result<()>> {
+    pub(crate) fn deposit(&self, release: Release) -> BoxFuture<'_, Result<()>> {
         match release {
-            Release::Old => self.old().boxed_local(),
-            Release::Recipe => self.locks.scope(self.recipe()).boxed_local(),
-            Release::Final => self.locks.scope(self.only_zklock()).boxed_local(),
-            Release::OldLockInBody => self.locks.scope(old_lock_in_body(self.account)).boxed_local(),
+            Release::Old => self.old().boxed(),
+            Release::Recipe => self.locks.scope(self.recipe()).boxed(),
+            Release::Final => self.locks.scope(self.only_zklock()).boxed(),
+            Release::OldLockInBody => self.locks.scope(old_lock_in_body(self.account)).boxed(),
         }
     }
 
