@@ -79,7 +79,7 @@ use crate::{
 /// | `retry_if = function` | With `retry`, decides which errors of the body are worth another attempt. | `zklock::is_retryable` |
 /// | `until_commit`, `until_commit = false` | Says whether [an enclosing `transactional` call keeps the lock](../zklock/manual/guides/nested_locks/index.html#how-long-an-inner-lock-is-held) until it ends. | a guess |
 /// | `until_commit = tx` | Gives the lock to [the caller's transaction](../zklock/manual/guides/other_libraries/index.html), which is an argument or a field of one. [Plain locks may not wait for it](../zklock/manual/guides/other_libraries/index.html#plain-locks-on-the-same-path). | |
-/// | `once = "{key}"`, `once` | Commits the body at most once per [idempotency key](../zklock/manual/guides/once/index.html), or per path. | |
+/// | `once = "{user} {key}"`, `once` | Commits the body at most once per [idempotency key](../zklock/manual/guides/once/index.html), or per path. | |
 /// | `same = "{amount}"` | With `once`, lists values that a repeat must share with the first call. | |
 /// | `keep = "24h"` | With `once`, sets how long a key is remembered. | forever |
 /// | `name = "shop::pay"` | With `once`, sets the function name that is stored with each key. | the function's full name |
@@ -152,7 +152,7 @@ use crate::{
 /// ```rust,no_run
 /// use zklock::{sqlx::{PgConnection, PgPool}, zk_lock};
 ///
-/// #[zk_lock(path = "/stock/{item}", until_commit = tx)]
+/// #[zk_lock(path = "/stock/{item}", until_commit = tx, timeout = "30s")]
 /// async fn reserve(tx: &mut PgConnection, item: i64) -> anyhow::Result<()> {
 ///     todo!("read and write through `tx`")
 /// }

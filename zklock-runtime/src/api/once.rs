@@ -42,7 +42,7 @@ impl Lock {
     /// # async fn pay(locks: &zklock::Locks, pool: &sqlx::PgPool, key: &str) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     /// let paid: i64 = locks
     ///     .mutex("/accounts/42")
-    ///     .once("payment", key)
+    ///     .once("payment", format!("42 {key}")) // all paths share the keys, so include the account
     ///     .run(pool, async |tx: &mut sqlx::PgConnection| {
     ///         sqlx::query("UPDATE accounts SET cents = cents - 100 WHERE id = 42").execute(&mut *tx).await?;
     ///         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(100)
