@@ -76,10 +76,14 @@ fn answer(cell: &str) -> Option<bool> {
 #[tokio::test]
 async fn the_response_and_the_manual_agree_with_is_retryable() {
     let (table, mut examples) = (table(), examples());
-    // Only zklock can construct `JobFailed`.
+    // Only zklock can construct `JobFailed` and `Overloaded`.
     let job = jobs::yearly(&Locks::memory(), "/a");
     jobs::fail(job.clone()).await;
     examples.push((jobs::runs(job).await.unwrap_err(), false));
+    let full = Locks::builder("memory:").max_calls(1).await.unwrap();
+    let _guard = full.mutex("/a").acquire().await.unwrap();
+    examples.push((full.mutex("/b").acquire().await.unwrap_err(), false));
+
     assert!(table.keys().all(|kind| examples.iter().any(|(error, _)| error.kind() == kind)), "{table:?}");
     for (error, may_have_committed) in examples {
         let (row, is_retryable) = (&table[error.kind()], error.is_retryable());

@@ -5,7 +5,7 @@
 //! alone, the waiters for one path would take all permits.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     sync::Arc,
     thread::{self, ThreadId},
 };
@@ -16,6 +16,10 @@ use crate::{
     sync::Mutex,
 };
 
+/// The most entries in `OpenCalls::holders`. zklock does not learn when their transactions end.
+#[cfg(feature = "sqlx")]
+const MOST_HOLDERS: usize = 1000;
+
 #[derive(Debug)]
 pub(crate) struct CallLimit {
     max_calls: usize,
@@ -25,16 +29,11 @@ pub(crate) struct CallLimit {
 #[derive(Debug, Default)]
 struct OpenCalls {
     total: usize,
-    /// Has an entry only for paths with an open call.
-    paths: HashMap<LockPath, PathCalls>,
-}
-
-#[derive(Debug, Default)]
-struct PathCalls {
-    count: usize,
-    /// The last caller that has locked the path for a transaction of the application. That transaction may lock
-    /// the path again, and could never commit if its own waiters caused a refusal.
-    holder: Option<Caller>,
+    /// The number of open calls on each path that has any.
+    paths: HashMap<LockPath, usize>,
+    /// The paths that were last locked for transactions of the application, oldest first. Such a transaction may
+    /// lock its path again, and could never commit if its own waiters caused a refusal.
+    holders: VecDeque<(Caller, LockPath)>,
 }
 
 impl CallLimit {
@@ -42,34 +41,34 @@ impl CallLimit {
         Arc::new(Self { max_calls, open: Mutex::default() })
     }
 
-    /// Admits a call on `paths`, or returns `Error::Overloaded`.
-    pub(crate) fn admit(self: &Arc<Self>, paths: &Paths) -> Result<CallPermit, Error> {
+    /// Admits a call on `paths`, or returns `Error::Overloaded`. `joins` says whether the call was given an open
+    /// transaction.
+    pub(crate) fn admit(self: &Arc<Self>, paths: &Paths, joins: bool) -> Result<CallPermit, Error> {
         let mut open = self.open.lock();
-        let free = self.max_calls - open.total;
-        let is_crowded = |path: &&LockPath| {
-            open.paths.get(*path).is_some_and(|calls| calls.count >= free && !calls.is_held_by_caller())
-        };
-        let refused = if free == 0 { Some(paths.first()) } else { paths.iter().find(is_crowded) };
-        if let Some(path) = refused {
+        let free = self.max_calls.saturating_sub(open.total);
+        let crowded = paths.iter().find(|path| open.paths.get(*path).copied().unwrap_or(0) >= free);
+        if let Some(path) = crowded
+            && !(joins && open.take_holder(paths))
+        {
             return Err(Error::Overloaded { path: path.clone(), max_calls: self.max_calls });
         }
 
         open.total += 1;
         for path in paths.iter() {
-            let calls = open.paths.entry(path.clone()).or_default();
-            calls.count += 1;
-            // The exception applies once, because one task can poll many unrelated calls.
-            if calls.is_held_by_caller() {
-                calls.holder = None;
-            }
+            *open.paths.entry(path.clone()).or_default() += 1;
         }
         Ok(CallPermit { limit: self.clone(), paths: paths.clone() })
     }
 }
 
-impl PathCalls {
-    fn is_held_by_caller(&self) -> bool {
-        self.holder.is_some_and(|holder| holder == Caller::current())
+impl OpenCalls {
+    /// Returns whether the caller was the last to lock one of `paths`. This removes those entries, because one task
+    /// can poll many unrelated calls.
+    fn take_holder(&mut self, paths: &Paths) -> bool {
+        let caller = Caller::current();
+        let before = self.holders.len();
+        self.holders.retain(|(holder, path)| *holder != caller || !paths.contains(path));
+        self.holders.len() < before
     }
 }
 
@@ -84,12 +83,10 @@ impl CallPermit {
     /// Records that the caller's own transaction has got the paths, and will keep them after this call.
     #[cfg(feature = "sqlx")]
     pub(crate) fn record_holder(&self) {
-        let mut open = self.limit.open.lock();
-        for path in self.paths.iter() {
-            if let Some(calls) = open.paths.get_mut(path) {
-                calls.holder = Some(Caller::current());
-            }
-        }
+        let holders = &mut self.limit.open.lock().holders;
+        holders.retain(|(_, path)| !self.paths.contains(path));
+        holders.extend(self.paths.iter().map(|path| (Caller::current(), path.clone())));
+        holders.drain(..holders.len().saturating_sub(MOST_HOLDERS));
     }
 }
 
@@ -99,7 +96,7 @@ impl Drop for CallPermit {
         open.total -= 1;
         for path in self.paths.iter() {
             match open.paths.get_mut(path) {
-                Some(calls) if calls.count > 1 => calls.count -= 1,
+                Some(calls) if *calls > 1 => *calls -= 1,
                 _ => drop(open.paths.remove(path)),
             }
         }
@@ -126,7 +123,8 @@ mod tests {
     #[test]
     fn a_path_is_forgotten_with_its_last_call() {
         let limit = CallLimit::new(10);
-        let admit = |paths: [&str; 2]| limit.admit(&Paths::new(paths.map(LockPath::new)).unwrap()).unwrap();
+        let admit =
+            |paths: [&str; 2]| limit.admit(&Paths::new(paths.map(LockPath::new)).unwrap(), false).unwrap();
         let first = admit(["/a", "/b"]);
         drop(admit(["/b", "/c"]));
         assert_eq!(limit.open.lock().paths.len(), 2);

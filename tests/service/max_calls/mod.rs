@@ -50,7 +50,7 @@ async fn zero_is_a_configuration_error() {
 }
 
 #[tokio::test]
-async fn each_crowded_path_gets_half_of_the_free_places() {
+async fn each_crowded_path_gets_half_of_the_free_permits() {
     let locks = limited("memory:", 16).await.unwrap();
     let mut crowds = Vec::new();
     for path in ["/a", "/b", "/c", "/d", "/e", "/f"] {
@@ -63,7 +63,7 @@ async fn each_crowded_path_gets_half_of_the_free_places() {
 }
 
 #[tokio::test]
-async fn a_list_takes_one_place_and_counts_for_each_path() {
+async fn a_list_takes_one_permit_and_counts_for_each_path() {
     let locks = limited("memory:", 2).await.unwrap();
     let _list = locks.all(["/b", "/c", "/d"]).acquire().await.unwrap();
 
@@ -73,7 +73,7 @@ async fn a_list_takes_one_place_and_counts_for_each_path() {
 }
 
 #[tokio::test]
-async fn every_exit_frees_its_place() {
+async fn every_exit_frees_its_permit() {
     let locks = limited("memory:", 4).await.unwrap();
     let holder = locks.mutex("/orders/1").acquire().await.unwrap();
     assert!(locks.mutex("/orders/1").try_acquire().await.unwrap().is_none());

@@ -73,16 +73,16 @@ macro_rules! on_database {
                 };
 
                 let mut tx = pool.begin().await?;
-                let mut waiters = Vec::new();
-                for key in [1, 2] {
-                    locks.mutex("/a").until_commit(&mut tx).await?;
-                    events.take();
-                    waiters.push(spawn(key));
-                    until("the call to be admitted", || events.count("requested /a") == 1).await;
-                }
+                locks.mutex("/a").until_commit(&mut tx).await?;
+                events.take();
+                let waiters = [spawn(1), spawn(2)];
+                until("the calls to be admitted", || events.count("requested /a") == 2).await;
                 assert_refused(spawn(3).await?);
 
                 joined(&locks, &mut tx).await?;
+                let _last_permits = (locks.mutex("/b").acquire().await?, locks.mutex("/c").acquire().await?);
+                assert_refused(own(&locks, 3).await);
+                assert_refused(locks.mutex("/d").until_commit(&mut tx).await);
                 locks.mutex("/a").until_commit(&mut tx).await?;
                 tx.commit().await?;
                 for waiter in waiters {
@@ -106,7 +106,7 @@ async fn conflict_twice(locks: &Locks, attempts: &AtomicU32, #[tx] tx: &mut PgCo
 }
 
 #[tokio::test]
-async fn a_call_keeps_its_place_between_its_attempts() -> Outcome {
+async fn a_call_keeps_its_permit_between_its_attempts() -> Outcome {
     let (url, _owner) = empty::postgres().await?;
     let locks = limited("memory:", 1).pool(PgPool::connect(&url).await?).await?;
     let attempts = AtomicU32::new(0);

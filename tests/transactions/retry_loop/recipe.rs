@@ -11,8 +11,9 @@ pub(crate) async fn pay(locks: &Locks) -> anyhow::Result<()> {
         let body = async |tx: &mut PgConnection| charge(tx).await;
         let result = locks.mutex("/orders/42").transaction(body).await;
         let (Err(error), Some(longest)) = (&result, pauses.next()) else { return result };
-        let has_waited = matches!(error.downcast_ref(), Some(Error::Busy { .. } | Error::Unavailable { .. }));
-        if has_waited || zklock::may_have_committed(&**error) || !zklock::is_retryable(&**error) {
+        let is_final =
+            matches!(error.downcast_ref().map(Error::kind), Some("busy" | "unavailable" | "overloaded"));
+        if is_final || zklock::may_have_committed(&**error) || !zklock::is_retryable(&**error) {
             return result;
         }
         // A random pause keeps the calls that failed together from meeting again.

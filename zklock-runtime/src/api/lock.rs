@@ -43,7 +43,7 @@ pub struct Lock {
     wait_is_default: bool,
     pub(super) timeout_is_default: bool,
     /// `true` for the lock of a leader, to which `max_calls` does not apply.
-    pub(super) is_exempt: bool,
+    pub(super) skips_max_calls: bool,
 }
 
 impl Locks {
@@ -152,7 +152,7 @@ impl Lock {
             at_least: None,
             wait_is_default: true,
             timeout_is_default: true,
-            is_exempt: false,
+            skips_max_calls: false,
         }
     }
 
@@ -229,7 +229,7 @@ impl Lock {
             wait_is_default: self.wait_is_default,
             timeout_is_default: self.timeout_is_default,
             template: None,
-            is_exempt: self.is_exempt,
+            skips_max_calls: self.skips_max_calls,
         };
         let request = LockRequest { locks: self.locks, paths: self.paths?, options: self.options, written };
         if let Some(period) = self.at_least {

@@ -86,8 +86,8 @@ impl Retry {
         if matches!(via, Via::Join) {
             self.limit = 0;
         } else if self.permit.is_none() {
-            self.permit = self.request.take_permit()?;
-            self.request.written.is_exempt = true;
+            self.permit = self.request.take_permit(via)?;
+            self.request.written.skips_max_calls = true;
         }
 
         self.asked = self.request.locks.clock().now();

@@ -117,7 +117,7 @@ impl Error {
             Self::Deadlock { path, cycle } => deadlock(f, path, cycle),
             Self::Overloaded { path, max_calls } => write!(
                 f,
-                "the call for lock \"{path}\" did not start, because this process has too many open calls in total \
+                "the call for lock \"{path}\" did not start, because too many calls are open in total \
                  or for that path (`max_calls` is {max_calls}); retry later"
             ),
             Self::NestedTransaction { path, outer, reason } => write!(

@@ -302,7 +302,7 @@ pub enum Error {
     Overloaded {
         /// The requested path. For a list, this is a path that has too many open calls, or the first one.
         path: LockPath,
-        /// The limit on all open calls, of which one path gets at most half.
+        /// The limit on all open calls, of which one path gets at most half, rounded up.
         max_calls: usize,
     },
 }

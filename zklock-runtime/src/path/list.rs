@@ -51,6 +51,10 @@ impl Paths {
         std::iter::once(&self.first).chain(&self.others)
     }
 
+    pub(crate) fn contains(&self, path: &LockPath) -> bool {
+        self.first == *path || self.others.binary_search(path).is_ok()
+    }
+
     /// Returns the only path, or gives the list back if it has several.
     pub(crate) fn single(self) -> Result<LockPath, Self> {
         if self.others.is_empty() { Ok(self.first) } else { Err(self) }

@@ -296,7 +296,7 @@ impl Spec {
             wait_is_default: matches!(self.wait, Limit::Default),
             timeout_is_default: matches!(self.timeout, Limit::Default),
             template: self.template,
-            is_exempt: false,
+            skips_max_calls: false,
         };
         Ok(LockRequest { locks, paths, options, written })
     }

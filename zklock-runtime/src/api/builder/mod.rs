@@ -214,10 +214,10 @@ impl LocksBuilder {
     /// Limits the number of calls that wait for a lock or hold one, so that a flooded service keeps its
     /// throughput and its memory stays bounded. By default, there is no limit.
     ///
-    /// A call is admitted if its path has fewer open calls than there are free places, so one crowded path
-    /// gets at most half of `limit`, rounded up. Other calls fail at once with
-    /// [`Error::Overloaded`](crate::Error::Overloaded). Inner calls, `after_commit` work, leaders, jobs and
-    /// resumed locks are neither counted nor refused.
+    /// Each call takes one of `limit` permits. It is admitted if its path has fewer open calls than there are
+    /// free permits, so one crowded path gets at most half of them, rounded up. Other calls fail at once with
+    /// [`Error::Overloaded`](crate::Error::Overloaded). Inner calls, `after_commit` work, leaders, jobs with
+    /// `once_per` and resumed locks are neither counted nor refused.
     /// [The checklist](../zklock/manual/operating/checklist/index.html#overload) says how to choose the limit.
     /// With a limit of zero, connecting fails with [`Error::Config`](crate::Error::Config).
     ///

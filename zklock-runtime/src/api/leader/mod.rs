@@ -294,7 +294,7 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
     let mut logged = None;
     loop {
         let mut lock = locks.mutex(path).function(OPTIONS.function).timeout(None).wait(None);
-        lock.is_exempt = true;
+        lock.skips_max_calls = true;
         let error = match lock.acquire().await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,

@@ -185,7 +185,7 @@ impl Starting {
             let mut request = self.request.clone();
             let left = self.wait_until.since(request.locks.clock().now());
             request.options.wait = request.options.wait.map(|_| left);
-            request.written.is_exempt = true;
+            request.written.skips_max_calls = true;
             let result = match request.start(Via::Queue) {
                 Acquiring::Ready(result) => result,
                 Acquiring::Pending(grant) => grant.await,
