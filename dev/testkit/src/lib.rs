@@ -100,4 +100,4 @@ pub use self::signal::send as send_signal;
 pub use self::sql::{MariaDb, MariaDbBuilder, MySql, PgBouncer, Pgpool, Postgres, PostgresBuilder, Shutdown};
 pub use self::system::Signal;
 pub use self::wait::{until_answered, wait_until};
-pub use self::zookeeper::{Chroot, Mode, Node, ZooKeeper, ZooKeeperBuilder, expire_session};
+pub use self::zookeeper::{Chroot, Curator, Mode, Node, ZooKeeper, ZooKeeperBuilder, expire_session};

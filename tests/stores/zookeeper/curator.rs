@@ -1,18 +1,11 @@
 //! Runs zklock against Apache Curator, in a Java process, on the same path.
 
-use std::{env, path::PathBuf, process::Stdio};
-
-use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
-    process::{Child, ChildStdout, Command},
-    time::timeout,
-};
 use zklock_fixtures::{
-    Outcome, SOON,
+    Outcome,
     jobs::{runs, yearly},
     queued, size,
 };
-use zklock_testkit::Signal;
+use zklock_testkit::{Curator, Signal};
 
 use super::scene::{KINDS, PATH, Scene, is_busy, take};
 use crate::roles;
@@ -26,7 +19,7 @@ fn exclusive_pairs() -> impl Iterator<Item = (&'static str, &'static str)> {
 #[tokio::test]
 async fn g01_curator_and_zklock_wait_for_each_other() -> Outcome {
     let scene = Scene::new().await?;
-    let mut curator = Curator::start(&scene).await?;
+    let mut curator = Curator::start(&scene.chroot, PATH, None).await?;
     for (theirs, ours) in exclusive_pairs() {
         curator.does("acquire", theirs, "held").await?;
         assert!(is_busy(&scene.near, ours).await?, "our {ours} beside their {theirs}");
@@ -48,7 +41,7 @@ async fn g01_curator_and_zklock_wait_for_each_other() -> Outcome {
     // A documented limitation: Curator's read-write lock ignores a mutex, whether zklock or Curator
     // holds it.
     let _mutex = take(&scene.near, "mutex").await?;
-    curator.does("try", "write", "held").await
+    Ok(curator.does("try", "write", "held").await?)
 }
 
 async fn readers_share_and_a_downgrade_keeps_its_position(scene: &Scene, curator: &mut Curator) -> Outcome {
@@ -72,7 +65,7 @@ async fn readers_share_and_a_downgrade_keeps_its_position(scene: &Scene, curator
     assert!(line[0].name.contains("__READ__") && number(&line[0].name) < number(&line[1].name), "{line:?}");
     reader.release().await?;
     curator.says("held").await?;
-    curator.does("release", "write", "released").await
+    Ok(curator.does("release", "write", "released").await?)
 }
 
 async fn curator_follows_a_killed_holder(scene: &Scene, curator: &mut Curator) -> Outcome {
@@ -97,7 +90,11 @@ async fn curator_follows_a_killed_holder(scene: &Scene, curator: &mut Curator) -
 }
 
 async fn curator_locks_beside_the_record_of_a_job(scene: &Scene, curator: &mut Curator) -> Outcome {
-    assert!(yearly(&scene.near, PATH).run(async |_| curator.does("try", "mutex", "busy").await).await?);
+    assert!(
+        yearly(&scene.near, PATH)
+            .run(async |_| Outcome::Ok(curator.does("try", "mutex", "busy").await?))
+            .await?
+    );
     for theirs in ["mutex", "read", "write"] {
         curator.does("acquire", theirs, "held").await?;
         assert!(!runs(yearly(&scene.near, PATH)).await?);
@@ -110,14 +107,14 @@ async fn curator_locks_beside_the_record_of_a_job(scene: &Scene, curator: &mut C
 async fn g08_a_waiter_gets_the_lock_of_a_killed_curator_process() -> Outcome {
     let case = async |theirs, ours, is_holder: bool| -> Outcome {
         let scene = Scene::new().await?;
-        let mut curator = Curator::start(&scene).await?;
+        let mut curator = Curator::start(&scene.chroot, PATH, None).await?;
         let first = if is_holder { None } else { Some(take(&scene.far, "write").await?) };
         curator.send("acquire", theirs).await?;
         if is_holder {
             curator.says("held").await?;
         }
         let waiter = scene.queue(&scene.near, ours, if is_holder { 2 } else { 3 }).await?;
-        curator.process.kill().await?;
+        curator.kill().await?;
         drop(first);
         queued(&scene.near, PATH, 2).await?;
         assert!(!waiter.is_finished(), "its session still lives");
@@ -138,53 +135,4 @@ async fn g08_a_waiter_gets_the_lock_of_a_killed_curator_process() -> Outcome {
         case(theirs, ours, is_holder).await?;
     }
     Ok(())
-}
-
-struct Curator {
-    process: Child,
-    answers: Lines<BufReader<ChildStdout>>,
-}
-
-impl Curator {
-    /// Starts the Java process with the jars in `CURATOR_CLASSPATH`, or with Debian's jars by
-    /// default.
-    async fn start(scene: &Scene) -> Outcome<Self> {
-        let jars = ["slf4j-nop", "curator-recipes", "curator-framework", "curator-client"];
-        let debian = jars.map(|jar| format!("/usr/share/java/{jar}.jar")).join(":");
-        let java =
-            env::var_os("JAVA_HOME").map_or("java".into(), |home| PathBuf::from(home).join("bin/java"));
-        let mut process = Command::new(java)
-            .args(["-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp"])
-            .arg(env::var("CURATOR_CLASSPATH").unwrap_or(debian))
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stores/zookeeper/CuratorLocks.java"))
-            .args([&scene.chroot.connect_string(), PATH, &SOON.as_millis().to_string()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
-        let answers = BufReader::new(process.stdout.take().ok_or("it has an output")?).lines();
-        let mut curator = Self { process, answers };
-        curator
-            .says("ready")
-            .await
-            .map_err(|error| format!("{error}; scripts/install-servers installs Curator"))?;
-        Ok(curator)
-    }
-
-    async fn does(&mut self, verb: &str, lock: &str, answer: &str) -> Outcome {
-        self.send(verb, lock).await?;
-        Ok(self.says(answer).await.map_err(|error| format!("{verb} {lock}: {error}"))?)
-    }
-
-    async fn send(&mut self, verb: &str, lock: &str) -> Outcome {
-        let input = self.process.stdin.as_mut().ok_or("the process has no input")?;
-        Ok(input.write_all(format!("{verb} {lock}\n").as_bytes()).await?)
-    }
-
-    async fn says(&mut self, expected: &str) -> Outcome {
-        match timeout(2 * SOON, self.answers.next_line()).await?? {
-            Some(answer) if answer == expected => Ok(()),
-            answer => Err(format!("Curator said {answer:?} instead of {expected:?}").into()),
-        }
-    }
 }

@@ -1,6 +1,8 @@
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
+
+use tokio::process::Command;
 
 use crate::error::Error;
 use crate::server::find_program;
@@ -15,14 +17,25 @@ pub(crate) struct Install {
 impl Install {
     pub(crate) fn find() -> Result<Self, Error> {
         let class_path = class_path()?;
-        let bin = env::var_os("JAVA_HOME").map(|home| Path::new(&home).join("bin"));
-        let java = find_program(&["java"], bin.as_slice()).ok_or(Error::NotInstalled {
-            what: "Java, which ZooKeeper runs on,",
-            how: "`apt-get install default-jre-headless`, or set JAVA_HOME, or set \
-                  ZKLOCK_TEST_ZOOKEEPER=host:port to use an external server",
-        })?;
-        Ok(Self { java, class_path })
+        Ok(Self { java: java()?, class_path })
     }
+
+    /// Returns a command for a small JVM, which is killed when its handle is dropped.
+    pub(crate) fn java_client(class_path: impl AsRef<OsStr>) -> Result<Command, Error> {
+        let mut command = Command::new(java()?);
+        command.args(["-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]);
+        command.arg("-cp").arg(class_path).kill_on_drop(true);
+        Ok(command)
+    }
+}
+
+fn java() -> Result<PathBuf, Error> {
+    let bin = env::var_os("JAVA_HOME").map(|home| Path::new(&home).join("bin"));
+    find_program(&["java"], bin.as_slice()).ok_or(Error::NotInstalled {
+        what: "Java, which ZooKeeper runs on,",
+        how: "`apt-get install default-jre-headless`, or set JAVA_HOME, or set \
+              ZKLOCK_TEST_ZOOKEEPER=host:port to use an external server",
+    })
 }
 
 fn class_path() -> Result<OsString, Error> {

@@ -4,15 +4,17 @@
 //! process. Tests inspect the server independently of the code under test, through the four-letter
 //! commands in `words` and the minimal client in `wire`. `chroot` isolates tests on a shared
 //! server. `expire` ends another client's session, and `counter` edits the transaction log to
-//! advance a sequence counter.
+//! advance a sequence counter. `curator` and `shell` run two Java clients.
 
 mod builder;
 mod chroot;
 mod counter;
+mod curator;
 mod expire;
 mod install;
 mod node;
 mod server;
+mod shell;
 mod wire;
 mod words;
 
@@ -23,6 +25,7 @@ use tokio::sync::OnceCell;
 
 pub use self::builder::ZooKeeperBuilder;
 pub use self::chroot::Chroot;
+pub use self::curator::Curator;
 pub use self::expire::expire_session;
 pub use self::node::Node;
 pub(crate) use self::server::Server;

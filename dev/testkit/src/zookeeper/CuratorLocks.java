@@ -1,23 +1,40 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
 import org.apache.curator.framework.CuratorFrameworkFactory;
+import org.apache.curator.framework.api.ACLProvider;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
 import org.apache.curator.framework.recipes.locks.InterProcessReadWriteLock;
 import org.apache.curator.retry.RetryForever;
+import org.apache.zookeeper.data.ACL;
 
 /** Obeys lines such as "acquire read" on the path that it is given, and answers each with one word. */
 public class CuratorLocks {
     public static void main(String[] args) throws Exception {
-        var client = CuratorFrameworkFactory.builder()
+        var builder = CuratorFrameworkFactory.builder()
                 .connectString(args[0])
-                .sessionTimeoutMs(Integer.parseInt(args[2]))
+                .sessionTimeoutMs(60_000)
                 .ensembleTracker(false)
-                .retryPolicy(new RetryForever(100))
-                .build();
+                .retryPolicy(new RetryForever(100));
+        var chrootAcl = new ArrayList<ACL>();
+        if (args.length > 2) {
+            builder.authorization("digest", args[2].getBytes()).aclProvider(new ACLProvider() {
+                public List<ACL> getDefaultAcl() {
+                    return chrootAcl;
+                }
+
+                public List<ACL> getAclForPath(String path) {
+                    return chrootAcl;
+                }
+            });
+        }
+        var client = builder.build();
         client.start();
         client.blockUntilConnected();
+        chrootAcl.addAll(client.getACL().forPath("/"));
         var both = new InterProcessReadWriteLock(client, args[1]);
         Map<String, InterProcessMutex> locks = Map.of(
                 "mutex", new InterProcessMutex(client, args[1]), "read", both.readLock(), "write", both.writeLock());
