@@ -8,6 +8,7 @@
 mod mysql;
 mod postgres;
 mod zookeeper;
+mod zookeeper_rotation;
 
 use std::time::{Duration, Instant};
 

@@ -60,15 +60,25 @@ pub(crate) async fn explain(config: &Config, started: Tick, error: Error) -> Err
             Error::unavailable(config.address.servers(), Duration::ZERO, Cause::new(mistake.to_string()))
         }
         // No server was silent, so the next probe gets its full time. With `SHORT_LIMIT`, a slow server
-        // would be reported as down, and an admin request would not repeat its SASL login.
+        // would be reported as down, and an admin request would not repeat its login.
         None if probe_started.elapsed() < TIME_LIMIT => explain_outage(config, Tick::now(), error).await,
         None => explain_outage(config, started, error).await,
     }
 }
 
+/// Like [`explain`], for an address that has worked before. A certificate may have expired since
+/// then, but the settings of a plain address are not in doubt.
+pub(super) async fn explain_reconnect(config: &Config, started: Tick, error: Error) -> Error {
+    if config.address.security.tls.is_some() {
+        explain(config, started, error).await
+    } else {
+        explain_outage(config, started, error).await
+    }
+}
+
 /// Like [`explain`], but only reports the state of each server, so the result is always retryable.
 /// Returns `error` unchanged if any server seems to work.
-pub(crate) async fn explain_outage(config: &Config, started: Tick, error: Error) -> Error {
+async fn explain_outage(config: &Config, started: Tick, error: Error) -> Error {
     if !matches!(error, Error::Unavailable { .. }) {
         return error;
     }

@@ -72,7 +72,12 @@ fn cause_recorder(session: &Session) -> impl FnMut(Error) {
         if probing.is_empty() || probing.try_join_next().is_some() {
             let config = session.config.clone();
             probing.spawn(boxed(async move {
-                config.record_failure(&probe::explain_outage(&config, Tick::now(), error).await);
+                let error = probe::explain_reconnect(&config, Tick::now(), error).await;
+                if !error.is_retryable() {
+                    log!(warn: %error, "cannot reconnect to ZooKeeper, probably because a login or a \
+                        certificate has changed or expired; zklock keeps retrying");
+                }
+                config.record_failure(&error);
                 sleep(PROBE_PAUSE).await;
             }));
         }

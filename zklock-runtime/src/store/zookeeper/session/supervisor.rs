@@ -129,12 +129,7 @@ async fn reopen(
                 Ok(()) => return next,
                 Err(error) => error,
             },
-            // A certificate may have expired since the first session. A plain address has already
-            // worked, so its settings are not in doubt.
-            Ok(Err(error)) if config.address.security.tls.is_some() => {
-                outlined(probe::explain(config, started, error)).await
-            }
-            Ok(Err(error)) => outlined(probe::explain_outage(config, started, error)).await,
+            Ok(Err(error)) => outlined(probe::explain_reconnect(config, started, error)).await,
             Err(_) => config.unavailable(None),
         };
         log!(warn: %error, "cannot open a new session with ZooKeeper; zklock keeps retrying, and calls \
