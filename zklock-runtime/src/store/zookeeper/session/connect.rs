@@ -23,11 +23,11 @@ use crate::{
 /// How long a server may take to open a session before the next server is asked too.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// How long [`may_be_sasl_race`] waits for a server to accept a connection.
+/// How long [`may_be_login_race`] waits for a server to accept a connection.
 const ACCEPT_LIMIT: Duration = Duration::from_secs(2);
 
-/// The pause before an attempt is repeated because of [`may_be_sasl_race`].
-pub(super) const SASL_RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The pause before an attempt is repeated because of [`may_be_login_race`].
+pub(super) const LOGIN_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Opens a session on any server. Fails once every server has failed, and the caller then retries.
 pub(super) async fn connect(
@@ -98,21 +98,22 @@ pub(crate) async fn connect_for_request(config: &Config, tasks: &Tasks) -> Resul
             Ok(client) => return Ok(client),
             Err(error) => outlined(probe::explain(config, started, error)).await,
         };
-        if retries == 0 || !may_be_sasl_race(config, &outlined(config.servers()).await, &error).await {
+        if retries == 0 || !may_be_login_race(config, &outlined(config.servers()).await, &error).await {
             return Err(error);
         }
         retries -= 1;
-        sleep(SASL_RETRY_PAUSE).await;
+        sleep(LOGIN_RETRY_PAUSE).await;
     }
 }
 
 /// Returns whether a healthy server may have caused `error`, so that another attempt is worthwhile.
 ///
-/// The client library sends its first SASL message without waiting for the session, and a busy Netty
+/// The client library sends a digest or SASL login without waiting for the session, and a busy Netty
 /// server may answer the two in the wrong order. The library then reports `NoHosts`, as it does if
 /// all `servers` are down, so this function checks that one of them accepts connections.
-pub(super) async fn may_be_sasl_race(config: &Config, servers: &[String], error: &Error) -> bool {
-    if config.address.security.sasl.is_none() || !is_caused_by(error, &zk::Error::NoHosts) {
+pub(super) async fn may_be_login_race(config: &Config, servers: &[String], error: &Error) -> bool {
+    let has_login = config.address.security.sasl.is_some() || !config.auth.is_empty();
+    if !has_login || !is_caused_by(error, &zk::Error::NoHosts) {
         return false;
     }
     for server in servers {

@@ -26,7 +26,7 @@ use crate::{
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// How long [`connect_to`] keeps starting new attempts.
-const SASL_PATIENCE: Duration = Duration::from_secs(1);
+const LOGIN_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long a new session waits for the remaining servers once most have passed the check.
 const MINORITY_WAIT: Duration = Duration::from_millis(500);
@@ -112,7 +112,7 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
     }
 }
 
-/// Opens a session on `server`. With SASL, a healthy server can fail an attempt. Such an attempt is
+/// Opens a session on `server`. With a login, a healthy server can fail an attempt. Such an attempt is
 /// repeated for a short time, because locks are granted while a skipped server is still unchecked.
 async fn connect_to(session: &Session, server: &str) -> Option<Connection> {
     let (servers, started) = ([server.to_owned()], Tick::now());
@@ -125,12 +125,12 @@ async fn connect_to(session: &Session, server: &str) -> Option<Connection> {
                 Ok(accepted) => return Some(accepted.start(&session.tasks)),
                 Err(error) => error,
             };
-        if started.elapsed() > SASL_PATIENCE
-            || !connect::may_be_sasl_race(&session.config, &servers, &error).await
+        if started.elapsed() > LOGIN_PATIENCE
+            || !connect::may_be_login_race(&session.config, &servers, &error).await
         {
             return None;
         }
-        sleep(connect::SASL_RETRY_PAUSE).await;
+        sleep(connect::LOGIN_RETRY_PAUSE).await;
     }
 }
 
