@@ -31,6 +31,8 @@ pub(crate) struct Store {
     #[arg(long, global = true, value_name = "DURATION", default_value = "10s", value_parser = duration::positive)]
     connect_timeout: Duration,
     /// Credentials for the digest scheme of ZooKeeper
+    ///
+    /// New nodes are open to every client, unless the address has the option acl=chroot or acl=creator.
     #[arg(
         long,
         global = true,

@@ -65,7 +65,8 @@
 //! let url = proxy.url(&chroot.url()); // give it to the code under test, let it take a lock, then:
 //! # drop((lost, url));
 //! // lost.fired().await?;
-//! assert_eq!(zookeeper.children(chroot.path()).await?.len(), 0, "no node is left over");
+//! let queue = zookeeper.children(&format!("{}/42", chroot.path())).await?;
+//! assert!(queue.is_empty(), "no node is left over");
 //! # Ok(())
 //! # }
 //! ```

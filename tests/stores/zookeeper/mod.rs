@@ -4,6 +4,7 @@
 mod curator;
 mod detach;
 mod faults;
+mod id_copy;
 mod queue;
 mod release;
 pub(crate) mod scene;

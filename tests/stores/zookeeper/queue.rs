@@ -35,7 +35,8 @@ async fn an_unfair_lock_mixes_with_no_other_kind() -> Outcome {
         let held = take(&scene.far, kind).await?;
         assert!(matches!(unfair.clone().acquire().await, Err(Error::WrongKind { .. })), "{kind}");
         held.release().await?;
-        assert_eq!(scene.server.children(scene.chroot.path()).await?.len(), 0, "the directory goes too");
+        let left = scene.server.children(scene.chroot.path()).await?;
+        assert_eq!(left, ["_c_zklock_ensemble"], "the directory goes too");
         let held = unfair.clone().acquire().await?;
         assert!(matches!(take(&scene.far, kind).await, Err(Error::WrongKind { .. })), "{kind}");
         held.release().await?;

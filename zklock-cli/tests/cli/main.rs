@@ -33,3 +33,4 @@ mod terminal;
 mod typed_addresses;
 mod typed_arguments;
 mod zookeeper;
+mod zookeeper_logins;

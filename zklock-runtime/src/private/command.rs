@@ -18,3 +18,9 @@ pub async fn zookeeper_ids(builder: &crate::LocksBuilder) -> Result<Vec<crate::E
 pub async fn zookeeper_dry_run(builder: &crate::LocksBuilder) -> Result<Option<crate::Error>, crate::Error> {
     crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).dry_run().await
 }
+
+/// Describes how the ACLs below a ZooKeeper chroot differ from that of the chroot.
+#[cfg(feature = "zookeeper")]
+pub async fn zookeeper_acl_differences(builder: &crate::LocksBuilder) -> Result<Vec<String>, crate::Error> {
+    crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).acl_differences().await
+}

@@ -55,6 +55,9 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     {
         report.unreachable(format_args!("the checks did not finish within {TIME_LIMIT:?}"));
     }
+    if listed.is_ok() && is_zookeeper(store.url()?) {
+        zookeeper::check_acls(&mut report, store).await;
+    }
     let own = Database::at(store.url()?);
     if listed.is_ok()
         && tokio::time::timeout(

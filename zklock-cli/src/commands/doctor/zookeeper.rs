@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use zklock::__private::{ask_zookeeper, zookeeper_dry_run};
+use zklock::__private::{ask_zookeeper, zookeeper_acl_differences, zookeeper_dry_run};
 
 use super::report::{Level, Report};
 use crate::store::Store;
@@ -70,6 +70,21 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
             "Change the ACL, or run this command with the credentials of your services.",
         ),
         Err(error) => report.add(Level::Warning, "lock", format_args!("a trial lock failed: {error}"), ""),
+    }
+}
+
+/// Reports the nodes whose ACL differs from that of the chroot. These findings are only notes, because
+/// locks work and the difference may be intended.
+pub(super) async fn check_acls(report: &mut Report, store: &Store) {
+    const ADVICE: &str = "Unless that is intended, add the option acl=chroot to the address of every service \
+                          and command, and then run `setAcl -R` on the chroot in zkCli.sh.";
+
+    let Ok(builder) = store.builder() else { return };
+    match tokio::time::timeout(super::TIME_LIMIT / 4, zookeeper_acl_differences(&builder)).await {
+        Ok(Ok(differences)) if differences.is_empty() => {}
+        Ok(Ok(differences)) => report.add(Level::Note, "acl", differences.join("; "), ADVICE),
+        Ok(Err(error)) => report.skipped("acl", error),
+        Err(_) => report.skipped("acl", "reading the ACLs took too long"),
     }
 }
 

@@ -191,8 +191,8 @@ impl LocksBuilder {
             // password is shown.
             let reason = if has_ambiguous_login(&self.url) && !Address::has_at_only_in_options(&self.url) {
                 format!(
-                    "its only options are tls_ca, tls_cert, tls_key, sasl_user and sasl_password; write an \
-                     `@` in a value as %40, and pass other credentials to {}",
+                    "its only options are tls_ca, tls_cert, tls_key, sasl_user, sasl_password and acl; \
+                     write an `@` in a value as %40, and pass other credentials to {}",
                     auth_name()
                 )
             } else {
@@ -307,9 +307,9 @@ impl LocksBuilder {
 /// This warning does not quote the chroot, which may contain a password.
 #[cfg(feature = "zookeeper")]
 const OPTION_IN_CHROOT: &str = "the path of the ZooKeeper address contains text that looks like an \
-    option, such as `&tls=true`. That text is part of the chroot and does not secure the connection; \
-    to turn TLS on, add `?tls_ca=FILE`. Before you change the path, stop all services that use it, \
-    or old and new processes will not exclude each other";
+    option, such as `&tls=true`. That text is part of the chroot and secures nothing; options follow a `?`, \
+    as in `?tls_ca=FILE` or `?acl=chroot`. Before you change the path, stop all services that \
+    use it, or old and new processes will not exclude each other";
 
 fn only_in_memory(option: &str) -> Error {
     Error::config(format!("`{option}` works only with in-memory locks; use `Locks::builder(\"memory:\")`"))

@@ -9,6 +9,8 @@ use std::{
 use tokio::{runtime::Handle, sync::mpsc::UnboundedSender, time::timeout};
 use zookeeper_client as zk;
 
+#[cfg(feature = "sqlx")]
+use super::{acl::audit, dry_run, session::ensemble};
 use super::{
     config::Config,
     errors::{parent, refused},
@@ -18,8 +20,6 @@ use super::{
     session::{connect, io::Io},
     shared::{entries, permits},
 };
-#[cfg(feature = "sqlx")]
-use super::{dry_run, session::ensemble};
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 use crate::{
@@ -110,6 +110,12 @@ impl ZooKeeperAdmin {
     #[cfg(feature = "sqlx")]
     pub(crate) async fn dry_run(&self) -> Result<Option<Error>, Error> {
         self.with_tree(|tree| async move { dry_run::lock(&tree.into_root(), &self.0).await }).await
+    }
+
+    /// Describes how the ACLs below the chroot differ from that of the chroot.
+    #[cfg(feature = "sqlx")]
+    pub(crate) async fn acl_differences(&self) -> Result<Vec<String>, Error> {
+        self.with_tree(|tree| async move { audit::differences(&tree.into_root(), &self.0).await }).await
     }
 
     /// Connects, runs `request` and disconnects.

@@ -34,7 +34,9 @@ pub(crate) struct Config {
 /// The access control list of the nodes that a `Locks` creates on ZooKeeper.
 ///
 /// Services that share a lock must be able to delete each other's directories. They must therefore
-/// use the same setting, and with [`Creator`](Self::Creator) also the same credentials.
+/// use the same setting, and with [`Creator`](Self::Creator) also the same credentials. For different
+/// logins, add the option `acl=chroot` to the address, which gives new nodes the ACL of the chroot.
+/// That option and `acl=creator` take precedence over this setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Acl {
@@ -43,7 +45,8 @@ pub enum Acl {
     Open,
     /// Only clients that share an identity with this one have access. Its identities are the
     /// credentials given to [`LocksBuilder::auth`](crate::LocksBuilder::auth), its SASL user, and
-    /// the subject of its client certificate.
+    /// the subject of its client certificate. Operators with another login are locked out, and so is
+    /// this service after its digest password has changed.
     Creator,
 }
 
@@ -90,15 +93,6 @@ impl Config {
             servers: self.address.servers(),
             waited: Duration::ZERO,
             source: error.map(Cause::new),
-        }
-    }
-}
-
-impl Acl {
-    pub(crate) fn acls(&self) -> zk::Acls<'_> {
-        match self {
-            Self::Open => zk::Acls::anyone_all(),
-            Self::Creator => zk::Acls::creator_all(),
         }
     }
 }

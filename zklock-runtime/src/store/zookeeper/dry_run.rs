@@ -6,8 +6,9 @@ use uuid::Uuid;
 use zookeeper_client as zk;
 
 use super::{
+    acl::NodeAcl,
     config::Config,
-    errors::{is_lasting_refusal, parent, refused},
+    errors::{parent, request_failed},
     session::{ensemble, marker},
 };
 use crate::error::Error;
@@ -23,8 +24,10 @@ pub(super) async fn lock(root: &zk::Client, config: &Config) -> Result<Option<Er
     // A missing id is no obstacle, because a service that may create a lock below the chroot may also
     // create the id there.
     ensemble::find(root, config).await?;
-    match lock_below(root, config, chroot).await {
-        Err(refusal @ Error::Refused { .. }) if may_work_further_down(root, config).await? => {
+
+    let acl = &NodeAcl::choose(root, config).await?;
+    match lock_below(root, config, acl, chroot).await {
+        Err(refusal @ Error::Refused { .. }) if may_work_further_down(root, config, acl).await? => {
             Ok(Some(refusal))
         }
         result => result.map(|()| None),
@@ -34,7 +37,7 @@ pub(super) async fn lock(root: &zk::Client, config: &Config) -> Result<Option<Er
 /// Searches the nodes below the chroot for one whose ACL permits locks, because ZooKeeper's nodes do
 /// not inherit their ACLs. A tree that is too large to search, or that has an unreadable node that may
 /// have children, counts as permitting them.
-async fn may_work_further_down(root: &zk::Client, config: &Config) -> Result<bool, Error> {
+async fn may_work_further_down(root: &zk::Client, config: &Config, acl: &NodeAcl) -> Result<bool, Error> {
     let (mut parents, mut tried) = (VecDeque::from([config.address.chroot().to_owned()]), 0);
     while let Some(parent) = parents.pop_front() {
         let children = match root.list_children(if parent.is_empty() { "/" } else { &parent }).await {
@@ -46,7 +49,7 @@ async fn may_work_further_down(root: &zk::Client, config: &Config) -> Result<boo
         let nodes = children.iter().filter(|child| !child.starts_with("_c_"));
         for node in nodes.map(|child| format!("{parent}/{child}")).filter(|node| node != "/zookeeper") {
             tried += 1;
-            if tried > MAX_TRIED || lock_below(root, config, &node).await.is_ok() {
+            if tried > MAX_TRIED || lock_below(root, config, acl, &node).await.is_ok() {
                 return Ok(true);
             }
             parents.push_back(node);
@@ -74,12 +77,12 @@ async fn may_have_children(root: &zk::Client, node: &str) -> bool {
 }
 
 /// Returns the error that a service would get from locking a path directly below `directory`.
-async fn lock_below(root: &zk::Client, config: &Config, directory: &str) -> Result<(), Error> {
+async fn lock_below(root: &zk::Client, config: &Config, acl: &NodeAcl, directory: &str) -> Result<(), Error> {
     let node = format!("{directory}/_c_dry_run_{}", Uuid::new_v4());
     let mut multi = root.new_multi_writer();
     // The last operation always fails, so the server applies none of them.
     multi
-        .add_create(&node, &[], &zk::CreateMode::Ephemeral.with_acls(config.acl.acls()))
+        .add_create(&node, &[], &zk::CreateMode::Ephemeral.with_acls(acl.acls()))
         .and_then(|()| multi.add_delete(&node, None))
         .and_then(|()| multi.add_check_version(&node, -1))
         .map_err(|error| Error::backend(None, error))?;
@@ -90,7 +93,6 @@ async fn lock_below(root: &zk::Client, config: &Config, directory: &str) -> Resu
     };
     Err(match error {
         zk::Error::UnexpectedErrorCode(marker::EPHEMERAL_ON_LOCAL_SESSION) => marker::local_sessions(),
-        error if is_lasting_refusal(&error) => refused(None, permission, parent(&node), error),
-        error => config.unavailable(Some(error)),
+        error => request_failed(config, permission, parent(&node), error),
     })
 }

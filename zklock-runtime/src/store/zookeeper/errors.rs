@@ -2,6 +2,7 @@
 
 use zookeeper_client as zk;
 
+use super::config::Config;
 use crate::{background::clock::Tick, error::Error, path::LockPath, typed::auth_name};
 
 /// What an error of the client library implies about the request that caused it.
@@ -84,16 +85,17 @@ pub(crate) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: z
         zk::Error::NoAuth => Error::Refused {
             path: path.cloned(),
             reason: format!(
-                "the {right} permission on node \"{node}\" is missing; grant the permission, or connect \
-                 with credentials ({}, SASL or a client certificate) that have it",
+                "the {right} permission on node \"{node}\" is missing; check whether the login ({}, SASL \
+                 or a client certificate) is missing, wrong or outdated, or grant it the permission",
                 auth_name()
             ),
         },
         zk::Error::InvalidAcl => Error::Refused {
             path: path.cloned(),
             reason: format!(
-                "{REJECTED_ACL} for node \"{node}\"; `Acl::Creator` needs credentials, so set them \
-                 with `auth`, or use a SASL login or a client certificate that the servers verify"
+                "{REJECTED_ACL} for node \"{node}\"; `Acl::Creator` and acl=creator need credentials, \
+                 so set them with {}, or use a SASL login or a client certificate that the servers verify",
+                auth_name()
             ),
         },
         zk::Error::NoChildrenForEphemerals => match path {
@@ -118,6 +120,15 @@ pub(crate) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: z
             ),
         ),
         error => Error::backend(path.cloned(), error),
+    }
+}
+
+/// Builds the error for a request that belongs to no lock, and was either refused or not answered.
+pub(crate) fn request_failed(config: &Config, right: &str, node: &str, error: zk::Error) -> Error {
+    if is_lasting_refusal(&error) {
+        refused(None, right, node, error)
+    } else {
+        config.unavailable(Some(error))
     }
 }
 

@@ -89,7 +89,7 @@ async fn exchange(
             if version.is_some() {
                 return client.set_data(node, data, version).await.map(drop);
             }
-            let options = zk::CreateMode::Persistent.with_acls(session.config.acl.acls());
+            let options = zk::CreateMode::Persistent.with_acls(session.acl.acls());
             client.create(node, data, &options).await.map(drop)
         });
         match written.await? {

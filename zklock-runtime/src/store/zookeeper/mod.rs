@@ -10,8 +10,8 @@
 //! - [`ttl`]: locks with a TTL use that recipe with nodes that outlive the session.
 //!
 //! Every node that we create is owned by a value that deletes it on drop ([`nodes`]). Only the record
-//! of a [`job`] stays, and the node with the ensemble id, outside any chroot. The store keeps G1
-//! (one holder), G5 (every exit releases), G7 (loss), G8 (no orphan) and G9 (FIFO). The tests in
+//! of a [`job`] stays, and so do the nodes with the ensemble id. The store keeps G1 (one holder),
+//! G5 (every exit releases), G7 (loss), G8 (no orphan) and G9 (FIFO). The tests in
 //! `model` explore every state of the fair queue.
 //!
 //! Some of these modules import each other, because a handover on the releasing thread needs a
@@ -25,6 +25,7 @@
 //! from the first result. A later server with a lower maximum would expire a session whose
 //! locks still count as held.
 
+mod acl;
 mod address;
 mod admin;
 mod batch;

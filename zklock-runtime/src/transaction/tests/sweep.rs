@@ -220,6 +220,27 @@ async fn a_sweep_is_skipped_if_zookeeper_locks_may_outlive_sessions() {
     assert!(soon(locks.store().in_use()).await.is_none());
 }
 
+#[cfg(feature = "zookeeper")]
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn a_sweep_is_skipped_once_the_session_markers_at_the_root_are_lost() {
+    const ID: &str = "/_c_zklock_ensemble";
+    let server = zklock_testkit::ZooKeeper::builder().extended_types(false).start().await.unwrap();
+    let url = format!("{}/shop", server.url());
+    let older = Locks::connect(&url).await.unwrap();
+    assert!(soon(older.store().in_use()).await.is_some());
+
+    for marker in server.children(ID).await.unwrap() {
+        server.delete_node(&format!("{ID}/{marker}")).await.unwrap();
+    }
+    server.delete_node(ID).await.unwrap();
+    let _neighbour = Locks::connect(&server.url()).await.unwrap();
+
+    for locks in [older, Locks::connect(&url).await.unwrap()] {
+        assert!(soon(locks.store().in_use()).await.is_none());
+    }
+}
+
 #[cfg(all(feature = "sqlite", feature = "redis"))]
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]

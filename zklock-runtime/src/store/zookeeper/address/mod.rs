@@ -2,7 +2,7 @@
 //!
 //! The parser rejects anything that looks like a typo, because services with different chroots do
 //! not exclude each other (G1). [`spelling`] guesses the intended address for the error message.
-//! [`security`] parses the options for TLS and SASL.
+//! [`security`] parses the options for TLS, SASL and the ACL.
 
 use self::{
     security::{Security, has_option, is_about_security, resembles_option},
@@ -68,7 +68,7 @@ impl Address {
         Err(message)
     }
 
-    /// Returns whether every `@` in `url` is part of the options for TLS and SASL. The errors of
+    /// Returns whether every `@` in `url` is part of the security options. The errors of
     /// [`parse`](Self::parse) never quote those options.
     pub(crate) fn has_at_only_in_options(url: &str) -> bool {
         url.split_once('?')
@@ -76,9 +76,10 @@ impl Address {
     }
 
     /// Suggests a ZooKeeper address for a `url` whose scheme is missing or misspelled. A suggestion
-    /// never includes options, so there is none for a `url` that asks for TLS or SASL.
+    /// never includes options, so there is none for a `url` that asks for TLS, SASL or an ACL.
     pub(crate) fn meant_by(url: &str) -> Option<String> {
-        Self::corrected(url).filter(|_| url.contains([':', '/']) && !has_option(url))
+        let has_options = has_option(url) || url.contains("?acl=");
+        Self::corrected(url).filter(|_| url.contains([':', '/']) && !has_options)
     }
 
     /// Returns the valid address that `url` was most likely meant to be, if there is one.
@@ -125,6 +126,11 @@ impl Address {
         &self.chroot
     }
 
+    /// Returns the node of the chroot, which is `/` if the address has no chroot.
+    pub(crate) fn chroot_node(&self) -> &str {
+        if self.chroot.is_empty() { "/" } else { &self.chroot }
+    }
+
     /// Returns whether the chroot contains text such as `&tls=true`. Such an address stays valid,
     /// because earlier releases accepted it and running services may hold locks under that chroot.
     pub(crate) fn has_option_in_chroot(&self) -> bool {
@@ -168,9 +174,9 @@ fn odd_path(chroot: &str) -> Option<&'static str> {
 
 fn unsupported_options() -> &'static str {
     library_or_command(
-        "it contains options, which must be set on `Locks::builder(..)` instead, except those for TLS and \
-         SASL, or it contains a comment",
-        "it contains a comment, or options other than those for TLS and SASL",
+        "it contains options, which must be set on `Locks::builder(..)` instead, except those for TLS, \
+         SASL and the ACL, or it contains a comment",
+        "it contains a comment, or options other than those for TLS, SASL and the ACL",
     )
 }
 

@@ -1,4 +1,4 @@
-//! Parses the TLS and SASL options, which follow the `?` of an address.
+//! Parses the TLS, SASL and ACL options, which follow the `?` of an address.
 //!
 //! A mistyped option is an error, because ignoring it could leave a connection unencrypted. No
 //! error quotes the options, because any part of them may belong to the password.
@@ -7,11 +7,19 @@ use std::fmt;
 
 use crate::typed::{is_blank, unescaped};
 
-/// How the connections to the servers are secured. The default is plain text without a login.
+/// How the connections and the nodes are secured. The default is plain text without a login.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Security {
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) sasl: Option<Login>,
+    pub(crate) acl: Option<AclOption>,
+}
+
+/// The value of the option `acl`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AclOption {
+    Chroot,
+    Creator,
 }
 
 /// The paths of the PEM files for TLS.
@@ -30,7 +38,7 @@ pub(crate) struct Login {
     pub(crate) password: String,
 }
 
-const NAMES: [&str; 5] = ["tls_ca", "tls_cert", "tls_key", "sasl_user", "sasl_password"];
+const NAMES: [&str; 6] = ["tls_ca", "tls_cert", "tls_key", "sasl_user", "sasl_password", "acl"];
 
 impl Security {
     /// Parses `query`, the text after the `?`.
@@ -52,7 +60,7 @@ impl Security {
                 return Err(format!("its option {name} appears twice"));
             }
         }
-        let [ca, certificate, key, user, password] = values;
+        let [ca, certificate, key, user, password, acl] = values;
         if certificate.is_some() != key.is_some() {
             return Err("it needs both tls_cert and tls_key, or neither".into());
         }
@@ -62,29 +70,40 @@ impl Security {
         if user.is_some() != password.is_some() {
             return Err("it needs both sasl_user and sasl_password, or neither".into());
         }
+
+        let acl = match acl.as_deref() {
+            None => None,
+            Some("chroot") => Some(AclOption::Chroot),
+            Some("creator") => Some(AclOption::Creator),
+            Some(_) => return Err("its option acl must be `chroot` or `creator`".into()),
+        };
         Ok(Self {
+            acl,
             tls: ca.map(|ca| TlsFiles { ca, client: certificate.zip(key) }),
             sasl: user.zip(password).map(|(user, password)| Login { user, password }),
         })
     }
 }
 
-/// Returns whether the options in `query` are probably meant to secure the connection.
+/// Returns whether the options in `query` are probably meant to secure the connection or the nodes.
 pub(super) fn is_about_security(query: &str) -> bool {
     let query = query.to_ascii_lowercase();
     ["tls", "ssl", "sasl"].iter().any(|word| query.contains(word))
+        || query.split('&').any(|option| option.split('=').next() == Some("acl"))
 }
 
 /// Returns whether `text` contains one of the options, such as `tls_ca=`, in any case. After an `&`,
-/// a misspelled option such as `sasl_pass=` counts too.
+/// a misspelled option such as `sasl_pass=` counts too. `acl=` does not count, because earlier
+/// releases accepted that text in a chroot and in a password.
 pub(super) fn has_option(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let is_misspelled =
         |part: &str| (part.starts_with("tls_") || part.starts_with("sasl_")) && part.contains('=');
-    NAMES.iter().any(|name| text.contains(&format!("{name}="))) || text.split('&').skip(1).any(is_misspelled)
+    NAMES.iter().any(|name| *name != "acl" && text.contains(&format!("{name}=")))
+        || text.split('&').skip(1).any(is_misspelled)
 }
 
-/// Returns whether `text` looks like another client's option for TLS or SASL, such as `ssl=true`.
+/// Returns whether `text` looks like a security option, such as `acl=chroot` or `ssl=true`.
 pub(super) fn resembles_option(text: &str) -> bool {
     text.split_once('=').is_some_and(|(name, _)| is_about_security(name))
 }
@@ -123,6 +142,11 @@ mod tests {
     fn a_wrong_option_is_explained() {
         for (url, reason) in [
             ("zk://a/x?tls=true", "the options are tls_ca,"),
+            ("zk://a/x?acl=open", "`chroot` or `creator`"),
+            ("zk://a?acl=chroot/x", "`chroot` or `creator`"),
+            ("zk://a/x?ACL=chroot", "unknown option"),
+            ("zk://a/x?acl=chroot&acl=creator", "appears twice"),
+            ("zk://a/x?tls_ca=a?acl=chroot", "contains another option"),
             ("zk://a/x?ssl", "unknown option"),
             ("zk://a/x?TLS_CA=ca.pem", "unknown option"),
             ("zk://a/x?tls_ca=ca.pem&session_timeout=1s", "unknown option"),
@@ -154,6 +178,9 @@ mod tests {
             ("/shop&a=b&SSL=1", true),
             ("/shop&sslmode=require", true),
             ("/shop&sasl=on", true),
+            ("/shop&acl=chroot", true),
+            ("/shop&oracle=1", false),
+            ("/acl=chroot", false),
             ("/tls=true", false),
             ("/shop&tls", false),
             ("/shop&team=tls", false),
@@ -179,22 +206,28 @@ mod tests {
         fn options_in_any_order_are_read_and_change_neither_servers_nor_chroot(
             location in "zk://[a-z]{1,3}(:[1-9]{1,4})?(,[a-z]{1,3}){0,2}(/[a-z]{1,4}){0,2}",
             values in prop::array::uniform5("\\PC{1,8}"),
-            order in Just([0, 1, 2, 3, 4]).prop_shuffle(),
+            order in Just([0, 1, 2, 3, 4, 5]).prop_shuffle(),
+            (word, acl) in select(&[("chroot", AclOption::Chroot), ("creator", AclOption::Creator)][..]),
         ) {
-            let options = order.map(|index: usize| format!("{}={}", NAMES[index], escaped(&values[index])));
+            let value = |index: usize| values.get(index).map_or(word, String::as_str);
+            let options = order.map(|index: usize| format!("{}={}", NAMES[index], escaped(value(index))));
             let [ca, certificate, key, user, password] = values;
             let security = Security {
                 tls: Some(TlsFiles { ca, client: Some((certificate, key)) }),
                 sasl: Some(Login { user, password }),
+                acl: Some(acl),
             };
+            let only_acl = Address::parse(&format!("{location}?acl={word}")).unwrap();
+            prop_assert_eq!(only_acl.security, Security { acl: Some(acl), ..Security::default() });
+
             let expected = Address { security, ..Address::parse(&location).unwrap() };
             prop_assert_eq!(Address::parse(&format!("{location}?{}", options.join("&"))), Ok(expected));
         }
 
         #[test]
         fn a_wrong_separator_neither_turns_tls_off_nor_shows_the_password(
-            options in Just(["tls_ca=/etc/ca.pem", "sasl_user=me", "sasl_password=Z"]).prop_shuffle(),
-            separators in prop::array::uniform3(select(&["?", "&", "?", "&", ";", ",", "#", " ", "/", "@", ""][..])),
+            options in Just(["tls_ca=/etc/ca.pem", "sasl_user=me", "sasl_password=Z", "acl=chroot"]).prop_shuffle(),
+            separators in prop::array::uniform4(select(&["?", "&", "?", "&", ";", ",", "#", " ", "/", "@", ""][..])),
             password in "Z(Z|[@:/?#=&;, %]){0,5}Z",
         ) {
             let options: String = separators.iter().zip(options).flat_map(|(before, option)| [*before, option]).collect();

@@ -186,7 +186,7 @@ async fn send_all(session: Arc<Session>) {
                 state.senders -= 1;
                 return;
             }
-            let next = state.take();
+            let next = state.take(session.acl.size());
             if state.adds_sender(false) {
                 start(&session);
             }
@@ -274,7 +274,7 @@ async fn ask(
     let mut multi = client.new_multi_writer();
     let write_of = |index: usize| writes.get(index).map(|pending| &pending.write);
     for op in &plan.ops {
-        op.add(write_of, plan, &mut multi, session.config.acl.acls()).map_err(|error| (Some(*op), error))?;
+        op.add(write_of, plan, &mut multi, session.acl.acls()).map_err(|error| (Some(*op), error))?;
     }
     let results = multi.commit().await.map_err(|error| match error {
         zk::MultiWriteError::OperationFailed { index, source } => (plan.ops.get(index).copied(), source),

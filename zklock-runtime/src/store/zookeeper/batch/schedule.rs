@@ -40,7 +40,8 @@ impl State {
         is_worth_it
     }
 
-    pub(super) fn take(&mut self) -> Next {
+    /// Takes the writes of the next batch. Each new node adds `acl_size` bytes to the request.
+    pub(super) fn take(&mut self, acl_size: usize) -> Next {
         let mut next = Next::default();
         let (mut bytes, mut taken) = (0, 0);
         while let Some(pending) = self.waiting.front() {
@@ -48,7 +49,7 @@ impl State {
                 next.unwanted.extend(self.waiting.pop_front());
                 continue;
             }
-            bytes += pending.write.size();
+            bytes += pending.write.size(acl_size);
             taken += 1;
             if taken > 1 && (bytes > MOST_BYTES || taken > MOST_WRITES) {
                 break;
@@ -81,12 +82,12 @@ impl Write {
     }
 
     /// Estimates the bytes that this write adds to the request and the reply.
-    fn size(&self) -> usize {
+    fn size(&self, acl_size: usize) -> usize {
         100 + match self {
             Self::Contender { directory, prefix, tag, .. } => {
-                2 * directory.len() + 2 * prefix.len() + tag.len()
+                2 * directory.len() + 2 * prefix.len() + tag.len() + 2 * acl_size
             }
-            Self::Unfair { path, tag, .. } => 3 * path.len() + tag.len(),
+            Self::Unfair { path, tag, .. } => 3 * path.len() + tag.len() + acl_size,
             Self::Delete { path, .. } => path.len(),
             Self::DeleteLast { path, directory } => path.len() + directory.len(),
         }

@@ -28,17 +28,17 @@ pub(crate) async fn make_directory(
     let config = &session.config;
     let made = session
         .ask(|client| async move {
-            let result = make_below_chroot(&client, directory, config.acl.acls()).await;
+            let result = make_below_chroot(&client, directory, session.acl.acls()).await;
             if result != Err(zk::Error::NoNode) || config.address.chroot().is_empty() {
                 return result;
             }
             // The chroot was deleted. The node that stores the ensemble's id may have been deleted
             // with it, so recreate both.
             let root = (*client).clone().chroot("/").map_err(|_| zk::Error::NoNode)?;
-            root.mkdir(config.address.chroot(), &zk::CreateMode::Persistent.with_acls(config.acl.acls()))
+            root.mkdir(config.address.chroot(), &zk::CreateMode::Persistent.with_acls(session.acl.acls()))
                 .await?;
-            ensemble::restore(&root, config, &session.id_node).await?;
-            make_below_chroot(&client, directory, config.acl.acls()).await
+            ensemble::restore(&root, config, &session.acl, &session.id_node).await?;
+            make_below_chroot(&client, directory, session.acl.acls()).await
         })
         .await?;
     match made {

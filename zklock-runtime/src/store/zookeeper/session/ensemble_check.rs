@@ -102,7 +102,7 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
     // node through our own session, and then read the id from both servers again.
     let ours = zk::Client::clone(&*session.client().ok()?).chroot("/").ok()?;
     // Ignore errors, because the read below shows whether our id node exists.
-    let _ = ensemble::restore(&ours, &session.config, id_node).await;
+    let _ = ensemble::restore(&ours, &session.config, &session.acl, id_node).await;
     let id_there = id(&theirs, &id_node.node).await;
     let stands = id(&ours, &id_node.node).await == Ok(Some(id_node.ensemble));
     match id_there {

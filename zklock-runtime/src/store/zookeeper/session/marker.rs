@@ -11,7 +11,7 @@ use zookeeper_client as zk;
 use super::ensemble::IdNode;
 use crate::{
     error::Error,
-    store::zookeeper::{config::Config, errors::is_lasting_refusal},
+    store::zookeeper::{acl::NodeAcl, config::Config, errors::is_lasting_refusal},
 };
 
 /// Identifies a session by its id and its marker node.
@@ -24,9 +24,16 @@ pub(crate) struct Identity {
 }
 
 /// Creates the session marker under the node that stores the ensemble id.
-pub(crate) async fn create(root: &zk::Client, config: &Config, id_node: &IdNode) -> Result<Identity, Error> {
+pub(crate) async fn create(
+    root: &zk::Client,
+    config: &Config,
+    acl: &NodeAcl,
+    id_node: &IdNode,
+) -> Result<Identity, Error> {
     let marker = format!("{}/session-{}", id_node.node, Uuid::new_v4());
-    let options = zk::CreateMode::Ephemeral.with_acls(config.acl.acls());
+    // The sweep of any service must be able to read when the marker was created.
+    let acl = acl.with_anyone(zk::Permission::READ);
+    let options = zk::CreateMode::Ephemeral.with_acls(acl.acls());
     match root.create(&marker, b"", &options).await {
         Ok((stat, _)) => Ok(Identity { id: stat.ephemeral_owner, marker: Some(marker) }),
         // Another client created the parent with an ACL that forbids children. Continue without a
@@ -86,7 +93,7 @@ async fn check(client: &zk::Client, node: &str) -> Result<(), zk::Error> {
 ///
 /// Returns `None` unless every client may create a marker, because a session without one would be
 /// missed. Also returns `None` if the servers support TTL nodes, whose tokens outlive their
-/// sessions.
+/// sessions, and if the id is a copy or was replaced, because older markers are then out of sight.
 #[cfg(feature = "sqlx")]
 pub(crate) async fn in_use(client: zk::Client, id_node: &IdNode) -> Option<crate::store::InUse> {
     let root = client.chroot("/").ok()?;
@@ -101,7 +108,11 @@ pub(crate) async fn in_use(client: zk::Client, id_node: &IdNode) -> Option<crate
         .filter(|error| *error == zk::Error::Unimplemented)?;
     root.sync(node).await.ok()?;
     let (acls, _) = root.get_acl(node).await.ok()?;
-    acls.iter().find(|acl| acl.scheme() == "world" && acl.permission().has(zk::Permission::CREATE))?;
+    let admits_all = crate::store::zookeeper::acl::grants_anyone(&acls, zk::Permission::CREATE);
+    if !admits_all || id_node.is_copy || super::ensemble::get(&root, node).await != Ok(ensemble) {
+        return None;
+    }
+
     let mut created = Vec::new();
     for child in root.list_children(node).await.ok()?.iter().filter(|child| child.starts_with("session-")) {
         created.extend(root.check_stat(&format!("{node}/{child}")).await.ok()?.map(|stat| stat.czxid));

@@ -55,9 +55,10 @@ use self::{
     weight::Weight,
 };
 use super::{
+    acl::NodeAcl,
     batch::Batcher,
     config::Config,
-    errors::{AttemptError, ErrorClass, is_lasting_refusal, kind, parent, refused},
+    errors::{AttemptError, ErrorClass, kind, parent, request_failed},
     mutex::{fair::directories::Directories, unfair::local_queue::LocalQueues},
     nodes::{exists, janitor::Janitor, node::Node},
 };
@@ -83,6 +84,7 @@ pub(crate) struct Session {
     /// The time just before the connect request was sent.
     pub(crate) asked: Tick,
     pub(crate) id_node: ensemble::IdNode,
+    pub(crate) acl: NodeAcl,
     /// The time until which this session's locks count as held. It is the earlier of the two times
     /// in `deadlines`.
     pub(crate) lease: Arc<Lease>,
@@ -139,14 +141,19 @@ impl Session {
         let connector = connect::connector(config).await?;
         let client = boxed(connect::connect(config, tasks, &connector)).await?;
         let (asked, root) = (client.handle.asked, zk::Client::clone(&client));
-        let client = enter_chroot(config, client).await?;
+
+        let acl = NodeAcl::choose(&root, config).await?;
+        let client = enter_chroot(config, &acl, client).await?;
+        acl.warn_if_open(&root, config).await;
+
         let sent = Tick::now();
         client.sync("/").await.map_err(|error| config.unavailable(Some(error)))?;
         let timeout = client.session_timeout();
-        let id_node = ensemble::read(&root, config).await?;
-        let identity = marker::create(&root, config, &id_node).await?;
+        let id_node = boxed(ensemble::read(&root, config, &acl)).await?;
+        let identity = marker::create(&root, config, &acl, &id_node).await?;
         // Drop the extra client, because any remaining client would keep the session from closing.
         drop(root);
+
         let session = Self {
             config: config.clone(),
             tasks: tasks.clone(),
@@ -155,6 +162,7 @@ impl Session {
             asked,
             lease: Lease::with_alias(asked, config.address.chroot(), id_node.alias),
             id_node,
+            acl,
             deadlines: Deadlines::at(asked),
             directories: Arc::default(),
             local: LocalQueues::new(config.share),
@@ -430,20 +438,14 @@ impl_debug!(Session, |session|
     lease: session.lease
 );
 
-async fn enter_chroot(config: &Config, client: Connection) -> Result<Connection, Error> {
+async fn enter_chroot(config: &Config, acl: &NodeAcl, client: Connection) -> Result<Connection, Error> {
     let chroot = config.address.chroot();
     if chroot.is_empty() {
         return Ok(client);
     }
-    let failed = |error: zk::Error| {
-        if is_lasting_refusal(&error) {
-            refused(None, "CREATE", parent(chroot), error)
-        } else {
-            config.unavailable(Some(error))
-        }
-    };
+    let failed = |error| request_failed(config, "CREATE", parent(chroot), error);
     if !exists::stands(&client, chroot).await.map_err(failed)? {
-        let options = zk::CreateMode::Persistent.with_acls(config.acl.acls());
+        let options = zk::CreateMode::Persistent.with_acls(acl.acls());
         client.mkdir(chroot, &options).await.map_err(failed)?;
     }
     client.with_chroot(chroot).ok_or_else(|| Error::config(format!("\"{chroot}\" cannot be a chroot")))

@@ -92,11 +92,7 @@ impl Own {
         session.forget(&self.state.lock().marker);
         let replaced = session.ask(|client| async move {
             let mut writer = client.new_multi_writer();
-            writer.add_create(
-                reader,
-                b"",
-                &zk::CreateMode::Ephemeral.with_acls(session.config.acl.acls()),
-            )?;
+            writer.add_create(reader, b"", &zk::CreateMode::Ephemeral.with_acls(session.acl.acls()))?;
             writer.add_delete(&pair.marker, None)?;
             match writer.commit().await.map_err(zk::Error::from) {
                 // The reader's marker already exists if the reply to an earlier attempt was lost.

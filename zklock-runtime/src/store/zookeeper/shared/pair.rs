@@ -93,7 +93,7 @@ impl Pair {
         with_directory: bool,
     ) -> Result<Self, zk::Error> {
         let (path, kind) = (attempt.path(), attempt.call.request.options.kind);
-        let acls = attempt.session.config.acl.acls();
+        let acls = attempt.session.acl.acls();
         let options = match kind {
             Kind::Ttl(millis) => zk::CreateMode::PersistentSequential
                 .with_acls(acls)

@@ -58,7 +58,7 @@ pub(crate) async fn store(
                 writer.add_delete(node, None)?;
             }
             if let Some(permits) = permits {
-                let options = zk::CreateMode::Persistent.with_acls(session.config.acl.acls());
+                let options = zk::CreateMode::Persistent.with_acls(session.acl.acls());
                 writer.add_create(node, permits.to_string().as_bytes(), &options)?;
             }
             Ok(writer.commit().await?)

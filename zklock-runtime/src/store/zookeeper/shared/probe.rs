@@ -13,7 +13,7 @@ pub(crate) fn add(
     path: &LockPath,
 ) -> Result<(), zk::Error> {
     let node = format!("{path}/_c_probe");
-    writer.add_create(&node, b"", &zk::CreateMode::Persistent.with_acls(session.config.acl.acls()))?;
+    writer.add_create(&node, b"", &zk::CreateMode::Persistent.with_acls(session.acl.acls()))?;
     writer.add_set_data(&node, b"", None)?;
     writer.add_delete(&node, None)
 }

@@ -21,13 +21,17 @@ async fn a_deleted_chroot_is_recreated_with_the_same_ensemble_id() {
     let hold = peer.lock("/a").await;
     let ensemble = hold.token().ensemble();
     release(hold).await;
-    for node in server.children(&format!("{}/x", chroot.path())).await.unwrap() {
-        server.delete_node(&format!("{}/x/{node}", chroot.path())).await.unwrap();
+    let copy = format!("{}/x/_c_zklock_ensemble", chroot.path());
+    for parent in [&copy, &format!("{}/x", chroot.path())] {
+        for node in server.children(parent).await.unwrap() {
+            server.delete_node(&format!("{parent}/{node}")).await.unwrap();
+        }
     }
     assert!(server.delete_node(&format!("{}/x", chroot.path())).await.unwrap());
     for hold in [peer.lock("/a/b/c").await, peer.lock_unfair("/p/q").await] {
         release(hold).await;
     }
+    assert_eq!(server.node(&copy).await.unwrap().unwrap().data, ensemble.to_string().as_bytes());
     let other = Peer::connect(&url, "b").await;
     assert_eq!(other.lock("/a").await.token().ensemble(), ensemble);
 }

@@ -273,7 +273,7 @@ fn send_create(
 async fn create(session: &Session, prefix: &str, tag: &[u8]) -> Result<NewNode, Failure> {
     let failed = |error| Failure { step: Step::Node, error, slot: 0 };
     let client = session.connected_client().await.map_err(|_| failed(zk::Error::SessionExpired))?;
-    let options = zk::CreateMode::EphemeralSequential.with_acls(session.config.acl.acls());
+    let options = zk::CreateMode::EphemeralSequential.with_acls(session.acl.acls());
     let sent = Tick::now();
     let created = session.answer(client.create(prefix, tag, &options)).await;
     let (stat, sequence) = created.unwrap_or(Err(zk::Error::SessionExpired)).map_err(failed)?;

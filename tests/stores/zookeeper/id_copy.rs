@@ -1,0 +1,113 @@
+//! The copy of the ensemble id below a chroot, while operators change the root.
+
+use zklock::{Acl, Ensemble, Locks};
+use zklock_fixtures::{Outcome, SOON};
+use zklock_testkit::{Op, Proxy, ZooKeeper};
+
+const ROOT_ID: &str = "/_c_zklock_ensemble";
+const COPY: &str = "/shop/_c_zklock_ensemble";
+
+/// Returns the id that a newly started service uses.
+async fn id_at(url: String) -> Outcome<Ensemble> {
+    let locks = Locks::builder(&url).connect_timeout(SOON).session_timeout(SOON).await?;
+    let guard = locks.mutex("/id").wait(SOON).timeout(None).acquire().await?;
+    let id = guard.fencing_token().ensemble();
+    guard.release().await?;
+    locks.close().await;
+    Ok(id)
+}
+
+async fn id(server: &ZooKeeper, chroot: &str) -> Outcome<Ensemble> {
+    id_at(format!("{}{chroot}", server.url())).await
+}
+
+async fn delete_with_children(server: &ZooKeeper, node: &str) -> Outcome {
+    for child in server.children(node).await? {
+        server.delete_node(&format!("{node}/{child}")).await?;
+    }
+    assert!(server.delete_node(node).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_chroot_keeps_its_id_until_an_operator_deletes_the_copy() -> Outcome {
+    let server = ZooKeeper::start().await?;
+    let first = id(&server, "/shop").await?;
+    for chroot in ["/closed", "/deleted"] {
+        assert_eq!(id(&server, chroot).await?, first);
+    }
+    // With this node, older releases would move their session markers out of the sweep's sight.
+    assert!(server.node(&format!("{COPY}/pinned")).await?.is_none());
+
+    server.set_permissions(ROOT_ID, "a").await?;
+    assert_eq!(id(&server, "/closed").await?, first);
+
+    server.set_permissions(ROOT_ID, "rwcda").await?;
+    delete_with_children(&server, ROOT_ID).await?;
+    assert_eq!(id(&server, "/deleted").await?, first);
+
+    let second = id(&server, "/neighbour").await?;
+    assert_ne!(second, first);
+    assert_eq!(id(&server, "/shop").await?, first);
+    assert!(server.node(&format!("{COPY}/pinned")).await?.is_some());
+
+    // These are the manual's steps after a restore. Another tenant must not bring an old id back.
+    delete_with_children(&server, ROOT_ID).await?;
+    delete_with_children(&server, COPY).await?;
+    id(&server, "/deleted").await?;
+    assert!(![first, second].contains(&id(&server, "/shop").await?));
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_chroot_that_is_copied_to_another_ensemble_gets_a_new_id() -> Outcome {
+    let (source, target) = tokio::try_join!(ZooKeeper::start(), ZooKeeper::start())?;
+    let old = id(&source, "/shop").await?;
+
+    target.create_node("/shop", b"").await?;
+    target.create_node(COPY, &source.node(COPY).await?.ok_or("there is no copy")?.data).await?;
+    for child in source.children(COPY).await?.iter().map(String::as_str).chain(["pinned"]) {
+        target.create_node(&format!("{COPY}/{child}"), b"").await?;
+    }
+
+    let (one, other) = tokio::try_join!(id(&target, "/shop"), id(&target, "/shop"))?;
+    assert!(one == other && one != old);
+    assert_eq!(target.node(COPY).await?.ok_or("there is no copy")?.data, one.to_string().as_bytes());
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_services_agree_if_the_root_closes_before_the_copy_is_written() -> Outcome {
+    let server = ZooKeeper::start().await?;
+    let proxy = Proxy::start(server.connect_string()).await?;
+    let copying = proxy.hold_request(Op::Multi, 1);
+
+    let overtaking = async {
+        copying.fired().await?;
+        server.set_permissions(ROOT_ID, "a").await?;
+        let id = id(&server, "/shop").await;
+        copying.release();
+        id
+    };
+    let (slow, fast) = tokio::try_join!(id_at(format!("zk://{}/shop", proxy.addr())), overtaking)?;
+    assert_eq!(slow, fast);
+    Ok(())
+}
+
+/// The sweep of fence rows runs only if every client can create a session marker and read all others.
+#[tokio::test]
+async fn the_creator_acl_leaves_the_session_markers_to_all_tenants() -> Outcome {
+    let server = ZooKeeper::start().await?;
+    let builder = || Locks::builder(&server.url()).connect_timeout(SOON).session_timeout(SOON);
+    let _owner = builder().auth("digest", "shop:secret").acl(Acl::Creator).await?;
+    let _neighbour = builder().await?;
+
+    let markers = server.children(ROOT_ID).await?;
+    assert_eq!(markers.len(), 2);
+    for marker in markers {
+        let marker = format!("{ROOT_ID}/{marker}");
+        assert!(server.node(&marker).await?.is_some());
+        assert!(server.delete_node(&marker).await.is_err());
+    }
+    Ok(())
+}
