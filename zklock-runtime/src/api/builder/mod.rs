@@ -130,6 +130,7 @@ impl Locks {
     /// server, and is used literally, without percent escapes. The only query options are those for
     /// secured servers: `tls_ca`, `tls_cert` and `tls_key` name PEM files and need the feature
     /// `zookeeper-tls`, and `sasl_user` and `sasl_password` need the feature `zookeeper-sasl`.
+    /// `acl=chroot` gives new nodes the ACL of the chroot, and `acl=creator` admits only their creator.
     ///
     /// # Examples
     ///
@@ -421,7 +422,7 @@ impl LocksBuilder {
     }
 
     /// Sets the access control list of the ZooKeeper nodes that zklock creates. By default, any
-    /// client can use them.
+    /// client can use them. The option `acl` of the address takes precedence.
     #[cfg(feature = "zookeeper")]
     pub fn acl(mut self, acl: Acl) -> Self {
         self.server.acl = acl;
