@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use zklock::{Error, sqlx::Connection as _};
-use zklock_fixtures::{DropAt, Outcome, Problem, poll_times, soon, until};
+use zklock_fixtures::{DropAt, Outcome, Problem, log, poll_times, soon, until};
 use zklock_testkit::Direction;
 
 use super::shop::{Form, Shop, Then, number, run};
@@ -54,6 +54,25 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
     };
 
     try_join_all(shops.iter().zip(cases).map(check)).await.map(drop)
+}
+
+#[tokio::test]
+async fn the_log_says_why_a_connection_could_not_be_ended() -> Outcome {
+    log::start();
+    let shop = Shop::with_timeout(SHORT).await?;
+    let mut outer = shop.pool.begin().await?;
+
+    let reply = shop.proxy.hold_reply("RELEASE SAVEPOINT", 1);
+    let reject_login = async {
+        reply.fired().await?;
+        shop.direct.set_connect_options((*shop.direct.connect_options()).clone().password("outdated"));
+
+        let is_logged = async || log::count(&["still waiting for a reply", "Access denied"]) > 0;
+        let logged = until("the warning", is_logged).await;
+        reply.release();
+        logged
+    };
+    tokio::join!(shop.call(Form::Joined, &mut outer, 1, Then::Succeed), reject_login).1
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::{
     boxed::boxed,
-    error::code::is_interruption,
+    error::{Cause, code::is_interruption},
     observe::log,
     transaction::{
         driver::{Database, drain},
@@ -84,20 +84,24 @@ impl<DB: Database> KillSwitch<DB> {
     /// Returns the result of `request`, or `false` if it keeps failing. The tool that has interrupted the call
     /// may interrupt these statements too.
     async fn attempt<F: Future<Output = sqlx::Result<bool>>>(&self, request: impl Fn() -> F) -> bool {
-        const ATTEMPTS: usize = 50;
-
+        let limit = self.patience.with_login(ATTEMPT_TIME);
+        let mut interruptions = 0..50;
         let mut other_failures = 0..2;
-        for _ in 0..ATTEMPTS {
-            match timeout(self.patience.with_login(ATTEMPT_TIME), request()).await {
-                Ok(Ok(result)) => return result,
-                Ok(Err(error)) if is_interruption(&error) => {}
-                Ok(Err(_)) | Err(_) if other_failures.next().is_some() => {}
-                Ok(Err(_)) | Err(_) => break,
-            }
-        }
 
-        log!(warn: "a connection of the application is still waiting for a reply, and zklock got no second \
-            connection to check or end it; if its transaction stays open, end it with `KILL`");
+        let error = loop {
+            let (error, retries) = match timeout(limit, request()).await {
+                Ok(Ok(result)) => return result,
+                Ok(Err(error)) if is_interruption(&error) => (Cause::new(error), &mut interruptions),
+                Ok(Err(error)) => (Cause::new(error), &mut other_failures),
+                Err(_) => (Cause::new(format!("no answer within {limit:.1?}")), &mut other_failures),
+            };
+            if retries.next().is_none() {
+                break error;
+            }
+        };
+
+        log!(warn: %error, "a connection of the application is still waiting for a reply, and zklock could not \
+            check or end it from a second connection; if its transaction stays open, end it with `KILL`");
         false
     }
 }
