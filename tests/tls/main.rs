@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test should fail where the problem occurs")]
 
+mod logins;
 #[cfg(feature = "mysql")]
 mod mysql;
 mod postgres;

@@ -6,7 +6,10 @@ use super::{Error, client_fault::ClientFault};
 use crate::typed::bounded;
 
 #[cfg(feature = "sqlx")]
-use super::code::{my, pg, sqlite};
+use super::{
+    code::{my, pg, sqlite},
+    login,
+};
 
 /// An error from a driver or a server that caused an [`Error`].
 #[derive(Clone)]
@@ -301,9 +304,18 @@ impl fmt::Display for Cause {
     }
 }
 
+/// Returns the message of `error`, followed by advice if it is about a rejected login.
+fn describe(error: &(dyn StdError + 'static)) -> String {
+    #[cfg(feature = "sqlx")]
+    if error.downcast_ref().is_some_and(login::is_bad) {
+        return shorten(error) + login::ADVICE;
+    }
+    shorten(error)
+}
+
 /// Returns the message of `error` with a bounded length. sqlx appends a line number of PostgreSQL's own
 /// source code, which is left out because readers would look for that line in their SQL.
-fn describe(error: &(dyn StdError + 'static)) -> String {
+fn shorten(error: &(dyn StdError + 'static)) -> String {
     let message = error.to_string();
     #[cfg(feature = "postgres")]
     if !error.is::<Error>()

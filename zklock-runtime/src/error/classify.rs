@@ -1,6 +1,6 @@
 //! Classifies errors: their kind, their path, and whether the call can be retried.
 
-use super::{Cause, Error, marks::Mark};
+use super::{Cause, Error, login, marks::Mark};
 use crate::path::LockPath;
 
 impl Error {
@@ -91,6 +91,19 @@ impl Error {
             Self::Database { .. } => "database",
             Self::Overloaded { .. } => "overloaded",
         }
+    }
+
+    /// Returns whether two failures to connect have the same class of cause. Their messages cannot be
+    /// compared, because they contain durations and ports.
+    pub(crate) fn has_similar_cause(&self, other: &Self) -> bool {
+        let class = |error: &Self| {
+            let reply = match error {
+                Self::Unavailable { source: Some(cause), .. } => cause.reply(),
+                _ => None,
+            };
+            (error.kind(), reply, login::is_blamed_by(error))
+        };
+        class(self) == class(other)
     }
 
     /// Sets the `rolled_back` field of an `Overrun` or `Lost` error. Other errors are returned

@@ -15,6 +15,7 @@ pub(crate) mod code;
 #[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
 pub(crate) mod diesel;
 mod http;
+pub(crate) mod login;
 mod marks;
 pub(crate) mod message;
 mod retry;

@@ -16,6 +16,7 @@ use super::{
     BoxFuture, Deletes, QueueEntry, Request, Store,
     job::{JobReply, JobRequest},
     last_cause::LastCause,
+    logged_failures::LoggedFailures,
 };
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
@@ -98,6 +99,7 @@ impl Lazy {
         let lazy = Self(shared.clone());
         background.serve(async move {
             let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+            let mut logged = LoggedFailures::default();
             let (store, _attempt) = loop {
                 let attempt = shared.attempt.lock().await;
                 if shared.progress.borrow().is_closed {
@@ -105,7 +107,7 @@ impl Lazy {
                 }
                 match connect(shared.progress.receiver_count() == 0).await {
                     Ok(store) => break (store, attempt),
-                    Err(error) => shared.record_failure(error),
+                    Err(error) => shared.record_failure(error, &mut logged),
                 }
                 drop(attempt);
                 let awaits_call = shared.progress.borrow().awaits_call;
@@ -153,15 +155,15 @@ impl Lazy {
 }
 
 impl Shared {
-    /// Stores the error for waiting calls. It is logged unless the last error was of the same kind.
-    fn record_failure(&self, error: Error) {
+    /// Stores the error for waiting calls, and logs it if its cause is new.
+    fn record_failure(&self, error: Error, logged: &mut LoggedFailures) {
         self.settings.last_cause.set(None);
         if awaits_call(&error) {
             return self
                 .progress
                 .send_modify(|progress| (progress.last_error, progress.awaits_call) = (None, true));
         }
-        if self.progress.borrow().last_error.as_ref().map(Error::kind) != Some(error.kind()) {
+        if logged.insert(&error) {
             log!(warn: %error, "cannot connect to the lock store yet; zklock keeps retrying in the \
                 background");
         }

@@ -6,7 +6,7 @@
 //!   three databases share.
 //! - `zookeeper` has its own queues and sessions.
 //! - `lazy` stands in for one of these stores until it has connected, and `last_cause` records
-//!   what delays a connection.
+//!   what delays a connection. `logged_failures` decides which failures to connect are logged.
 //! - `job` defines the record that each store keeps for a job with `once_per`.
 //!
 //! Every store keeps the same promises: one holder at a time (G1), no orphaned queue entries (G8),
@@ -39,6 +39,7 @@ mod crypto;
 pub(crate) mod job;
 pub(crate) mod last_cause;
 pub(crate) mod lazy;
+mod logged_failures;
 pub(crate) mod memory;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;

@@ -37,13 +37,22 @@ impl PgBouncer {
 
     /// Starts a pooler that keeps up to `connections` server connections per database and user.
     pub async fn start(postgres: &Postgres, connections: u32) -> Result<Self, Error> {
+        Self::launch(postgres, connections, "auth_type = trust").await
+    }
+
+    /// Starts a pooler that checks each client's password against the one that `postgres` has stored.
+    pub async fn start_with_passwords(postgres: &Postgres, connections: u32) -> Result<Self, Error> {
+        Self::launch(postgres, connections, "auth_type = scram-sha-256\nauth_user = postgres").await
+    }
+
+    async fn launch(postgres: &Postgres, connections: u32, auth: &str) -> Result<Self, Error> {
         let to = postgres.port().ok_or(NOT_OURS)?;
         let program = find_program(&["pgbouncer"], &[]).ok_or(MISSING)?;
         let statements = if version(&program)? >= vec![1, 21] { 100 } else { 0 };
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let server = prepare(&program, to, connections, statements)?;
+            let server = prepare(&program, to, connections, statements, auth)?;
             match server.start().await {
                 Ok(()) => return Ok(Self { server, statements }),
                 Err(error) if attempts < 5 && port_was_taken(&error) => {}
@@ -93,7 +102,13 @@ fn version(program: &Path) -> Result<Vec<u32>, Error> {
         .collect())
 }
 
-fn prepare(program: &Path, to: u16, connections: u32, statements: usize) -> Result<Server, Error> {
+fn prepare(
+    program: &Path,
+    to: u16,
+    connections: u32,
+    statements: usize,
+    auth: &str,
+) -> Result<Server, Error> {
     let prepared =
         if statements > 0 { format!("max_prepared_statements = {statements}\n") } else { String::new() };
     let account = Account::unprivileged("postgres")?;
@@ -103,7 +118,7 @@ fn prepare(program: &Path, to: u16, connections: u32, statements: usize) -> Resu
     let text = format!(
         "[databases]\n* = host=127.0.0.1 port={to}\n\
          [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\n\
-         auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = {connections}\n\
+         {auth}\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = {connections}\n\
          max_client_conn = 500\nserver_idle_timeout = 3\nserver_login_retry = 1\n\
          ignore_startup_parameters = extra_float_digits\n{prepared}",
         port.number(),

@@ -113,7 +113,7 @@ impl MySql {
 
     /// Converts the error for a rejected login or a missing privilege.
     pub(super) fn refused(&self, error: &sqlx::Error) -> Error {
-        let mut reason = error.to_string();
+        let mut reason = Cause::message_of(error);
         if my::number(error) == Some(my::LOGIN_DENIED)
             && matches!(self.options.now().get_ssl_mode(), MySqlSslMode::Disabled | MySqlSslMode::Preferred)
         {
@@ -163,7 +163,7 @@ impl MySql {
     pub(super) fn unavailable(&self, asked: Tick, error: sqlx::Error) -> Error {
         // MariaDB accepts a login with an expired password, and then rejects the statements.
         if my::number(&error) == Some(my::PASSWORD_EXPIRED) {
-            return Error::Refused { path: None, reason: error.to_string() };
+            return self.refused(&error);
         }
         Error::unavailable(self.address(), asked.elapsed(), Cause::new(error))
     }

@@ -133,8 +133,7 @@ impl<S: JobServer> Driver<S> {
                             locks that it held; zklock is opening a new one");
                     }
                     End::Broken(error) => {
-                        log!(warn: %error, "lost the connection to the lock store; zklock is reconnecting \
-                            automatically");
+                        log_lost_connection(&shared.server, &error);
                         self.shared.on_no_reply();
                         self.shared.on_disconnect(error);
                     }
@@ -417,6 +416,16 @@ impl<S: JobServer> Driver<S> {
         let _ = reply.send(Err(error.clone()));
         Err(End::Broken(error))
     }
+}
+
+/// Leaves out the advice of `Unavailable`, because only the next attempt to connect shows whether the server
+/// is down or, for example, has revoked the login.
+fn log_lost_connection(server: &str, error: &Error) {
+    let error = match error {
+        Error::Unavailable { source: Some(cause), .. } => cause.to_string(),
+        error => error.to_string(),
+    };
+    log!(warn: server, %error, "lost the connection to the lock store; zklock is reconnecting automatically");
 }
 
 fn mark_holders(queue: Vec<Inspected>) -> Vec<QueueEntry> {

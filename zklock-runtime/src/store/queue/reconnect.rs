@@ -18,8 +18,9 @@ use crate::{
     background::clock::Tick,
     backoff::Backoff,
     boxed::{boxed, outlined},
-    error::{Error, LostReason},
+    error::{Error, LostReason, login},
     observe::log,
+    store::{lazy::awaits_call, logged_failures::LoggedFailures},
     token::Ensemble,
 };
 
@@ -34,6 +35,7 @@ impl<S: Server> Driver<S> {
         // after each timeout, up to `connect_timeout`.
         let shortest = request_timeout(self.session_timeout);
         let (mut limit, mut purpose) = (shortest, Purpose::Call);
+        let mut logged = LoggedFailures::default();
         loop {
             let shared = self.shared.clone();
             // End the pause early if a call has started to wait for a lock since the last
@@ -67,6 +69,10 @@ impl<S: Server> Driver<S> {
                     self.unavailable(asked)
                 }
             };
+
+            if !awaits_call(&error) && logged.insert(&error) {
+                log!(warn: %error, "cannot reconnect to the lock store; zklock keeps trying");
+            }
             shared.on_disconnect(error);
         }
     }
@@ -94,8 +100,7 @@ impl<S: Server> Driver<S> {
                 held");
             }
             Err(error) => {
-                log!(debug: %error, "cannot renew the connection to the lock store; zklock keeps the old \
-                    connection and tries again");
+                self.renewal.log_failure(&error);
                 self.renewal.due = Tick::now() + self.session_timeout;
             }
         }
@@ -195,11 +200,17 @@ pub(super) struct Renewal<S: Server> {
     requested_for: Option<uuid::Uuid>,
     /// The attempt in progress, if any. Dropping the set aborts it.
     attempt: JoinSet<Connected<S>>,
+    logged: LoggedFailures,
 }
 
 impl<S: Server> Renewal<S> {
     pub(super) fn new(server: &S) -> Self {
-        let mut renewal = Self { due: Tick::NEVER, requested_for: None, attempt: JoinSet::new() };
+        let mut renewal = Self {
+            due: Tick::NEVER,
+            requested_for: None,
+            attempt: JoinSet::new(),
+            logged: LoggedFailures::default(),
+        };
         renewal.restart(server);
         renewal
     }
@@ -212,6 +223,20 @@ impl<S: Server> Renewal<S> {
             .connection_lifetime()
             .map_or(Tick::NEVER, |age| Tick::now() + age.max(Duration::from_secs(1)));
         self.attempt = JoinSet::new();
+        self.logged = LoggedFailures::default();
+    }
+
+    /// Warns of a failure that needs an operator, such as an expired login, before it becomes an outage.
+    fn log_failure(&mut self, error: &Error) {
+        // A login that PgBouncer has rejected counts as retryable.
+        let needs_operator = !error.is_retryable() || login::is_blamed_by(error);
+        if needs_operator && self.logged.insert(error) {
+            log!(warn: %error, "cannot renew the connection to the lock store; until the cause is corrected, \
+                locks work only as long as the old connection lasts");
+        } else {
+            log!(debug: %error, "cannot renew the connection to the lock store; zklock keeps the old \
+                connection and tries again");
+        }
     }
 
     /// Starts to open a new connection if the current one has reached its lifetime. It also does so

@@ -8,7 +8,7 @@ use super::{
     address::{Address, Topology},
     tls::NO_SYSTEM_ROOTS,
 };
-use crate::error::{Cause, Error};
+use crate::error::{Cause, Error, login};
 
 pub(super) const IS_CLUSTER_NODE: &str =
     "it is a node of a cluster; write the address as \"redis+cluster://host1:6379,host2:6379\"";
@@ -77,7 +77,12 @@ impl Address {
         let is_single = matches!(self.topology, Topology::Single(_));
         let located = |text: &str| if is_single { text.to_owned() } else { format!("{server}: {text}") };
         if is_refusal(&error) {
-            let advice = if error.code() == Some("NOAUTH") { MISSING_PASSWORD } else { "" };
+            let advice = match error.code() {
+                Some("NOAUTH") => MISSING_PASSWORD,
+                Some("WRONGPASS") => login::ADVICE,
+                _ => "",
+            };
+            let text = text.trim_end_matches('.');
             Error::Refused { path: None, reason: located(&format!("{text}{advice}")) }
         } else if error.kind() == ErrorKind::RESP3NotSupported || text.contains("HELLO") {
             // Drop the server's message, because a proxy may repeat the password in its own words.

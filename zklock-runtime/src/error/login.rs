@@ -1,0 +1,31 @@
+//! Recognizes a login that a server has rejected.
+
+use super::Error;
+#[cfg(feature = "sqlx")]
+use super::code::{my, pg};
+
+/// Follows the server's message, which is often the same for all of these causes.
+pub(crate) const ADVICE: &str =
+    "; the login may be wrong, expired or disabled, so check the user and its secret";
+
+/// Returns whether the message of `error` has [`ADVICE`]. This function matches on text, because
+/// `Error::Refused` keeps no source, and the errors of several Redis servers are joined.
+pub(crate) fn is_blamed_by(error: &Error) -> bool {
+    error.to_string().contains(ADVICE)
+}
+
+/// Returns whether a database or its pooler has rejected the user or its secret.
+#[cfg(feature = "sqlx")]
+pub(super) fn is_bad(error: &sqlx::Error) -> bool {
+    // PgBouncer reports all of its own errors as protocol violations.
+    if pg::is(error, &["08P01"]) {
+        let message = error.to_string();
+        return ["authentication failed", "no such user"].iter().any(|phrase| message.contains(phrase));
+    }
+
+    // A server also rejects a valid login because of the database (3D000, 1044, 1049), a blocked host (1129)
+    // or an outdated client (1251).
+    let has_other_cause =
+        pg::is(error, &["3D000"]) || matches!(my::number(error), Some(1044 | 1049 | 1129 | 1251));
+    (pg::is_login_rejected(error) || my::is_login_rejected(error)) && !has_other_cause
+}
