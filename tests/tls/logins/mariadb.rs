@@ -3,7 +3,7 @@
 use sqlx::{MySqlConnection, MySqlPool, mysql::MySqlPoolOptions};
 use zklock::{Error, Locks};
 use zklock_fixtures::{Outcome, alone};
-use zklock_testkit::{Certificates, MariaDb, Proxy, SECURED_PASSWORD};
+use zklock_testkit::{Certificates, MariaDb, SECURED_PASSWORD};
 
 use super::{BAD_CERTIFICATE, SHORT, copy_client_files, expect_bad_login, expect_cause, lock_once, patient};
 
@@ -14,7 +14,6 @@ async fn a_rejected_login_is_named() -> Outcome {
     }
     let root = MariaDb::shared().await?.create_database("logins").await?;
     let url = create_user(&root, "rejected").await?;
-    let proxy = Proxy::start(&url).await?;
 
     for change in [
         "ALTER USER rejected@'127.0.0.1' IDENTIFIED BY 'other'",
@@ -24,11 +23,10 @@ async fn a_rejected_login_is_named() -> Outcome {
     ] {
         let reject = async || {
             run(&root, change).await?;
-            proxy.cut();
-            Ok(())
+            disconnect(&root, "rejected").await
         };
         let accept = async || create_user(&root, "rejected").await.map(drop);
-        assert_eq!(expect_bad_login(&proxy.url(&url), reject, accept).await?.kind(), "refused", "{change}");
+        assert_eq!(expect_bad_login(&url, reject, accept).await?.kind(), "refused", "{change}");
     }
     Ok(())
 }
@@ -36,8 +34,7 @@ async fn a_rejected_login_is_named() -> Outcome {
 #[tokio::test]
 async fn a_password_is_rotated() -> Outcome {
     let root = MariaDb::shared().await?.create_database("logins").await?;
-    let proxy = Proxy::start(&root).await?;
-    let url = proxy.url(&create_user(&root, "rotated").await?);
+    let url = create_user(&root, "rotated").await?;
     let pool = MySqlPool::connect(&url).await?;
     let locks = patient(Locks::database(pool.clone())).await?;
     let held = locks.mutex("/held").acquire().await?;
@@ -45,7 +42,7 @@ async fn a_password_is_rotated() -> Outcome {
     run(&root, "ALTER USER rotated@'127.0.0.1' IDENTIFIED BY 'renewed'").await?;
     lock_once(&locks).await?;
     pool.set_connect_options(url.replace(SECURED_PASSWORD, "renewed").parse()?);
-    proxy.cut();
+    disconnect(&root, "rotated").await?;
 
     lock_once(&locks).await?;
     commit(&locks).await?;
@@ -116,6 +113,15 @@ async fn create_user(root: &str, name: &str) -> Outcome<String> {
     );
     run(root, &create).await?;
     Ok(root.replace("root@", &format!("{name}:{SECURED_PASSWORD}@")))
+}
+
+async fn disconnect(root: &str, user: &str) -> Outcome {
+    let list = format!("SELECT ID FROM information_schema.PROCESSLIST WHERE USER = '{user}'");
+    for id in MariaDb::shared().await?.sql(root, &list).await?.lines() {
+        // The connection may have ended by itself meanwhile.
+        let _ = run(root, &format!("KILL {id}")).await;
+    }
+    Ok(())
 }
 
 async fn run(url: &str, sql: &str) -> Outcome {
