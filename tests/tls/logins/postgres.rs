@@ -46,6 +46,30 @@ async fn a_rejected_login_is_named() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_login_that_only_the_pooler_accepts_is_named() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    log::start();
+    let server = Postgres::start().await?;
+    run(&server, "CREATE USER app SUPERUSER").await?;
+    let pooler = PgBouncer::start(&server, 5).await?;
+    let url = through(&pooler, &server, &server.url().replace("postgres@", "app@"));
+    let locks = builder(&url).await?;
+
+    run(&server, "ALTER ROLE app NOLOGIN").await?;
+    disconnect(&server).await?;
+    expect_cause(&locks, BAD_LOGIN).await?;
+    expect_warning("cannot reconnect", BAD_LOGIN).await?;
+
+    // This call waits for a second, in which several attempts to connect fail.
+    expect_cause(&locks, BAD_LOGIN).await?;
+    let warnings = log::lines_with(&["WARN", "sqlx"]);
+    assert!(warnings.len() <= 1, "{warnings:#?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_outdated_password_is_reported_while_the_lock_connection_still_works() -> Outcome {
     if !alone() {
         return Ok(());

@@ -17,10 +17,13 @@ pub(crate) fn is_blamed_by(error: &Error) -> bool {
 /// Returns whether a database or its pooler has rejected the user or its secret.
 #[cfg(feature = "sqlx")]
 pub(super) fn is_bad(error: &sqlx::Error) -> bool {
-    // PgBouncer reports all of its own errors as protocol violations.
+    // PgBouncer reports all of its own errors as protocol violations. The last phrase is about its own
+    // login to the server, which also fails while the server is down.
     if pg::is(error, &["08P01"]) {
         let message = error.to_string();
-        return ["authentication failed", "no such user"].iter().any(|phrase| message.contains(phrase));
+        return ["authentication failed", "no such user", "server login"]
+            .iter()
+            .any(|phrase| message.contains(phrase));
     }
 
     // A server also rejects a valid login because of the database (3D000, 1044, 1049), a blocked host (1129)

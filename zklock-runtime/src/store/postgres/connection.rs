@@ -1,6 +1,6 @@
 //! The dedicated connection to PostgreSQL.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use sqlx::{
     Acquire, AssertSqlSafe, ConnectOptions, Row,
@@ -18,7 +18,12 @@ use super::{
     signal::{Delivery, Signal},
     statements, uuid,
 };
-use crate::{background::clock::Tick, boxed::outlined, error::code::pg, observe::log};
+use crate::{
+    background::clock::Tick,
+    boxed::outlined,
+    error::{Cause, code::pg},
+    observe::log,
+};
 
 /// The dedicated connection, which also receives the notifications for this session.
 pub(super) struct Connection {
@@ -88,7 +93,10 @@ impl Postgres {
             statement_timeout: Duration::ZERO,
             prepared: Prepared::default(),
         };
-        self.locate(&mut connection).await?;
+
+        // Mark the pool as closed after a failure, which needs no polling. Otherwise sqlx would test the
+        // broken connection, and log a warning for every attempt.
+        self.locate(&mut connection).await.inspect_err(|_| drop(pool.close()))?;
         Ok(connection)
     }
 }
@@ -98,10 +106,13 @@ impl Connection {
     pub(super) async fn run(&mut self, text: String) -> sqlx::Result<Vec<PgRow>> {
         let text = format!("{}{text}COMMIT", self.settings());
         let ran = raw_sql(AssertSqlSafe(text)).fetch_all(&mut self.listener).await;
-        if let Err(sqlx::Error::Database(_)) = &ran {
+        if let Err(reply @ sqlx::Error::Database(_)) = &ran {
             // After an error the server skips the rest of the message, including the COMMIT, so the
             // transaction is still open.
-            raw_sql("ROLLBACK").execute(&mut self.listener).await?;
+            raw_sql("ROLLBACK")
+                .execute(&mut self.listener)
+                .await
+                .map_err(|error| with_last_reply(error, reply))?;
         }
         ran
     }
@@ -190,4 +201,11 @@ impl Connection {
         self.sees_holders = row.try_get(2)?;
         row.try_get(1)
     }
+}
+
+/// Adds the server's last `reply` to the `error` of a broken connection, because that reply says why the
+/// server or its pooler has closed the connection.
+fn with_last_reply(error: sqlx::Error, reply: &sqlx::Error) -> sqlx::Error {
+    let sqlx::Error::Io(error) = error else { return error };
+    io::Error::new(error.kind(), format!("{error}, after an {}", Cause::message_of(reply))).into()
 }
