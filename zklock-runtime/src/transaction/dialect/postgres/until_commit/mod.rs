@@ -96,7 +96,7 @@ impl Context {
         if self.has_home() && !self.has_warned_of_silent_store.swap(true, Ordering::Relaxed) {
             log!(warn: path = %path, "the database answers a waiting transaction, but not zklock's lock \
                 connection. Behind a pooler such as PgBouncer, the waiting transactions may occupy all server \
-                connections; connect the locks directly, with `Locks::builder(direct_url).pool(pool)`");
+                connections; connect the locks directly, with `Locks::database(direct_pool).pool(pool)`");
         }
     }
 
