@@ -5,8 +5,7 @@ use super::Error;
 use super::code::{my, pg};
 
 /// Follows the server's message, which is often the same for all of these causes.
-pub(crate) const ADVICE: &str =
-    "; the login may be wrong, expired or disabled, so check the user and its secret";
+pub(crate) const ADVICE: &str = "; the login may be wrong, expired or disabled, so check the credentials";
 
 /// Returns whether the message of `error` has [`ADVICE`]. This function matches on text, because
 /// `Error::Refused` keeps no source, and the errors of several Redis servers are joined.
