@@ -23,7 +23,8 @@ async fn a_request_that_fails_and_is_repeated_on_another_release_is_paid_once() 
         let before = service.balance().await?;
 
         Interruption::Error.during(pay(&service.second, second, key)).await.unwrap_err();
-        service.overlap(pay(&service.first, first, key), pay(&service.second, second, key)).await??;
+        Box::pin(service.overlap(pay(&service.first, first, key), pay(&service.second, second, key)))
+            .await??;
         pay(&service.second, second, key).await?;
         assert_eq!(service.balance().await?, before + 1, "{key}");
     }
