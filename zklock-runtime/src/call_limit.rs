@@ -16,7 +16,8 @@ use crate::{
     sync::Mutex,
 };
 
-/// The most entries in `OpenCalls::holders`. zklock does not learn when their transactions end.
+/// zklock does not learn when a holder's transaction ends. Beyond this many entries, it forgets the oldest holders
+/// of paths without an open call.
 #[cfg(feature = "sqlx")]
 const MOST_HOLDERS: usize = 1000;
 
@@ -83,10 +84,16 @@ impl CallPermit {
     /// Records that the caller's own transaction has got the paths, and will keep them after this call.
     #[cfg(feature = "sqlx")]
     pub(crate) fn record_holder(&self) {
-        let holders = &mut self.limit.open.lock().holders;
+        let OpenCalls { holders, paths, .. } = &mut *self.limit.open.lock();
         holders.retain(|(_, path)| !self.paths.contains(path));
         holders.extend(self.paths.iter().map(|path| (Caller::current(), path.clone())));
-        holders.drain(..holders.len().saturating_sub(MOST_HOLDERS));
+
+        let mut excess = holders.len().saturating_sub(MOST_HOLDERS);
+        holders.retain(|(_, path)| {
+            let is_forgotten = excess > 0 && !paths.contains_key(path);
+            excess -= usize::from(is_forgotten);
+            !is_forgotten
+        });
     }
 }
 
@@ -131,5 +138,21 @@ mod tests {
 
         drop(first);
         assert!(limit.open.lock().paths.is_empty());
+    }
+
+    #[cfg(feature = "sqlx")]
+    #[test]
+    fn the_holder_of_a_crowded_path_outlasts_other_holders() {
+        let limit = CallLimit::new(2);
+        let join = |id: usize| limit.admit(&LockPath::new(format!("/{id}")).unwrap().into(), true);
+        join(0).unwrap().record_holder();
+        let _waiter = join(0).unwrap();
+
+        for id in 1..=2 * MOST_HOLDERS {
+            join(id).unwrap().record_holder();
+        }
+        assert_eq!(limit.open.lock().holders.len(), MOST_HOLDERS);
+        assert!(join(0).is_ok());
+        assert!(join(0).is_err());
     }
 }

@@ -93,7 +93,7 @@ impl Argument {
         // Iterators, maps and sets usually borrow plain data, and a `SeaOrmTx` reports its own use.
         let outermost =
             name.trim_start_matches("&mut ").trim_start_matches('&').split('<').next().unwrap_or(name);
-        let skips_max_calls = match outermost.split_once("::") {
+        let is_exempt = match outermost.split_once("::") {
             Some(("core" | "alloc" | "std", rest)) => {
                 ["iter::", "map::", "set::"].iter().any(|module| rest.contains(module))
             }
@@ -101,7 +101,7 @@ impl Argument {
             _ => false,
         };
         // The standard library's locks are `UnwindSafe`, so they would pass as read-only.
-        may_borrow && !skips_max_calls && (has_cell || !self.is_read_only)
+        may_borrow && !is_exempt && (has_cell || !self.is_read_only)
     }
 }
 
