@@ -43,6 +43,10 @@ async fn g02_a_chroot_keeps_its_id_until_an_operator_deletes_the_copy() -> Outco
     assert_eq!(id(&server, "/closed").await?, first);
 
     server.set_permissions(ROOT_ID, "rwcda").await?;
+    let reopened = Locks::builder(&format!("{}/closed", server.url())).connect_timeout(SOON).await?;
+    assert!(!server.children(ROOT_ID).await?.is_empty(), "the sweep cannot see the session's marker");
+    reopened.close().await;
+
     delete_with_children(&server, ROOT_ID).await?;
     assert_eq!(id(&server, "/deleted").await?, first);
 

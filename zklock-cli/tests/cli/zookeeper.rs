@@ -127,3 +127,22 @@ async fn a_restored_ensemble_is_named() {
     let report = finish(site.zklock(&doctor)).await.expect_code(1).stdout;
     assert!(report.contains("restored from a backup"), "{report}");
 }
+
+#[tokio::test]
+async fn a_chroot_whose_id_differs_from_the_root_is_named() {
+    const ROOT_ID: &str = "/_c_zklock_ensemble";
+    let server = ZooKeeper::start().await.unwrap();
+    let mut site = Site::new(Store::Sqlite).await;
+    site.url = format!("{}/shop", server.url());
+    let database = format!("sqlite:{}?mode=rwc", site.file("data.db").display());
+    let builder = Locks::builder(&site.url).pool(SqlitePool::connect(&database).await.unwrap());
+    let locks = builder.connect_timeout(DEADLINE).default_timeout(None).await.unwrap();
+    pay(&locks).await.unwrap();
+    let doctor =
+        async || finish(site.zklock(&format!("doctor --database {database}"))).await.expect_code(0).stdout;
+    assert!(!doctor().await.contains("ensemble-id"));
+
+    locks.close().await;
+    server.shell(&format!("set {ROOT_ID} 00000000-0000-4000-8000-000000000001")).await.unwrap();
+    assert!(doctor().await.contains("ensemble-id"));
+}

@@ -40,6 +40,12 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
         Ok(ids) => ids,
         Err(error) => return report.skipped("foreign-fence", error),
     };
+    if ids.len() > 1 {
+        let advice = "That is harmless unless other chroots use this database. If their calls fail with \
+                      `ForeignFence`, follow \"Restoring ZooKeeper\" in the manual, because adopting is not enough.";
+        report.add(Level::Note, "ensemble-id", "the chroot's id differs from the root's", advice);
+    }
+
     let (ours, foreign): (Vec<_>, Vec<_>) =
         counts.iter().partition(|row| ids.iter().any(|id| row[0].eq_ignore_ascii_case(id)));
     if let Some(url) = store.url().ok().filter(|url| super::is_zookeeper(url))

@@ -16,7 +16,7 @@ use crate::{
     backoff::Backoff,
     boxed::{boxed, outlined},
     error::Error,
-    observe::log,
+    observe::{Throttle, log},
     store::zookeeper::errors::is_caused_by,
 };
 
@@ -68,12 +68,14 @@ pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Hear
 /// probe runs in a separate task, so that it cannot delay the next attempt. Dropping the function stops it.
 fn cause_recorder(session: &Session) -> impl FnMut(Error) {
     let mut probing = JoinSet::new();
+    let warning = Arc::new(Throttle::default());
     move |error| {
         if probing.is_empty() || probing.try_join_next().is_some() {
             let config = session.config.clone();
+            let warning = warning.clone();
             probing.spawn(boxed(async move {
                 let error = probe::explain_reconnect(&config, Tick::now(), error).await;
-                if !error.is_retryable() {
+                if !error.is_retryable() && warning.try_pass(Tick::now()) {
                     log!(warn: %error, "cannot reconnect to ZooKeeper, probably because a login or a \
                         certificate has changed or expired; zklock keeps retrying");
                 }

@@ -91,7 +91,8 @@ async fn choose(root: &zk::Client, config: &Config, state: &ChrootId) -> Result<
     let own = if matches!(state, ChrootId::Foreign { .. }) { Err(zk::Error::NoNode) } else { own };
     let is_pinned = matches!(state, ChrootId::Present { is_pinned: true, .. });
     let is_copy = matches!(state, ChrootId::Present { is_copy: true, .. });
-    let has_precedence = own.is_ok() && (is_pinned || is_copy && own != shared);
+    // Even a pinned copy yields to its original, because the sweep sees only the session markers at the root.
+    let has_precedence = own.is_ok() && if is_copy { own != shared } else { is_pinned };
     let uses_own = has_precedence || matches!(shared, Err(zk::Error::NoNode | zk::Error::NoAuth));
 
     let (node, id, other) = if uses_own { (node, own, shared) } else { (NODE.to_owned(), shared, own) };
