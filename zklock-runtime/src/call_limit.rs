@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn the_holder_of_a_crowded_path_outlasts_other_holders() {
         let limit = CallLimit::new(2);
-        let join = |id: usize| limit.admit(&LockPath::new(format!("/{id}")).unwrap().into(), true);
+        let join = |id: usize| limit.admit(&LockPath::new(&format!("/{id}")).unwrap().into(), true);
         join(0).unwrap().record_holder();
         let _waiter = join(0).unwrap();
 

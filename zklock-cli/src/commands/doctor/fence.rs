@@ -15,7 +15,8 @@ use crate::store::{Database, Dialect, Store};
 
 const ADOPT_THEM: &str = "Transactions on those paths fail with `ForeignFence`. If the locks have moved to this \
                           store for good, stop every process that uses the old store, and run `zklock adopt` with \
-                          the same options as this command.";
+                          the same options as this command. If they have not moved, read \"Restoring and moving\" \
+                          in the manual.";
 
 /// The id that all Redis servers share as lock stores.
 const REDIS_ID: &[u8; 16] = b"zklock: redis v1";
