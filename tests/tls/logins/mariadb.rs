@@ -31,6 +31,27 @@ async fn a_rejected_login_is_named() -> Outcome {
     Ok(())
 }
 
+/// MySQL does not reject this login. It asks for the encrypted password, which sqlx then cannot send.
+#[tokio::test]
+async fn a_wrong_password_is_named_without_tls() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let root = MariaDb::shared().await?.create_database("logins").await?;
+    let create = async || {
+        let url = create_user(&root, "plain").await?;
+        // This login uses TLS on MySQL, which then caches the password.
+        MySqlPool::connect(&url).await?.close().await;
+        Outcome::Ok(url + "?ssl-mode=disabled")
+    };
+    let reject = async || {
+        run(&root, "ALTER USER plain@'127.0.0.1' IDENTIFIED BY 'other'").await?;
+        disconnect(&root, "plain").await
+    };
+
+    expect_bad_login(&create().await?, reject, async || create().await.map(drop)).await.map(drop)
+}
+
 #[tokio::test]
 async fn a_password_is_rotated() -> Outcome {
     let root = MariaDb::shared().await?.create_database("logins").await?;

@@ -36,8 +36,10 @@ async fn expect_bad_login(
     reject: impl AsyncFnOnce() -> Outcome,
     accept: impl AsyncFnOnce() -> Outcome,
 ) -> Outcome<Error> {
-    let warnings =
-        || ["cannot reconnect", "cannot connect"].map(|text| log::count(&["WARN", text, BAD_LOGIN]));
+    let warnings = || {
+        ["cannot reconnect", "cannot connect to the lock store"]
+            .map(|text| log::count(&["WARN", text, BAD_LOGIN]))
+    };
     let expected_warnings = warnings().map(|count| count + 1);
     let running = builder(url).await?;
     reject().await?;

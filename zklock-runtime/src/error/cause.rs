@@ -308,7 +308,7 @@ impl fmt::Display for Cause {
 fn describe(error: &(dyn StdError + 'static)) -> String {
     #[cfg(feature = "sqlx")]
     if error.downcast_ref().is_some_and(login::is_bad) {
-        return shorten(error) + login::ADVICE;
+        return shorten(error).trim_end_matches('.').to_owned() + login::ADVICE;
     }
     shorten(error)
 }

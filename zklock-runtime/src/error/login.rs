@@ -25,6 +25,12 @@ pub(super) fn is_bad(error: &sqlx::Error) -> bool {
             .any(|phrase| message.contains(phrase));
     }
 
+    // MySQL asks for the encrypted password if its cache has another one, or none. Without TLS or the
+    // feature `mysql-rsa`, sqlx fails at that point, before the server can reject the login.
+    if let sqlx::Error::Configuration(cause) = error {
+        return cause.to_string().contains("`mysql-rsa`");
+    }
+
     // A server also rejects a valid login because of the database (3D000, 1044, 1049), a blocked host (1129)
     // or an outdated client (1251).
     let has_other_cause =
