@@ -41,6 +41,11 @@ impl Instance {
         }
     }
 
+    /// Follows the guide's advice for an advisory session lock above READ COMMITTED.
+    pub(crate) fn deposit_at_repeatable_read(&self) -> BoxFuture<'_, Result<()>> {
+        self.locks.scope(lock_before_begin(self.postgres(), self.account)).boxed()
+    }
+
     async fn old(&self) -> Result<()> {
         let id = self.account;
         match self.old_lock {
@@ -107,6 +112,21 @@ async fn with_get_lock(pool: &MySqlPool, id: i64) -> Result<()> {
 
     sqlx::query("SELECT RELEASE_LOCK(?)").bind(old_key(id)).execute(db).await?;
     Ok(())
+}
+
+async fn lock_before_begin(pool: &PgPool, id: i64) -> Result<()> {
+    let mut db = pool.acquire().await?;
+    db.close_on_drop();
+    sqlx::query("SELECT pg_advisory_lock($1)").bind(id).execute(&mut *db).await?;
+
+    let mut tx = db.begin_with("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+    deposit_until_commit(&mut tx, id).await?;
+    Ok(tx.commit().await?)
+}
+
+#[zk_lock(path = "/accounts/{id}", until_commit = tx)]
+async fn deposit_until_commit(tx: &mut PgConnection, id: i64) -> Result<()> {
+    work::deposit(tx, id).await
 }
 
 #[zk_lock(path = "/accounts/{id}", transactional)]

@@ -76,6 +76,28 @@ async fn an_old_lock_in_the_body_or_a_single_deployment_loses_an_update() -> Out
     Ok(())
 }
 
+#[tokio::test]
+async fn a_session_lock_moves_at_repeatable_read_without_a_lost_update() -> Outcome {
+    let zookeeper = World::zookeeper().await?;
+    for store in [Store::Database, Store::At(&zookeeper.url())] {
+        let service = Service::start(OldLock::AdvisorySession, store).await?;
+        let Service { first, second, .. } = &service;
+        service.overlap(first.deposit(Old), second.deposit_at_repeatable_read()).await??;
+        service.overlap(first.deposit_at_repeatable_read(), second.deposit(Old)).await??;
+        service.overlap(first.deposit_at_repeatable_read(), second.deposit(Final)).await??;
+
+        // Only zklock makes this call wait, so its snapshot is outdated. The error must not come from the body.
+        let error =
+            service.overlap(first.deposit(Final), second.deposit_at_repeatable_read()).await?.unwrap_err();
+        assert!(error.downcast_ref().is_some_and(zklock::Error::is_retryable), "{error:?}");
+        second.deposit_at_repeatable_read().await?;
+
+        assert_eq!(service.balance().await?, 8);
+        service.stop().await;
+    }
+    Ok(())
+}
+
 /// A list takes these two paths in the opposite order to the old locks, so holding one could cause a deadlock.
 #[tokio::test]
 async fn a_transfer_holds_no_path_while_it_waits_for_its_second_old_lock() -> Outcome {
