@@ -111,6 +111,34 @@ async fn a_password_is_rotated_behind_a_pooler() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_password_in_the_file_of_the_pooler_is_rotated_with_a_reload() -> Outcome {
+    let (server, url) = start().await?;
+    let pooler = PgBouncer::start_with_passwords(&server, 5).await?;
+    pooler.write_password("with_password", SECURED_PASSWORD)?;
+    server.sql(&pooler.console_url(), "RELOAD").await?;
+    let url = through(&pooler, &server, &url);
+    let proxy = Proxy::start(&url).await?;
+    let pool = PgPool::connect_lazy(&proxy.url(&url))?;
+    let locks = patient(Locks::database(pool.clone())).await?;
+    let held = locks.mutex("/held").acquire().await?;
+
+    set_password(&server, "renewed").await?;
+    pooler.write_password("with_password", "renewed")?;
+    let url = url.replace(SECURED_PASSWORD, "renewed");
+    let error = builder(&url).await.unwrap_err();
+    assert!(error.to_string().contains(BAD_LOGIN), "{error}");
+
+    server.sql(&pooler.console_url(), "RELOAD").await?;
+    pool.set_connect_options(url.parse()?);
+    proxy.cut();
+    disconnect(&server).await?;
+
+    lock_once(&locks).await?;
+    commit(&locks).await?;
+    Ok(held.release().await?)
+}
+
+#[tokio::test]
 async fn parsing_the_address_again_reads_the_password_file() -> Outcome {
     if !is_alone() {
         let file = tempfile::NamedTempFile::new()?;

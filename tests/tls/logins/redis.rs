@@ -1,10 +1,12 @@
 //! Logins to a single Redis server, to sentinels and to a cluster.
 
+use std::fs;
+
 use zklock_fixtures::{Outcome, alone};
 use zklock_testkit::{Redis, RedisCluster, RedisSentinel, SECURED_PASSWORD};
 
-use super::{expect_bad_login, lock_once};
-use crate::builder;
+use super::{BAD_LOGIN, expect_bad_login, lock_once};
+use crate::{builder, despite_timeouts};
 
 #[tokio::test]
 async fn a_login_to_one_server_is_rejected_and_rotated() -> Outcome {
@@ -39,6 +41,38 @@ async fn a_login_to_a_cluster_is_rejected_and_rotated() -> Outcome {
     }
     let cluster = RedisCluster::start().await?;
     reject_and_rotate(&with_login(&cluster.new_store()?), &cluster.nodes, &[]).await
+}
+
+#[tokio::test]
+async fn only_a_saved_step_of_a_rotation_survives_a_restart() -> Outcome {
+    let file = tempfile::NamedTempFile::new()?;
+    fs::write(&file, format!("user shop on >{SECURED_PASSWORD} ~* &* +@all\n"))?;
+    let server = Redis::start(&["--aclfile", &file.path().to_string_lossy()]).await?;
+    let old = with_login(&server.url());
+    let new = old.replace(SECURED_PASSWORD, "renewed");
+    // Unlike `connect`, a listing does not wait for the pause after a restart.
+    let is_accepted = async |url| {
+        let admin = builder(url).admin()?;
+        match despite_timeouts(async || admin.list("/", None, 1).await).await {
+            Err(error) if error.to_string().contains(BAD_LOGIN) => Ok(false),
+            listed => listed.map(|_| true),
+        }
+    };
+
+    let add = "ACL SETUSER shop >renewed";
+    let remove = format!("ACL SETUSER shop <{SECURED_PASSWORD}");
+    for (commands, expected) in [
+        (vec![add], [true, false]),
+        (vec![add, "ACL SAVE"], [true, true]),
+        (vec![&remove, "ACL SAVE"], [false, true]),
+    ] {
+        for command in &commands {
+            server.command(command)?;
+        }
+        server.restart().await?;
+        assert_eq!([is_accepted(&old).await?, is_accepted(&new).await?], expected, "{commands:?}");
+    }
+    Ok(())
 }
 
 fn with_login(url: &str) -> String {

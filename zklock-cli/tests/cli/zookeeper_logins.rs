@@ -198,6 +198,35 @@ async fn a_digest_password_is_rotated_while_a_lock_is_held() {
 }
 
 #[tokio::test]
+async fn the_digest_on_the_id_of_the_ensemble_is_replaced() {
+    const ID: &str = "/_c_zklock_ensemble";
+    const NEW: &str = "shop:new";
+    let server = ZooKeeper::start().await.unwrap();
+    let mut site = Site::new(Store::Sqlite).await;
+    let mut run = async |chroot, login| {
+        site.url = format!("{}/{chroot}?acl=creator", server.url());
+        let mut command = site.run("", "true");
+        command.env("ZKLOCK_ZOOKEEPER_AUTH", login);
+        finish(command).await.expect_code(0);
+    };
+    let set_acl = async |logins: &str| {
+        server.shell(&format!("{logins}\nsetAcl {ID} auth::cdrwa,world:anyone:cr")).await.unwrap()
+    };
+    run("old", SHOP).await;
+    let id = server.node(ID).await.unwrap().unwrap().data;
+
+    let [old, new] = [SHOP, NEW].map(|login| format!("addauth digest {login}"));
+    set_acl(&format!("{old}\n{new}")).await;
+    set_acl(&new).await;
+    let refusal = set_acl(&old).await;
+    assert!(refusal.contains("Insufficient permission"), "{refusal}");
+
+    // A client that could no longer read the root's id would give its chroot another one.
+    run("other", CRON).await;
+    assert_eq!(server.node(&format!("/other{ID}")).await.unwrap().unwrap().data, id);
+}
+
+#[tokio::test]
 async fn a_wrong_digest_password_is_named() {
     let mut tenant = Tenant::new(&[SHOP], "").await;
     for options in ["", "?acl=chroot"] {

@@ -12,6 +12,9 @@ use crate::server::{Server, port_was_taken};
 
 const MISSING: Error = Error::NotInstalled { what: "PgBouncer", how: "`apt-get install pgbouncer`" };
 
+const AUTH_FILE: &str = "users.txt";
+const USERS: &str = "\"postgres\" \"\"\n\"app\" \"\"\n\"operator\" \"example\"\n";
+
 /// A `PgBouncer` connection pooler in front of a [`Postgres`] test server.
 ///
 /// The pooler runs in transaction mode: a client keeps a server connection only for one
@@ -76,6 +79,17 @@ impl PgBouncer {
         self.server.port()
     }
 
+    /// Replaces the `auth_file` with one that has `password` for `user`.
+    pub fn write_password(&self, user: &str, password: &str) -> Result<(), Error> {
+        fs::write(self.server.folder().join(AUTH_FILE), format!("{USERS}\"{user}\" \"{password}\"\n"))
+            .map_err(Error::io("writing the users of PgBouncer"))
+    }
+
+    /// Returns the URL of the pooler's console, for commands such as `RELOAD`.
+    pub fn console_url(&self) -> String {
+        format!("postgres://operator:example@127.0.0.1:{}/pgbouncer", self.port())
+    }
+
     /// Returns how many prepared statements the pooler tracks across server connections. This is 0
     /// before `PgBouncer` 1.21.
     pub fn statements(&self) -> usize {
@@ -114,19 +128,18 @@ fn prepare(
     let account = Account::unprivileged("postgres")?;
     let folder = Folder::create("pgbouncer")?;
     let port = Port::claim()?;
-    let (settings, users) = (folder.path().join("pgbouncer.ini"), folder.path().join("users.txt"));
+    let (settings, users) = (folder.path().join("pgbouncer.ini"), folder.path().join(AUTH_FILE));
     let text = format!(
         "[databases]\n* = host=127.0.0.1 port={to}\n\
          [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\n\
          {auth}\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = {connections}\n\
-         max_client_conn = 500\nserver_idle_timeout = 3\nserver_login_retry = 1\n\
+         max_client_conn = 500\nserver_idle_timeout = 3\nserver_login_retry = 1\nadmin_users = operator\n\
          ignore_startup_parameters = extra_float_digits\n{prepared}",
         port.number(),
         users.display(),
     );
     fs::write(&settings, text).map_err(Error::io("writing the settings of PgBouncer"))?;
-    fs::write(&users, "\"postgres\" \"\"\n\"app\" \"\"\n")
-        .map_err(Error::io("writing the users of PgBouncer"))?;
+    fs::write(&users, USERS).map_err(Error::io("writing the users of PgBouncer"))?;
     if let Some(account) = &account {
         for path in [folder.path(), &settings, &users] {
             account.own(path)?;
