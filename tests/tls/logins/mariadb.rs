@@ -49,7 +49,13 @@ async fn a_wrong_password_is_named_without_tls() -> Outcome {
         disconnect(&root, "plain").await
     };
 
-    expect_bad_login(&create().await?, reject, async || create().await.map(drop)).await.map(drop)
+    let error = expect_bad_login(&create().await?, reject, async || create().await.map(drop)).await?;
+    if MariaDb::shared().await?.sql(&root, "SELECT VERSION()").await?.contains("MariaDB") {
+        assert_eq!(error.kind(), "refused");
+    } else {
+        assert!(error.kind() == "config" && error.to_string().contains("use TLS"), "{error:?}");
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -79,6 +79,7 @@ async fn expect_cause(locks: &Locks, cause: &str) -> Outcome {
 
     let error = last.unwrap();
     assert!(matches!(error, Error::Unavailable { .. }) && error.is_retryable(), "{error:?}");
+    assert!(error.to_string().matches("cannot connect to").count() <= 1, "{error}");
     Ok(())
 }
 

@@ -13,7 +13,7 @@ pub(crate) fn is_blamed_by(error: &Error) -> bool {
     error.to_string().contains(ADVICE)
 }
 
-/// Returns whether a database or its pooler has rejected the user or its secret.
+/// Returns whether the user or its secret is a likely cause of an error from a database or its pooler.
 #[cfg(feature = "sqlx")]
 pub(super) fn is_bad(error: &sqlx::Error) -> bool {
     // PgBouncer reports all of its own errors as protocol violations. The last phrase is about its own

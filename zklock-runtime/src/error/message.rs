@@ -350,7 +350,9 @@ fn unavailable(
                 "connect to the primary server, which accepts writes, or wait for a failover to finish"
             }
             Reply::Mistake | Reply::MistakeWhileReconnecting => {
-                return write!(f, "cannot connect to {servers}: {source}");
+                // After a reconnect, the source can be the complete error of the last attempt.
+                let prefix = format!("cannot connect to {servers}: ");
+                return write!(f, "{prefix}{}", source.to_string().trim_start_matches(&prefix));
             }
             #[cfg(any(feature = "sqlx", feature = "redis"))]
             Reply::Watching => {

@@ -19,7 +19,7 @@ const USERS: &str = "\"postgres\" \"\"\n\"app\" \"\"\n\"operator\" \"example\"\n
 ///
 /// The pooler runs in transaction mode: a client keeps a server connection only for one
 /// transaction, and usually gets a different one for the next. It accepts the users `postgres` and
-/// `app`.
+/// `app`, and `operator` for its console.
 #[derive(Debug)]
 pub struct PgBouncer {
     server: Server,

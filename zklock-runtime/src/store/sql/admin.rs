@@ -74,9 +74,7 @@ pub(in crate::store) fn failed(server: String, error: sqlx::Error) -> Error {
         sqlx::Error::Io(_) | sqlx::Error::Tls(_) | sqlx::Error::PoolTimedOut => {
             Error::unavailable(server, Duration::ZERO, Cause::new(error))
         }
-        sqlx::Error::Configuration(_) => {
-            Error::config(format!("cannot connect to {server}: {}", Cause::message_of(&error)))
-        }
+        sqlx::Error::Configuration(_) => Error::config(format!("cannot connect to {server}: {error}")),
         error => Error::backend(None, error),
     }
 }
