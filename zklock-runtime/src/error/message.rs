@@ -350,9 +350,11 @@ fn unavailable(
                 "connect to the primary server, which accepts writes, or wait for a failover to finish"
             }
             Reply::Mistake | Reply::MistakeWhileReconnecting => {
-                // After a reconnect, the source can be the complete error of the last attempt.
-                let prefix = format!("cannot connect to {servers}: ");
-                return write!(f, "{prefix}{}", source.to_string().trim_start_matches(&prefix));
+                // The source can be the complete error of the last attempt, which names the server itself.
+                if source.to_string().starts_with("cannot connect to ") {
+                    return write!(f, "{source}");
+                }
+                return write!(f, "cannot connect to {servers}: {source}");
             }
             #[cfg(any(feature = "sqlx", feature = "redis"))]
             Reply::Watching => {
