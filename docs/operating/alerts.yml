@@ -1,0 +1,131 @@
+# Prometheus rules for zklock. Add this file to `rule_files` as it is.
+# docs/operating/monitoring.md#alert-rules explains the rules, and when to adjust them.
+groups:
+  - name: zklock
+    rules:
+      - alert: ZklockStoreUnreachable
+        expr: zklock_ready == 0
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.instance }} cannot acquire locks."
+          runbook: docs/operating/runbook.md#the-store-is-down
+
+      # This rule lists the normal outcomes, so that any other outcome counts as a failure.
+      - alert: ZklockCallsAreFailing
+        expr: >
+          sum by (job, namespace, function) (rate(zklock_calls_total{
+            outcome!~"committed|released|joined|repeated|closed|rolled back|dropped|invalid path|invalid key|key reused"
+          }[5m]))
+          / sum by (job, namespace, function) (rate(zklock_calls_total[5m]))
+          > 0.05
+        for: 5m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.function }} fail."
+          runbook: docs/operating/runbook.md#calls-are-failing
+
+      # This rule catches a body that keeps failing, and a function that is called too rarely for the
+      # rule above. It skips calls without a template, because dropping a guard is a normal release.
+      - alert: ZklockFewCallsSucceed
+        expr: >
+          (
+            sum by (job, namespace, function) (increase(zklock_calls_total{
+              template!="", outcome!~"committed|released|joined|repeated|closed"
+            }[1h])) > 2.5
+          )
+          / sum by (job, namespace, function) (increase(zklock_calls_total[1h]))
+          > 0.5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Most calls to {{ $labels.function }} in the last hour did not succeed."
+          runbook: docs/operating/runbook.md#calls-are-failing
+
+      # In the next two rules, the second half catches the first such call, whose counter did not exist
+      # before. It looks back for an hour, so that a failed scrape does not make an old counter look new.
+      - alert: ZklockCallsAreInterrupted
+        expr: >
+          increase(zklock_calls_total{outcome=~"overrun|lost|fenced|unknown|commit unknown|transaction ended"}[10m]) > 0
+          or (
+            zklock_calls_total{outcome=~"overrun|lost|fenced|unknown|commit unknown|transaction ended"}
+            unless last_over_time(zklock_calls_total[1h] offset 10m)
+          )
+        labels:
+          severity: warning
+        annotations:
+          summary: "A call to {{ $labels.function }} on {{ $labels.instance }} ended as {{ $labels.outcome }}."
+          runbook: docs/operating/runbook.md#a-call-is-interrupted
+
+      - alert: ZklockSetupIsWrong
+        expr: >
+          increase(zklock_calls_total{outcome=~"foreign fence|refused|config|backend|fence table|wrong kind|nested transaction|not installed"}[10m]) > 0
+          or (
+            zklock_calls_total{outcome=~"foreign fence|refused|config|backend|fence table|wrong kind|nested transaction|not installed"}
+            unless last_over_time(zklock_calls_total[1h] offset 10m)
+          )
+        labels:
+          severity: warning
+        annotations:
+          summary: "A call to {{ $labels.function }} on {{ $labels.instance }} ended as {{ $labels.outcome }}, which a retry does not cure."
+          runbook: docs/operating/runbook.md#calls-are-failing
+
+      # Leaders and the standbys of jobs are meant to wait.
+      - alert: ZklockWaitsAreLong
+        expr: >
+          histogram_quantile(0.95,
+            sum by (job, namespace, function, le) (rate(zklock_wait_seconds_bucket{function!="lead"}[5m]))
+          ) > 2.5
+          unless on (job, namespace, function) zklock_job_last_success_timestamp_seconds
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5% of the calls to {{ $labels.function }} wait longer than 2.5 s for their lock."
+          runbook: docs/operating/runbook.md#waits-are-growing
+
+  # A job must succeed every 26 hours, unless you record another limit in `zklock:job_max_age_seconds`.
+  # docs/operating/monitoring.md#jobs shows how.
+  - name: zklock-jobs
+    interval: 1m
+    rules:
+      # A job without a template goes by the name of its function.
+      - record: zklock:job_reported_success_seconds
+        expr: >
+          max by (job, namespace, template) (
+            zklock_job_last_success_timestamp_seconds{template!=""}
+            or label_replace(zklock_job_last_success_timestamp_seconds{template=""}, "template", "$1", "function", "(.*)")
+          )
+
+      # A process forgets the last success when it restarts, so this rule remembers it.
+      - record: zklock:job_last_success_seconds
+        expr: max_over_time(zklock:job_reported_success_seconds[35d])
+
+      - alert: ZklockJobIsNotSucceeding
+        expr: >
+          time() - (zklock:job_last_success_seconds > 0)
+          > on (job, namespace, template) (
+            zklock:job_max_age_seconds
+            or on (job, namespace, template) (zklock:job_last_success_seconds * 0 + 26 * 3600)
+          )
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The job {{ $labels.template }} last succeeded {{ $value | humanizeDuration }} ago."
+          runbook: docs/operating/runbook.md#a-job-does-not-run
+
+      # The second half catches a job that has a limit, but that no process has called.
+      - alert: ZklockJobHasNeverSucceeded
+        expr: >
+          zklock:job_last_success_seconds == 0
+          or (zklock:job_max_age_seconds unless on (job, namespace, template) zklock:job_last_success_seconds)
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "No success of the job {{ $labels.template }} is known."
+          runbook: docs/operating/runbook.md#a-job-does-not-run
