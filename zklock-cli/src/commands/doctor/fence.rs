@@ -18,6 +18,12 @@ const ADOPT_THEM: &str = "Transactions on those paths fail with `ForeignFence`. 
                           the same options as this command. If they have not moved, read \"Restoring and moving\" \
                           in the manual.";
 
+/// An adoption through one chroot would shut out the chroots that have another id.
+const ADOPT_ON_ZOOKEEPER: &str = "Transactions on those paths fail with `ForeignFence`. If the locks have moved to \
+    this ensemble for good, stop every process that uses the old store, and run `zklock adopt` with the same \
+    options as this command. If several chroots use this database, first stop their services and delete the copy \
+    of `_c_zklock_ensemble` in each chroot. \"Restoring and moving\" in the manual has the commands.";
+
 /// The id that all Redis servers share as lock stores.
 const REDIS_ID: &[u8; 16] = b"zklock: redis v1";
 
@@ -43,7 +49,8 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
     };
     if ids.len() > 1 {
         let advice = "That is harmless unless other chroots use this database. If their calls fail with \
-                      `ForeignFence`, follow \"Restoring ZooKeeper\" in the manual, because adopting is not enough.";
+                      `ForeignFence`, adopting is not enough. Follow \"Restoring ZooKeeper\" in the manual, which \
+                      deletes the copy of `_c_zklock_ensemble` in each chroot.";
         report.add(Level::Note, "ensemble-id", "the chroot's id differs from the root's", advice);
     }
 
@@ -58,7 +65,9 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
         0 => report.add(Level::Ok, "foreign-fence", "no fence row belongs to another lock store", ""),
         rows => {
             let message = format!("fence rows that belong to another lock store: {rows}");
-            report.add(Level::Warning, "foreign-fence", message, ADOPT_THEM);
+            let is_zookeeper = store.url().is_ok_and(super::is_zookeeper);
+            let advice = if is_zookeeper { ADOPT_ON_ZOOKEEPER } else { ADOPT_THEM };
+            report.add(Level::Warning, "foreign-fence", message, advice);
         }
     }
 }

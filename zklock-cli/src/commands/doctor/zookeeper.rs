@@ -123,7 +123,8 @@ pub(super) async fn check_restore(report: &mut Report, url: &str, token: &str) {
                  {written:#x}"
             ),
             "Transactions fail with `Fenced`. Stop all services, delete `/_c_zklock_ensemble` with its children at \
-             the root and below the chroot, and run `zklock adopt`.",
+             the root and its copy in each chroot, and then run `zklock adopt`. \"Restoring ZooKeeper\" in the manual \
+             has the commands.",
         ),
         Some(_) => {}
         None => report.skipped("restored", "no server has answered the command `srvr`"),
