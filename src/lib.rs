@@ -11,11 +11,11 @@
 //! };
 //!
 //! #[zk_lock(path = "/orders/{id}", fair = true, timeout = "5s", transactional)]
-//! async fn pay(id: i64, amount: i64, #[tx] tx: &mut PgConnection) -> Result<(), AppError> {
-//!     sqlx::query("UPDATE orders SET paid = paid + $1 WHERE id = $2")
-//!         .bind(amount)
+//! async fn pay(id: i64, cents: u32, #[tx] tx: &mut PgConnection) -> Result<(), AppError> {
+//!     sqlx::query("UPDATE orders SET paid = paid + $1 WHERE id = $2 RETURNING id")
+//!         .bind(i64::from(cents))
 //!         .bind(id)
-//!         .execute(&mut *tx)
+//!         .fetch_one(&mut *tx) // fails if the order does not exist
 //!         .await?;
 //!     Ok(())
 //! }
@@ -41,7 +41,8 @@
 //!
 //! # Where to start
 //!
-//! - The [`manual`] starts with a [tutorial](manual::start::tutorial), and has the
+//! - The [`manual`] starts with a [tutorial](manual::start::tutorial) and a page on
+//!   [production](manual::operating::checklist). It also has the
 //!   [reference of the attribute](manual::reference::attribute) and the
 //!   [promises](manual::concepts::promises), which this documentation calls G1 to G15.
 //! - [`Locks`] is the connection to the lock store. [`Locks::memory`] needs no server, and behaves in

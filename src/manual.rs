@@ -1,4 +1,5 @@
-//! The manual. Start with the [tutorial](start::tutorial).
+//! The manual. Read the [tutorial](start::tutorial), [how zklock works](concepts::how_it_works) and
+//! [running in production](operating::checklist). The other pages are for looking things up.
 //!
 //! These modules exist only in the documentation. They show the pages of the `docs` folder, which
 //! also has pages for maintainers in `docs/internals`.
@@ -82,6 +83,8 @@ pub mod operating {
 pub mod reference {
     pages! {
         attribute: "reference/attribute.md",
+        settings: "reference/settings.md",
+        bodies: "reference/bodies.md",
         errors: "reference/errors.md",
         retry_rules: "reference/retry-rules.md",
         at_least: "reference/at-least.md",

@@ -38,9 +38,10 @@ use crate::{
 /// use zklock::{Locks, sqlx::{self, PgConnection, PgPool}, zk_lock};
 ///
 /// #[zk_lock(path = "/orders/{id}", fair = true, timeout = "5s", transactional)]
-/// async fn pay(id: i64, amount: i64, #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {
+/// async fn pay(id: i64, cents: u32, #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {
 ///     let update = sqlx::query("UPDATE orders SET paid = paid + $1 WHERE id = $2");
-///     update.bind(amount).bind(id).execute(tx).await?;
+///     let updated = update.bind(i64::from(cents)).bind(id).execute(tx).await?;
+///     anyhow::ensure!(updated.rows_affected() == 1, "no such order");
 ///     Ok(())
 /// }
 ///
@@ -140,14 +141,15 @@ use crate::{
 /// use zklock::{sqlx::PgConnection, zk_lock};
 ///
 /// #[zk_lock(path = "/accounts/{id}", transactional, once = "{id} {key}", same = "{cents}")]
-/// async fn pay(id: i64, key: &str, cents: i64, #[tx] tx: &mut PgConnection) -> anyhow::Result<i64> {
+/// async fn pay(id: i64, key: &str, cents: u32, #[tx] tx: &mut PgConnection) -> anyhow::Result<i64> {
 ///     todo!("insert the payment, and return its id")
 /// }
 /// ```
 ///
 /// ## A transaction that the caller commits
 ///
-/// With `until_commit = tx`, the lock outlasts the function, and ends with the caller's transaction.
+/// With `until_commit = tx`, other calls with that option or with `transactional` wait until the caller's
+/// transaction has ended. [A plain lock may not wait](../zklock/manual/guides/other_libraries/index.html#plain-locks-on-the-same-path).
 ///
 /// ```rust,no_run
 /// use zklock::{sqlx::{PgConnection, PgPool}, zk_lock};
@@ -160,7 +162,7 @@ use crate::{
 /// async fn check_out(pool: &PgPool) -> anyhow::Result<()> {
 ///     let mut tx = pool.begin().await?;
 ///     reserve(&mut tx, 7).await?;
-///     Ok(tx.commit().await?) // this releases the lock
+///     Ok(tx.commit().await?) // the next call of `reserve` can now run
 /// }
 /// ```
 ///
@@ -237,9 +239,10 @@ use crate::{
 /// | `requires_new` | Begins a separate transaction although the caller has one open in the same database. It fails on SQLite, and if both calls fence the same path. |
 /// | `commit_if = function` | Decides from the return value whether to commit, with a `fn(&R) -> bool`. Without it, only `Ok` commits. `once` can [store a committed `Err`](../zklock/manual/guides/once/index.html#stored-results). |
 ///
-/// Some options rule out the faster
-/// [transaction locks](../zklock/manual/concepts/how_it_works/index.html#two-forms-of-lock-in-a-database). So does a computed
-/// pool, such as `pool = self.shard(id)` or `self.pool()`, which is evaluated under the lock.
+/// A call gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html#two-forms-of-lock-in-a-database)
+/// only for a mutex on up to 16 paths, and not inside another lock. Another pool, an `isolation` other
+/// than `"read committed"`, `unfenced` and `requires_new` all select the queue. So does a computed pool,
+/// such as `pool = self.shard(id)` or `self.pool()`, which is evaluated under the lock.
 ///
 /// # Further details
 ///

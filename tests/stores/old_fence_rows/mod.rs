@@ -1,4 +1,4 @@
-//! The checklist's cleanup of the fence rows that the sweep keeps on ZooKeeper.
+//! The manual's cleanup of the fence rows that the sweep keeps on ZooKeeper.
 
 mod recipe;
 
@@ -12,9 +12,9 @@ use zklock_fixtures::{Outcome, empty, log, soon, until, with_long_limits};
 use zklock_testkit::Proxy;
 
 #[test]
-fn the_checklist_shows_the_tested_cleanup() -> Outcome {
+fn the_manual_shows_the_tested_cleanup() -> Outcome {
     let (_, code) = include_str!("recipe.rs").split_once("\n\n").ok_or("the recipe has no heading")?;
-    assert!(include_str!("../../../docs/operating/checklist.md").contains(code));
+    assert!(include_str!("../../../docs/operating/migrations.md").contains(code));
     Ok(())
 }
 

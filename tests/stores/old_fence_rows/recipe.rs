@@ -1,4 +1,4 @@
-//! The cleanup of `docs/operating/checklist.md`.
+//! The cleanup of `docs/operating/migrations.md`.
 
 use std::time::Duration;
 
