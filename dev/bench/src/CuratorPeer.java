@@ -11,6 +11,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.LongAdder;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
@@ -18,13 +19,15 @@ import org.apache.curator.retry.ExponentialBackoffRetry;
 
 /**
  * Measures Curator's InterProcessMutex. The arguments are a connect string and, to make a payment under each lock, a
- * JDBC URL. For each line "CLIENTS THREADS KEYS PAUSE_MILLISECONDS MILLISECONDS" of input, the program prints how many
- * locks the threads acquired and released in that time. It exits when the input ends.
+ * JDBC URL. Each line of input has the form "CLIENTS THREADS KEYS PAUSE START END", with the times in milliseconds. The
+ * program prints how many locks the threads released between START and END, and how many they released in all. It exits
+ * when the input ends.
  */
 public final class CuratorPeer {
     private final List<CuratorFramework> clients = new ArrayList<>();
     private final ConcurrentLinkedDeque<Connection> idle = new ConcurrentLinkedDeque<>();
     private final ExecutorService threads = Executors.newCachedThreadPool();
+    private final LongAdder allCycles = new LongAdder();
     private final String servers;
     private final String database;
 
@@ -38,8 +41,10 @@ public final class CuratorPeer {
             CuratorPeer peer = new CuratorPeer(args[0], args.length > 1 ? args[1] : null);
             Scanner input = new Scanner(System.in);
             while (input.hasNextInt()) {
-                System.out.println(
-                        peer.run(input.nextInt(), input.nextInt(), input.nextInt(), input.nextLong(), input.nextLong()));
+                int counted = peer.run(
+                        input.nextInt(), input.nextInt(), input.nextInt(),
+                        input.nextLong(), input.nextLong(), input.nextLong());
+                System.out.println(counted + " " + peer.allCycles.sumThenReset());
             }
         } catch (Exception error) {
             error.printStackTrace();
@@ -48,18 +53,20 @@ public final class CuratorPeer {
         System.exit(0);
     }
 
-    private int run(int instances, int tasks, int keys, long pause, long millis) throws Exception {
+    private int run(int instances, int tasks, int keys, long pause, long startMillis, long endMillis) throws Exception {
         while (clients.size() < instances) {
             CuratorFramework client =
                     CuratorFrameworkFactory.newClient(servers, 30_000, 15_000, new ExponentialBackoffRetry(100, 3));
             client.start();
             clients.add(client);
         }
-        long end = System.nanoTime() + millis * 1_000_000;
+        long now = System.nanoTime();
+        long start = now + startMillis * 1_000_000;
+        long end = now + endMillis * 1_000_000;
         List<Future<Integer>> counts = new ArrayList<>();
         for (int next = 0; next < instances * tasks; next++) {
             int task = next;
-            counts.add(threads.submit(() -> repeat(clients.get(task % instances), task, keys, pause, end)));
+            counts.add(threads.submit(() -> repeat(clients.get(task % instances), task, keys, pause, start, end)));
         }
         int total = 0;
         for (Future<Integer> count : counts) {
@@ -68,12 +75,13 @@ public final class CuratorPeer {
         return total;
     }
 
-    /** Returns the number of cycles that ended in time. */
-    private int repeat(CuratorFramework client, int task, int keys, long pause, long end) throws Exception {
+    /** Returns the number of cycles that ended between start and end. */
+    private int repeat(CuratorFramework client, int task, int keys, long pause, long start, long end) throws Exception {
         // Curator is faster with a mutex for each thread than with one that the threads share.
         InterProcessMutex[] mutexes = new InterProcessMutex[keys];
         Random random = new Random(task);
-        for (int count = 0; ; count++) {
+        int count = 0;
+        while (true) {
             int key = database == null ? task % keys : random.nextInt(keys);
             if (mutexes[key] == null) {
                 mutexes[key] = new InterProcessMutex(client, "/curator/" + key);
@@ -85,8 +93,14 @@ public final class CuratorPeer {
                 pay(key, pause);
             }
             mutexes[key].release();
-            if (System.nanoTime() - end >= 0) {
+            allCycles.increment();
+
+            long now = System.nanoTime();
+            if (now - end >= 0) {
                 return count;
+            }
+            if (now - start >= 0) {
+                count++;
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Runs Curator, the usual Java client of ZooKeeper, as a baseline.
 
-use std::{env, process::Stdio, time::Duration};
+use std::{env, ops::Range, process::Stdio, time::Duration};
 
 use anyhow::Context as _;
 use tokio::{
@@ -20,7 +20,7 @@ pub(crate) struct Curator {
 
 impl Curator {
     /// Starts the process with the jars in `CURATOR_CLASSPATH`, or with Debian's jars by default. With the
-    /// JDBC URL of a `database`, each call makes a payment under its lock.
+    /// URL of a `database`, each call makes a payment under its lock.
     pub(crate) fn start(connect_string: &str, database: Option<&str>) -> anyhow::Result<Self> {
         let jars = [
             "slf4j-nop",
@@ -34,7 +34,7 @@ impl Curator {
         let mut process = Command::new("java")
             .args(["-cp", &env::var("CURATOR_CLASSPATH").unwrap_or(debian)])
             .args([concat!(env!("CARGO_MANIFEST_DIR"), "/src/CuratorPeer.java"), connect_string])
-            .args(database)
+            .args(database.map(jdbc_url).transpose()?)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
@@ -45,25 +45,45 @@ impl Curator {
         Ok(Self { requests, replies, _process: process })
     }
 
-    /// Runs `tasks` threads on each of `instances` clients for `time`. A payment waits for `pause` between
-    /// its read and its write. Returns the run, which has no durations, and the number of all calls.
+    /// Runs `tasks` threads on each of `instances` clients until the end of `counted`. The rate covers the
+    /// calls that end within that range. A payment waits for `pause` between its read and its write.
+    /// Returns the run, which has no durations, and the number of all calls.
     pub(crate) async fn run(
         &mut self,
         instances: u32,
         tasks: u32,
         keys: u32,
         pause: Duration,
-        time: Duration,
+        counted: Range<Duration>,
     ) -> anyhow::Result<(Run, u32)> {
-        let request = format!("{instances} {tasks} {keys} {} {}\n", pause.as_millis(), time.as_millis());
+        let request = format!(
+            "{instances} {tasks} {keys} {} {} {}\n",
+            pause.as_millis(),
+            counted.start.as_millis(),
+            counted.end.as_millis()
+        );
         self.requests.write_all(request.as_bytes()).await?;
+
         let reply = self.replies.next_line().await?;
-        let count: u32 = reply.context("Curator has exited; scripts/install-servers installs it")?.parse()?;
-        // Exactly one call of each thread has ended late.
-        Ok((
-            Run { rate: f64::from(count) / time.as_secs_f64(), millis: Vec::new() },
-            count + instances * tasks,
-        ))
+        let reply = reply.context("Curator has exited; scripts/install-servers installs it")?;
+        let (counted_calls, all_calls) =
+            reply.split_once(' ').context("Curator did not print two numbers")?;
+
+        let rate = counted_calls.parse::<f64>()? / counted.end.saturating_sub(counted.start).as_secs_f64();
+        Ok((Run { rate, millis: Vec::new() }, all_calls.parse()?))
+    }
+}
+
+/// Converts a URL of the testkit, which has the form `scheme://user@host:port/database`.
+fn jdbc_url(url: &str) -> anyhow::Result<String> {
+    let parts = url.split_once("://").and_then(|(_, rest)| rest.split_once('@'));
+    let (user, location) = parts.context("the URL names no user")?;
+
+    if url.starts_with("postgres") {
+        Ok(format!("jdbc:postgresql://{location}?user={user}"))
+    } else {
+        // sqlx prepares its statements on the server, and PostgreSQL's JDBC driver does so by default.
+        Ok(format!("jdbc:mariadb://{location}?user={user}&useServerPrepStmts=true"))
     }
 }
 

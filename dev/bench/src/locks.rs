@@ -57,7 +57,7 @@ pub(crate) async fn zookeeper(plan: Plan, summary: &mut Summary) -> anyhow::Resu
     let locks = Locks::builder(&server.url()).session_timeout(Duration::from_secs(30)).await?;
     let mut curator = Curator::start(server.connect_string(), None)?;
     let mut curator = async |load: Load, time| {
-        anyhow::Ok(curator.run(1, load.tasks, load.keys, Duration::ZERO, time).await?.0)
+        anyhow::Ok(curator.run(1, load.tasks, load.keys, Duration::ZERO, Duration::ZERO..time).await?.0)
     };
     // The server and Curator are slow until their JVMs have compiled the busy code.
     curator(OWN_KEYS, plan.time * 40).await?;

@@ -23,7 +23,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::{
     measure::Plan,
-    payment::{Hosting, Workload},
+    payment::{Hosting, Workload, many_instances},
     report::Summary,
 };
 
@@ -42,6 +42,10 @@ struct Args {
     /// `crowd` measures other keys while one key is crowded.
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<Workload>,
+
+    /// The numbers of instances for `instances-postgres` and `instances-mariadb`, separated by commas.
+    #[arg(long, value_delimiter = ',', default_value = "3,10,30,100", value_parser = clap::value_parser!(u32).range(2..=300))]
+    instances: Vec<u32>,
 
     /// The length of one run in milliseconds.
     #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=600_000))]
@@ -84,18 +88,27 @@ enum Store {
     OverloadedPostgres,
     /// The same on MariaDB.
     OverloadedMariadb,
+    /// Many instances that pay to one account in PostgreSQL, or call one job. This takes three to four
+    /// minutes, and ignores `--workloads` and `--rounds`.
+    InstancesPostgres,
+    /// The same in MariaDB.
+    InstancesMariadb,
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let Args { stores, workloads, millis, rounds, child } = Args::parse();
+    let Args { stores, workloads, instances, millis, rounds, child } = Args::parse();
     if let Some(Child::Service(service)) = child {
         return service.run().await;
     }
     let plan = Plan { rounds: rounds.into(), time: Duration::from_millis(millis) };
     report::print_setup(plan)?;
 
-    let [mut payments, mut beside_curator, mut locks]: [Summary; 3] = Default::default();
+    let mut payments = Summary::default();
+    let mut beside_curator = Summary::default();
+    let mut locks = Summary::default();
+    let mut jobs = Summary::default();
+    let mut overloads = overload::Summary::default();
     let mut failed = Vec::new();
     for store in stores {
         let result = match store {
@@ -117,8 +130,10 @@ async fn main() -> anyhow::Result<()> {
             Store::RemoteZookeeperMariadb => {
                 payment::zookeeper_mariadb(Hosting::Remote, &workloads, plan, &mut beside_curator).await
             }
-            Store::OverloadedPostgres => overload::postgres().await,
-            Store::OverloadedMariadb => overload::mariadb().await,
+            Store::OverloadedPostgres => overload::postgres(&mut overloads).await,
+            Store::OverloadedMariadb => overload::mariadb(&mut overloads).await,
+            Store::InstancesPostgres => many_instances::postgres(&instances, plan, &mut jobs).await,
+            Store::InstancesMariadb => many_instances::mariadb(&instances, plan, &mut jobs).await,
             Store::Redis => locks::redis(plan, &mut locks).await,
             Store::Zookeeper => locks::zookeeper(plan, &mut locks).await,
         };
@@ -128,9 +143,12 @@ async fn main() -> anyhow::Result<()> {
             failed.push(store);
         }
     }
+
     payments.print("Payments: zklock's throughput relative to locking by hand");
     beside_curator.print("Payments on ZooKeeper: zklock's throughput relative to Curator with JDBC");
     locks.print("Locks: zklock's throughput relative to another library");
+    jobs.print("Beside a job that all instances call: the throughput relative to that without the job");
+    overloads.print();
     ensure!(failed.is_empty(), "the tables are incomplete, because these stores failed: {failed:?}");
     Ok(())
 }

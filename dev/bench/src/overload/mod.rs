@@ -1,13 +1,13 @@
 //! Measures how much a service commits when it gets more calls than its pool can serve.
 //!
-//! This file starts the servers and prints the table. Each row is measured by a `service` in a child
+//! This file starts the servers and prints the tables. Each row is measured by a `service` in a child
 //! process, so that its memory can be measured too.
 
 mod service;
 
 use std::process::Stdio;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use tokio::process::Command;
 use zklock_testkit::{MariaDb, Postgres};
 
@@ -52,16 +52,16 @@ const ROWS: [(Calls, &str, Option<&str>); 9] = [
     (ON_ZOOKEEPER_ONCE, "32", Some("128")),
 ];
 
-pub(crate) async fn postgres() -> anyhow::Result<()> {
-    measure("PostgreSQL", async || {
+pub(crate) async fn postgres(summary: &mut Summary) -> anyhow::Result<()> {
+    measure("PostgreSQL", summary, async || {
         let server = Postgres::builder().fsync(true).start().await?;
         Ok((server.create_database("bench").await?, server.port(), server))
     })
     .await
 }
 
-pub(crate) async fn mariadb() -> anyhow::Result<()> {
-    measure("MariaDB", async || {
+pub(crate) async fn mariadb(summary: &mut Summary) -> anyhow::Result<()> {
+    measure("MariaDB", summary, async || {
         let server = MariaDb::builder().fsync(true).start().await?;
         Ok((server.create_database("bench").await?, server.port(), server))
     })
@@ -72,10 +72,13 @@ pub(crate) async fn mariadb() -> anyhow::Result<()> {
 /// overload can leave thousands of connection attempts behind.
 async fn measure<S>(
     database: &str,
+    summary: &mut Summary,
     start: impl AsyncFn() -> anyhow::Result<(String, Option<u16>, S)>,
 ) -> anyhow::Result<()> {
     let zookeeper = curator::start_server().await?;
     print_header(&format!("Overload on {database}"), &COLUMNS);
+
+    let mut rows = Vec::new();
     for ((name, way, is_on_zookeeper), connections, max_calls) in ROWS {
         let (url, port, _server) = start().await?;
         let url = delay::proxied(&url, port)?;
@@ -89,7 +92,48 @@ async fn measure<S>(
         }
         let output = service.spawn()?.wait_with_output().await?;
         ensure!(output.status.success(), "the service `{way}` with {connections} connections failed");
-        print_row(name, &String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect::<Vec<_>>());
+
+        let cells: Vec<_> = String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect();
+        print_row(name, &cells);
+        let [_, _, _, times_5, _, times_50, megabytes, _, _] = &cells[..] else {
+            bail!("the service `{way}` did not print a cell for each column");
+        };
+        rows.push([times_5, times_50, megabytes].map(String::clone));
     }
+
+    summary.add(database, rows);
     Ok(())
+}
+
+/// The table of the page on performance, which has three columns for each database.
+/// `scripts/draw-charts` relies on the names of the columns.
+#[derive(Default)]
+pub(crate) struct Summary {
+    columns: Vec<String>,
+    rows: [Vec<String>; ROWS.len()],
+}
+
+impl Summary {
+    fn add(&mut self, database: &str, rows: Vec<[String; 3]>) {
+        self.columns.extend([format!("{database} × 5"), "× 50".to_owned(), "MB at × 50".to_owned()]);
+        for (row, figures) in self.rows.iter_mut().zip(rows) {
+            row.extend(figures);
+        }
+    }
+
+    pub(crate) fn print(self) {
+        if self.columns.is_empty() {
+            return;
+        }
+
+        let mut columns = vec!["calls", "pool", "`max_calls`"];
+        columns.extend(self.columns.iter().map(String::as_str));
+        print_header("Overload: the commits relative to the calm rate", &columns);
+
+        for (((name, ..), connections, max_calls), figures) in ROWS.into_iter().zip(self.rows) {
+            let mut cells = vec![connections.to_owned(), max_calls.unwrap_or("none").to_owned()];
+            cells.extend(figures);
+            print_row(name, &cells);
+        }
+    }
 }

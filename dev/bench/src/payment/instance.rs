@@ -11,17 +11,17 @@ use zklock::{
 use super::workload::{ACCOUNTS, Payment, Style, unused_number};
 use crate::measure::Contestant;
 
-/// The size of each instance's pool.
+/// The usual size of an instance's pool.
 pub(super) const CONNECTIONS: u32 = 20;
 
 /// The time limit for waiting and for holding. It is long so that a stall of the machine does not
 /// end the benchmark.
-const LIMIT: Duration = Duration::from_mins(1);
+const LIMIT: Duration = Duration::from_mins(2);
 
 /// A pool and a `Locks`.
 pub(super) trait Instance: Clone + Send + Sync + 'static {
     /// Connects to the database at `url`, which also stores the locks unless there is another `store`.
-    async fn connect(url: &str, store: Option<&str>) -> anyhow::Result<Self>;
+    async fn connect(url: &str, store: Option<&str>, connections: u32) -> anyhow::Result<Self>;
     async fn close(self);
     /// Creates the accounts, and returns the version of the server.
     async fn set_up(&self) -> anyhow::Result<String>;
@@ -29,6 +29,8 @@ pub(super) trait Instance: Clone + Send + Sync + 'static {
     async fn total(&self) -> anyhow::Result<i64>;
     fn pay(self, contestant: Contestant, payment: Payment)
     -> impl Future<Output = anyhow::Result<()>> + Send;
+    /// Calls a `once_per` job, which waits for `time` and then pays a cent to account 1.
+    fn call_job(self, time: Duration) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
 /// Defines the [`Instance`] of one database. This is a macro because `#[zk_lock]` needs the concrete
@@ -45,8 +47,8 @@ macro_rules! instance {
         }
 
         impl Instance for $name {
-            async fn connect(url: &str, store: Option<&str>) -> anyhow::Result<Self> {
-                let pool = PoolOptions::<$database>::new().max_connections(CONNECTIONS).connect(url).await?;
+            async fn connect(url: &str, store: Option<&str>, connections: u32) -> anyhow::Result<Self> {
+                let pool = PoolOptions::<$database>::new().max_connections(connections).connect(url).await?;
                 let builder = match store {
                     Some(store) => Locks::builder(store).pool(pool.clone()),
                     None => Locks::database(pool.clone()),
@@ -90,6 +92,10 @@ macro_rules! instance {
                     (Contestant::Zklock, Style::Once) => self.once(payment, unused_number()).await,
                     (Contestant::Zklock, Style::Transfer) => self.transfer(payment).await,
                 }
+            }
+
+            async fn call_job(self, time: Duration) -> anyhow::Result<()> {
+                self.job(time).await
             }
         }
 
@@ -160,11 +166,17 @@ macro_rules! instance {
                 Self::body(tx, Self::READ, payment).await
             }
 
+            #[zk_lock(path = "/jobs/report", once_per = "366d", timeout = "5m", locks = self.locks)]
+            async fn job(&self, time: Duration) -> anyhow::Result<()> {
+                tokio::time::sleep(time).await;
+                self.by_hand(Payment::to(1, Style::Plain)).await
+            }
+
             async fn body(tx: &mut $connection, read: &'static str, payment: Payment) -> anyhow::Result<()> {
                 for (account, change) in changes(payment) {
                     let cents: i64 = query_scalar(read).bind(account).fetch_one(&mut *tx).await?;
-                    if let Style::Slow(millis) = payment.style {
-                        tokio::time::sleep(Duration::from_millis(millis)).await;
+                    if !payment.pause.is_zero() {
+                        tokio::time::sleep(payment.pause).await;
                     }
                     query(Self::WRITE).bind(cents + change).bind(account).execute(&mut *tx).await?;
                 }

@@ -2,8 +2,10 @@
 //!
 //! A payment reads an account and writes it back. `workload` decides which payments the tasks make,
 //! and `instance` makes them. `on_zookeeper` compares the same payments with Curator and JDBC instead.
+//! `many_instances` lets a growing number of instances wait for one key.
 
 mod instance;
+pub(crate) mod many_instances;
 mod on_zookeeper;
 mod workload;
 
@@ -115,7 +117,7 @@ async fn measure<I: Instance>(
     plan: Plan,
     summary: &mut Summary,
 ) -> anyhow::Result<()> {
-    let first = I::connect(url, None).await?;
+    let first = I::connect(url, None, CONNECTIONS).await?;
     print_header(&format!("Payments on {name} {}", first.set_up().await?), &COLUMNS);
     visit_all_accounts(&first).await?;
     let mut instances = vec![first];
@@ -132,7 +134,7 @@ async fn measure<I: Instance>(
             continue;
         };
         while instances.len() < load.instances as usize {
-            let instance = I::connect(url, None).await?;
+            let instance = I::connect(url, None, CONNECTIONS).await?;
             visit_all_accounts(&instance).await?;
             instances.push(instance);
         }

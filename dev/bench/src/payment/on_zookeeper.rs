@@ -1,12 +1,14 @@
 //! Compares payments under a fair ZooKeeper lock with Curator and JDBC. The accounts are in PostgreSQL
 //! or MariaDB.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, bail};
 use zklock_testkit::{MariaDb, Postgres};
 
 use super::{
     Hosting, check_total,
-    instance::{Instance, OnMariaDb, OnPostgres},
+    instance::{CONNECTIONS, Instance, OnMariaDb, OnPostgres},
     or_default, uniform, visit_all_accounts,
     workload::{ACCOUNTS, Load, Style, Workload},
 };
@@ -26,8 +28,7 @@ pub(crate) async fn zookeeper_postgres(
 ) -> anyhow::Result<()> {
     let server = Postgres::builder().fsync(true).start().await?;
     let (name, url) = hosting.apply("PostgreSQL", server.create_database("bench").await?, server.port())?;
-    let jdbc_url = jdbc_url("postgresql", &url)?;
-    measure::<OnPostgres>(hosting, &name, &url, &jdbc_url, workloads, plan, summary).await
+    measure::<OnPostgres>(hosting, &name, &url, workloads, plan, summary).await
 }
 
 pub(crate) async fn zookeeper_mariadb(
@@ -38,9 +39,7 @@ pub(crate) async fn zookeeper_mariadb(
 ) -> anyhow::Result<()> {
     let server = MariaDb::builder().fsync(true).start().await?;
     let (name, url) = hosting.apply("MariaDB", server.create_database("bench").await?, server.port())?;
-    // sqlx prepares its statements on the server, and PostgreSQL's JDBC driver does so by default.
-    let jdbc_url = jdbc_url("mariadb", &url)? + "&useServerPrepStmts=true";
-    measure::<OnMariaDb>(hosting, &name, &url, &jdbc_url, workloads, plan, summary).await
+    measure::<OnMariaDb>(hosting, &name, &url, workloads, plan, summary).await
 }
 
 /// Measures all `workloads` on one database, and prints a row for each.
@@ -48,7 +47,6 @@ async fn measure<I: Instance>(
     hosting: Hosting,
     database: &str,
     url: &str,
-    jdbc_url: &str,
     workloads: &[Workload],
     plan: Plan,
     summary: &mut Summary,
@@ -67,20 +65,21 @@ async fn measure<I: Instance>(
     let store = store.trim_end_matches('/');
     let mut instances = Vec::new();
     for _ in 0..loads.iter().map(|load| load.instances).max().unwrap_or(1) {
-        instances.push(I::connect(url, Some(store)).await?);
+        instances.push(I::connect(url, Some(store), CONNECTIONS).await?);
     }
     instances[0].set_up().await?;
     for instance in &instances {
         visit_all_accounts(instance).await?;
     }
 
-    let mut curator = Curator::start(store.trim_start_matches("zk://"), Some(jdbc_url))?;
+    let mut curator = Curator::start(store.trim_start_matches("zk://"), Some(url))?;
     let mut run = async |load: Load, contestant, time| match contestant {
         Contestant::Zklock => uniform(&instances, load, contestant, time).await,
         Contestant::Baseline => {
             let before = instances[0].total().await?;
-            let (run, calls) =
-                curator.run(load.instances, load.tasks, load.keys, load.style.pause(), time).await?;
+            let (run, calls) = curator
+                .run(load.instances, load.tasks, load.keys, load.style.pause(), Duration::ZERO..time)
+                .await?;
             check_total(&instances[0], before, calls as usize, contestant).await?;
             Ok(run)
         }
@@ -109,11 +108,4 @@ async fn measure<I: Instance>(
         instance.close().await;
     }
     Ok(())
-}
-
-/// Converts a URL of the testkit, which has the form `scheme://user@host:port/database`.
-fn jdbc_url(driver: &str, url: &str) -> anyhow::Result<String> {
-    let parts = url.split_once("://").and_then(|(_, rest)| rest.split_once('@'));
-    let (user, location) = parts.context("the URL names no user")?;
-    Ok(format!("jdbc:{driver}://{location}?user={user}"))
 }

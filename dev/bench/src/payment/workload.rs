@@ -64,11 +64,13 @@ pub(super) struct Payment {
     pub(super) key: u32,
     pub(super) account: u32,
     pub(super) payer: u32,
+    /// The time for which the body waits between its read and its write.
+    pub(super) pause: Duration,
 }
 
 impl Payment {
     pub(super) fn to(account: u32, style: Style) -> Self {
-        Self { style, key: account, account, payer: account }
+        Self { style, key: account, account, payer: account, pause: style.pause() }
     }
 }
 
