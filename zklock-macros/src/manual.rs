@@ -20,9 +20,9 @@ pub(crate) fn page(input: TokenStream) -> syn::Result<TokenStream> {
 }
 
 /// Points links to other pages at their modules. rustdoc cannot show any other file, so a link to
-/// one becomes text that names the file.
+/// one becomes text that names the file. So does an image at the start of a line.
 fn rewrite_links(page: &str, text: &str) -> String {
-    map_links(text, |label, target| rewrite_link(page, label, target))
+    map_links(&text.replace("\n![", "\n["), |label, target| rewrite_link(page, label, target))
 }
 
 /// Replaces each link outside of code blocks with the result of `replace(label, target)`.
@@ -78,6 +78,7 @@ mod tests {
             ("[a](#b) [c](https://docs.rs)", "[a](#b) [c](https://docs.rs)"),
             ("[a](../internals/formats.md#b)", "a (`docs/internals/formats.md` in the repository)"),
             ("[examples/a.rs](../../examples/a.rs)", "`examples/a.rs` in the repository"),
+            ("a\n![b](../c.png)", "a\nb (`docs/c.png` in the repository)"),
             ("```rust\nf[0](x)\n```", "```rust\nf[0](x)\n```"),
         ] {
             assert_eq!(rewrite_links("docs/guides/once.md", text), expected);
