@@ -1,28 +1,15 @@
-//! Runs the released tests of the API that the last release added, which is `once_per` and
-//! `may_have_committed`. The example `scheduled_job` is only compiled.
+//! Runs the released tests of the API that the last release added, which is `max_calls`,
+//! `Error::Overloaded` and `Guard::period_start`. The example `production_service` is only compiled.
+//!
+//! The tests of the command cover `zklock jobs` and the address option `acl`.
 
-#[path = "../../../target/released/ac175ee/tests/attribute/once_per.rs"]
-mod job_shapes;
-#[path = "../../../target/released/ac175ee/tests/service/testing/once_per.rs"]
+#[path = "../../../target/released/851b765/tests/service/testing/once_per.rs"]
 mod job_times;
-#[path = "../../../target/released/ac175ee/tests/conformance/jobs.rs"]
-mod jobs;
-#[path = "../../../target/released/ac175ee/tests/transactions/retry_loop/mod.rs"]
-mod retry_loop;
-#[path = "../../../target/released/ac175ee/examples/scheduled_job.rs"]
+#[path = "../../../target/released/851b765/tests/service/max_calls/mod.rs"]
+mod max_calls;
+#[path = "../../../target/released/851b765/examples/production_service.rs"]
 #[allow(dead_code, reason = "the example is only compiled")]
-mod scheduled_job;
-
-#[macro_use]
-mod conformance;
-
-on_zookeeper! {
-    jobs:
-    one_of_many_calls_runs_the_body
-    the_job_runs_again_in_the_next_period
-    every_kind_of_failure_uses_up_an_attempt
-    a_standby_takes_over_from_an_interrupted_run
-    a_shutdown_ends_standbys_and_lets_the_run_finish
-    a_late_outcome_is_stored_unless_another_run_has_started
-    g11_each_path_has_a_record_that_is_not_a_lock
-}
+mod production_service;
+#[path = "../../../target/released/851b765/tests/service/support.rs"]
+#[allow(dead_code, reason = "`max_calls` uses only a part of these helpers")]
+mod support;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use zklock::{Error, Locks, LostReason, sqlx};
-use zklock_testkit::{Folder, Redis};
+use zklock_testkit::{Folder, Redis, ZooKeeper};
 
 use crate::{
     counting::counter,
@@ -212,6 +212,52 @@ async fn every_release_locks_beside_the_record_of_a_job() -> Outcome {
         new.close().await;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn g02_the_other_versions_copy_of_the_ensemble_id_outlives_the_roots_id() -> Outcome {
+    use_release_or_last!(v851b765, zklock_851b765);
+
+    const ROOT_ID: &str = "/_c_zklock_ensemble";
+
+    async fn check<Writer: Service, Reader: Service>(server: &ZooKeeper) -> Outcome {
+        let url = server.chroot("shop").await?.url();
+        let database = postgres().await?;
+        let writer = counter::<Writer>(&url, &database).await?;
+        soon("the first count", writer.count(FairLockAndFence, "one")).await?;
+        writer.close().await;
+
+        // An operator deletes the root's id, and another tenant creates a new one.
+        let original = server.node(ROOT_ID).await?.ok_or("the root has no id")?.data;
+        for marker in server.children(ROOT_ID).await? {
+            server.delete_node(&format!("{ROOT_ID}/{marker}")).await?;
+        }
+        assert!(server.delete_node(ROOT_ID).await?);
+        Locks::builder(&server.url()).connect_timeout(SOON).await?.close().await;
+        assert_ne!(server.node(ROOT_ID).await?.ok_or("the root has no new id")?.data, original);
+
+        // The reader prefers the copy to the root's id only if it understands the writer's stamp.
+        let reader = Reader::open(&url, &database, 1).await?;
+        let held = reader.acquire(true).await?;
+        assert_eq!(Reader::token(&held).0.as_bytes(), original);
+
+        // Both versions exclude each other, and the fence row of the first count accepts both.
+        let writer = Writer::open(&url, &database, 1).await?;
+        assert!(until_answered(|| writer.try_acquire(true)).await?.is_none());
+        Reader::release(held).await?;
+        soon("the reader's count", reader.count(FairLockAndFence, "one")).await?;
+        soon("the writer's count", writer.count(FairLockAndFence, "one")).await?;
+        assert_eq!(reader.number("SELECT value FROM counter").await?, 3);
+
+        reader.close().await;
+        writer.close().await;
+        Ok(())
+    }
+
+    // The test changes the root, so it cannot use the shared server.
+    let server = ZooKeeper::start().await?;
+    check::<old::OnPostgres, new::OnPostgres>(&server).await?;
+    check::<new::OnPostgres, old::OnPostgres>(&server).await
 }
 
 /// Returns the address of an empty store of each type. SQLite keeps its files in `folder`.

@@ -1,8 +1,8 @@
 //! The releases that this binary links: the last one, and with the feature `all-releases` the older ones.
 
-pub(crate) use zklock_ac175ee as last_zklock;
+pub(crate) use zklock_851b765 as last_zklock;
 
-pub(crate) use crate::versions::vac175ee as last;
+pub(crate) use crate::versions::v851b765 as last;
 
 /// Calls `$each!(module, crate, arguments..)` once for each linked release, where `module` is the release's
 /// module in `versions`.
@@ -12,7 +12,7 @@ macro_rules! linked_releases {
     ($each:ident $(, $argument:tt)*) => {
         #[cfg(feature = "all-releases")]
         older_releases!($each $(, $argument)*);
-        $each!(vac175ee, zklock_ac175ee $(, $argument)*);
+        $each!(v851b765, zklock_851b765 $(, $argument)*);
     };
 }
 
@@ -26,6 +26,7 @@ macro_rules! older_releases {
         $each!(v345a5cc, zklock_345a5cc $(, $argument)*);
         $each!(vf9b4b86, zklock_f9b4b86 $(, $argument)*);
         $each!(v10cb625, zklock_10cb625 $(, $argument)*);
+        $each!(vac175ee, zklock_ac175ee $(, $argument)*);
     };
 }
 
