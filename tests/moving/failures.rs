@@ -5,7 +5,7 @@ use std::time::Duration;
 use redis::AsyncTypedCommands;
 use zklock::{Error, TestClock};
 use zklock_fixtures::{Outcome, PATIENCE, pause, queued, soon};
-use zklock_testkit::{Request, drop_fuzz};
+use zklock_testkit::{Request, drop_fuzz, wait_until};
 
 use crate::{
     releases::{
@@ -88,6 +88,41 @@ async fn check_drops(old_lock: OldLock) -> Outcome {
         assert!(result.is_ok(), "dropped {moment}: {result:?}");
     };
     drop_fuzz(|| service.second.deposit(Recipe), check).await?.output?;
+    service.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_session_lock_leaves_no_waiting_session_after_a_cancellation() -> Outcome {
+    check_cancelled_wait(OldLock::Plain).await
+}
+
+#[tokio::test]
+async fn get_lock_leaves_no_waiting_session_after_a_cancellation() -> Outcome {
+    check_cancelled_wait(OldLock::GetLock).await
+}
+
+/// Drops the recipe while an old instance holds the old lock.
+async fn check_cancelled_wait(old_lock: OldLock) -> Outcome {
+    let service = Service::start(old_lock, Store::Database).await?;
+    let (pause, mut paused) = pause();
+    let holder = async { Outcome::Ok(Interruption::Pause(pause).during(service.first.deposit(Old)).await?) };
+
+    let waiter = async {
+        paused.reached().await?;
+        tokio::select! {
+            result = service.second.deposit(Recipe) => panic!("the recipe did not wait: {result:?}"),
+            waiting = service.until_a_call_waits() => waiting?,
+        }
+
+        // The deadline is below the 30 s after which the recipe with `GET_LOCK` gives up.
+        let has_ended = async || service.blocked_sessions().await.is_ok_and(|count| count == 0);
+        wait_until(Duration::from_secs(20), "the end of the waiting session", has_ended).await?;
+        paused.go_on();
+        Ok(())
+    };
+
+    tokio::try_join!(holder, waiter)?;
     service.stop().await;
     Ok(())
 }

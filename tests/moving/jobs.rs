@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use sqlx::PgPool;
-use zklock::{Error, Locks, TestClock};
+use zklock::{Error, Locks, TestClock, zk_lock};
 use zklock_fixtures::{Outcome, empty};
 
 use crate::{
@@ -62,6 +62,28 @@ async fn a_claim_in_the_body_records_a_skipped_run_as_a_success() -> Outcome {
     Ok(())
 }
 
+#[tokio::test]
+async fn an_instance_that_is_stopping_leaves_the_job_to_the_others() -> Outcome {
+    let job = Job::create().await?;
+    let stopping = Locks::memory();
+    stopping.shutdown(Duration::ZERO).await;
+
+    for other in [Old, Recipe] {
+        let error = stopping.scope(job_table::every_hour(&job.pool)).await.unwrap_err();
+        assert!(matches!(error.downcast_ref(), Some(Error::Closed)), "{error}");
+
+        job.call(other).await?;
+        assert_eq!(job.end_period().await?, 1, "{other:?}");
+    }
+    Ok(())
+}
+
+/// The job of the final release.
+#[zk_lock(path = "/jobs/report", once_per = "1h", wait = "10m", timeout = "10m")]
+async fn report(pool: &PgPool) -> Result<()> {
+    write_report(pool).await
+}
+
 struct Job {
     pool: PgPool,
     locks: Locks,
@@ -84,7 +106,7 @@ impl Job {
         match release {
             Old => self.old().await,
             Recipe => self.locks.scope(job_table::every_hour(&self.pool)).await,
-            Final => self.locks.scope(job_table::report(&self.pool)).await,
+            Final => self.locks.scope(report(&self.pool)).await,
             OldLockInBody => {
                 let job = self.locks.mutex("/jobs/report").timeout(HOUR).once_per(HOUR);
                 job.run(async |_| self.old().await).await.map(drop)

@@ -42,6 +42,21 @@ async fn the_final_release_pays_a_key_of_the_old_release_again() -> Outcome {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_key_that_the_old_table_has_forgotten_pays_again() -> Outcome {
+    let service = start().await?;
+    pay(&service.first, Recipe, "key").await?;
+
+    let pass_a_month =
+        "DELETE FROM seen_keys; UPDATE zklock_once SET expires_at = expires_at - interval '31 days'";
+    sqlx::raw_sql(pass_a_month).execute(service.second.postgres()).await?;
+    pay(&service.first, Recipe, "key").await?;
+
+    assert_eq!(service.balance().await?, 2);
+    service.stop().await;
+    Ok(())
+}
+
 async fn start() -> Outcome<Service> {
     let service = Service::start(OldLock::Plain, Store::Database).await?;
     let table = "CREATE TABLE seen_keys (account bigint, key text, PRIMARY KEY (account, key))";
@@ -67,7 +82,7 @@ async fn with_table(pool: &PgPool, id: i64, key: &str) -> Result<()> {
     Ok(tx.commit().await?)
 }
 
-#[zk_lock(path = "/accounts/{id}", once = "{id} {key}", name = "shop::pay", transactional)]
+#[zk_lock(path = "/accounts/{id}", once = "{id} {key}", keep = "30d", name = "shop::pay", transactional)]
 async fn with_once(id: i64, key: &str, #[tx] tx: &mut PgConnection) -> Result<()> {
     deposit(tx, id).await
 }

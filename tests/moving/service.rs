@@ -106,8 +106,8 @@ impl Service {
         Ok(tokio::try_join!(first, second)?.1)
     }
 
-    /// Waits until a call is blocked in the database, in the path's queue or in its waiting room.
-    pub(crate) async fn until_a_call_waits(&self) -> Outcome {
+    /// Counts the sessions that wait for a lock in the database.
+    pub(crate) async fn blocked_sessions(&self) -> Outcome<i64> {
         let blocked = match self.pool {
             Pool::Postgres(_) => {
                 "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
@@ -118,9 +118,14 @@ impl Service {
                  AND (state = 'User lock' OR info LIKE 'UPDATE accounts%')"
             }
         };
+        self.pool.number(blocked).await
+    }
+
+    /// Waits until a call is blocked in the database, in the path's queue or in its waiting room.
+    pub(crate) async fn until_a_call_waits(&self) -> Outcome {
         let entries = async |path: String| self.second.locks.inspect(path).await.map_or(0, |all| all.len());
         until("a waiting call", async || {
-            self.pool.number(blocked).await.is_ok_and(|count| count > 0)
+            self.blocked_sessions().await.is_ok_and(|count| count > 0)
                 || entries(self.path()).await > 1
                 || entries(format!("{} (waiting)", self.path())).await > 0
         })
