@@ -5,7 +5,7 @@ use zklock::{Locks, zk_lock};
 
 /// Runs one at a time for each account. `Ok` commits, and `Err` rolls back.
 #[zk_lock(path = "/accounts/{id}", transactional)]
-async fn pay(id: i64, cents: i64, #[tx] tx: &mut SqliteConnection) -> anyhow::Result<i64> {
+async fn pay(id: i64, cents: u32, #[tx] tx: &mut SqliteConnection) -> anyhow::Result<i64> {
     let debit = sqlx::query_scalar("UPDATE accounts SET cents = cents - ? WHERE id = ? RETURNING cents");
     let left: i64 = debit.bind(cents).bind(id).fetch_one(tx).await?;
     anyhow::ensure!(left >= 0, "insufficient funds");

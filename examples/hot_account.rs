@@ -1,6 +1,9 @@
 //! Payments from one very busy account. Each instance of the service collects the payments that wait
 //! for the account, and applies them together, with one lock and one commit.
 //!
+//! These payments have no idempotency keys, so a client that repeats one pays twice. `once` does not fit,
+//! because a repeat arrives in another batch. A real service stores each payment's key in `apply`.
+//!
 //! ```sh
 //! DATABASE_URL=postgres://localhost/shop cargo run --example hot_account --features postgres
 //! ```

@@ -200,7 +200,7 @@ struct Bank {
 }
 
 impl Bank {
-    fn pay(&self, instance: usize, amount: i64, key: &str) -> Result<i64> {
+    fn pay(&self, instance: usize, amount: u32, key: &str) -> Result<i64> {
         wait(self.locks[instance].scope(async { recipe::pay(&self.db, 1, amount, key) }))
     }
 }

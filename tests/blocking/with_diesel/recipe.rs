@@ -16,7 +16,8 @@ diesel::table! { accounts { id -> BigInt, balance -> BigInt } }
     same = "{amount}",
     blocking
 )]
-fn debit(conn: &mut PgConnection, id: i64, amount: i64, key: &str) -> anyhow::Result<i64> {
+fn debit(conn: &mut PgConnection, id: i64, amount: u32, key: &str) -> anyhow::Result<i64> {
+    let amount = i64::from(amount);
     let account = accounts::table.find(id);
     let balance: i64 = account.select(accounts::balance).first(conn)?;
     anyhow::ensure!(balance >= amount, "insufficient funds");
@@ -26,6 +27,6 @@ fn debit(conn: &mut PgConnection, id: i64, amount: i64, key: &str) -> anyhow::Re
 
 pub(crate) type Db = Pool<ConnectionManager<PgConnection>>;
 
-pub(crate) fn pay(db: &Db, id: i64, amount: i64, key: &str) -> anyhow::Result<i64> {
+pub(crate) fn pay(db: &Db, id: i64, amount: u32, key: &str) -> anyhow::Result<i64> {
     db.get()?.transaction(|conn| debit(conn, id, amount, key))
 }

@@ -12,9 +12,10 @@ impl Accounts {
         &self,
         db: impl Source<'_, MySql>,
         id: i64,
-        cents: i64,
+        cents: u32,
         #[tx] tx: &mut MySqlConnection,
     ) -> anyhow::Result<()> {
+        let cents = i64::from(cents);
         let read = sqlx::query_scalar("SELECT cents FROM accounts WHERE id = ?").bind(id);
         let balance: i64 = read.fetch_one(&mut *tx).await?;
         anyhow::ensure!(balance >= cents, "insufficient funds");
