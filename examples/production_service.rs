@@ -69,8 +69,11 @@ pub(crate) async fn serve(
 
     // Neither step waits for the database. The short limits keep requests from piling up while the
     // database is overloaded or down, and `max_calls` allows four open calls for each connection.
-    let pool =
-        PgPoolOptions::new().max_connections(20).acquire_timeout(Duration::from_secs(2)).connect_lazy(url)?;
+    let pool = PgPoolOptions::new()
+        .max_connections(20)
+        .acquire_timeout(Duration::from_secs(2))
+        .idle_timeout(Duration::from_mins(1))
+        .connect_lazy(url)?;
     let locks = Locks::database(pool.clone())
         .default_wait(Duration::from_secs(3))
         .default_timeout(Duration::from_secs(10))
@@ -169,7 +172,7 @@ impl Service {
         same = "{cents}",
         keep = "30d",
         name = "book",
-        retry = 2,
+        retry = 3,
         locks = self.locks,
         transactional
     )]
@@ -242,11 +245,10 @@ impl IntoResponse for Problem {
                 let may_retry = zklock::is_retryable(&error) || matches!(error, zklock::Error::Closed);
                 (error.http_status(), error.kind().to_owned(), may_retry)
             }
-            Self::Query(error) if zklock::is_retryable(&error) => (503, "conflict".to_owned(), true),
+            // The idempotency key makes a repeat safe, even after a restart of the database.
             Self::Query(error) => {
-                tracing::error!(%error, "a query failed");
-                // The idempotency key makes a repeat safe even after a broken connection.
-                (500, "internal error".to_owned(), matches!(error, sqlx::Error::Io(_)))
+                tracing::warn!(%error, "a query failed");
+                (503, "query failed".to_owned(), true)
             }
         };
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -26,9 +26,20 @@ const TABLES: &str = "
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().init();
-    let pool = PgPoolOptions::new().max_connections(32).connect(&env::var("DATABASE_URL")?).await?;
+    let pool = PgPoolOptions::new()
+        .max_connections(20)
+        .acquire_timeout(Duration::from_secs(2))
+        .idle_timeout(Duration::from_mins(1))
+        .connect(&env::var("DATABASE_URL")?)
+        .await?;
     sqlx::raw_sql(TABLES).execute(&pool).await?;
-    let locks = Locks::database(pool.clone()).await?;
+
+    let locks = Locks::database(pool.clone())
+        .default_wait(Duration::from_secs(3))
+        .default_timeout(Duration::from_secs(10))
+        .max_calls(80)
+        .outage_wait(Duration::from_secs(1))
+        .await?;
     locks.install();
 
     // Take the handle here, because the closure of `HttpServer::new` runs on each worker.
@@ -73,7 +84,7 @@ async fn put_payment(
     web::Json(cents): web::Json<u32>,
 ) -> HttpResponse {
     let (account, key) = path.into_inner();
-    match runtime.run(|pool| pay(pool, account, key, cents.into())).await {
+    match runtime.run(|pool| pay(pool, account, key, cents)).await {
         Ok(payment) => HttpResponse::Ok().json(payment),
         Err(error) => error_response(&error),
     }
@@ -83,7 +94,7 @@ async fn put_payment(
     path = "/accounts/{account}",
     once = "{account} {key}",
     same = "{cents}",
-    timeout = "15s",
+    keep = "30d",
     retry = 3,
     transactional
 )]
@@ -91,11 +102,11 @@ async fn pay(
     pool: PgPool,
     account: i64,
     key: String,
-    cents: i64,
+    cents: u32,
     #[tx] tx: &mut PgConnection,
 ) -> anyhow::Result<i64> {
     let insert = "INSERT INTO payments (account, cents) VALUES ($1, $2) RETURNING id";
-    let payment = sqlx::query_scalar(insert).bind(account).bind(cents).fetch_one(&mut *tx).await?;
+    let payment = sqlx::query_scalar(insert).bind(account).bind(i64::from(cents)).fetch_one(&mut *tx).await?;
     zklock::after_commit(tx, send_receipt(pool, account, payment)).await?;
     Ok(payment)
 }
@@ -110,10 +121,11 @@ async fn send_receipt(pool: PgPool, account: i64, payment: i64) -> sqlx::Result<
 
 /// Logs `error`, whose message can name hosts and other accounts, and gives the client only its kind.
 fn error_response(error: &anyhow::Error) -> HttpResponse {
-    let is_retryable = zklock::is_retryable(&**error);
+    // The idempotency key makes a repeat safe after any failed query.
+    let is_retryable = zklock::is_retryable(&**error) || error.is::<sqlx::Error>();
     let (status, kind) = match error.downcast_ref::<zklock::Error>() {
         Some(error) => (error.http_status(), error.kind()),
-        None if is_retryable => (503, "conflict"),
+        None if is_retryable => (503, "query failed"),
         None => (500, "internal"),
     };
     if kind != "overloaded" {

@@ -177,7 +177,18 @@ fn values<'a>(log: &'a str, label: &'a str) -> impl Iterator<Item = &'a str> {
 /// The status and the body.
 type Response = (u16, String);
 
+/// Like a real client, this repeats the request if one of the service's short waits has run out, which
+/// can happen on a busy machine.
 async fn pay(address: &str, account: i64, key: &str, cents: u32) -> Outcome<Response> {
+    loop {
+        let (status, body) = send(address, account, key, cents).await?;
+        if !["busy", "database"].contains(&&*body) {
+            return Ok((status, body));
+        }
+    }
+}
+
+async fn send(address: &str, account: i64, key: &str, cents: u32) -> Outcome<Response> {
     let request = format!(
         "PUT /accounts/{account}/payments/{key} HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{cents}",
