@@ -1,0 +1,129 @@
+//! Runs the service of `docs/operating/checklist.md`, with the schema and the grants of that page.
+
+mod bank;
+mod recipe;
+
+use futures_util::future::try_join_all;
+use tokio::net::TcpStream;
+use zklock_fixtures::{Outcome, soon, until};
+use zklock_testkit::Shutdown;
+
+use self::bank::Bank;
+
+const PAGE: &str = include_str!("../../../docs/operating/checklist.md");
+
+/// Returns the page's blocks of code in one language.
+fn blocks(language: &str) -> impl Iterator<Item = &'static str> {
+    PAGE.split("```").filter_map(move |block| block.strip_prefix(language)?.strip_prefix('\n'))
+}
+
+#[test]
+fn the_page_shows_the_tested_code() {
+    let (_header, code) = include_str!("recipe.rs").split_once("\n\n").unwrap();
+    let shown: Vec<_> = blocks("rust,ignore").collect();
+    assert_eq!(shown.join("\n"), code.replace("pub(crate) ", ""));
+}
+
+#[test]
+fn the_tutorial_and_the_example_services_have_the_settings_of_the_page() {
+    let programs = [
+        ("the tutorial", include_str!("../../../docs/start/tutorial.md")),
+        ("production_service", include_str!("../../../examples/production_service.rs")),
+        ("actix_service", include_str!("../../../examples/actix_service/src/main.rs")),
+    ];
+    let settings = [
+        ".max_connections(",
+        ".acquire_timeout(",
+        ".idle_timeout(",
+        ".default_wait(",
+        ".default_timeout(",
+        ".max_calls(",
+        ".outage_wait(",
+        "keep = ",
+        "retry = ",
+    ];
+
+    for setting in settings {
+        let line = PAGE.lines().map(str::trim).find(|line| line.starts_with(setting)).unwrap();
+        for (name, program) in programs {
+            assert!(program.contains(line), "{name} lacks `{line}`");
+        }
+    }
+}
+
+#[tokio::test]
+async fn two_instances_keep_exact_sums_through_bad_requests_a_flood_a_restart_and_a_stop() -> Outcome {
+    let bank = Bank::open().await?;
+
+    declines_bad_requests(&bank).await?;
+    assert_eq!(bank.balances().await?, [990, 10]);
+
+    pays_each_request_of_a_flood_once(&bank).await?;
+    assert_eq!(bank.balances().await?, [930, 70]);
+
+    invites_a_repeat_after_a_restart(&bank).await?;
+    assert_eq!(bank.balances().await?, [900, 100]);
+
+    finishes_a_running_request(&bank).await?;
+    assert_eq!(bank.balances().await?, [800, 200]);
+    Ok(())
+}
+
+async fn declines_bad_requests(bank: &Bank) -> Outcome {
+    for (request, status, text) in [
+        ("/first/1/2/10", 200, "990"),
+        ("/first/1/2/11", 422, "key reused"),
+        ("/negative/1/2/-5", 400, "u32"),
+        ("/large/1/2/991", 422, "insufficient funds"),
+        ("/no-payee/1/3/5", 422, "no such account"),
+        ("/no-payer/3/1/5", 422, "no such account"),
+        ("/same/1/1/5", 422, "must differ"),
+    ] {
+        let response = bank.first.send_until_final(request).await?;
+        assert!(response.status == status && response.body.contains(text), "{request}: {response:?}");
+    }
+    Ok(())
+}
+
+/// Sends each instance more requests than `max_calls` admits for one path. Both get the same keys.
+async fn pays_each_request_of_a_flood_once(bank: &Bank) -> Outcome {
+    let clients = (0..60).map(async |number| {
+        let request = format!("/flood-{number}/1/2/1");
+        tokio::try_join!(bank.first.send_until_final(&request), bank.second.send_until_final(&request))
+    });
+
+    for (first, second) in try_join_all(clients).await? {
+        assert_eq!(first.status, 200, "{first:?}");
+        assert_eq!(first.body, second.body);
+    }
+    Ok(())
+}
+
+/// Restarts the database between the withdrawal and the deposit of a transfer.
+async fn invites_a_repeat_after_a_restart(bank: &Bank) -> Outcome {
+    let _blocker = bank.block_deposits().await?;
+    let restart = async {
+        bank.until_a_deposit_waits().await?;
+        Ok(bank.server.restart_after(Shutdown::Fast).await?)
+    };
+
+    let (response, ()) = tokio::try_join!(bank.first.send_until_final("/restart/1/2/30"), restart)?;
+    assert_eq!(response.body, "900");
+    Ok(())
+}
+
+async fn finishes_a_running_request(bank: &Bank) -> Outcome {
+    let blocker = bank.block_deposits().await?;
+    let stop = async {
+        bank.until_a_deposit_waits().await?;
+        bank.second.stop.notify_one();
+        let is_closed = async || TcpStream::connect(bank.second.address).await.is_err();
+        until("the listener to close", is_closed).await?;
+        Ok(blocker.rollback().await?)
+    };
+
+    let (response, ()) = tokio::try_join!(bank.second.send_until_final("/stop/1/2/100"), stop)?;
+    assert_eq!(response.body, "800");
+    soon("the pool to close", bank.second.pool.close_event()).await;
+    Ok(())
+}
