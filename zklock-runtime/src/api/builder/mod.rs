@@ -219,7 +219,10 @@ impl LocksBuilder {
     /// free permits, so one crowded path gets at most half of them, rounded up. Other calls fail at once with
     /// [`Error::Overloaded`](crate::Error::Overloaded). Inner calls, `after_commit` work, leaders, jobs with
     /// `once_per` and resumed locks are neither counted nor refused.
-    /// [The checklist](../zklock/manual/operating/checklist/index.html#overload) says how to choose the limit.
+    /// The callers that wait for a crowded inner path can therefore take all permits, unless the outermost
+    /// call lists that path too. The manual has
+    /// [the exact rules](../zklock/manual/reference/settings/index.html#the-rules-of-max_calls), and says how
+    /// to choose the limit.
     /// With a limit of zero, connecting fails with [`Error::Config`](crate::Error::Config).
     ///
     /// ```
