@@ -40,7 +40,9 @@ use zklock::{
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    // In production, add a writer that never blocks. See docs/operating/monitoring.md#logging-must-not-block.
     tracing_subscriber::fmt().init();
+
     let url = std::env::var("DATABASE_URL").map_err(|error| anyhow::anyhow!("DATABASE_URL: {error}"))?;
     #[cfg(unix)]
     let (mut terminate, mut interrupt) = {

@@ -25,7 +25,9 @@ const TABLES: &str = "
 // `#[actix_web::main]` would give the main runtime only one thread for all calls.
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    // In production, add a writer that never blocks. See docs/operating/monitoring.md#logging-must-not-block.
     tracing_subscriber::fmt().init();
+
     let pool = PgPoolOptions::new()
         .max_connections(20)
         .acquire_timeout(Duration::from_secs(2))
