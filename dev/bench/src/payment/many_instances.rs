@@ -175,10 +175,10 @@ async fn pay_to_one_account(
     let Range { start: warm_up, end } = counted_time(size, plan);
     let payment = Payment { pause: PAYMENT_TIME, ..Payment::to(0, style) };
     let before = instances[0].total().await?;
-    let counted = Arc::new(AtomicU32::new(0));
+    let payments = Arc::new(AtomicU32::new(0));
 
     let callers: Arc<[_]> = instances.into();
-    let counter = counted.clone();
+    let counter = payments.clone();
     let started = Instant::now();
     let pay = move |caller: u32, _| {
         let instance = callers[caller as usize].clone();
@@ -194,7 +194,7 @@ async fn pay_to_one_account(
     let run = repeat(size, end, pay).await?;
 
     check_total(&instances[0], before, run.millis.len(), contestant).await?;
-    Ok(f64::from(counted.load(Ordering::Relaxed)) / end.saturating_sub(warm_up).as_secs_f64())
+    Ok(f64::from(payments.load(Ordering::Relaxed)) / end.saturating_sub(warm_up).as_secs_f64())
 }
 
 /// Returns the rate of hand-written payments while all instances call one job, relative to the rate
