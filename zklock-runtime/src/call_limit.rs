@@ -3,6 +3,9 @@
 //! A call is admitted if each of its paths has fewer open calls than there are free permits. One crowded path
 //! can therefore take half of the permits, and `k` such paths together `k / (k + 1)`. With a limit on the total
 //! alone, the waiters for one path would take all permits.
+//!
+//! One exclusive call on each path needs only a free permit. Readers do not wait for each other, so they could
+//! otherwise keep the path's share forever, and no writer would reach the queue.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -12,6 +15,7 @@ use std::{
 
 use crate::{
     error::Error,
+    kind::Kind,
     path::{LockPath, list::Paths},
     sync::Mutex,
 };
@@ -31,10 +35,23 @@ pub(crate) struct CallLimit {
 struct OpenCalls {
     total: usize,
     /// The number of open calls on each path that has any.
-    paths: HashMap<LockPath, usize>,
+    paths: HashMap<LockPath, PathCalls>,
     /// The paths that were last locked for transactions of the application, oldest first. Such a transaction may
     /// lock its path again, and could never commit if its own waiters caused a refusal.
     holders: VecDeque<(Caller, LockPath)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PathCalls {
+    total: usize,
+    exclusive: usize,
+}
+
+impl PathCalls {
+    fn has_room(self, kind: Kind, free_permits: usize) -> bool {
+        let is_only_writer = !kind.is_shared() && self.exclusive == 0;
+        if is_only_writer { free_permits > 0 } else { self.total < free_permits }
+    }
 }
 
 impl CallLimit {
@@ -44,10 +61,17 @@ impl CallLimit {
 
     /// Admits a call on `paths`, or returns `Error::Overloaded`. `joins` says whether the call was given an open
     /// transaction.
-    pub(crate) fn admit(self: &Arc<Self>, paths: &Paths, joins: bool) -> Result<CallPermit, Error> {
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        paths: &Paths,
+        kind: Kind,
+        joins: bool,
+    ) -> Result<CallPermit, Error> {
         let mut open = self.open.lock();
         let free = self.max_calls.saturating_sub(open.total);
-        let crowded = paths.iter().find(|path| open.paths.get(*path).copied().unwrap_or(0) >= free);
+        let crowded = paths
+            .iter()
+            .find(|path| !open.paths.get(*path).copied().unwrap_or_default().has_room(kind, free));
         if let Some(path) = crowded
             && !(joins && open.take_holder(paths))
         {
@@ -56,9 +80,11 @@ impl CallLimit {
 
         open.total += 1;
         for path in paths.iter() {
-            *open.paths.entry(path.clone()).or_default() += 1;
+            let calls = open.paths.entry(path.clone()).or_default();
+            calls.total += 1;
+            calls.exclusive += usize::from(!kind.is_shared());
         }
-        Ok(CallPermit { limit: self.clone(), paths: paths.clone() })
+        Ok(CallPermit { limit: self.clone(), paths: paths.clone(), is_exclusive: !kind.is_shared() })
     }
 }
 
@@ -78,6 +104,7 @@ impl OpenCalls {
 pub(crate) struct CallPermit {
     limit: Arc<CallLimit>,
     paths: Paths,
+    is_exclusive: bool,
 }
 
 impl CallPermit {
@@ -103,7 +130,10 @@ impl Drop for CallPermit {
         open.total -= 1;
         for path in self.paths.iter() {
             match open.paths.get_mut(path) {
-                Some(calls) if *calls > 1 => *calls -= 1,
+                Some(calls) if calls.total > 1 => {
+                    calls.total -= 1;
+                    calls.exclusive -= usize::from(self.is_exclusive);
+                }
                 _ => drop(open.paths.remove(path)),
             }
         }
@@ -130,8 +160,9 @@ mod tests {
     #[test]
     fn a_path_is_forgotten_with_its_last_call() {
         let limit = CallLimit::new(10);
-        let admit =
-            |paths: [&str; 2]| limit.admit(&Paths::new(paths.map(LockPath::new)).unwrap(), false).unwrap();
+        let admit = |paths: [&str; 2]| {
+            limit.admit(&Paths::new(paths.map(LockPath::new)).unwrap(), Kind::Fair, false).unwrap()
+        };
         let first = admit(["/a", "/b"]);
         drop(admit(["/b", "/c"]));
         assert_eq!(limit.open.lock().paths.len(), 2);
@@ -144,7 +175,8 @@ mod tests {
     #[test]
     fn the_holder_of_a_crowded_path_outlasts_other_holders() {
         let limit = CallLimit::new(2);
-        let join = |id: usize| limit.admit(&LockPath::new(&format!("/{id}")).unwrap().into(), true);
+        let join =
+            |id: usize| limit.admit(&LockPath::new(&format!("/{id}")).unwrap().into(), Kind::Fair, true);
         join(0).unwrap().record_holder();
         let _waiter = join(0).unwrap();
 

@@ -13,7 +13,7 @@ impl LockRequest {
         }
 
         limit
-            .admit(&self.paths, matches!(via, Via::Join))
+            .admit(&self.paths, self.options.kind, matches!(via, Via::Join))
             .map(Some)
             .inspect_err(|error| self.report_refusal(error))
     }
