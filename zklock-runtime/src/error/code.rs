@@ -31,7 +31,6 @@ pub(crate) mod pg {
     #[cfg(feature = "postgres")]
     pub(crate) const INVALID_PARAMETER_VALUE: &str = "22023";
     pub(crate) const READ_ONLY_TRANSACTION: &str = "25006";
-    #[cfg(feature = "postgres")]
     pub(crate) const NO_ACTIVE_TRANSACTION: &str = "25P01";
     pub(crate) const IN_FAILED_TRANSACTION: &str = "25P02";
     #[cfg(feature = "postgres")]

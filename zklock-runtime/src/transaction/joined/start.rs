@@ -26,7 +26,7 @@ use crate::{
         fence_row::Row,
         limits,
         once_key::Once,
-        own::abort::Running,
+        own::{abort::Running, commit::ended},
         patience::Patience,
         pool::{
             state::{PoolState, PoolStates},
@@ -441,7 +441,14 @@ async fn set_savepoint<DB: Database>(
     if is_manual && keep_failing::<DB>(connection, &error).await && DB::is_conflict(&error) {
         return Err(Error::TransactionEnded { path: hold.path().clone(), source: Cause::conflict(error) });
     }
-    Err(failed(hold, error))
+
+    // If the server has ended the caller's transaction, that transaction may have been committed, so the error must
+    // not invite a retry.
+    match error {
+        sqlx::Error::BeginFailed => Err(ended(hold, "the caller's transaction had ended before this call")),
+        error if DB::is_no_savepoint(&error, "") => Err(ended(hold, error)),
+        error => Err(failed(hold, error)),
+    }
 }
 
 /// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows

@@ -139,6 +139,9 @@ impl SqlError {
             Some(code) if pg::UNENCODABLE.contains(&code) => {
                 Error::Database { path: path.clone(), source: Cause::unencodable(self) }
             }
+            Some(pg::NO_ACTIVE_TRANSACTION) => {
+                Error::TransactionEnded { path: path.clone(), source: Cause::new(self) }
+            }
             Some(pg::READ_ONLY_TRANSACTION) => Error::read_only_transaction(path.clone(), Cause::new(self)),
             Some(pg::INSUFFICIENT_PRIVILEGE) => {
                 Error::config(format!("the database refused `until_commit` for lock \"{path}\": {self}"))
