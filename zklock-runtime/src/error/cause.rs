@@ -25,6 +25,8 @@ pub struct Cause {
     pub(super) is_rolled_back: bool,
     /// `true` if this cause comes from `unencodable`.
     is_unencodable: bool,
+    /// `true` if a deferred trigger has refused the data at COMMIT.
+    is_trigger_refusal: bool,
     /// Stands in for `Mark::AfterCommit` in an error that has no path.
     pub(super) follows_commit: bool,
     /// Set by the lock store's code if it knows that the server responded and declined the request.
@@ -61,6 +63,7 @@ impl Cause {
             hides_state: false,
             is_rolled_back: false,
             is_unencodable: false,
+            is_trigger_refusal: false,
             follows_commit: false,
             reply: None,
         }
@@ -114,6 +117,16 @@ impl Cause {
     #[cfg(feature = "sqlx")]
     pub(crate) fn conflict(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { is_rolled_back: true, ..Self::new(error) }
+    }
+
+    /// Wraps the failure of a COMMIT that has not taken effect.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn failed_commit(error: Box<dyn StdError + Send + Sync>) -> Self {
+        #[cfg(feature = "postgres")]
+        if error.downcast_ref().is_some_and(pg::is_trigger_refusal) {
+            return Self { is_trigger_refusal: true, ..Self::new(error) };
+        }
+        Self::new(error)
     }
 
     /// Wraps an error of any database library which says that the encoding cannot represent a text.
@@ -198,8 +211,11 @@ impl Cause {
     /// trigger, or because the body made the transaction read-only. Unlike `is_permanent`, this applies
     /// only after the body has run. Before that, two processes that create the same table can violate
     /// a constraint of the system catalog, and a read-only connection may lead to a standby.
-    #[cfg_attr(not(feature = "sqlx"), allow(clippy::unused_self, reason = "only databases reject data"))]
     pub(super) fn is_violation(&self) -> bool {
+        if self.is_trigger_refusal {
+            return true;
+        }
+
         #[cfg(feature = "sqlx")]
         if let Some(error @ sqlx::Error::Database(reply)) = self.error.downcast_ref() {
             return reply.kind() != sqlx::error::ErrorKind::Other

@@ -76,6 +76,29 @@ pub(crate) mod pg {
         is(error, &[SERIALIZATION_FAILURE, DEADLOCK, LOCK_NOT_AVAILABLE, QUERY_CANCELED, "53200"])
     }
 
+    /// Returns whether an `error` in reply to COMMIT is a deferred trigger's final verdict on the data.
+    ///
+    /// A trigger can choose any code, but the server names the function in the error's context. No function runs
+    /// after the commit has taken effect.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn is_trigger_refusal(error: &sqlx::Error) -> bool {
+        use sqlx::postgres::{PgDatabaseError, PgSeverity};
+
+        // These classes mean a failed connection, a lack of resources, an operator's action and a system error.
+        const INTERRUPTION_CLASSES: [&str; 4] = ["08", "53", "57", "58"];
+        // The numbers mean a rollback, an unknown completion, an object in use and an expired snapshot.
+        const CONFLICTS: [&str; 7] =
+            [SERIALIZATION_FAILURE, DEADLOCK, LOCK_NOT_AVAILABLE, "40000", "40003", "55006", "72000"];
+
+        let reply = error.as_database_error().and_then(|reply| reply.try_downcast_ref::<PgDatabaseError>());
+        reply.is_some_and(|reply| {
+            reply.severity() == PgSeverity::Error
+                && reply.r#where().is_some()
+                && !CONFLICTS.contains(&reply.code())
+                && !INTERRUPTION_CLASSES.iter().any(|class| reply.code().starts_with(class))
+        })
+    }
+
     /// Returns whether the server accepts no writes for now. A standby rejects `READ WRITE` with
     /// 0A000, and the codes 57P01 to 57P03 mean that the server is stopping, has crashed or is starting.
     pub(crate) fn is_outage(error: &sqlx::Error) -> bool {

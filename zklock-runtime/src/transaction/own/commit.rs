@@ -163,12 +163,17 @@ async fn send_commit<DB: Database>(
                 if let Some(work) = &work {
                     work.settle();
                 }
-                Err(Failed::Known(not_committed(&hold, error)))
+                Err(Failed::Known(failed_commit(&hold, error.into())))
             }
             Err(error) => Err(Failed::Cut(error.into())),
         },
         () = async { lapse.await; tokio::time::sleep(grace).await } => Err(Failed::Cut(TOO_LATE.into())),
     }
+}
+
+/// Builds the error for a COMMIT that was sent, and is known not to have taken effect.
+fn failed_commit(hold: &Hold, source: Source) -> Error {
+    Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::failed_commit(source) }
 }
 
 const TOO_LATE: &str = "the database did not answer in time";
@@ -195,7 +200,7 @@ async fn unanswered<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: 
         }
         Some(CommitOutcome::NotCommitted) => {
             running.mark_severed();
-            Err(not_committed(&hold, source))
+            Err(failed_commit(&hold, source))
         }
         Some(CommitOutcome::MaybePartial | CommitOutcome::Unknown) | None => Err(unknown(&hold, source)),
     }

@@ -382,6 +382,11 @@ impl Driver for Postgres {
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
+        // Pgpool-II reports a lost server as an internal error, so that code needs a lookup.
+        if pg::is_trigger_refusal(error) && !pg::is(error, &[pg::INTERNAL_ERROR]) {
+            return true;
+        }
+
         let Some(error) = error.as_database_error() else { return false };
         // The server raises these errors only in the work before the commit record: a deferred
         // constraint (23, 40002), a serialization failure (40001), and a deferred trigger that
