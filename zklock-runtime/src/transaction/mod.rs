@@ -66,6 +66,7 @@ pub(crate) use self::{
         begin::{Begin, Connected, NotBegun},
         broken::break_error,
         commit::{after_rollback, not_stored, reconnected},
+        replication,
     },
     pool::{
         databases::Databases,

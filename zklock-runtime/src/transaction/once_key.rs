@@ -1,6 +1,6 @@
 //! Builds a call's idempotency key from its templates and arguments.
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, sync::OnceLock, time::Duration};
 
 use sha2::{Digest, Sha256};
 
@@ -31,6 +31,9 @@ pub struct Once {
     pub(crate) first_path: LockPath,
     /// How long the record is kept. `None` means forever.
     pub(crate) keep: Option<Duration>,
+    /// Set if a COMMIT of this call got no reply. A later attempt must then prove that the synchronous replicas have
+    /// the record, and this is the time limit for each step of that proof.
+    pub(crate) proof_limit: OnceLock<Duration>,
     /// The value of PostgreSQL's setting `role` when the key was claimed.
     #[cfg(feature = "postgres")]
     pub(crate) role: crate::sync::Mutex<String>,
@@ -141,6 +144,7 @@ impl Once {
         Self {
             #[cfg(feature = "postgres")]
             role: crate::sync::Mutex::default(),
+            proof_limit: OnceLock::new(),
             template: stored(template),
             key: stored(key),
             function: stored(function),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     after_commit,
     inner_locks::check_inner_locks,
-    once::set_replayed,
+    once::{replication_proof, set_replayed},
     rollback_result::{Decision, Ending, Facts, Report},
     step::Step,
     verdict::End,
@@ -17,7 +17,7 @@ use crate::{
     handle::guard::Guard,
     hold::{Certainty, Hold},
     observe,
-    transaction::{self, Database, Running, State, Tx},
+    transaction::{self, Database, Running, State, Tx, replication},
 };
 
 /// Commits or rolls back. After a success, the lock has been released too.
@@ -50,6 +50,7 @@ async fn roll_back<DB: Database>(
     let hold = call.guard.hold();
     let running = tx.running().cloned();
     let has_key = tx.claim().is_some();
+    let proof = if end == End::Repeat { replication_proof(&mut tx).await } else { None };
 
     let mut facts = roll_back_and_collect(tx, hold, error, end).await;
     if let Some(running) = running.clone().filter(|running| running.may_have_been_broken())
@@ -68,6 +69,15 @@ async fn roll_back<DB: Database>(
 
     match report {
         Report::Value(ending) => {
+            if let Some(proof) = proof
+                && !proof.await
+            {
+                set_replayed(false);
+                let source = Cause::new(replication::NOT_CONFIRMED);
+                let error = Error::CommitUnknown { path: hold.path().clone(), source };
+                return fail(call, error, false);
+            }
+
             observe_rollback(&call, ending);
             Step::Done
         }

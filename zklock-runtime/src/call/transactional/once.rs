@@ -15,7 +15,7 @@ use crate::{
     handle::locks::Locks,
     transaction::{
         BoxFuture, Database, Impossible, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record,
-        State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside,
+        State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside, replication,
     },
 };
 
@@ -68,6 +68,19 @@ pub fn earlier<R, DB: Database>(
     Some(value.map(|value| Verdict { value, end: End::Repeat }))
 }
 
+/// Returns the proof that must succeed before a call returns the stored result that `tx` has found, if it needs
+/// one. Await the proof after the rollback, because `tx` may have locked the record.
+pub(super) async fn replication_proof<DB: Database>(tx: &mut Tx<'_, DB>) -> Option<BoxFuture<'static, bool>> {
+    let once = tx.claim()?.once.clone();
+    if !replication::needs_proof::<DB>(tx.connection().ok()?, &once).await {
+        return None;
+    }
+
+    let pool = tx.running()?.pool().clone();
+    let table = tx.claim()?.table.clone();
+    Some(Box::pin(replication::confirm_record(pool, table, once)))
+}
+
 /// Returns the record of a finished call with the key `once`, for a call that did not get its lock.
 pub(super) async fn find_record<DB: Database>(
     locks: Locks,
@@ -116,7 +129,11 @@ pub(super) async fn look_up<DB: Database>(
     pool: sqlx::Pool<DB>,
     once: Arc<Once>,
 ) -> Option<Record> {
-    finished_record(pool, locks.databases().pool_states(), once, lookup_time()).await
+    let states = locks.databases().pool_states();
+    let record = finished_record(pool.clone(), states, once.clone(), lookup_time()).await?;
+
+    let table = states.of(&pool).tables.names().once;
+    replication::confirm_record(pool, table, once).await.then_some(record)
 }
 
 /// Does the same as [`look_up`] for a call in the open transaction on `connection`. `has_snapshot` says

@@ -7,6 +7,8 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _, raw_sql};
 pub(crate) enum Signal {
     Cancel,
     Terminate,
+    /// Also terminates a backend that waits for a standby. Use this only for a commit that changes no data.
+    TerminateAlways,
 }
 
 /// The outcome of [`Signal::send`].
@@ -44,13 +46,15 @@ impl Signal {
         raw_sql(AssertSqlSafe(choose_role)).execute(&mut *connection).await?;
         let function = match self {
             Self::Cancel => "pg_cancel_backend",
-            Self::Terminate => "pg_terminate_backend",
+            Self::Terminate | Self::TerminateAlways => "pg_terminate_backend",
         };
+        let ignores_standby = matches!(self, Self::TerminateAlways);
+
         // This statement must be a simple query of its own, with a constant process id. Pgpool-II
         // takes any other termination for a shutdown of the server, and detaches the primary.
         // `backend_start` is NULL if the role may not see `wait_event`.
         let text = format!(
-            "SELECT CASE WHEN wait_event IS DISTINCT FROM 'SyncRep' \
+            "SELECT CASE WHEN {ignores_standby} OR wait_event IS DISTINCT FROM 'SyncRep' \
              AND (backend_start IS NOT NULL OR current_setting('synchronous_standby_names') = '') \
              THEN {function}({pid}) END, backend_start IS NULL \
              FROM pg_stat_get_activity({pid}) activity WHERE {condition}"

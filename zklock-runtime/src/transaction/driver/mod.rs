@@ -8,6 +8,7 @@
 pub(super) mod fence_table;
 pub(super) mod function;
 pub(super) mod records;
+pub(super) mod replicas;
 pub(super) mod row_locks;
 pub(super) mod snapshots;
 
@@ -21,6 +22,7 @@ use self::{
     fence_table::FenceTable,
     function::{Arguments, Called, Version},
     records::Records,
+    replicas::Replicas,
     row_locks::RowLocks,
     snapshots::{Snapshots, Visibility},
 };
@@ -69,10 +71,10 @@ impl<T, F: Future<Output = sqlx::Result<T>> + Send> SqlFuture<T> for F {}
     note = "name `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, and turn on zklock's feature of that name",
     note = "in a generic function, add the bound `{Self}: zklock::Database`"
 )]
-pub trait Database: Driver + Abort + FenceTable + Records + RowLocks + Snapshots {}
+pub trait Database: Driver + Abort + FenceTable + Records + Replicas + RowLocks + Snapshots {}
 
 #[diagnostic::do_not_recommend]
-impl<DB: Driver + Abort + FenceTable + Records + RowLocks + Snapshots> Database for DB {}
+impl<DB: Driver + Abort + FenceTable + Records + Replicas + RowLocks + Snapshots> Database for DB {}
 
 /// The transaction operations that differ between databases. Methods return plain sqlx errors,
 /// which the shared code classifies with the `is_*` methods.
@@ -422,16 +424,6 @@ pub trait Abort: Driver {
         identity: &Self::Identity,
         row: &Row,
     ) -> impl SqlFuture<Option<CommitOutcome>>;
-
-    /// Waits until the synchronous replicas have a commit that [`resolve`](Self::resolve) has found. A COMMIT that
-    /// is terminated while it waits for them stays visible on the primary, but a failover would lose it.
-    fn await_replicas(
-        _options: &Options<Self>,
-        _identity: &Self::Identity,
-        _row: &Row,
-    ) -> impl SqlFuture<()> {
-        async { Ok(()) }
-    }
 }
 
 /// The table locations that a connection found. Schema names are quoted.

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use super::{
     commit_work::{Commit, TrackedWork},
-    lost_commit, rollback,
+    lost_commit, replication, rollback,
     savepoint::{SavepointState, is_stale_reply, probe_savepoint},
     transaction::{OwnTransaction, Phase},
 };
@@ -184,10 +184,13 @@ const TOO_LATE: &str = "the database did not answer in time";
 /// commit, so the caller must not resume before it is dropped.
 async fn unanswered<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: Source) -> Result<(), Error> {
     let (hold, running) = (session.hold().clone(), session.running().clone());
+    if let Some(claim) = &session.claim {
+        replication::require_proof(&running, &claim.once);
+    }
 
     let outcome = close_and_look_up(&mut session).await;
     let is_confirmed =
-        outcome == Some(CommitOutcome::Committed) && lost_commit::is_replicated(&running).await;
+        outcome == Some(CommitOutcome::Committed) && replication::is_replicated(&running).await;
     if outcome.is_some() {
         session.conclude();
     }
@@ -195,8 +198,7 @@ async fn unanswered<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: 
     match outcome {
         Some(CommitOutcome::Committed) if is_confirmed => Ok(()),
         Some(CommitOutcome::Committed) => {
-            let reason = "the primary has the commit, but no synchronous replica has confirmed it";
-            Err(unknown(&hold, format!("{source}; {reason}")))
+            Err(unknown(&hold, format!("{source}; {}", replication::NOT_CONFIRMED)))
         }
         Some(CommitOutcome::NotCommitted) => {
             running.mark_severed();

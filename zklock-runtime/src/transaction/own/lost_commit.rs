@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::abort::Running;
 use crate::{
@@ -35,19 +35,6 @@ pub(crate) async fn resolve<DB: Database>(running: &Arc<Running<DB>>) -> Option<
     let mut rows = fence_rows(running);
     rows.reverse();
     Some(query_rows(running, rows).await.unwrap_or(CommitOutcome::Unknown))
-}
-
-/// Returns whether the synchronous replicas, if there are any, have a commit that [`resolve`] has found.
-pub(crate) async fn is_replicated<DB: Database>(running: &Arc<Running<DB>>) -> bool {
-    let background = running.background().handle();
-    let running = running.clone();
-    let task = background.spawn(boxed(async move {
-        let options = running.options();
-        let replicated = DB::await_replicas(&options, &running.identity, running.row.as_ref()?);
-        timeout(running.patience().with_login(QUERY_TIMEOUT), replicated).await.ok()?.ok()
-    }));
-
-    matches!(task.await, Ok(Some(())))
 }
 
 /// Looks up the outcome once.

@@ -4,7 +4,8 @@
 //!    advances the fence rows, and claims the idempotency key. If the locks are stored in the same database,
 //!    `own_lock` may already have done all that while acquiring the lock.
 //! 2. `commit` checks that the guard `savepoint` still exists and that the lock is still held, and sends COMMIT. If
-//!    the reply is lost, `lost_commit` looks up the outcome. `commit_work` reports lost `after_commit` work.
+//!    the reply is lost, `lost_commit` looks up the outcome, and `replication` waits for the synchronous replicas.
+//!    `commit_work` reports lost `after_commit` work.
 //! 3. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the transaction from a second
 //!    connection. The reaper does the same when a body overruns its `timeout`. If the connection has failed, `broken`
 //!    finds out whether an operator broke the lock.
@@ -21,6 +22,7 @@ pub(crate) mod commit_work;
 pub(super) mod lost_commit;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod own_lock;
+pub(crate) mod replication;
 pub(super) mod rollback;
 pub(crate) mod savepoint;
 pub(super) mod transaction;

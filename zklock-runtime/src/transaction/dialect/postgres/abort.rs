@@ -13,7 +13,7 @@ use crate::{
     error::code::pg,
     store::postgres::signal::{Delivery, Signal},
     transaction::{
-        driver::{Abort, CommitOutcome, Options, fence_table::FenceTable},
+        driver::{Abort, CommitOutcome, Options, fence_table::FenceTable, replicas::Replicas},
         fence_row::{Row, Stored},
     },
 };
@@ -21,14 +21,14 @@ use crate::{
 impl Abort for Postgres {
     async fn cancel(options: &Options<Self>, identity: &Identity) -> sqlx::Result<bool> {
         let mut connection = connect(options).await?;
-        signal(&mut connection, Signal::Cancel, identity).await?;
+        signal(&mut connection, Signal::Cancel, identity.key).await?;
         leave(connection).await;
         Ok(false)
     }
 
     async fn stop(options: &Options<Self>, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
         let mut connection = connect(options).await?;
-        let is_found = signal(&mut connection, Signal::Terminate, identity).await?;
+        let is_found = signal(&mut connection, Signal::Terminate, identity.key).await?;
         // Wait for the transaction to end, by requesting the advisory lock that it holds until then.
         // Request the lock in shared mode. Other connections that abort the transaction look for the
         // exclusive holder, and would otherwise terminate this connection.
@@ -102,40 +102,12 @@ impl Abort for Postgres {
         let is_committed = outcome == Some(CommitOutcome::Committed);
 
         // A different server that shows the commit is itself a standby that has received it.
-        if is_committed && !is_other {
-            let names = raw_sql("SHOW synchronous_standby_names").fetch_one(&mut connection).await?;
-            identity.needs_standby.store(!names.try_get::<&str, _>(0)?.is_empty(), Ordering::Relaxed);
+        if is_committed && !is_other && Self::may_wait_for_replicas(identity) {
+            identity.needs_standby.store(Self::has_replicas(&mut connection).await?, Ordering::Relaxed);
         }
 
         leave(connection).await;
         Ok(outcome.filter(|_| is_committed || !is_other))
-    }
-
-    /// Commits a row lock, which changes no data but is written to the log. A standby that confirms this commit
-    /// has all earlier ones. `pg_stat_replication` shows the same only to a privileged role.
-    async fn await_replicas(options: &Options<Self>, identity: &Identity, row: &Row) -> sqlx::Result<()> {
-        if !identity.needs_standby.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let origin = identity.origin.lock().clone().ok_or(sqlx::Error::RowNotFound)?;
-
-        // After a failover since the lookup, this commit would prove nothing.
-        let mut connection = connect(options).await?;
-        if origin.server != started(&mut connection).await? {
-            let stored = locked(&mut connection, row, &origin).await?;
-            stored.filter(|stored| stored.writer == row.writer).ok_or(sqlx::Error::RowNotFound)?;
-        }
-
-        let table = find_table(&mut connection, &origin).await?.ok_or(sqlx::Error::RowNotFound)?;
-        let lock = format!("SELECT 1 FROM {table} WHERE path IN ($1, $2) LIMIT 1 FOR KEY SHARE SKIP LOCKED");
-        query(AssertSqlSafe(lock)).bind(&row.floor).bind(&row.key).fetch_one(&mut connection).await?;
-
-        // The pool or the body may have turned `synchronous_commit` on, which this connection cannot see.
-        let commit = "SELECT set_config('synchronous_commit', 'on', true) \
-                      WHERE current_setting('synchronous_commit') <> 'remote_apply'; COMMIT";
-        raw_sql(commit).execute(&mut connection).await?;
-        let _ = connection.close().await;
-        Ok(())
     }
 }
 
@@ -153,14 +125,14 @@ async fn predates(connection: &mut PgConnection, time: &str, identity: &Identity
 }
 
 /// Returns the server's start time, in the format of [`ServerInfo`]'s `server` field.
-async fn started(connection: &mut PgConnection) -> sqlx::Result<i64> {
+pub(super) async fn started(connection: &mut PgConnection) -> sqlx::Result<i64> {
     query("SELECT pg_postmaster_start_time()").fetch_one(connection).await?.try_get_unchecked(0)
 }
 
 /// Opens a separate connection, and begins a transaction whose settings override the defaults of
 /// the role and database. The settings are local to the transaction, because a pooler may give the
 /// backend to another client afterwards.
-async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
+pub(super) async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     const LIMITS: &str = "; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 5000; \
                           SET LOCAL idle_in_transaction_session_timeout = 60000";
     // Disable named prepared statements, because a pooler may use a different backend for each
@@ -180,16 +152,18 @@ async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     Ok(connection)
 }
 
-async fn leave(mut connection: PgConnection) {
+pub(super) async fn leave(mut connection: PgConnection) {
     // Ignore errors, because the server also rolls back when the connection closes.
     let _ = raw_sql("ROLLBACK").execute(&mut connection).await;
     let _ = connection.close().await;
 }
 
-/// Sends `signal` to the backend that runs the transaction. Returns `false` if that backend was not
+/// Sends `signal` to the backend with the advisory lock `key`. Returns `false` if that backend was not
 /// found, or was not signalled, because its commit may be waiting for a standby.
-async fn signal(connection: &mut PgConnection, signal: Signal, identity: &Identity) -> sqlx::Result<bool> {
-    let (class, object) = identity.halves();
+pub(super) async fn signal(connection: &mut PgConnection, signal: Signal, key: i64) -> sqlx::Result<bool> {
+    // `pg_locks` shows the key in two halves.
+    let class = key.cast_unsigned() >> 32;
+    let object = key.cast_unsigned() & u64::from(u32::MAX);
     let holder = format!(
         "SELECT pid::int8 FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted \
          AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
@@ -212,7 +186,10 @@ async fn status(connection: &mut PgConnection, xid: i64) -> sqlx::Result<Option<
 
 /// Selects the role that `origin` recorded, and returns the name of its fence table. This connection lacks the
 /// pool's search path and role.
-async fn find_table(connection: &mut PgConnection, origin: &ServerInfo) -> sqlx::Result<Option<String>> {
+pub(super) async fn find_table(
+    connection: &mut PgConnection,
+    origin: &ServerInfo,
+) -> sqlx::Result<Option<String>> {
     // Select the role first, because it decides how the table's name must be qualified.
     let role = origin.role.as_deref().unwrap_or("none");
     query("SELECT set_config('role', $1, true)").bind(role).execute(&mut *connection).await?;
@@ -222,7 +199,7 @@ async fn find_table(connection: &mut PgConnection, origin: &ServerInfo) -> sqlx:
 }
 
 /// Reads the fence row with `FOR UPDATE`, which waits until no other transaction has it locked.
-async fn locked(
+pub(super) async fn locked(
     connection: &mut PgConnection,
     row: &Row,
     origin: &ServerInfo,

@@ -18,6 +18,7 @@ mod limits;
 mod once;
 mod own_lock;
 mod plans;
+mod replicas;
 mod row_wait;
 mod schemas;
 mod snapshot;
@@ -89,6 +90,8 @@ pub struct Identity {
     undone: AtomicBool,
     /// Set when a lookup found the commit on a server that has synchronous standbys.
     needs_standby: AtomicBool,
+    /// Set if `synchronous_commit` was `local` or `off` just before COMMIT.
+    commits_locally: AtomicBool,
     /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
     is_read_only: AtomicBool,
     is_repeatable_read: AtomicBool,
@@ -175,6 +178,7 @@ impl Driver for Postgres {
             lock_order: Mutex::default(),
             origin: Mutex::new(None),
             needs_standby: AtomicBool::new(false),
+            commits_locally: AtomicBool::new(false),
             undone: AtomicBool::new(false),
             is_read_only: AtomicBool::new(false),
             is_repeatable_read: AtomicBool::new(false),
@@ -254,17 +258,19 @@ impl Driver for Postgres {
 
     async fn release_guard(
         connection: &mut PgConnection,
-        _: &Identity,
+        identity: &Identity,
         _: Option<Duration>,
     ) -> sqlx::Result<()> {
         // Check that the reply belongs to this request. After an unfinished COPY in the user's
-        // function, sqlx's replies lag one request behind. The SHOW returns a column,
-        // `max_index_keys`, that no earlier statement returns. Looking for that column is cheaper
-        // than `run_checked`.
+        // function, sqlx's replies lag one request behind. No earlier statement of zklock returns the column
+        // of this SHOW, and looking for that column is cheaper than `run_checked`.
         let answer =
-            raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW max_index_keys").fetch_all(connection).await?;
+            raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW synchronous_commit").fetch_all(connection).await?;
         match &answer[..] {
-            [row] if row.len() == 1 && row.try_column("max_index_keys").is_ok() => Ok(()),
+            [row] if row.len() == 1 && row.try_column("synchronous_commit").is_ok() => {
+                identity.record_synchronous_commit(row.try_get(0)?);
+                Ok(())
+            }
             _ => Err(out_of_sync()),
         }
     }
@@ -462,10 +468,8 @@ impl Identity {
         self.pool_state.postgres.record_isolation(was_expected, isolation == "serializable");
     }
 
-    /// Splits the advisory lock key into the `classid` and `objid` that `pg_locks` shows.
-    fn halves(&self) -> (i64, i64) {
-        let key = self.key.cast_unsigned();
-        ((key >> 32).cast_signed(), (key & u64::from(u32::MAX)).cast_signed())
+    fn record_synchronous_commit(&self, setting: &str) {
+        self.commits_locally.store(matches!(setting, "local" | "off"), Ordering::Relaxed);
     }
 }
 

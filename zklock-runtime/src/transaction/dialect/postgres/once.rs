@@ -122,14 +122,17 @@ impl Records for Postgres {
 
     async fn release_guard_and_store(
         connection: &mut PgConnection,
-        _: &Identity,
+        identity: &Identity,
         _: Option<Duration>,
         pending_result: &PendingResult,
     ) -> sqlx::Result<sqlx::Result<()>> {
         let PendingResult { once, table, answer } = pending_result;
         // As in `release_guard`, the column's name shows that the reply belongs to this request. Reading
         // the role in the same message saves a round trip.
-        let text = format!("RELEASE SAVEPOINT {GUARD}; SELECT current_setting('role') AS zklock_role");
+        let text = format!(
+            "RELEASE SAVEPOINT {GUARD}; SELECT current_setting('role') AS zklock_role, \
+             current_setting('synchronous_commit')"
+        );
         let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
             Err(error) if pg::is(&error, &[pg::NO_ACTIVE_TRANSACTION]) => {
                 // The body may have committed the record itself. The call fails, but repeats need its result.
@@ -140,6 +143,7 @@ impl Records for Postgres {
         };
         match &rows[..] {
             [row] if row.try_column("zklock_role").is_ok() => {
+                identity.record_synchronous_commit(row.try_get(1)?);
                 Ok(written(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await))
             }
             _ => Err(out_of_sync()),

@@ -8,13 +8,15 @@ use super::Identity;
 use crate::{
     boxed::outlined,
     transaction::{
-        driver::{Abort, CommitOutcome, Driver, Options, fence_table::FenceTable},
+        driver::{Abort, CommitOutcome, Driver, Options, fence_table::FenceTable, replicas::Replicas},
         fence_row::Row,
     },
 };
 
 /// How long the separate connection waits for SQLite's write lock.
 const WAIT: Duration = Duration::from_secs(5);
+
+impl Replicas for Sqlite {}
 
 impl Abort for Sqlite {
     async fn stop(options: &Options<Self>, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {

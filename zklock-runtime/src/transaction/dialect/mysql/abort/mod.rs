@@ -1,5 +1,7 @@
 //! Aborts a transaction, or looks up its outcome, from a separate connection.
 
+mod replicas;
+
 use std::time::Duration;
 
 use sqlx::{
@@ -14,7 +16,7 @@ use crate::{
     error::code::my,
     store::mysql::SETTINGS,
     transaction::{
-        driver::{Abort, CommitOutcome, Driver, Options},
+        driver::{Abort, CommitOutcome, Driver, Options, replicas::Replicas},
         fence_row::{Row, Stored},
     },
 };
@@ -112,37 +114,13 @@ impl Abort for MySql {
             }
 
             // Another server that shows the commit is itself a replica that has received it.
-            let needs_replica = reached != Reach::Nothing && waits_for_replicas(&mut connection).await?;
+            let needs_replica = reached != Reach::Nothing && Self::has_replicas(&mut connection).await?;
             *identity.needs_replica.lock() = needs_replica;
         } else if outcome.is_some() && Self::has_nontransactional_tables(&mut connection).await? {
             outcome = Some(CommitOutcome::MaybePartial);
         }
         let _ = connection.close().await;
         Ok(outcome.filter(|&outcome| outcome == CommitOutcome::Committed || reached != Reach::Nothing))
-    }
-
-    /// Commits a change to the age of the fence row, because only a real change is replicated. A replica that
-    /// confirms this commit has all earlier ones.
-    async fn await_replicas(options: &Options<Self>, identity: &Identity, row: &Row) -> sqlx::Result<()> {
-        if !*identity.needs_replica.lock() {
-            return Ok(());
-        }
-        let origin = identity.origin.lock().clone().ok_or(sqlx::Error::RowNotFound)?;
-
-        // After a failover since the lookup, this commit would prove nothing.
-        let mut connection = connect(options).await?;
-        if reach(&mut connection, &origin).await? == Reach::Nothing {
-            return Err(sqlx::Error::RowNotFound);
-        }
-
-        // With `binlog_format = STATEMENT`, InnoDB accepts no write at READ COMMITTED.
-        raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ").execute(&mut connection).await?;
-        let touch =
-            query("UPDATE zklock_fence SET updated_at = updated_at + INTERVAL 1 SECOND WHERE path = ?");
-        let touched = touch.bind(row.key.as_bytes()).execute(&mut connection).await?;
-
-        let _ = connection.close().await;
-        if touched.rows_affected() == 1 { Ok(()) } else { Err(sqlx::Error::RowNotFound) }
     }
 }
 
@@ -154,13 +132,6 @@ async fn is_sleeping(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<
     );
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
     rows.first().map(|row| row.try_get_unchecked(0)).transpose()
-}
-
-/// Returns whether a commit on this server currently waits for a semi-synchronous replica.
-async fn waits_for_replicas(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-    let text = "SHOW GLOBAL STATUS WHERE Value = 'ON' \
-                AND Variable_name IN ('Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status')";
-    Ok(!raw_sql(text).fetch_all(connection).await?.is_empty())
 }
 
 /// Opens a separate connection, with a lock wait timeout and isolation level that do not depend on
