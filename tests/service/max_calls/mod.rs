@@ -63,6 +63,20 @@ async fn each_crowded_path_gets_half_of_the_free_permits() {
 }
 
 #[tokio::test]
+async fn readers_cannot_keep_a_writer_out_of_the_queue() {
+    let locks = limited("memory:", 8).await.unwrap();
+    let readers = crowd(&locks, "/prices").await;
+    assert!(locks.mutex("/prices").try_acquire().await.unwrap().is_none());
+
+    let mut writer = Box::pin(locks.write("/prices").acquire());
+    timeout(Duration::ZERO, &mut writer).await.unwrap_err();
+    assert_refused(locks.write("/prices").try_acquire().await);
+
+    drop(readers);
+    soon(writer).await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_list_takes_one_permit_and_counts_for_each_path() {
     let locks = limited("memory:", 2).await.unwrap();
     let _list = locks.all(["/b", "/c", "/d"]).acquire().await.unwrap();

@@ -8,9 +8,10 @@ use zklock::{
 use zklock_fixtures::{Outcome, Problem, patient, soon, until};
 use zklock_testkit::{Direction, MariaDb as Server, Request};
 
-use self::shop::{Form, LONG, Shop, Then, number, run};
+use self::shop::{Form, LONG, Shop, Then, number, run, write};
 
 mod distant;
+mod early_commit;
 mod interrupted;
 mod open_writers;
 mod shop;
@@ -54,6 +55,26 @@ async fn g06_a_rollback_is_proven_before_anything_is_undone() -> Outcome {
 
 #[tokio::test]
 async fn g12_a_killed_commit_counts_only_after_the_wait_for_a_replica() -> Outcome {
+    check_killed_commits(async |shop, id| shop.own(id, Then::Succeed).await).await
+}
+
+#[tokio::test]
+async fn g12_retry_replays_a_killed_commit_only_after_the_wait_for_a_replica() -> Outcome {
+    check_killed_commits(async |shop, id| pay_once_with_retry(shop, id).await).await
+}
+
+/// zklock cannot look up the outcome of an unfenced call, so only the next attempt finds its commit.
+#[zk_lock(
+    path = "/account", once = "{id}", retry = 1, timeout = LONG, locks = shop.locks,
+    transactional(pool = shop.pool, unfenced)
+)]
+async fn pay_once_with_retry(shop: &Shop, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    write(tx, id, Then::Succeed).await
+}
+
+async fn check_killed_commits(pay: impl AsyncFn(&Shop, i64) -> Result<(), Problem>) -> Outcome {
+    const COMMITTING: &str = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO = 'COMMIT'";
+
     let server = Server::builder().option("--log-bin=log").option("--rpl-semi-sync-master-timeout=600000");
     let server = server.start().await?;
     let url = server.create_database("replica").await?;
@@ -64,12 +85,11 @@ async fn g12_a_killed_commit_counts_only_after_the_wait_for_a_replica() -> Outco
 
     for (id, stops_waiting) in [(2, true), (3, false)] {
         server.sql(&url, "SET GLOBAL rpl_semi_sync_master_enabled = ON").await?;
-        let second_commit = shop.proxy.count("INTERVAL 1 SECOND");
+        let second_commit = shop.proxy.count("_at + INTERVAL");
         let mut operator = shop.direct.acquire().await?;
         let kill = async {
             until("the commit to be visible", async || shop.has(id).await.is_ok_and(|has| has)).await?;
-            let committing = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO = 'COMMIT'";
-            let connection = number(&mut operator, committing).await?;
+            let connection = number(&mut operator, COMMITTING).await?;
             run(&mut operator, &format!("KILL {connection}")).await?;
 
             if stops_waiting {
@@ -78,7 +98,7 @@ async fn g12_a_killed_commit_counts_only_after_the_wait_for_a_replica() -> Outco
             }
             Outcome::Ok(())
         };
-        let (result, killed) = tokio::join!(soon("the call", shop.own(id, Then::Succeed)), kill);
+        let (result, killed) = tokio::join!(soon("the call", pay(&shop, id)), kill);
         killed?;
 
         match result {
@@ -86,7 +106,9 @@ async fn g12_a_killed_commit_counts_only_after_the_wait_for_a_replica() -> Outco
             result => assert!(result.is_ok() && stops_waiting, "{result:?}"),
         }
     }
-    Ok(())
+
+    let has_ended = async || server.sql(&url, COMMITTING).await.is_ok_and(|ids| ids.is_empty());
+    until("zklock to end its own wait", has_ended).await
 }
 
 #[tokio::test]

@@ -7,9 +7,13 @@ use zklock_testkit::{Direction, Postgres as Server, Proxy, Request, Rule};
 use self::shop::{Form, Shop, Then};
 
 mod distant;
+mod early_commit;
 mod interrupted;
 mod open_writers;
 mod shop;
+mod standby;
+mod triggers;
+mod writer_checks;
 
 type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;
@@ -35,6 +39,10 @@ async fn g12_a_commit_without_a_reply_counts_only_if_the_standby_has_it() -> Out
     shop.own(2, Then::Succeed).await?;
     assert!(reply.has_fired());
 
+    let reply = shop.proxy.swallow_reply(Request::Commit, 1);
+    standby::pay_with_retry(&shop, 4).await?;
+    assert!(reply.has_fired());
+
     replication.refuse();
     replication.cut();
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = 'COMMIT'";
@@ -45,7 +53,9 @@ async fn g12_a_commit_without_a_reply_counts_only_if_the_standby_has_it() -> Out
     let Err(Problem::Lock(error @ Error::CommitUnknown { .. })) = result else { panic!("{result:?}") };
     assert!(!error.is_retryable(), "a retry would return the result that only the primary has");
     assert!(shop.has(3).await?, "the primary has committed");
-    Ok(())
+
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    until("zklock to end its own wait", async || shows(waiting, "0").await).await
 }
 
 #[tokio::test]

@@ -2,8 +2,8 @@
 //!
 //! [`Database`] is the sum of those traits. This file has [`Driver`], [`Abort`] and helpers for
 //! sqlx's nested transactions. `fence_table` and `row_locks` declare the statements on fence rows,
-//! `records` those on idempotency keys, and `snapshots` those that detect stale reads. `function`
-//! has the types for calling zklock's database function.
+//! `records` those on idempotency keys, `replicas` those that wait for replication, and `snapshots`
+//! those that detect stale reads. `function` has the types for calling zklock's database function.
 
 pub(super) mod fence_table;
 pub(super) mod function;

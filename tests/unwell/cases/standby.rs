@@ -1,0 +1,76 @@
+//! Tests commits without a reply on a PostgreSQL server whose synchronous standby is down.
+
+use std::time::Duration;
+
+use zklock::{Error, zk_lock};
+use zklock_fixtures::{Outcome, Problem, queued, soon, until};
+use zklock_testkit::{Direction, Request};
+
+use super::{
+    Connection, Server,
+    shop::{LONG, Shop, Then, run, write},
+};
+
+const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+
+/// Starts a server whose commits wait for the standby only if they ask for that.
+async fn open() -> Outcome<(Server, Shop)> {
+    let server = Server::builder().setting("synchronous_commit", "local");
+    let server = server.setting("synchronous_standby_names", "absent").start().await?;
+    let shop = Shop::at(&server.url()).await?;
+    Ok((server, shop))
+}
+
+async fn until_waiting(server: &Server, backends: &str) -> Outcome {
+    let count = format!("SELECT count(*) {WAITING}");
+    let has_count = async || server.sql(&server.url(), &count).await.is_ok_and(|found| found == backends);
+    until("the number of waiting backends to change", has_count).await
+}
+
+/// zklock cannot look up the outcome of an unfenced call, so only the next attempt finds its commit.
+#[zk_lock(
+    path = "/account", once = "{id}", retry = 1, wait = "0s", timeout = LONG, locks = shop.locks,
+    transactional(pool = shop.pool, unfenced)
+)]
+pub(super) async fn pay_with_retry(shop: &Shop, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    run(tx, "SET LOCAL synchronous_commit = on").await?;
+    write(tx, id, Then::Succeed).await
+}
+
+#[tokio::test]
+async fn g12_retry_does_not_replay_a_commit_that_the_standby_lacks() -> Outcome {
+    let (server, shop) = open().await?;
+
+    // An attempt that finds its lock busy reads the record in another way.
+    for (id, is_busy) in [(1, false), (2, true)] {
+        let terminate = async {
+            until_waiting(&server, "1").await?;
+            let next_holder = is_busy
+                .then(|| tokio::spawn(shop.locks.mutex("/account").wait(LONG).timeout(LONG).acquire()));
+            queued(&shop.locks, "/account", 1 + usize::from(is_busy)).await?;
+
+            server.sql(&server.url(), &format!("SELECT pg_terminate_backend(pid) {WAITING}")).await?;
+            Outcome::Ok(next_holder)
+        };
+        let (result, next_holder) = tokio::join!(soon("the call", pay_with_retry(&shop, id)), terminate);
+        drop(next_holder?);
+
+        assert!(matches!(result, Err(Problem::Lock(Error::CommitUnknown { .. }))), "{result:?}");
+        assert!(shop.has(id).await?, "the primary has committed");
+        until_waiting(&server, "0").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_local_commit_does_not_wait_for_the_standby() -> Outcome {
+    let (_server, shop) = open().await?;
+    shop.own(1, Then::Succeed).await?;
+    // This delay lengthens the limits of a lookup, so that a slow machine stays within them.
+    shop.proxy.delay(Duration::from_millis(50), Direction::Both);
+
+    let reply = shop.proxy.swallow_reply(Request::Commit, 1);
+    shop.own(2, Then::Succeed).await?;
+    assert!(reply.has_fired());
+    Ok(())
+}
