@@ -48,6 +48,11 @@ pub(crate) async fn install(
     if let Some(InstallOutcome::Busy) = separately.await {
         return Ok(InstallOutcome::Busy);
     }
+
+    // If the caller's transaction has ended, this statement says so, whereas `create` would only miss its arguments.
+    tx.query("SAVEPOINT zklock_install", &[]).await?;
+    tx.query("RELEASE SAVEPOINT zklock_install", &[]).await?;
+
     // If the objects exist by now, this only makes the caller's backend notice them.
     create(tx, ensemble, needs_once).await
 }
