@@ -216,7 +216,8 @@ impl LocksBuilder {
     /// throughput and its memory stays bounded. By default, there is no limit.
     ///
     /// Each call takes one of `limit` permits. It is admitted if its path has fewer open calls than there are
-    /// free permits, so one crowded path gets at most half of them, rounded up. Other calls fail at once with
+    /// free permits, so one crowded path gets at most half of them, rounded up. One writer on each path needs
+    /// only a free permit, so readers cannot keep it out. Other calls fail at once with
     /// [`Error::Overloaded`](crate::Error::Overloaded). Inner calls, `after_commit` work, leaders, jobs with
     /// `once_per` and resumed locks are neither counted nor refused.
     /// The callers that wait for a crowded inner path can therefore take all permits, unless the outermost
