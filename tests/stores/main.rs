@@ -8,4 +8,6 @@ mod old_fence_rows;
 mod queue;
 mod redis;
 mod roles;
+#[cfg(target_os = "linux")]
+mod thread_limit;
 mod zookeeper;

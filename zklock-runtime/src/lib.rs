@@ -45,6 +45,7 @@ mod handle;
 mod hex;
 mod hold;
 mod kind;
+mod logging;
 mod observe;
 mod options;
 mod path;
@@ -55,6 +56,7 @@ mod test_size;
 mod token;
 #[cfg(feature = "sqlx")]
 mod transaction;
+mod unwind;
 
 pub use api::admin::Admin;
 #[cfg(feature = "sqlx")]

@@ -8,6 +8,7 @@ pub(crate) enum ClientFault {
     Descriptors,
     Lookup,
     LocalAddress,
+    Threads,
 }
 
 /// The system's error codes for each fault. Unix reports a failed lookup without a code.
@@ -29,13 +30,21 @@ const CODES: &[(ClientFault, &[i32])] = if cfg!(windows) {
     ]
 };
 
+/// The texts of the faults that have no code of their own. They come from the standard library, from
+/// Tokio's panic and from zklock.
+const PHRASES: [(ClientFault, &str); 3] = [
+    (ClientFault::Lookup, "failed to lookup address"),
+    (ClientFault::Threads, "can't spawn worker thread"),
+    (ClientFault::Threads, "cannot start a thread"),
+];
+
 impl ClientFault {
     /// Returns the fault that `message` reports in the words of the standard library. This function matches
     /// on text, because a failed lookup has no `ErrorKind`, and the errors of several servers are joined.
     pub(crate) fn find(message: &str) -> Option<Self> {
         let is_named = |&code: &i32| message.contains(&io::Error::from_raw_os_error(code).to_string());
         let coded = CODES.iter().find(|(_, codes)| codes.iter().any(is_named)).map(|&(fault, _)| fault);
-        coded.or_else(|| message.contains("failed to lookup address").then_some(Self::Lookup))
+        coded.or_else(|| PHRASES.iter().find(|(_, phrase)| message.contains(phrase)).map(|&(fault, _)| fault))
     }
 
     pub(super) fn advice(self) -> &'static str {
@@ -48,6 +57,10 @@ impl ClientFault {
             Self::LocalAddress => {
                 "check that this host has not used up its ports, and that the server listens on an IP version \
                  that this host has"
+            }
+            Self::Threads => {
+                "this process cannot start more threads, so look for a leak, or raise its limit (`ulimit -u`, \
+                 `pids.max` or `TasksMax`)"
             }
         }
     }

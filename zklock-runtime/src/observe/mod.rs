@@ -20,7 +20,6 @@ mod throttle;
 
 use std::{
     fmt,
-    panic::{self, AssertUnwindSafe},
     time::{Duration, SystemTime},
 };
 
@@ -36,27 +35,12 @@ pub(crate) use self::{
     span::{CallSpan, outcome},
     throttle::Throttle,
 };
+pub(crate) use crate::logging::{log, tell};
 use crate::{
     hold::{Hold, State},
     path::LockPath,
     token::FencingToken,
 };
-
-/// Runs a closure that logs, records to a span or calls the observer, and catches any panic.
-/// Tracing subscribers and observers are application code, and a panic in one must not skip the
-/// caller's next step, such as releasing a lock.
-pub(crate) fn tell(say: impl FnOnce()) {
-    drop(panic::catch_unwind(AssertUnwindSafe(say)));
-}
-
-/// Logs to the target `zklock` through [`tell`]. Write the level, a colon, and the arguments of the
-/// `tracing` macro for that level: `log!(warn: %error, "cannot connect")`.
-macro_rules! log {
-    ($level:ident: $($arguments:tt)+) => {
-        $crate::observe::tell(|| tracing::$level!(target: "zklock", $($arguments)+))
-    };
-}
-pub(crate) use log;
 
 /// The locks that one [`Locks`](crate::Locks) holds and waits for at one moment. Returned by
 /// [`Locks::snapshot`](crate::Locks::snapshot).

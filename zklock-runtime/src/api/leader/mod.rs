@@ -2,16 +2,7 @@
 
 mod stall;
 
-use std::{
-    any::{Any, type_name},
-    error::Error as StdError,
-    future::poll_fn,
-    panic::{AssertUnwindSafe, catch_unwind},
-    pin::pin,
-    sync::Arc,
-    task::Poll,
-    time::Duration,
-};
+use std::{any::type_name, error::Error as StdError, sync::Arc, time::Duration};
 
 use tracing::Span;
 
@@ -26,6 +17,7 @@ use crate::{
     path::LockPath,
     store::BoxFuture,
     token::FencingToken,
+    unwind::catch_panic,
 };
 
 /// The result of a leader's work, with the error converted to its message.
@@ -343,7 +335,7 @@ async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
     let done = tokio::select! {
         biased;
         never = stall::reply_to_watchdog(&locks, &hold) => match never {},
-        done = guard.run(catch_panic(async { work(term).await })) => done,
+        done = guard.run(fail_on_panic(async { work(term).await })) => done,
     };
     drop(guard);
     locks.wait_for_release(&hold).await;
@@ -382,17 +374,8 @@ fn with_sources(error: &(dyn StdError + 'static)) -> String {
     text
 }
 
-fn panic_message(payload: &(dyn Any + Send)) -> String {
-    let message =
-        payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref().map(String::as_str));
-    message.map_or_else(|| "the work panicked".to_owned(), |message| format!("the work panicked: {message}"))
-}
-
 /// Turns a panic in the leader's work into an ordinary failure. Otherwise the panic would end the
 /// election task, and the process would silently stop being a candidate.
-async fn catch_panic(work: impl Future<Output = WorkResult>) -> WorkResult {
-    let mut work = pin!(work);
-    let failed = |payload: Box<dyn Any + Send>| Poll::Ready(Err(panic_message(&*payload)));
-    poll_fn(|context| catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))).unwrap_or_else(failed))
-        .await
+async fn fail_on_panic(work: impl Future<Output = WorkResult>) -> WorkResult {
+    catch_panic("the work", work).await?
 }

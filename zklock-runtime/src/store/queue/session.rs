@@ -16,6 +16,7 @@ use crate::{
     error::{Cause, Error},
     hold::Lease,
     token::Ensemble,
+    unwind::catch_panic,
 };
 
 /// A session on the server. It can outlive many connections.
@@ -37,15 +38,14 @@ impl OwnSession {
         let asked = Tick::now();
         let silent =
             |_| Error::Unavailable { servers: server.address(), waited: asked.elapsed(), source: None };
-        let connect = async {
-            let (mut connection, ensemble) = outlined(
-                server.connect(Connecting { is_idle, ..connecting(Purpose::Start, session_timeout) }),
-            )
-            .await?;
+        let attempt = async {
+            let (mut connection, ensemble) =
+                connect(server, Connecting { is_idle, ..connecting(Purpose::Start, session_timeout) })
+                    .await?;
             let found = server.survey(&mut connection).await.map_err(|error| convert_error(error, server))?;
             Ok::<_, Error>((connection, ensemble, found))
         };
-        let (mut connection, ensemble, found) = timeout(connect_timeout, connect).await.map_err(silent)??;
+        let (mut connection, ensemble, found) = timeout(connect_timeout, attempt).await.map_err(silent)??;
         let time_left = connect_timeout.saturating_sub(asked.elapsed());
         let counter = Counter::new(found.now, Tick::now());
         let limit = survey::time_limit(&found, settings);
@@ -117,6 +117,16 @@ impl Counter {
     pub(super) fn start_new_session(&mut self) {
         (self.acknowledged, self.written) = (0, None);
     }
+}
+
+/// Makes one attempt to connect, and counts a panic as its failure. Tokio panics if it cannot start a
+/// thread for the name lookup, and the pool's `after_connect` hook is application code.
+pub(super) async fn connect<S: Server>(
+    server: &S,
+    connecting: Connecting,
+) -> Result<(S::Connection, Ensemble), Error> {
+    let result = catch_panic("the attempt to connect", outlined(server.connect(connecting))).await;
+    result.map_err(|panic| Error::unavailable(server.address(), Duration::ZERO, Cause::new(panic)))?
 }
 
 pub(super) fn connecting(purpose: Purpose, session_timeout: Duration) -> Connecting {

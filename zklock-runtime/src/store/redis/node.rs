@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{address::Address, tls::Credentials};
-use crate::error::Error;
+use crate::{error::Error, unwind::catch_panic};
 
 /// A connection that stays with one server, and that never reconnects or follows a redirect by
 /// itself. The store must see every change of server, so that it can wait for forgotten holders.
@@ -96,7 +96,7 @@ async fn open_socket(host: &str, port: u16) -> io::Result<(TcpStream, SocketAddr
         socket.set_nodelay(true)?;
         Ok((socket, peer))
     };
-    let mut attempts: JoinSet<io::Result<_>> = lookup_host((host, port)).await?.map(attempt).collect();
+    let mut attempts: JoinSet<io::Result<_>> = look_up(host, port).await?.into_iter().map(attempt).collect();
     let mut last_error = io::Error::other("the host name has no IP address");
     while let Some(attempt) = attempts.join_next().await {
         match attempt? {
@@ -105,6 +105,13 @@ async fn open_socket(host: &str, port: u16) -> io::Result<(TcpStream, SocketAddr
         }
     }
     Err(last_error)
+}
+
+/// Returns the IP addresses of `host`. Tokio panics if it cannot start a thread for the lookup, which
+/// would end the task that polls a sentinel or repairs the records of jobs.
+pub(super) async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let found = catch_panic("the name lookup", lookup_host((host, port))).await.map_err(io::Error::other)?;
+    Ok(found?.collect())
 }
 
 /// Connects once more, and returns the TLS alert with which the server ends the connection, if any.

@@ -22,7 +22,11 @@ use crate::{
     observe::log,
     store::{
         job::{JobReply, JobRequest},
-        queue::{server::Purpose, session::connecting, shared::Shared},
+        queue::{
+            server::Purpose,
+            session::{connect, connecting},
+            shared::Shared,
+        },
     },
 };
 
@@ -139,8 +143,8 @@ impl<S: JobServer> Worker<S> {
 
     async fn connect(&mut self) -> Result<Route<S::Connection>, Error> {
         let limit = self.connect_limits.next_pause();
-        let connect = self.server.connect(connecting(Purpose::Call, self.session_timeout));
-        let result = timeout(limit, outlined(connect)).await;
+        let attempt = connect(&*self.server, connecting(Purpose::Call, self.session_timeout));
+        let result = timeout(limit, attempt).await;
         if result.is_ok() {
             self.connect_limits = TIME_LIMITS;
         }

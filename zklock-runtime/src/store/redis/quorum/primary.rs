@@ -3,9 +3,8 @@
 use std::fmt::{self, Display};
 
 use redis::{ConnectionAddr, cmd};
-use tokio::net::lookup_host;
 
-use crate::store::redis::node::Node;
+use crate::store::redis::node::{Node, look_up};
 
 /// A server, for the time from one failover to the next.
 ///
@@ -30,7 +29,7 @@ impl Primary {
     pub(super) async fn resolve(server: ConnectionAddr, epoch: Option<u64>) -> Self {
         let mut addresses = vec![normalize(&server)];
         if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } = &server {
-            addresses.extend(lookup_host((host.as_str(), *port)).await.into_iter().flatten().map(normalize));
+            addresses.extend(look_up(host, *port).await.into_iter().flatten().map(normalize));
         }
         Self { server, epoch, addresses, own_addresses: Vec::new() }
     }

@@ -7,14 +7,22 @@ use std::{
     time::Duration,
 };
 
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
-use crate::{store::zookeeper::address::Address, sync::Mutex};
+use crate::{background::blocking, store::zookeeper::address::Address, sync::Mutex};
 
 /// How long to wait for DNS while no IP address is known.
 const FIRST_LOOKUP: Duration = Duration::from_secs(1);
 /// How long to wait for DNS otherwise. A later reply is used by the next attempt to connect.
 const LATER_LOOKUP: Duration = Duration::from_millis(250);
+
+/// How many lookups of one name may run at once. Each blocks a thread while the name server is silent.
+const MAX_LOOKUPS: usize = 2;
+/// How long a lookup runs alone. Its packet may be lost, and the system repeats that only after 5 s.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 /// Resolves host names, and remembers the latest results for an outage of DNS.
 #[derive(Clone, Debug)]
@@ -22,11 +30,20 @@ pub(crate) struct Resolver {
     /// Resolves one `host:port`, and may block.
     look_up: fn(&str) -> Vec<SocketAddr>,
     latest: Arc<Mutex<HashMap<String, Vec<SocketAddr>>>>,
+    /// The lookups of each name that may still be running, oldest first.
+    lookups: Arc<Mutex<HashMap<String, Vec<Lookup>>>>,
+}
+
+#[derive(Clone, Debug)]
+struct Lookup {
+    started: Instant,
+    /// The lookup's thread drops the sender when it has stored the result.
+    running: watch::Receiver<()>,
 }
 
 impl Resolver {
     pub(crate) fn new(look_up: fn(&str) -> Vec<SocketAddr>) -> Self {
-        Self { look_up, latest: Arc::default() }
+        Self { look_up, latest: Arc::default(), lookups: Arc::default() }
     }
 
     /// Returns the current `ip:port` of each server, or its `host:port` if the name is unknown. The
@@ -52,17 +69,42 @@ impl Resolver {
 
     async fn refresh(&self, names: &str) {
         let limit = if self.latest.lock().is_empty() { FIRST_LOOKUP } else { LATER_LOOKUP };
-        let mut lookups = JoinSet::new();
-        for name in names.split(',').filter(|name| name.parse::<SocketAddr>().is_err()) {
-            let (name, Self { look_up, latest }) = (name.to_owned(), self.clone());
-            lookups.spawn_blocking(move || {
-                let found = look_up(&name);
-                if !found.is_empty() {
-                    latest.lock().insert(name, found);
-                }
-            });
+        let deadline = Instant::now() + limit;
+
+        let names = names.split(',').filter(|name| name.parse::<SocketAddr>().is_err());
+        let lookups: Vec<_> = names.filter_map(|name| self.join_or_start(name)).collect();
+        for mut lookup in lookups {
+            let _ = timeout_at(deadline, lookup.running.changed()).await;
         }
-        let _ = timeout(limit, async { while lookups.join_next().await.is_some() {} }).await;
+    }
+
+    /// Returns the newest lookup of `name`, after starting one if the limits allow that.
+    fn join_or_start(&self, name: &str) -> Option<Lookup> {
+        let mut by_name = self.lookups.lock();
+        let lookups = by_name.entry(name.to_owned()).or_default();
+        lookups.retain(|lookup| lookup.running.has_changed().is_ok());
+
+        if lookups.len() < MAX_LOOKUPS && lookups.iter().all(|lookup| lookup.started.elapsed() >= HEAD_START)
+        {
+            lookups.extend(self.start(name.to_owned()));
+        }
+        lookups.last().cloned()
+    }
+
+    /// Returns `None` if no thread can be started. The latest result then stays in use.
+    fn start(&self, name: String) -> Option<Lookup> {
+        let (alive, running) = watch::channel(());
+        let Self { look_up, latest, .. } = self.clone();
+        let work = move || {
+            let found = look_up(&name);
+            if !found.is_empty() {
+                latest.lock().insert(name, found);
+            }
+            drop(alive);
+        };
+
+        blocking::start(work).ok()?;
+        Some(Lookup { started: Instant::now(), running })
     }
 }
 
@@ -74,6 +116,11 @@ impl Default for Resolver {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    };
+
     use super::*;
 
     fn resolver() -> Resolver {
@@ -87,6 +134,29 @@ mod tests {
         while resolver.servers(&address).await.contains(&"many:2".to_owned()) {}
         let failing = Resolver { look_up: |_| Vec::new(), ..resolver };
         assert_eq!(failing.servers(&address).await, ["127.0.0.1:2181", "127.0.0.5:2", "[::1]:2"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_name_server_blocks_two_threads_for_each_name() {
+        static STARTED: AtomicUsize = AtomicUsize::new(0);
+        static ANSWER: OnceLock<Vec<SocketAddr>> = OnceLock::new();
+
+        let address = Address::parse("zk://one,two,three").unwrap();
+        let resolver = Resolver::new(|_| {
+            STARTED.fetch_add(1, Ordering::Relaxed);
+            ANSWER.wait().clone()
+        });
+        for _ in 0..10 {
+            resolver.servers(&address).await;
+        }
+
+        ANSWER.set(vec!["127.0.0.5:2".parse().unwrap()]).unwrap();
+        let lookups = resolver.lookups.lock().clone();
+        for mut lookup in lookups.into_values().flatten() {
+            lookup.running.changed().await.unwrap_err();
+        }
+        assert_eq!(STARTED.load(Ordering::Relaxed), 6);
+        assert_eq!(resolver.servers(&address).await, ["127.0.0.5:2"]);
     }
 
     #[tokio::test]

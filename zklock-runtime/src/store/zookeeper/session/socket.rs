@@ -2,10 +2,12 @@
 
 use std::{
     io::{self, Read, Write},
-    net::{TcpStream, ToSocketAddrs},
+    net::{SocketAddr, TcpStream, ToSocketAddrs},
 };
 
 use async_io::Async;
+
+use crate::background::blocking;
 
 /// The most bytes that are read of a server's answer.
 pub(super) const MAX_ANSWER: usize = 1 << 16;
@@ -14,17 +16,24 @@ pub(super) type Socket = Async<TcpStream>;
 
 /// Connects to the first address of `server` that accepts a connection, as the client library does.
 pub(super) async fn open(server: &str) -> io::Result<Socket> {
-    let name = server.to_owned();
     let mut last = io::ErrorKind::NotFound.into();
-    let addresses = tokio::task::spawn_blocking(move || name.to_socket_addrs()).await?;
-    let unknown = |error| io::Error::other(format!("the host name cannot be resolved: {error}"));
-    for address in addresses.map_err(unknown)? {
+    for address in resolve(server).await? {
         match Socket::connect(address).await {
             Ok(socket) => return Ok(socket),
             Err(error) => last = error,
         }
     }
     Err(last)
+}
+
+async fn resolve(server: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = server.parse() {
+        return Ok(vec![address]);
+    }
+
+    let name = server.to_owned();
+    let found = blocking::run(move || name.to_socket_addrs().map(Iterator::collect)).await?;
+    found.map_err(|error| io::Error::other(format!("the host name cannot be resolved: {error}")))
 }
 
 /// Sends `request` in plain text, and reads until the server closes the connection or has sent

@@ -1,6 +1,8 @@
 //! Replaces the driver's connection when it breaks or gets old, and its session when the server no
 //! longer has it.
 
+mod spare_attempts;
+
 use std::{sync::Arc, time::Duration};
 
 use tokio::{
@@ -11,14 +13,15 @@ use tokio::{
 use super::{
     driver::Driver,
     server::{Batch, Purpose, Server, valid_for},
-    session::{OwnSession, connecting, convert_error, request_timeout},
+    session::{OwnSession, connect, connecting, convert_error, request_timeout},
     shared::Shared,
 };
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
-    boxed::{boxed, outlined},
+    boxed::boxed,
     error::{Error, LostReason, login},
+    hold::Lease,
     observe::log,
     store::{lazy::awaits_call, logged_failures::LoggedFailures},
     token::Ensemble,
@@ -57,7 +60,7 @@ impl<S: Server> Driver<S> {
             let asked = Tick::now();
             let attempt = async {
                 let (connection, ensemble) =
-                    outlined(self.server.connect(connecting(purpose, self.session_timeout))).await?;
+                    connect_with_spares(&self.server, purpose, &session.lease, self.session_timeout).await?;
                 self.switch_to(session, connection, ensemble).await
             };
             let error = match timeout(limit, attempt).await {
@@ -164,6 +167,27 @@ impl<S: Server> Driver<S> {
     }
 }
 
+/// Makes an attempt to connect, and starts spare attempts beside it while they can still save `lease`.
+/// A lease lasts for three quarters of `session_timeout`, so a slow server gets at most five of them.
+async fn connect_with_spares<S: Server>(
+    server: &Arc<S>,
+    purpose: Purpose,
+    lease: &Lease,
+    session_timeout: Duration,
+) -> Connected<S> {
+    let attempt = |purpose| {
+        let server = server.clone();
+        boxed(async move { connect(&*server, connecting(purpose, session_timeout)).await })
+    };
+
+    // A spare attempt never creates tables, because the first attempt may be busy doing that.
+    let spare = || {
+        let is_valid = !lease.has_ended() && Tick::now() < lease.valid_until();
+        is_valid.then(|| attempt(Purpose::Background))
+    };
+    spare_attempts::race(attempt(purpose), session_timeout / 8, spare).await
+}
+
 /// The pause before the next attempt to reconnect. It keeps growing until a connection has proved
 /// to work, because a server may accept every connection and then fail its first request.
 #[derive(Debug, Default)]
@@ -257,10 +281,10 @@ impl<S: Server> Renewal<S> {
         let server = server.clone();
         self.attempt = JoinSet::new();
         self.attempt.spawn(boxed(async move {
-            let connect = outlined(server.connect(connecting(Purpose::Background, session_timeout)));
+            let attempt = connect(&*server, connecting(Purpose::Background, session_timeout));
             let silent =
                 || Error::Unavailable { servers: server.address(), waited: connect_timeout, source: None };
-            timeout(connect_timeout, connect).await.unwrap_or_else(|_| Err(silent()))
+            timeout(connect_timeout, attempt).await.unwrap_or_else(|_| Err(silent()))
         }));
     }
 
