@@ -4,7 +4,11 @@
 use std::{error::Error as _, time::Duration};
 
 use futures_util::future::try_join_all;
-use zklock::{Error, Locks};
+use tokio::net::TcpListener;
+use zklock::{
+    Error, Locks,
+    sqlx::{PgConnection, postgres::PgPoolOptions},
+};
 use zklock_fixtures::{Outcome, PATIENCE, chroot, until};
 use zklock_testkit::{Proxy, Redis};
 
@@ -38,7 +42,8 @@ async fn a_failed_lookup_blames_the_host_name() -> Outcome {
         let url = url.replace("HOST", &format!("{}.invalid", "a".repeat(64)));
         let connect = async || at(&url).connect_timeout(Duration::from_secs(1)).await.err();
         let lazy = at(&url).connect_timeout(HOUR).connect_lazy()?;
-        for text in [expect_from(connect, "DNS").await?, expect_cause(&lazy, "DNS").await?] {
+        for text in [expect_from(connect, "DNS settings").await?, expect_cause(&lazy, "DNS settings").await?]
+        {
             assert!(!text.contains("server runs") && !text.contains("responded"), "{text}");
         }
         Ok(())
@@ -52,6 +57,40 @@ async fn a_failed_lookup_blames_the_host_name() -> Outcome {
         "zk://HOST:1,HOST:2",
     ];
     try_join_all(urls.map(|url| Box::pin(check(url)))).await.map(drop)
+}
+
+/// zklock cannot tell a silent server from a silent name server, because one time limit covers both.
+#[tokio::test]
+async fn silence_names_dns_only_if_the_address_has_a_host_name() -> Outcome {
+    let silent = TcpListener::bind("127.0.0.1:0").await?;
+    let port = silent.local_addr()?.port();
+
+    let check = async |scheme: &str| -> Outcome {
+        for (host, is_name) in [("localhost", true), ("127.0.0.1", false)] {
+            let url = format!("{scheme}://{host}:{port}/1");
+            let eager = at(&url).connect_timeout(Duration::from_millis(200)).await.unwrap_err();
+            let lazy = at(&url).connect_lazy()?.mutex("/job").try_acquire().await.unwrap_err();
+            for error in [eager, lazy] {
+                assert_eq!(error.to_string().contains("DNS"), is_name, "{error}");
+            }
+        }
+        Ok(())
+    };
+    let schemes = ["postgres", "mysql", "redis", "redis+sentinel", "zk"];
+    try_join_all(schemes.map(|scheme| Box::pin(check(scheme)))).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_pool_that_cannot_connect_in_time_names_dns() -> Outcome {
+    let silent = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("postgres://shop@localhost:{}/shop", silent.local_addr()?.port());
+    let pool = PgPoolOptions::new().acquire_timeout(Duration::from_millis(100)).connect_lazy(&url)?;
+    let locks = at("memory:").pool(pool).await?;
+
+    let call = locks.mutex("/order").transaction(async |_: &mut PgConnection| Ok::<_, Error>(()));
+    let error = call.await.unwrap_err();
+    assert!(error.to_string().contains("DNS"), "{error}");
+    Ok(())
 }
 
 #[tokio::test]

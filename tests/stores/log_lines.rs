@@ -6,7 +6,7 @@ use zklock::{
     Error, Locks,
     sqlx::{MySqlConnection, MySqlPool, PgConnection, postgres::PgPoolOptions},
 };
-use zklock_fixtures::{Outcome, PATIENCE, empty, log, with_long_limits};
+use zklock_fixtures::{Outcome, PATIENCE, empty, log, until, with_long_limits};
 use zklock_testkit::MariaDb;
 
 const SHORT: Duration = Duration::from_millis(100);
@@ -43,6 +43,26 @@ async fn only_a_kept_guard_is_reported_as_one() -> Outcome {
     assert_eq!(log::count(&["/late/guard", "a `Guard` was kept"]), 1);
     assert_eq!(log::lines_with(&["/late/call", "`Guard`"]), [""; 0]);
     assert_eq!(log::count(&["/late/call", "its body is not running"]), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_wait_for_a_connection_is_not_blamed_on_the_body() -> Outcome {
+    log::start();
+    let pool = PgPoolOptions::new().max_connections(1).connect(&empty::postgres().await?.0).await?;
+    let locks = Locks::builder("memory:").pool(pool.clone()).default_timeout(10 * SHORT).await?;
+    let _connection = pool.acquire().await?;
+    let _guard = locks.mutex("/overdue/guard").acquire().await?;
+
+    // The call is polled only once, so that the reaper is the first to notice its deadline.
+    let call = locks.mutex("/overdue/call").transaction(async |_: &mut PgConnection| Ok::<_, Error>(()));
+    let mut call = pin!(call);
+    assert!(futures_util::FutureExt::now_or_never(&mut call).is_none());
+    until("both warnings", async || log::count(&["/overdue/", "past its timeout"]) == 2).await?;
+
+    assert_eq!(log::lines_with(&["/overdue/call", "do less work"]), [""; 0]);
+    assert_eq!(log::count(&["/overdue/call", "waiting for a connection"]), 1);
+    assert_eq!(log::count(&["/overdue/guard", "do less work"]), 1);
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 
 use std::{fmt, time::Duration};
 
-use super::{Cause, Error, LostReason, cause::Reply, client_fault::ClientFault, marks::Mark};
+use super::{Cause, Error, LostReason, cause::Reply, client_fault::ClientFault, dns, marks::Mark};
 use crate::{
     path::LockPath,
     typed::{bounded, excerpt, library_or_command, shown, shown_argument},
@@ -32,6 +32,14 @@ pub(crate) const TLS_ADVICE: &str = "enable zklock's feature `sqlx-tls`";
 
 const GUESS_ADVICE: &str = ". zklock kept the lock of an inner function until the outer commit, because an \
     argument could contain the connection; if that function never uses it, write `until_commit = false`";
+
+/// Ends the advice of `ForeignFence`. An adoption through one chroot shuts out the chroots that have another id.
+const CHROOT_ADVICE: &str = if cfg!(feature = "zookeeper") {
+    ". If several ZooKeeper chroots share the database, first stop their services and delete the copy of \
+     `_c_zklock_ensemble` in each chroot (see \"Restoring ZooKeeper\" in the manual)"
+} else {
+    ""
+};
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -85,7 +93,7 @@ impl Error {
                  {theirs}, but this process uses {ours}). Two stores do not exclude each other, so the \
                  transaction did not run; connect to the same store as the other processes. If no process \
                  uses the other store any more, as after tests with `memory:`, run `zklock adopt` or call \
-                 `Locks::adopt_fence`"
+                 `Locks::adopt_fence`{CHROOT_ADVICE}"
             ),
             Self::NotCommitted { path, rolled_back, source } => {
                 not_committed(f, path, *rolled_back, source, self.advice())
@@ -381,6 +389,10 @@ fn unavailable(
         "; {}",
         fault.map_or("check that a server runs there and can be reached", ClientFault::advice)
     )?;
+    if fault.is_none() && dns::may_be_cause(servers, source) {
+        f.write_str(", and that DNS resolves its name")?;
+    }
+
     // The cause lists the failure of each server, and only some of their names may be unknown.
     let is_mixed =
         |source: &Cause| source.to_string().split("; ").any(|part| ClientFault::find(part).is_none());

@@ -14,6 +14,7 @@ pub(crate) mod client_fault;
 pub(crate) mod code;
 #[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
 pub(crate) mod diesel;
+mod dns;
 mod http;
 pub(crate) mod login;
 mod marks;

@@ -213,11 +213,7 @@ impl Reaper {
             Phase::Deadline if !due.is_claimed && matches!(hold.state(), State::Ended(_)) => hold.release(),
             Phase::Deadline => {
                 if hold.overrun() {
-                    let can_stop = hold.has_body() && !hold.is_blocking();
-                    let then = if can_stop { ", stopping the body" } else { "" };
-                    log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
-                        held = ?hold.held_for(),
-                        "the lock was held past its timeout{then}; do less work, or increase `timeout`");
+                    log_overrun(hold);
                 } else if hold.is_kept() {
                     // The call returned after `take_due` found the lock overdue, and left the lock to
                     // an outer call's transaction.
@@ -305,6 +301,20 @@ impl Reaper {
             }
         }
     }
+}
+
+/// Warns that `hold` has exceeded its `timeout`, and blames the holder's work only if that may be running.
+fn log_overrun(hold: &Hold) {
+    let details = if hold.has_body() && !hold.is_blocking() {
+        ", stopping the body; do less work, or increase `timeout`"
+    } else if hold.is_blocking() || hold.has_plain_guard() {
+        "; do less work, or increase `timeout`"
+    } else {
+        " while no body was running; the call was probably waiting for a connection or for a server's reply, so \
+         check the pool and the servers before you increase `timeout`"
+    };
+    log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(), held = ?hold.held_for(),
+        "the lock was held past its timeout{details}");
 }
 
 /// Releases the lock without its holder's cooperation, and logs a warning. From now on, another

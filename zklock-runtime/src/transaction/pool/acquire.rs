@@ -96,7 +96,7 @@ impl Shortage {
                 io::Error::new(
                     io::ErrorKind::TimedOut,
                     "the database did not respond to a connection attempt in time; it is overloaded or \
-                     unreachable",
+                     unreachable, or its address has a host name and DNS does not answer",
                 )
             };
             let connected =
