@@ -1,7 +1,10 @@
 //! The copy of the ensemble id below a chroot, while operators change the root.
 
-use zklock::{Acl, Ensemble, Locks};
-use zklock_fixtures::{Outcome, SOON};
+use zklock::{
+    Acl, Ensemble, Error, Locks,
+    sqlx::{PgConnection, PgPool},
+};
+use zklock_fixtures::{Outcome, SOON, empty, with_long_limits};
 use zklock_testkit::{Op, Proxy, ZooKeeper};
 
 const ROOT_ID: &str = "/_c_zklock_ensemble";
@@ -77,6 +80,83 @@ async fn g02_a_chroot_that_is_copied_to_another_ensemble_gets_a_new_id() -> Outc
     let (one, other) = tokio::try_join!(id(&target, "/shop"), id(&target, "/shop"))?;
     assert!(one == other && one != old);
     assert_eq!(target.node(COPY).await?.ok_or("there is no copy")?.data, one.to_string().as_bytes());
+    Ok(())
+}
+
+/// A tool that copies the chroot again overwrites the id, and keeps the stamp that only the target has.
+#[tokio::test]
+async fn g02_a_foreign_stamp_beside_a_valid_one_shows_a_second_copy() -> Outcome {
+    let server = ZooKeeper::start().await?;
+    let own = id(&server, "/shop").await?;
+    let stamps = server.children(COPY).await?;
+
+    delete_with_children(&server, COPY).await?;
+    server.create_node(COPY, b"00000000-0000-4000-8000-000000000001").await?;
+    for stamp in [&stamps[0], "copy-2-1700000000000"] {
+        server.create_node(&format!("{COPY}/{stamp}"), b"").await?;
+    }
+
+    assert_eq!(tokio::try_join!(id(&server, "/shop"), id(&server, "/shop"))?, (own, own));
+    assert_eq!(server.children(COPY).await?, stamps);
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_a_client_that_may_delete_in_the_chroot_can_delete_the_copy() -> Outcome {
+    let server = ZooKeeper::start().await?;
+    let operator = "addauth digest operator:secret";
+    server.create_node("/open", b"").await?;
+    server.shell(&format!("{operator}\ncreate /shop x auth::d,world:anyone:cra")).await?;
+    for chroot in ["/open", "/shop"] {
+        let builder = with_long_limits(&format!("{}{chroot}", server.url()));
+        builder.auth("digest", "shop:secret").acl(Acl::Creator).await?.close().await;
+    }
+
+    delete_with_children(&server, &format!("/open{ROOT_ID}")).await?;
+
+    let stamps = server.children(COPY).await?;
+    assert!(server.delete_node(&format!("{COPY}/{}", stamps[0])).await.is_err());
+    server.shell(&format!("{operator}\ndeleteall {COPY}")).await?;
+    assert!(server.node(COPY).await?.is_none());
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_advice_for_two_chroots_on_one_database_makes_both_work() -> Outcome {
+    let server = ZooKeeper::start().await?;
+    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
+    let start = |chroot: &str| with_long_limits(&format!("{}{chroot}", server.url())).pool(pool.clone());
+    let pay = async |chroot: &str, path: &str| -> Result<(), Error> {
+        let locks = start(chroot).await?;
+        let result = locks.mutex(path).transaction(async |_: &mut PgConnection| Ok(())).await;
+        locks.close().await;
+        result
+    };
+    let adopt = async |chroot: &str| -> Outcome {
+        let locks = start(chroot).await?;
+        locks.adopt_fence(&pool, None).await?;
+        locks.close().await;
+        Ok(())
+    };
+    pay("/shop", "/known").await?;
+    pay("/mail", "/known").await?;
+
+    // The operator overlooks the copy in `/mail`, and a second adoption only moves the failure.
+    delete_with_children(&server, ROOT_ID).await?;
+    delete_with_children(&server, COPY).await?;
+    for (adopting, other) in [("/shop", "/mail"), ("/mail", "/shop")] {
+        adopt(adopting).await?;
+        let error = pay(other, "/refused").await.unwrap_err();
+        assert!(error.to_string().contains("`_c_zklock_ensemble` in each chroot"), "{error}");
+    }
+
+    // These are the manual's steps, which leave the root's id to the other tenants.
+    server.shell(&format!("deleteall {COPY}\ndeleteall /mail{ROOT_ID}")).await?;
+    adopt("/shop").await?;
+    for path in ["/known", "/refused", "/new"] {
+        pay("/shop", path).await?;
+        pay("/mail", path).await?;
+    }
     Ok(())
 }
 

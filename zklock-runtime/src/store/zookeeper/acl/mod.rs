@@ -42,6 +42,17 @@ impl NodeAcl {
         Self(entries)
     }
 
+    /// Also grants DELETE to the clients that have it in `entries`, unless their digest is masked.
+    pub(super) fn with_deleters_of(mut self, entries: &[zk::Acl]) -> Self {
+        let may_delete = |entry: &zk::Acl| entry.permission().has(zk::Permission::DELETE);
+        for entry in entries.iter().filter(|entry| may_delete(entry) && masked_user(entry).is_none()) {
+            if !self.0.contains(entry) && !grants_anyone(&self.0, zk::Permission::DELETE) {
+                self.0.push(zk::Acl::new(zk::Permission::DELETE, entry.auth_id().clone()));
+            }
+        }
+        self
+    }
+
     /// Returns the bytes that this ACL adds to a request.
     pub(super) fn size(&self) -> usize {
         // An entry has three integers: its permissions, and the lengths of its two strings.

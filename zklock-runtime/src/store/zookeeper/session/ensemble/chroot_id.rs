@@ -2,11 +2,12 @@
 //!
 //! A copy of the root's id has a stamp, which is a child that is named after the transaction that
 //! created the chroot. If a tool copies the chroot to another ensemble, the stamp no longer matches.
-//! The id must then be dropped, because the tokens of two ensembles are not comparable.
+//! The id must then be dropped, because the tokens of two ensembles are not comparable. A tool
+//! that copies the chroot again overwrites the id but keeps the valid stamp, so every stamp must match.
 
 use zookeeper_client as zk;
 
-use super::{NODE, acl_of, data_of};
+use super::{NODE, acl_of, data_of, parent_acl};
 use crate::{
     store::zookeeper::{acl::NodeAcl, config::Config, errors::is_lasting_refusal},
     token::Ensemble,
@@ -26,7 +27,7 @@ pub(super) enum ChrootId {
     Missing,
     /// The node exists. Both flags are `false` if it is unreadable.
     Present { is_pinned: bool, is_copy: bool },
-    /// The node is a copy whose stamp does not match the chroot.
+    /// The node is a copy with a stamp that does not match the chroot.
     Foreign { children: Vec<String> },
 }
 
@@ -44,8 +45,15 @@ impl ChrootId {
             children => children?,
         };
 
-        let is_copy = children.iter().any(|child| child.starts_with(STAMP));
-        if is_copy && expected?.is_some_and(|stamp| !children.contains(&stamp)) {
+        let stamps: Vec<_> = children.iter().filter(|child| child.starts_with(STAMP)).collect();
+        let is_copy = !stamps.is_empty();
+        let is_foreign = match stamps[..] {
+            [] => false,
+            [stamp] => expected?.is_some_and(|expected| expected != *stamp),
+            // At most one of several stamps can match.
+            _ => true,
+        };
+        if is_foreign {
             return Ok(Self::Foreign { children });
         }
         Ok(Self::Present { is_pinned: children.iter().any(|child| child == PINNED), is_copy })
@@ -81,7 +89,9 @@ pub(super) async fn create_copy(
     let Some(stamp) = stamp(root, config).await? else { return Ok(()) };
 
     let node = node(config);
-    let acl = acl_of(root, acl, &node).await?;
+    let chroot_acl = parent_acl(root, &node).await?;
+    // Without DELETE on the copy, an operator could not remove the stamp, and therefore not the chroot.
+    let acl = acl_of(acl, &chroot_acl).with_deleters_of(&chroot_acl);
     let options = zk::CreateMode::Persistent.with_acls(acl.acls());
 
     let mut multi = root.new_multi_writer();

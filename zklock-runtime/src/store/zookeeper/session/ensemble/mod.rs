@@ -180,19 +180,26 @@ pub(crate) async fn restore(
 }
 
 async fn create(root: &zk::Client, acl: &NodeAcl, node: &str, ensemble: Ensemble) -> Result<(), zk::Error> {
-    let acl = acl_of(root, acl, node).await?;
+    let acl = acl_of(acl, &parent_acl(root, node).await?);
     root.create(node, &data_of(ensemble), &zk::CreateMode::Persistent.with_acls(acl.acls())).await.map(drop)
 }
 
 /// Returns the ACL of a new id node. Every client must be able to read the id. If every client may
 /// create nodes beside it, they may also create their session markers in it, which the sweep needs.
-async fn acl_of(root: &zk::Client, acl: &NodeAcl, node: &str) -> Result<NodeAcl, zk::Error> {
+fn acl_of(acl: &NodeAcl, parent_acl: &[zk::Acl]) -> NodeAcl {
+    if grants_anyone(parent_acl, zk::Permission::CREATE) {
+        acl.with_anyone(zk::Permission::READ | zk::Permission::CREATE)
+    } else {
+        acl.with_anyone(zk::Permission::READ)
+    }
+}
+
+/// Returns the ACL of the node above `node`, or no entries if the server refuses to show it.
+async fn parent_acl(root: &zk::Client, node: &str) -> Result<Vec<zk::Acl>, zk::Error> {
     match root.get_acl(parent(node)).await {
-        Ok((entries, _)) if grants_anyone(&entries, zk::Permission::CREATE) => {
-            Ok(acl.with_anyone(zk::Permission::READ | zk::Permission::CREATE))
-        }
-        Err(error) if !is_lasting_refusal(&error) => Err(error),
-        Ok(_) | Err(_) => Ok(acl.with_anyone(zk::Permission::READ)),
+        Ok((entries, _)) => Ok(entries),
+        Err(error) if is_lasting_refusal(&error) => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
 }
 
