@@ -7,7 +7,7 @@ use syn::{Expr, ExprLit, ExprUnary, Lit, UnOp, parse::ParseStream};
 
 use super::{
     duration,
-    values::{ungrouped, value},
+    values::{duration_text, ungrouped, value},
 };
 
 // The runtime checks the values of expressions against the same two ranges.
@@ -33,15 +33,13 @@ pub(super) fn period(key: &Ident, input: ParseStream<'_>) -> syn::Result<Period>
     const WHAT: &str = "a period from `\"1s\"` to `\"366d\"`, or an expression of type `Duration`";
     let period = value(key, input, WHAT)?;
     let invalid = || syn::Error::new_spanned(&period, format!("`once_per` takes {WHAT}"));
-    let text = match ungrouped(&period) {
-        Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) if text.value() != "none" => text.value(),
-        // The compiler reads an unquoted `5m` as one number literal with the suffix `m`.
-        Expr::Lit(ExprLit { lit: Lit::Int(number), .. }) if !number.suffix().is_empty() => {
-            format!("{}{}", number.base10_digits(), number.suffix())
-        }
-        Expr::Lit(_) | Expr::Unary(ExprUnary { op: UnOp::Neg(_), .. }) => return Err(invalid()),
-        _ => return Ok(Period::Expression(Box::new(period))),
+    let Some(text) = duration_text(&period) else {
+        return match ungrouped(&period) {
+            Expr::Lit(_) | Expr::Unary(ExprUnary { op: UnOp::Neg(_), .. }) => Err(invalid()),
+            _ => Ok(Period::Expression(Box::new(period))),
+        };
     };
+
     match duration::parse(&text) {
         Ok(length) if PERIODS.contains(&length) => Ok(Period::Literal(length)),
         Err(_) if text.contains('*') => Err(syn::Error::new_spanned(
@@ -80,6 +78,18 @@ mod tests {
     use syn::parse::Parser;
 
     use super::*;
+
+    #[test]
+    fn a_period_has_the_spellings_of_a_timeout() {
+        let parser = |input: ParseStream<'_>| period(&input.parse()?, input);
+        for text in ["1.5h", "90m", "5_400s", "\"1.5h\"", "\"1h 30m\""] {
+            let period = parser.parse_str(&format!("once_per = {text}"));
+            assert!(matches!(period, Ok(Period::Literal(length)) if length.as_secs() == 5400), "{text}");
+        }
+        for text in ["1.5", "0.5s", "-1.5h", "1.5f64", "\"none\""] {
+            assert!(parser.parse_str(&format!("once_per = {text}")).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn a_month_gets_the_advice_for_a_monthly_job() {

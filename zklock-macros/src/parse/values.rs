@@ -81,36 +81,44 @@ pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
     } else {
         ("no limit", "write `\"none\"` for no limit")
     };
-    let text = match ungrouped(&expr) {
-        Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) if text.value() == "none" => return Ok(Limit::None),
-        Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => text.value(),
-        // The compiler reads an unquoted `5s` as one number literal with the suffix `s`.
-        Expr::Lit(ExprLit { lit: Lit::Int(number), .. }) if !number.suffix().is_empty() => {
-            format!("{}{}", number.base10_digits(), number.suffix())
+
+    if let Some(text) = duration_text(&expr) {
+        if text == "none" {
+            return Ok(Limit::None);
         }
-        Expr::Lit(ExprLit { lit: Lit::Float(number), .. }) if !number.suffix().is_empty() => {
-            format!("{}{}", number.base10_digits(), number.suffix())
-        }
+        return duration::parse(&text).map(Limit::Some).map_err(|message| {
+            let is_too_long = message.ends_with(duration::TOO_LONG);
+            syn::Error::new(span, if is_too_long { format!("{message}; {advice}") } else { message })
+        });
+    }
+
+    let message = match ungrouped(&expr) {
         Expr::Lit(ExprLit { lit: number @ (Lit::Int(_) | Lit::Float(_)), .. }) => {
             let number = number.to_token_stream();
-            let message = format!("`{key}` needs a unit, such as `\"{number}s\"` or `\"{number}ms\"`");
-            return Err(syn::Error::new(span, message));
+            format!("`{key}` needs a unit, such as `\"{number}s\"` or `\"{number}ms\"`")
         }
         Expr::Path(path) if path.path.is_ident("none") => {
-            return Err(syn::Error::new(
-                span,
-                format!("`none` needs quotes; write `{key} = \"none\"` for {none_means}"),
-            ));
+            format!("`none` needs quotes; write `{key} = \"none\"` for {none_means}")
         }
-        Expr::Lit(_) | Expr::Unary(ExprUnary { op: UnOp::Neg(_), .. }) => {
-            return Err(syn::Error::new(span, what));
-        }
+        Expr::Lit(_) | Expr::Unary(ExprUnary { op: UnOp::Neg(_), .. }) => what,
         _ => return Ok(Limit::Expression(Box::new(expr))),
     };
-    duration::parse(&text).map(Limit::Some).map_err(|message| {
-        let is_too_long = message.ends_with(duration::TOO_LONG);
-        syn::Error::new(span, if is_too_long { format!("{message}; {advice}") } else { message })
-    })
+    Err(syn::Error::new(span, message))
+}
+
+/// Returns the text of a literal that may be a duration, such as `"5s"`, `5s` or `1.5h`.
+pub(super) fn duration_text(expr: &Expr) -> Option<String> {
+    let Expr::Lit(ExprLit { lit, .. }) = ungrouped(expr) else { return None };
+    let digits = match lit {
+        Lit::Str(text) => return Some(text.value()),
+        Lit::Int(number) => number.base10_digits(),
+        Lit::Float(number) => number.base10_digits(),
+        _ => return None,
+    };
+
+    // The compiler reads an unquoted `5s` as one number literal with the suffix `s`.
+    let unit = lit.suffix();
+    (!unit.is_empty()).then(|| format!("{digits}{unit}"))
 }
 
 pub(crate) fn function(key: &Ident, input: ParseStream<'_>) -> syn::Result<ExprPath> {
