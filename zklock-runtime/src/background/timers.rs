@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use crate::{
     background::clock::{Clock, Tick},
+    observe::log,
     sync::Mutex,
 };
 
@@ -78,7 +79,7 @@ fn wake(all: impl IntoIterator<Item = Waker>) {
     for waker in all {
         // A waker is foreign code. If one panics, the remaining wakers must still run.
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| waker.wake())).is_err() {
-            tracing::error!(target: "zklock", "a waker panicked; this is a bug in the async runtime or in \
+            log!(error: "a waker panicked; this is a bug in the async runtime or in \
                 a custom future");
         }
     }

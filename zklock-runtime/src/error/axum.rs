@@ -6,6 +6,7 @@ use axum::{
 };
 
 use super::Error;
+use crate::logging::log;
 
 /// The name of the header with a request's idempotency key.
 pub(crate) const KEY_HEADER: &str = "Idempotency-Key";
@@ -69,7 +70,7 @@ impl Error {
         let status = StatusCode::from_u16(self.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         // `max_calls` logs its own warning, once a minute instead of once for each request of a flood.
         if status.is_server_error() && !matches!(self, Self::Overloaded { .. }) {
-            tracing::warn!(target: "zklock", kind = self.kind(), error = %self, status = status.as_u16(), "a request failed");
+            log!(warn: kind = self.kind(), error = %self, status = status.as_u16(), "a request failed");
         }
         status
     }

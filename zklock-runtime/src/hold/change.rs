@@ -9,10 +9,9 @@ use std::{
 
 use pin_project_lite::pin_project;
 use tokio::sync::{Notify, futures::OwnedNotified};
-use tracing::error;
 
 use super::{Hold, State};
-use crate::error::LostReason;
+use crate::{error::LostReason, observe::log};
 
 impl Hold {
     /// Wakes the tasks that wait for the state of this lock to change. Reentrant calls share the
@@ -29,7 +28,7 @@ impl Hold {
             // A waker is foreign code. Catch its panic, so that our caller still finishes ending or
             // releasing the lock.
             if panic::catch_unwind(AssertUnwindSafe(|| changed.notify_waiters())).is_err() {
-                error!(target: "zklock", path = %self.path, "a waker panicked; this is a bug in the async \
+                log!(error: path = %self.path, "a waker panicked; this is a bug in the async \
                     runtime or in a custom future");
             }
         }

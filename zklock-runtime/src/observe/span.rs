@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use tracing::{Span, field, span::Entered};
 
-use super::{CallInfo, Event, Observer, tell};
+use super::{CallInfo, Event, Observer, log, tell};
 use crate::{
     background::clock::{Clock, Tick},
     call_limit::CallPermit,
@@ -98,7 +98,7 @@ impl CallSpan {
         if !span.is_disabled() {
             span.record("wait", micros(hold.clock().elapsed(asked)));
             span.record("token", field::display(hold.token()));
-            tracing::debug!(target: "zklock", parent: span, "granted");
+            log!(debug: parent: span, "granted");
         }
     }
 
@@ -117,7 +117,7 @@ impl CallSpan {
         span.record("wait", micros(clock.elapsed(asked)));
         outcome(self, error.kind());
         if !span.is_disabled() {
-            tracing::debug!(target: "zklock", parent: span, %error, "not granted");
+            log!(debug: parent: span, %error, "not granted");
         }
     }
 

@@ -15,6 +15,7 @@ use super::BATCH;
 use crate::{
     background::clock::Tick,
     boxed::boxed,
+    observe::log,
     store::{InUse, Store},
     token::Ensemble,
     transaction::{
@@ -64,12 +65,12 @@ impl PoolState {
                 return;
             };
             match sweep(&pool, &table, ensemble, in_use).await {
-                Ok(rows) => tracing::debug!(target: "zklock", rows, "unused rows were deleted from \
+                Ok(rows) => log!(debug: rows, "unused rows were deleted from \
                     `zklock_fence`"),
                 // Log only at debug level. A common cause is a user without the DELETE privilege,
                 // which only the sweep needs.
                 Err(error) => {
-                    tracing::debug!(target: "zklock", %error, "could not delete unused rows from \
+                    log!(debug: %error, "could not delete unused rows from \
                         `zklock_fence`; the next sweep will try again");
                 }
             }

@@ -10,6 +10,7 @@ use sqlx::Pool;
 use crate::{
     background::clock::Tick,
     boxed::boxed,
+    observe::log,
     transaction::{
         driver::Database,
         pool::{
@@ -35,8 +36,8 @@ impl PoolState {
             let (pool, table, owner) = (pool.clone(), table.clone(), Arc::downgrade(self));
             drop(runtime.spawn(boxed(async move {
                 if let Err(error) = clean_up(&pool, &table, &owner).await {
-                    tracing::debug!(target: "zklock", %error, "could not delete expired `once` records; the \
-                                                               next sweep will try again");
+                    log!(debug: %error, "could not delete expired `once` records; the \
+                        next sweep will try again");
                 }
             })));
         }

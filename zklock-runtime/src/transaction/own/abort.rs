@@ -15,6 +15,7 @@ use crate::{
     boxed::boxed,
     error::{Cause, Error, code::is_outage},
     hold::{Hold, Stop},
+    observe::log,
     path::LockPath,
     sync::{Mutex, wait_until},
     transaction::{
@@ -273,12 +274,10 @@ impl<DB: Database> Running<DB> {
             };
             outcome.inspect_err(|source| {
                 if !std::mem::replace(&mut running.end.lock().is_reported, true) {
-                    tracing::warn!(
-                        target: "zklock", path = %running.path, %source,
+                    log!(warn: path = %running.path, %source,
                         "a transaction could not be ended from outside (zklock tried to abort it over a \
                          separate connection). The transaction may keep its row locks until the database \
-                         times it out; check that zklock can connect to the database"
-                    );
+                         times it out; check that zklock can connect to the database");
                 }
             })
         }

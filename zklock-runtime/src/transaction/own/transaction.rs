@@ -18,6 +18,7 @@ use crate::{
     boxed::boxed,
     error::Error,
     hold::{Attached, Hold, Stop},
+    observe::log,
     transaction::{
         driver::Database, errors::Impossible, limits::RESTORE_TIMEOUT, once::Claim,
         pool::writer_queue::WriterPermit,
@@ -192,13 +193,9 @@ impl<DB: Database> Drop for OwnTransaction<DB> {
             let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
             while let Err(error) = running.stop().await {
                 if tokio::time::Instant::now() >= until {
-                    tracing::error!(
-                        target: "zklock",
-                        path = %hold.path(),
-                        %error,
+                    log!(error: path = %hold.path(), %error,
                         "could not confirm that a transaction has ended; if the transaction is still open, \
-                         the database's own timeouts will end it"
-                    );
+                         the database's own timeouts will end it");
                     break;
                 }
                 tokio::time::sleep(backoff.next_pause()).await;

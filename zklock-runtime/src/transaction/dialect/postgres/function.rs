@@ -27,6 +27,7 @@ use super::{
 use crate::{
     background::clock::Tick,
     error::code::{code, pg},
+    observe::log,
     store::{
         postgres::{Keys, label, token},
         sql::numbers,
@@ -89,7 +90,7 @@ pub(super) async fn find(
         Ok(_) => Ok(Some(Version::Current)),
         // Another role may have created the function meanwhile, and only its owner may replace it.
         Err(error @ sqlx::Error::Database(_)) => {
-            tracing::debug!(target: "zklock", %error, "could not create the function `{NAME}`");
+            log!(debug: %error, "could not create the function `{NAME}`");
             Ok(probe(connection, fence_table).await?.0)
         }
         Err(error) => Err(error),

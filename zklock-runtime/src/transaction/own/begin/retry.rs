@@ -15,6 +15,7 @@ use crate::{
     boxed::outlined,
     error::Error,
     hold::Hold,
+    observe::log,
     transaction::{
         driver::{Database, Limits, function::Called},
         errors::failed,
@@ -98,11 +99,9 @@ impl<DB: Database> Begin<DB> {
                 }
                 Remedy::Pause { error, conflicts, at_least } => {
                     let pause = at_least + jitter(at_least);
-                    tracing::warn!(
-                        target: "zklock", path = %self.hold.path(), %error, conflicts, ?pause,
+                    log!(warn: path = %self.hold.path(), %error, conflicts, ?pause,
                         "another transaction conflicted with this one on `zklock_fence` or on the `once` \
-                         record; zklock is retrying BEGIN, and no action is needed"
-                    );
+                         record; zklock is retrying BEGIN, and no action is needed");
                     tokio::time::sleep(pause).await;
                 }
             }

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     background::clock::Tick,
     hold::{Grant, Hold, Lease},
+    observe::log,
     path::LockPath,
     store::Expected,
     token::FencingToken,
@@ -277,8 +278,8 @@ impl<DB: OwnLock> Contest<DB> {
                 {
                     self.reservation.mark_unsupported(expected);
                 }
-                tracing::debug!(target: "zklock", %error, "could not acquire the lock inside the \
-                                                           transaction; waiting in the queue instead");
+                log!(debug: %error, "could not acquire the lock inside the \
+                    transaction; waiting in the queue instead");
                 open.close().await;
                 return Missed::Failed;
             }

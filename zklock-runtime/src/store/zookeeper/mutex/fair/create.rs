@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use tracing::debug;
 use uuid::Uuid;
 use zookeeper_client as zk;
 
@@ -17,6 +16,7 @@ use crate::{
     background::clock::Tick,
     boxed::outlined,
     error::{Error, LostReason},
+    observe::log,
     store::zookeeper::{
         REQUEST_BACKOFF,
         batch::{
@@ -224,7 +224,7 @@ fn send_create(
             ErrorClass::SessionOver => then(Err(AttemptError::SessionOver)),
             ErrorClass::Refusal => then(Ok(CreateOutcome::Refused(step, error))),
             ErrorClass::Unknown => {
-                debug!(target: "zklock", directory = &*presence.path, %error, "the reply to a create \
+                log!(debug: directory = &*presence.path, %error, "the reply to a create \
                     request was lost; zklock checks whether the node exists");
                 asking.tasks.clone().spawn(async move {
                     let prefix = names::prefix_in(&presence.path, uuid);

@@ -14,7 +14,6 @@ pub(crate) mod queue;
 
 use std::{pin::Pin, sync::Arc};
 
-use tracing::debug;
 use zookeeper_client as zk;
 
 use self::{
@@ -26,6 +25,7 @@ use self::{
 use crate::{
     background::clock::Tick,
     error::Error,
+    observe::log,
     store::zookeeper::{
         call::{attempt::Attempt, claim::Claimant, progress::Stage},
         errors::{AttemptError, refused},
@@ -46,7 +46,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
         if queue_up(attempt, &waiter).await? {
             return Ok(());
         }
-        debug!(target: "zklock", path = %attempt.path(), "another client deleted a waiter's node; the \
+        log!(debug: path = %attempt.path(), "another client deleted a waiter's node; the \
             waiter joins the queue again");
     }
 }

@@ -10,7 +10,6 @@ pub(crate) mod time_slice;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use tracing::debug;
 use uuid::Uuid;
 use zookeeper_client as zk;
 
@@ -20,6 +19,7 @@ use crate::{
     backoff::Backoff,
     boxed::outlined,
     error::{Error, LostReason},
+    observe::log,
     path::LockPath,
     store::{
         BoxFuture,
@@ -344,7 +344,7 @@ impl Pending {
             ErrorClass::SessionOver => self.finish(Err(AttemptError::SessionOver)),
             ErrorClass::Refusal => self.finish(Ok(CreateOutcome::Refused(error))),
             ErrorClass::Unknown => {
-                debug!(target: "zklock", node = &*self.path, %error, "the reply to a create request was \
+                log!(debug: node = &*self.path, %error, "the reply to a create request was \
                     lost; zklock checks whether the node exists");
                 self.session.tasks.clone().spawn(async move {
                     match find(&self.session, &self.path, self.uuid).await {
