@@ -323,8 +323,8 @@ impl fmt::Display for Cause {
 /// Returns the message of `error`, followed by advice if it is about a rejected login.
 fn describe(error: &(dyn StdError + 'static)) -> String {
     #[cfg(feature = "sqlx")]
-    if error.downcast_ref().is_some_and(login::is_bad) {
-        return shorten(error).trim_end_matches('.').to_owned() + login::ADVICE;
+    if let Some(advice) = error.downcast_ref().and_then(login::advice) {
+        return shorten(error).trim_end_matches('.').to_owned() + advice;
     }
     shorten(error)
 }

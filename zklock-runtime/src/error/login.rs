@@ -7,20 +7,33 @@ use super::code::{my, pg};
 /// Follows the server's message, which is often the same for all of these causes.
 pub(crate) const ADVICE: &str = "; the login may be wrong, expired or disabled, so check the credentials";
 
-/// Returns whether the message of `error` has [`ADVICE`]. This function matches on text, because
+/// Follows `PgBouncer`'s message that its own logins keep failing, as they also do while the database is down.
+#[cfg(feature = "sqlx")]
+const POOLER_ADVICE: &str = "; check that the database behind PgBouncer is running and accepts connections. If \
+                             it does, the login may be wrong, expired or disabled";
+
+/// Returns whether the message of `error` has advice on the login. This function matches on text, because
 /// `Error::Refused` keeps no source, and the errors of several Redis servers are joined.
 pub(crate) fn is_blamed_by(error: &Error) -> bool {
-    error.to_string().contains(ADVICE)
+    error.to_string().contains("the login may be wrong, expired or disabled")
 }
 
-/// Returns whether the user or its secret is a likely cause of an error from a database or its pooler.
+/// Returns the advice for an error from a database or its pooler, if the login may be its cause.
 #[cfg(feature = "sqlx")]
-pub(super) fn is_bad(error: &sqlx::Error) -> bool {
-    // PgBouncer reports all of its own errors as protocol violations. The last phrase is about its own
-    // login to the server, which also fails while the server is down.
+pub(super) fn advice(error: &sqlx::Error) -> Option<&'static str> {
+    if is_bad(error) {
+        return Some(ADVICE);
+    }
+    (pg::is(error, &["08P01"]) && error.to_string().contains("server login")).then_some(POOLER_ADVICE)
+}
+
+/// Returns whether the user or its secret is a likely cause of `error`.
+#[cfg(feature = "sqlx")]
+fn is_bad(error: &sqlx::Error) -> bool {
+    // PgBouncer reports all of its own errors as protocol violations.
     if pg::is(error, &["08P01"]) {
         let message = error.to_string();
-        return ["authentication failed", "no such user", "server login"]
+        return ["authentication failed", "no such user", "server login failed"]
             .iter()
             .any(|phrase| message.contains(phrase));
     }
