@@ -79,7 +79,11 @@ async fn open_stream(
             let credentials = Credentials::read(&address.tls)?;
             let (socket, peer) = open_socket(host, *port).await.map_err(failed)?;
             let name = address.tls.name.as_ref().unwrap_or(host);
-            Ok((Box::new(credentials.handshake(name, socket).await.map_err(failed)?), Some(peer)))
+
+            // Reading the system's certificates needs a thread, so Tokio can panic as in `look_up`.
+            let handshake = catch_panic("the TLS handshake", credentials.handshake(name, socket)).await;
+            let stream = handshake.unwrap_or_else(|panic| Err(io::Error::other(panic))).map_err(failed)?;
+            Ok((Box::new(stream), Some(peer)))
         }
         #[cfg(unix)]
         ConnectionAddr::Unix(path) => {

@@ -19,6 +19,8 @@ use crate::{
     store::zookeeper::{config::Config, errors::is_caused_by},
     typed::{auth_name, library_or_command},
 };
+#[cfg(feature = "zookeeper-tls")]
+use crate::{error::Cause, store::zookeeper::address::Address, unwind::catch_panic};
 
 /// How long a server may take to open a session before the next server is asked too.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -55,7 +57,7 @@ pub(super) async fn connector(config: &Config) -> Result<zk::Connector, Error> {
         connector = connector.with_auth(scheme, auth);
     }
     #[cfg(feature = "zookeeper-tls")]
-    if let Some(tls) = Tls::load(&config.address).await? {
+    if let Some(tls) = load_tls(&config.address).await? {
         connector = connector.with_tls(tls.options);
     }
     #[cfg(feature = "zookeeper-sasl")]
@@ -64,6 +66,13 @@ pub(super) async fn connector(config: &Config) -> Result<zk::Connector, Error> {
             connector.with_sasl(zk::SaslOptions::digest_md5(login.user.clone(), login.password.clone()));
     }
     Ok(connector)
+}
+
+/// Reads the TLS files. Tokio panics if it cannot start a thread for that, which must not end the supervisor.
+#[cfg(feature = "zookeeper-tls")]
+pub(super) async fn load_tls(address: &Address) -> Result<Option<Tls>, Error> {
+    let result = catch_panic("reading the TLS files", Tls::load(address)).await;
+    result.map_err(|panic| Error::unavailable(address.servers(), Duration::ZERO, Cause::new(panic)))?
 }
 
 /// Makes one attempt to connect to `server`. The library gives a silent server two fifths of the

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::socket::{MAX_ANSWER, exchange};
 #[cfg(feature = "zookeeper-tls")]
-use super::tls::Tls;
+use super::{connect::load_tls, tls::Tls};
 use crate::{
     background::clock::Tick,
     boxed::boxed,
@@ -123,7 +123,7 @@ where
     F: Future<Output = T> + Send + 'static,
 {
     #[cfg(feature = "zookeeper-tls")]
-    let transport = Tls::load(address).await?.map_or(Transport::Plain, |tls| Transport::Tls(tls.into()));
+    let transport = load_tls(address).await?.map_or(Transport::Plain, |tls| Transport::Tls(tls.into()));
     #[cfg(not(feature = "zookeeper-tls"))]
     let transport = Transport::Plain;
     let servers: Vec<_> = address.servers().split(',').map(str::to_owned).collect();
