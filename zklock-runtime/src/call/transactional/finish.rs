@@ -16,7 +16,7 @@ use crate::{
     error::{Cause, Error},
     handle::guard::Guard,
     hold::{Certainty, Hold},
-    observe,
+    observe::{self, log},
     transaction::{self, Database, Running, State, Tx, replication},
 };
 
@@ -150,20 +150,16 @@ fn observe_rollback(call: &Call, ending: Ending) {
         Ending::Repeated => "repeated",
         Ending::RolledBack => "rolled back",
         Ending::Conflict => {
-            tracing::warn!(
-                target: "zklock", path = %call.guard.path(), function = call.guard.hold().function(),
+            log!(warn: path = %call.guard.path(), function = call.guard.hold().function(),
                 "the body failed with a deadlock or another conflict, and the database has rolled back its \
-                 transaction; a retry is safe, unless the body continued after an earlier database error"
-            );
+                 transaction; a retry is safe, unless the body continued after an earlier database error");
             "deadlock"
         }
         // The caller still gets the body's error, because that often explains why.
         Ending::Unknown => {
-            tracing::warn!(
-                target: "zklock", path = %all_paths(call), function = call.guard.hold().function(),
+            log!(warn: path = %all_paths(call), function = call.guard.hold().function(),
                 "the body failed, and the rollback of its transaction could not be confirmed; some \
-                 writes may have been committed, so check the data before retrying"
-            );
+                 writes may have been committed, so check the data before retrying");
             "unknown"
         }
     };

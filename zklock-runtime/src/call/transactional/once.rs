@@ -13,6 +13,7 @@ use crate::{
     },
     error::{Cause, Error},
     handle::locks::Locks,
+    observe::log,
     transaction::{
         BoxFuture, Database, Impossible, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record,
         State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside, replication,
@@ -207,12 +208,10 @@ fn stored_result<R>(
         return Err(reused("the first call had other parameters".to_owned()));
     }
     if !once.has_path(&record.path) {
-        tracing::warn!(
-            target: "zklock", path = %once.path, first = record.path, key = once.key, function = once.function,
+        log!(warn: path = %once.path, first = record.path, key = once.key, function = once.function,
             "this call's `once` key was first used under another path. The call is skipped and returns the \
              stored result of the first call; if the two calls are different requests, add the value that \
-             distinguishes them to the key"
-        );
+             distinguishes them to the key");
     }
     if record.answer.as_deref().map_or(commits_by_ddl, |answer| answer == UNFINISHED) {
         return Err(Error::TransactionEnded {

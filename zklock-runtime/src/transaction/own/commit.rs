@@ -30,6 +30,7 @@ use crate::{
         code::{is_read_only_transaction, pg},
     },
     hold::Hold,
+    observe::log,
     transaction::{
         driver::{CommitOutcome, Database, GUARD, records::PendingResult},
         once::Claim,
@@ -46,10 +47,8 @@ pub(crate) async fn reconnected(hold: &Arc<Hold>, background: &Background) -> Re
     if let Some(error) = loss(&needed) {
         return Err(error);
     }
-    tracing::warn!(
-        target: "zklock", path = %hold.path(),
-        "disconnected from the lock store; COMMIT waits until the connection is back or the lock is lost"
-    );
+    log!(warn: path = %hold.path(),
+        "disconnected from the lock store; COMMIT waits until the connection is back or the lock is lost");
     while needed.iter().any(|hold| hold.is_disconnected()) {
         // Wake up no later than the earliest timeout of these locks. The database ends the
         // transaction by itself soon after that time.

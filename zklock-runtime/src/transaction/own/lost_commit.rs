@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use super::abort::Running;
 use crate::{
     boxed::boxed,
+    observe::log,
     transaction::{
         driver::{CommitOutcome, Database},
         fence_row::{Row, Stored},
@@ -66,7 +67,7 @@ async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) ->
                 Ok(Ok(ended @ Some(CommitOutcome::Unknown | CommitOutcome::MaybePartial))) => outcome = ended,
                 Ok(Ok(None)) | Err(_) => break,
                 Ok(Err(error)) => {
-                    tracing::warn!(target: "zklock", key = row.key, %error, "a transaction was \
+                    log!(warn: key = row.key, %error, "a transaction was \
                         interrupted, and zklock could not look up whether it was committed; the error of the \
                         call says whether a retry is safe");
                     break;
