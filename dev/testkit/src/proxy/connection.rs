@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::conversation::{Conversation, Step};
 use super::faults::Way;
@@ -140,7 +140,9 @@ async fn write(
         // `wait_for` fails only if the sender is dropped, and `link` owns the sender.
         faults.wait_for(|faults| !faults.black_holes(way)).await.map_err(|_| End::Broken)?;
         match next {
-            Some((_, Step::Forward(bytes))) => to.write_all(&bytes).await.map_err(|_| End::Broken)?,
+            Some((_, Step::Forward(bytes))) => {
+                deliver(link, way, &bytes, &mut to).await.map_err(|_| End::Broken)?;
+            }
             Some((_, Step::Hold(rule))) => {
                 rule.fire();
                 rule.released().await;
@@ -150,4 +152,18 @@ async fn write(
             None => return to.shutdown().await.map_err(|_| End::Broken),
         }
     }
+}
+
+/// Writes `bytes`, in several pieces if the link splits them.
+async fn deliver(link: &Link, way: Way, mut bytes: &[u8], to: &mut OwnedWriteHalf) -> io::Result<()> {
+    let mut faults = link.faults.subscribe();
+    loop {
+        let Some(split) = faults.borrow().split(way).filter(|split| split.size < bytes.len()) else { break };
+        let (piece, rest) = bytes.split_at(split.size);
+        to.write_all(piece).await?;
+        bytes = rest;
+
+        let _ = timeout(split.pause, faults.wait_for(|faults| faults.split(way) != Some(split))).await;
+    }
+    to.write_all(bytes).await
 }

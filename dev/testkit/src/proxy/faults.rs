@@ -40,6 +40,14 @@ pub(crate) struct Faults {
 struct Fault {
     black_hole: bool,
     delay: Duration,
+    split: Option<Split>,
+}
+
+/// How the proxy divides the bytes that it has received in one piece.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Split {
+    pub(crate) size: usize,
+    pub(crate) pause: Duration,
 }
 
 impl Faults {
@@ -49,6 +57,14 @@ impl Faults {
 
     pub(crate) fn delay(&self, way: Way) -> Duration {
         self.of(way).delay
+    }
+
+    pub(crate) fn split(&self, way: Way) -> Option<Split> {
+        self.of(way).split
+    }
+
+    pub(crate) fn split_replies(&mut self, split: Split) {
+        self.to_client.split = Some(split);
     }
 
     pub(crate) fn set_black_hole(&mut self, direction: Direction) {

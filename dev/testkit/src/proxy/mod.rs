@@ -37,7 +37,8 @@ use crate::port::Port;
 /// There are two kinds of faults, and [`heal`](Self::heal) removes both:
 ///
 /// - Network faults affect all traffic: [`cut`](Self::cut), [`refuse`](Self::refuse),
-///   [`black_hole`](Self::black_hole) and [`delay`](Self::delay).
+///   [`black_hole`](Self::black_hole), [`delay`](Self::delay) and
+///   [`split_replies`](Self::split_replies).
 /// - Rules affect a single ZooKeeper, PostgreSQL or MySQL request:
 ///   [`swallow_reply`](Self::swallow_reply), [`drop_request`](Self::drop_request),
 ///   [`hold_reply`](Self::hold_reply), [`hold_request`](Self::hold_request) and
@@ -171,6 +172,12 @@ impl Proxy {
     /// Bytes that are already in transit keep their original delivery time.
     pub fn delay(&self, delay: Duration, direction: Direction) {
         self.link.faults.send_modify(|faults| faults.set_delay(delay, direction));
+    }
+
+    /// Delivers longer replies in pieces of `size` bytes, with a `pause` between them. Like the segments
+    /// of a real network, the pieces ignore the protocol's packets. [`heal`](Self::heal) ends a pause.
+    pub fn split_replies(&self, size: usize, pause: Duration) {
+        self.link.faults.send_modify(|faults| faults.split_replies(faults::Split { size, pause }));
     }
 
     /// Removes all faults. The proxy accepts connections again, delivers the data that it held

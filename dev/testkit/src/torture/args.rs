@@ -26,7 +26,7 @@ With --unwell, makes locked calls of every form on a database that stays up, but
 interrupts statements. Each fault runs with the locks in that database and on ZooKeeper.
 
   DATABASE        postgres, pgbouncer, mariadb or mysql
-  --fault FAULT   inject only one fault: cancel, time-limit, interrupt or slow-link";
+  --fault FAULT   inject only one fault: cancel, time-limit, interrupt, slow-link or split";
 
 /// The parsed command line, which selects the role of this process.
 #[derive(Debug, Clone, PartialEq)]
@@ -100,10 +100,13 @@ pub(super) enum Fault {
     Interrupt,
     /// A round trip takes 70, 160 or 300 ms.
     SlowLink,
+    /// Replies arrive in pieces, and calls abandon long replies halfway.
+    Split,
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 4] = [Self::Cancel, Self::TimeLimit, Self::Interrupt, Self::SlowLink];
+    pub(super) const ALL: [Self; 5] =
+        [Self::Cancel, Self::TimeLimit, Self::Interrupt, Self::SlowLink, Self::Split];
 }
 
 impl Args {
@@ -166,6 +169,7 @@ impl UnwellArgs {
                 ("--fault", "time-limit") => this.fault = Some(Fault::TimeLimit),
                 ("--fault", "interrupt") => this.fault = Some(Fault::Interrupt),
                 ("--fault", "slow-link") => this.fault = Some(Fault::SlowLink),
+                ("--fault", "split") => this.fault = Some(Fault::Split),
                 _ => return Err(format!("the run with --unwell does not accept {name} {value}")),
             }
         }

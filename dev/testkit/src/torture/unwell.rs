@@ -4,7 +4,7 @@
 //! `service`. Their tasks make random `calls` of every form in `plan`, while one of the `faults`
 //! lasts. The calls write what they see to a `journal`, which `checks` compares with the stored rows
 //! (G1, G12 and G14). After the fault, every call must end, nothing may stay locked or changed on a
-//! connection, and every form must work again (G5, G8 and G13).
+//! connection, and every form must work again (G5, G8 and G13). Any `panics` are violations too.
 //!
 //! No fault kills a process, so all services share this one. Any call may fail during a fault, and
 //! deadlines count the server's replies instead of seconds. A slow machine is therefore no violation.
@@ -14,6 +14,7 @@ mod checks;
 mod database;
 mod faults;
 mod journal;
+mod panics;
 mod plan;
 mod round;
 mod service;
@@ -23,6 +24,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use self::database::Server;
+use self::panics::Panics;
 use self::round::Round;
 use super::args::{Fault, UnwellArgs};
 use super::random::Random;
@@ -40,6 +42,7 @@ const ROUND_TRIPS: [Duration; 3] =
 pub(super) async fn run(args: UnwellArgs) -> Result<ExitCode, Error> {
     let UnwellArgs { time, seed, database, fault } = args;
     println!("seed {seed}, for {time:?} on {database:?}");
+    let panics = Panics::record();
     let (server, zookeeper) = tokio::try_join!(Server::start(database), ZooKeeper::start())?;
 
     let faults = fault.map_or(Fault::ALL.to_vec(), |fault| vec![fault]);
@@ -55,7 +58,8 @@ pub(super) async fn run(args: UnwellArgs) -> Result<ExitCode, Error> {
             let chroot = if is_on_zookeeper { Some(zookeeper.chroot("torture").await?) } else { None };
             let store = chroot.as_ref().map(crate::Chroot::url);
             let round = Round::start(&server, store.as_deref(), fault, round_trip).await?;
-            let journal = round.run(total_per_round / passes, &mut random).await?;
+            let mut journal = round.run(total_per_round / passes, &mut random).await?;
+            panics.report(&mut journal);
 
             let place = if is_on_zookeeper { "on ZooKeeper" } else { "in the database" };
             println!("{fault:?}, locks {place}: {journal}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use zklock::sqlx::{self, pool::PoolOptions};
 
 use super::checks::Stored;
-use super::plan::{ALL_ACCOUNTS, LONG_LIMIT};
+use super::plan::{ALL_ACCOUNTS, LONG_LIMIT, MOVES};
 use super::sql::Pool;
 use crate::error::Error;
 use crate::proxy::Proxy;
@@ -79,8 +79,11 @@ impl Database {
         for account in ALL_ACCOUNTS {
             admin.query(&format!("INSERT INTO accounts VALUES ({account}, 0)")).await?;
         }
+        create_moves(&admin).await?;
         if kind.is_postgres() {
-            admin.query("GRANT ALL ON SCHEMA public TO app; GRANT ALL ON accounts, ledger TO app").await?;
+            admin
+                .query("GRANT ALL ON SCHEMA public TO app; GRANT ALL ON accounts, ledger, moves TO app")
+                .await?;
         }
 
         let proxy = Proxy::start(&admin_url).await?;
@@ -137,6 +140,15 @@ impl Database {
         };
         self.admin.query(query).await?.into_iter().map(parse).collect()
     }
+}
+
+/// Creates the table for long reads. With more than three columns, an abandoned PREPARE could not
+/// make sqlx panic.
+async fn create_moves(admin: &Pool) -> Result<(), Error> {
+    admin.query("CREATE TABLE moves (id int PRIMARY KEY, parent int, item text)").await?;
+
+    let rows: Vec<_> = (0..MOVES).map(|id| format!("({id}, NULL, 'item {id}')")).collect();
+    admin.query(&format!("INSERT INTO moves VALUES {}", rows.join(", "))).await.map(drop)
 }
 
 fn connect<DB: sqlx::Database>(url: &str) -> Result<sqlx::Pool<DB>, Error> {

@@ -46,6 +46,12 @@ pub(super) async fn inject(
                 proxy.delay(round_trip / 2, Direction::Both);
                 sleep(time).await;
             }
+            Fault::Split => {
+                // The smaller sizes also split the replies to zklock's own statements.
+                let size = (100 + random.index(100)) << random.index(5);
+                proxy.split_replies(size, Duration::from_millis(1));
+                sleep(STEP).await;
+            }
         }
     }
 

@@ -18,6 +18,9 @@ const OCCUPIED: u64 = 4;
 /// Stands for an account in the ledger row that a transaction writes before it makes an inner call.
 pub(super) const ORDER: u64 = 99;
 
+/// The number of rows in the table that a [`LongRead`] reads.
+pub(super) const MOVES: i32 = 600;
+
 /// The usual `wait` and `timeout`.
 const LIMIT: Duration = Duration::from_secs(3);
 
@@ -36,6 +39,20 @@ pub(super) struct Plan {
     pub(super) pause: Duration,
     /// Whether the first run of the body fails after its writes.
     pub(super) is_declined: bool,
+    /// Whether the body reads many rows after its writes, and how that read ends.
+    pub(super) long_read: Option<LongRead>,
+}
+
+/// How the read of many rows ends. The times count from the start of the query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LongRead {
+    Complete,
+    /// The body leaves all other rows unread.
+    FirstRow,
+    /// The caller drops the call.
+    HangUp(Duration),
+    /// The lock times out.
+    Overrun(Duration),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,6 +113,27 @@ impl Plan {
         Self { wait: LONG_LIMIT, timeout: LONG_LIMIT, ..Self::draw(random) }
     }
 
+    /// Draws a call that reads many rows, and may abandon them.
+    pub(super) fn draw_long_read(random: &mut Random) -> Self {
+        let plan = Self::draw(random);
+        // The earliest moments fall into the PREPARE.
+        let moment = Duration::from_millis(random.between(1, 40) >> random.index(4));
+        let long_read = match random.index(6) {
+            0 | 1 => LongRead::HangUp(moment),
+            2 => LongRead::Overrun(moment),
+            // The application must not go on after a body that has failed with unread rows.
+            3 if !matches!(plan.form, Form::InApplication(_)) => LongRead::FirstRow,
+            _ => LongRead::Complete,
+        };
+
+        let timeout =
+            if matches!(long_read, LongRead::Overrun(_)) { Duration::from_millis(200) } else { LIMIT };
+
+        // With five copies of the usual accounts, the calls spend their time reading instead of waiting.
+        let account = plan.account + OCCUPIED * random.between(0, 5);
+        Self { account, timeout, long_read: Some(long_read), ..plan }
+    }
+
     pub(super) fn hold_occupied(random: &mut Random) -> Self {
         Self { account: OCCUPIED, pause: Duration::from_secs(1), ..Self::calm(Form::Plain, random) }
     }
@@ -127,6 +165,7 @@ impl Plan {
             timeout: LONG_LIMIT,
             pause: Duration::ZERO,
             is_declined: false,
+            long_read: None,
         }
     }
 

@@ -119,6 +119,9 @@ impl Round {
         for (index, service) in self.services.iter().enumerate() {
             let planners: [Planner; 4] = match (self.fault, index) {
                 (Fault::SlowLink, _) => [Plan::draw, Plan::draw, Plan::draw, Plan::draw_patient],
+                (Fault::Split, _) => {
+                    [Plan::draw, Plan::draw_long_read, Plan::draw_long_read, Plan::draw_long_read]
+                }
                 (_, 0) => [Plan::draw, Plan::draw, Plan::draw, Plan::hold_occupied],
                 _ => [Plan::draw, Plan::draw, Plan::draw, Plan::try_occupied],
             };
@@ -133,11 +136,8 @@ impl Round {
         is_over.store(true, Ordering::Relaxed);
 
         let have_ended = self.expect("a task hangs after the fault", async || {
-            while let Some(result) = tasks.join_next().await {
-                if let Err(error) = result {
-                    self.journal.lock().report("panic", error.to_string());
-                }
-            }
+            // A task can only fail with a panic, which `panics` reports.
+            while tasks.join_next().await.is_some() {}
             Ok(())
         });
         let have_ended = have_ended.await;
@@ -219,7 +219,7 @@ async fn keep_calling(service: Arc<Service>, planner: Planner, mut random: Rando
         let plan = planner(&mut random);
         calls::run(&service, plan).await;
         if plan.form.has_once() {
-            calls::run(&service, Plan { is_declined: false, ..plan }).await;
+            calls::run(&service, Plan { is_declined: false, long_read: None, ..plan }).await;
         }
 
         // A later call could repair a connection, so the check cannot wait for the end of the round.

@@ -16,6 +16,8 @@ pub(super) struct Service {
     pub(super) locks: Locks,
     pub(super) pool: Pool,
     pub(super) journal: SharedJournal,
+    /// Whether the driver can lose its place in a reply, as that for MySQL does on a link that splits replies.
+    pub(super) may_misread: bool,
     /// The state of a connection that zklock has not used.
     clean_state: Vec<String>,
 }
@@ -36,7 +38,8 @@ impl Service {
 
         let locks = crate::until_answered(|| builder(&pool, store).connect()).await;
         let locks = locks.map_err(Error::other("connecting to the lock store"))?;
-        Ok(Self { locks, pool, journal, clean_state })
+        let may_misread = fault == Fault::Split && !database.kind.is_postgres();
+        Ok(Self { locks, pool, journal, may_misread, clean_state })
     }
 
     /// Fills the pool, and checks each of its connections.
@@ -55,8 +58,16 @@ impl Service {
             if error.as_database_error().is_some_and(|error| error.code().as_deref() == Some("25P02")) {
                 self.journal.lock().report("the pool has an aborted transaction", error.to_string());
             }
+            if self.may_misread && matches!(error, sqlx::Error::Protocol(_)) {
+                self.journal
+                    .lock()
+                    .report("a connection in the pool misreads its replies", error.to_string());
+            }
         })?;
 
+        if self.may_misread && rows.len() != 1 {
+            self.journal.lock().report("a connection in the pool misreads its replies", format!("{rows:?}"));
+        }
         for state in rows {
             for clean in self.clean_state.iter().filter(|clean| !state.split(' ').any(|word| word == *clean))
             {

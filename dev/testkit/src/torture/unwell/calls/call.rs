@@ -4,11 +4,12 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use tokio::sync::Notify;
 use zklock::{Guard, Locks, sqlx};
 
 use super::failure::Failure;
 use crate::torture::unwell::journal::{CallId, Hold, Outcome, SharedJournal, Success};
-use crate::torture::unwell::plan::{Inner, Plan};
+use crate::torture::unwell::plan::{Inner, LongRead, MOVES, Plan};
 use crate::torture::unwell::service::Service;
 use crate::torture::unwell::sql::Sql;
 
@@ -16,7 +17,9 @@ pub(super) struct Call {
     pub(super) id: CallId,
     pub(super) plan: Plan,
     pub(super) locks: Locks,
+    pub(super) may_misread: bool,
     journal: SharedJournal,
+    long_read_started: Notify,
     declines_next_run: AtomicBool,
 }
 
@@ -36,7 +39,9 @@ impl Call {
             id: journal.calls.len() - 1,
             plan,
             locks: service.locks.clone(),
+            may_misread: service.may_misread,
             journal: service.journal.clone(),
+            long_read_started: Notify::new(),
             declines_next_run: AtomicBool::new(plan.is_declined),
         }
     }
@@ -71,10 +76,45 @@ impl Call {
             tx.query(&format!("UPDATE accounts SET balance = {balance} + 1 WHERE id = {account}")).await?;
         }
 
+        if let Some(long_read) = self.plan.long_read {
+            self.read_moves(long_read, tx, guard).await?;
+        }
+
         if self.declines_next_run.swap(false, Ordering::Relaxed) {
             Err(Failure::Declined)
         } else {
             Ok(self.id)
+        }
+    }
+
+    async fn read_moves(&self, long_read: LongRead, tx: &mut dyn Sql, guard: &Guard) -> Result<(), Failure> {
+        self.long_read_started.notify_one();
+        if let LongRead::Overrun(moment) = long_read {
+            tokio::time::sleep(guard.remaining().unwrap_or_default().saturating_sub(moment)).await;
+        }
+
+        let limit = if long_read == LongRead::FirstRow { 1 } else { usize::MAX };
+        let ids = tx.read_moves(limit).await?;
+        if !ids.iter().copied().eq((0..MOVES).take(limit)) {
+            self.journal.lock().report("a body has read wrong rows", format!("{ids:?}"));
+        }
+        Ok(())
+    }
+
+    /// Awaits `work`, or drops it at the moment at which the caller plans to hang up.
+    pub(super) async fn unless_hung_up<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let Some(LongRead::HangUp(moment)) = self.plan.long_read else { return work.await };
+        let hang_up = async {
+            self.long_read_started.notified().await;
+            tokio::time::sleep(moment).await;
+        };
+
+        tokio::select! {
+            result = work => result,
+            () = hang_up => Err(Failure::HungUp),
         }
     }
 

@@ -13,6 +13,8 @@ pub(super) enum Failure {
     /// The application's own COMMIT has failed.
     Commit(sqlx::Error),
     Declined,
+    /// The caller has dropped the call.
+    HungUp,
 }
 
 impl Failure {
@@ -21,7 +23,7 @@ impl Failure {
             Self::Lock(error) if !error.may_have_committed() => {
                 Outcome::Failed(error.kind(), self.to_string())
             }
-            Self::Lock(_) | Self::Commit(_) => Outcome::Unknown(self.to_string()),
+            Self::Lock(_) | Self::Commit(_) | Self::HungUp => Outcome::Unknown(self.to_string()),
             Self::Sql(_) => Outcome::Failed("own statement", self.to_string()),
             Self::Declined => Outcome::Declined,
         }
@@ -34,6 +36,7 @@ impl fmt::Display for Failure {
             Self::Lock(error) => error.fmt(f),
             Self::Sql(error) | Self::Commit(error) => error.fmt(f),
             Self::Declined => f.write_str("declined"),
+            Self::HungUp => f.write_str("hung up"),
         }
     }
 }
@@ -43,7 +46,7 @@ impl std::error::Error for Failure {
         match self {
             Self::Lock(error) => Some(error),
             Self::Sql(error) | Self::Commit(error) => Some(error),
-            Self::Declined => None,
+            Self::Declined | Self::HungUp => None,
         }
     }
 }

@@ -22,11 +22,14 @@ macro_rules! forms {
             let author = match call.plan.form {
                 Form::Plain => plain(call).await,
                 Form::Reader => reader(call).await,
-                Form::Transactional => transactional(call).await,
-                Form::List => list(call).await,
-                Form::Once => once(call).await,
-                Form::Retry => retry(call).await,
-                Form::Nested(inner) => return Ok(call.on_commit(nested(call, inner).await?)),
+                Form::Transactional => call.unless_hung_up(Box::pin(transactional(call))).await,
+                Form::List => call.unless_hung_up(Box::pin(list(call))).await,
+                Form::Once => call.unless_hung_up(Box::pin(once(call))).await,
+                Form::Retry => call.unless_hung_up(Box::pin(retry(call))).await,
+                Form::Nested(inner) => {
+                    let uncommitted = call.unless_hung_up(Box::pin(nested(call, inner))).await?;
+                    return Ok(call.on_commit(uncommitted));
+                }
                 Form::InApplication(inner) => return in_application(call, inner, pool).await,
             };
             author.map(Success::ResultOf)
@@ -87,7 +90,7 @@ macro_rules! forms {
         async fn in_application(call: &Call, inner: Inner, pool: &$pool) -> Result<Success, Failure> {
             let mut connection = pool.acquire().await?;
             let failure = match connection.begin().await {
-                Ok(mut tx) => match Box::pin(place_order(call, inner, &mut tx)).await {
+                Ok(mut tx) => match call.unless_hung_up(Box::pin(place_order(call, inner, &mut tx))).await {
                     Ok(uncommitted) => {
                         call.set_outcome(Outcome::Running("the application's COMMIT"));
                         match tx.commit().await {
@@ -95,6 +98,9 @@ macro_rules! forms {
                             Err(error) => Failure::Commit(error),
                         }
                     }
+                    // A ROLLBACK could hang. The manual's `after_release` hook would close this connection
+                    // too, but would also hide the connections that zklock has wrongly returned.
+                    Err(failure) if call.may_misread => failure,
                     Err(failure) => {
                         call.set_outcome(Outcome::Running("the application's ROLLBACK"));
                         if tx.rollback().await.is_ok() {
