@@ -19,6 +19,14 @@ enum Course {
     BusyAtRow,
 }
 
+/// How the application's transaction has ended.
+enum Ending {
+    Committed,
+    RolledBack,
+    /// The call has too few messages to reach the interruption.
+    Uninterrupted,
+}
+
 #[tokio::test]
 async fn g12_a_commit_is_true_after_a_call_that_succeeds() -> Outcome {
     interrupt_each_statement(&FORMS, Course::Success).await
@@ -45,6 +53,7 @@ async fn g12_a_commit_is_true_after_a_locked_row() -> Outcome {
 }
 
 async fn interrupt_each_statement(forms: &[Form], course: Course) -> Outcome {
+    let mut commits = 0;
     for &form in forms {
         let shop = Shop::open().await?;
         let mut first = shop.direct.begin().await?;
@@ -59,16 +68,23 @@ async fn interrupt_each_statement(forms: &[Form], course: Course) -> Outcome {
         let _guard = (course == Course::BusyInStore).then_some(guard);
 
         let mut position = STATEMENTS;
-        while soon("a request", Box::pin(check_request(&shop, form, course, position))).await? {
+        loop {
+            match soon("a request", Box::pin(check_request(&shop, form, course, position))).await? {
+                Ending::Committed => commits += 1,
+                Ending::RolledBack => {}
+                Ending::Uninterrupted => break,
+            }
             position += 1;
         }
         assert!(position > STATEMENTS, "{form:?} has sent no message");
     }
+
+    assert!(commits > 0, "no transaction has committed after an interruption");
     Ok(())
 }
 
-/// Makes one request with an interruption at `position`. Returns `false` if the call has fewer messages.
-async fn check_request(shop: &Shop, form: Form, course: Course, position: usize) -> Outcome<bool> {
+/// Makes one request with an interruption at `position`.
+async fn check_request(shop: &Shop, form: Form, course: Course, position: usize) -> Outcome<Ending> {
     let id = i64::try_from(position)?;
     let mut outer = shop.pool.begin().await?;
     // This leaves a savepoint behind that has the same name as that of a joined call.
@@ -92,7 +108,7 @@ async fn check_request(shop: &Shop, form: Form, course: Course, position: usize)
         shop.proxy.heal()?;
         outer.commit().await?;
         assert!(shop.has(-id).await?);
-        return Ok(false);
+        return Ok(Ending::Uninterrupted);
     }
 
     let context = format!("{form:?} at position {position}: {result:?}");
@@ -108,9 +124,17 @@ async fn check_request(shop: &Shop, form: Form, course: Course, position: usize)
                 | Problem::Database(_)
                 | Problem::Lock(Error::Busy { .. } | Error::NotCommitted { rolled_back: true, .. }))
     );
-    if may_go_on && outer.commit().await.is_ok() {
-        assert!(shop.has(-id).await?, "the commit has stored nothing; {context}");
-        assert_eq!(shop.has(id).await?, result.is_ok() && course == Course::Success, "{context}");
-    }
-    Ok(true)
+    let is_committed = if may_go_on {
+        outer.commit().await.is_ok()
+    } else {
+        drop(outer);
+        false
+    };
+    // The pool's only connection returns after the transaction has ended.
+    drop(shop.pool.acquire().await?);
+
+    let has_written = is_committed && result.is_ok() && course == Course::Success;
+    assert_eq!(shop.has(-id).await?, is_committed, "the application's row; {context}");
+    assert_eq!(shop.has(id).await?, has_written, "the body's row; {context}");
+    Ok(if is_committed { Ending::Committed } else { Ending::RolledBack })
 }
