@@ -34,7 +34,7 @@ impl FenceTable for MySql {
     ) -> sqlx::Result<bool> {
         let text = format!(
             "{NO_SNAPSHOT_CHECK}INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             VALUES ({}, {}, '', '', '')",
+             VALUES ({}, {}, X'', X'', X'')",
             Hex(floor.as_bytes()),
             Hex(ensemble),
         );
@@ -101,7 +101,7 @@ impl FenceTable for MySql {
 
     async fn delete_unused(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<bool> {
         let text = format!(
-            "{NO_SNAPSHOT_CHECK}DELETE FROM zklock_fence WHERE path = {} AND attempt = '' AND writer = '{}'",
+            "{NO_SNAPSHOT_CHECK}DELETE FROM zklock_fence WHERE path = {} AND attempt = X'' AND writer = '{}'",
             Hex(row.key.as_bytes()),
             unused::WRITER,
         );
@@ -132,7 +132,7 @@ impl FenceTable for MySql {
         // that a cleanup of old rows cannot raise its token between the read and the insert.
         let text = format!(
             "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT missing.path, {}, floor.token, '', '' FROM zklock_fence floor JOIN ({}) missing \
+             SELECT missing.path, {}, floor.token, X'', X'' FROM zklock_fence floor JOIN ({}) missing \
              WHERE floor.path = {} LOCK IN SHARE MODE",
             Hex(ensemble),
             missing.join(" UNION ALL "),
@@ -263,7 +263,7 @@ impl FenceTable for MySql {
         let keys = if let Some(key) = key {
             // The row may already belong to this store. No other store may delete it from now on.
             let keep = format!(
-                "{NO_SNAPSHOT_CHECK}UPDATE zklock_fence SET writer = '' WHERE path = {} AND writer = '{}'",
+                "{NO_SNAPSHOT_CHECK}UPDATE zklock_fence SET writer = X'' WHERE path = {} AND writer = '{}'",
                 Hex(key.as_bytes()),
                 unused::WRITER,
             );
@@ -291,11 +291,11 @@ impl FenceTable for MySql {
                     text,
                     "SELECT @zklock_taken + COUNT(*) INTO @zklock_taken FROM zklock_fence f WHERE {taken} FOR UPDATE; \
                      INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
-                     SELECT CONCAT({prefix}, LOWER(HEX(donor.ensemble))), donor.ensemble, donor.token, '', '' \
+                     SELECT CONCAT({prefix}, LOWER(HEX(donor.ensemble))), donor.ensemble, donor.token, X'', X'' \
                      FROM (SELECT f.ensemble, f.token FROM zklock_fence f WHERE {taken}) donor \
                      ON DUPLICATE KEY UPDATE token = GREATEST(zklock_fence.token, donor.token); \
                      UPDATE zklock_fence f JOIN zklock_fence floor ON floor.path = {floor} \
-                     SET f.ensemble = {ensemble}, f.token = floor.token, f.attempt = '', f.writer = '' WHERE {taken}; ",
+                     SET f.ensemble = {ensemble}, f.token = floor.token, f.attempt = X'', f.writer = X'' WHERE {taken}; ",
                 );
             }
             text.push_str("COMMIT; SELECT CAST(@zklock_taken AS SIGNED)");
@@ -316,7 +316,7 @@ impl FenceTable for MySql {
 pub(super) fn insert_row(row: &Row, condition: &str) -> String {
     format!(
         "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-         SELECT {}, {}, floor.token, '', '' FROM zklock_fence floor \
+         SELECT {}, {}, floor.token, X'', X'' FROM zklock_fence floor \
          WHERE {condition} AND floor.path = {} LOCK IN SHARE MODE",
         Hex(row.key.as_bytes()),
         Hex(&row.ensemble),

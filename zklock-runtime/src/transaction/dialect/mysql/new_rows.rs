@@ -176,7 +176,7 @@ fn insert(rows: &[&Row], may_be_blocked: bool) -> String {
     // would shut out the new store's holders.
     let insert = format!(
         "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-         SELECT missing.path, {}, floor.token, '', '{}' FROM zklock_fence floor JOIN ({}) missing \
+         SELECT missing.path, {}, floor.token, X'', '{}' FROM zklock_fence floor JOIN ({}) missing \
          WHERE floor.token < missing.token AND floor.path = {} LOCK IN SHARE MODE",
         Hex(&rows[0].ensemble),
         unused::WRITER,
@@ -228,7 +228,7 @@ async fn existing_keys(
 /// could never raise that token.
 pub(super) fn placeholder(row: &Row) -> String {
     format!(
-        "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ({}, {}, {}, '', 'new') \
+        "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ({}, {}, {}, X'', 'new') \
          ON DUPLICATE KEY UPDATE updated_at = updated_at",
         Hex(row.key.as_bytes()),
         Hex(&row.ensemble),
@@ -237,7 +237,7 @@ pub(super) fn placeholder(row: &Row) -> String {
 }
 
 /// The condition that a fence row is a [`placeholder`].
-pub(super) const IS_PLACEHOLDER: &str = "attempt = '' AND writer = 'new'";
+pub(super) const IS_PLACEHOLDER: &str = "attempt = X'' AND writer = 'new'";
 
 /// Gives the token of the floor row to the placeholders `rows`.
 pub(super) async fn start_at_floor(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
@@ -248,7 +248,7 @@ pub(super) async fn start_at_floor(connection: &mut MySqlConnection, rows: &[&Ro
             // Writing to a `String` cannot fail.
             let _ = write!(
                 text,
-                "; UPDATE zklock_fence SET token = {}, writer = '' WHERE path = {}",
+                "; UPDATE zklock_fence SET token = {}, writer = X'' WHERE path = {}",
                 Hex(&token),
                 Hex(row.key.as_bytes())
             );

@@ -107,7 +107,7 @@ fn enter_gates(attempt: &Attempt<'_, MySql>) -> String {
     let names: Vec<_> = attempt.targets.iter().map(name).collect();
     let release: Vec<_> = names.iter().map(|name| format!("RELEASE_LOCK({name})")).collect();
     *attempt.identity.release_gates.lock() =
-        format!(", @zklock_gate = CONCAT_WS('', {})", release.join(", "));
+        format!(", @zklock_gate = CONCAT_WS(',', {})", release.join(", "));
     // MySQL rounds the time limit of `GET_LOCK` to seconds, so a hint limits the whole statement there.
     // The hint is a little longer than the waits, because newer versions of MariaDB obey it too.
     let (seconds, hint) = match attempt.wait.as_millis() {
@@ -118,7 +118,7 @@ fn enter_gates(attempt: &Attempt<'_, MySql>) -> String {
         ),
     };
     let enter: Vec<_> = names.iter().map(|name| format!("GET_LOCK({name}, {seconds})")).collect();
-    format!("SELECT {hint}CONCAT_WS('', {}) INTO @zklock_gate; ", enter.join(", "))
+    format!("SELECT {hint}CONCAT_WS(',', {}) INTO @zklock_gate; ", enter.join(", "))
 }
 
 /// Inserts the rows that name the holder, sets the savepoint that is checked before COMMIT, runs
@@ -177,7 +177,7 @@ fn insert_labels(labels: &[String], may_label: Option<i64>) -> String {
     let insert = format!("INSERT INTO zklock_path (path) VALUES ({}); ", labels.join("), ("));
     match may_label {
         None => {
-            format!("DELETE FROM zklock_path WHERE path = '' LIMIT 0; {insert}SET @zklock_may_label = 1; ")
+            format!("DELETE FROM zklock_path WHERE path = X'' LIMIT 0; {insert}SET @zklock_may_label = 1; ")
         }
         Some(0) => String::new(),
         Some(_) => insert,

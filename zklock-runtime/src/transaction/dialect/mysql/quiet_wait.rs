@@ -68,7 +68,7 @@ mod tests {
             ["/locked", "/free", "/missing"].map(|path| Row::named(path, Ensemble::MEMORY, TABLE.into()));
         let insert = |row: &Row| {
             format!(
-                "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ({}, '', '', '', '')",
+                "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ({}, X'', X'', X'', X'')",
                 Hex(row.key.as_bytes())
             )
         };

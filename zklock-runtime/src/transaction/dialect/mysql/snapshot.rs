@@ -152,7 +152,7 @@ async fn compare(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Resul
 /// the snapshot.
 pub(super) fn read_twice(row: &Row, locking: &str) -> String {
     let read = format!(
-        "{MARKER}{NO_SNAPSHOT_CHECK}SELECT IF(attempt = '', '', writer), @zklock_behind \
+        "{MARKER}{NO_SNAPSHOT_CHECK}SELECT IF(attempt = X'', X'', writer), @zklock_behind \
          FROM zklock_fence WHERE path = {} LIMIT 1",
         Hex(row.key.as_bytes()),
     );
