@@ -235,21 +235,21 @@ impl MySql {
             "SELECT 1 FROM zklock_path WHERE path = {} LOCK IN SHARE MODE",
             Hex(path.as_str().as_bytes())
         );
-        let find = async {
-            loop {
-                sleep(LOCK_WAIT_POLL).await;
-                let text =
-                    format!("SELECT blocking_pid FROM sys.innodb_lock_waits WHERE waiting_pid = {waiter_id}");
-                if let Some(id) = texts(connection, text).await?.pop() {
-                    return Ok(id.parse().ok());
-                }
+        let find = format!("SELECT blocking_pid FROM sys.innodb_lock_waits WHERE waiting_pid = {waiter_id}");
+
+        let mut wait = std::pin::pin!(rows(&mut waiter, wait));
+        loop {
+            tokio::select! {
+                // The waiting query succeeded, so the holder released the row before it could be
+                // identified.
+                result = &mut wait => return result.map(|_| None),
+                () = sleep(LOCK_WAIT_POLL) => {}
             }
-        };
-        tokio::select! {
-            // The waiting query succeeded, so the holder released the row before it could be
-            // identified.
-            result = rows(&mut waiter, wait) => result.map(|_| None),
-            found = find => found,
+
+            // This query must not be dropped halfway, because the caller keeps its connection.
+            if let Some(id) = texts(connection, find.clone()).await?.pop() {
+                return Ok(id.parse().ok());
+            }
         }
     }
 }

@@ -263,6 +263,11 @@ pub trait Driver: sqlx::Database {
         async { Ok(()) }
     }
 
+    /// Fails if the driver takes the rest of an abandoned reply for the replies to later statements.
+    fn check_replies(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
     /// Waits until the connection has processed all queued commands.
     fn settle(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
         async { Ok(()) }
@@ -521,6 +526,9 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
 
 /// Reads the replies that are still pending, and discards the server's errors among them. This returns at once
 /// if there are none.
+///
+/// On MySQL this is not cancel safe, because sqlx forgets the header of a packet that has arrived in part. To
+/// wait longer, poll the same future again.
 pub(crate) async fn drain<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
     loop {
         match connection.flush().await {

@@ -123,8 +123,7 @@ impl<DB: Database> Joined<'_, DB> {
     async fn roll_back(&mut self, pending_limit: Duration) -> (bool, SavepointState) {
         let mut state = SavepointState::Unknown;
         let mut is_undone = false;
-        if !limits::run_despite_stalls(pending_limit, boxed(drain::<DB>(&mut self.connection))).await {
-            self.kill_if_stuck().await;
+        if !self.read_replies(pending_limit).await {
             return (is_undone, state);
         }
 
@@ -155,6 +154,17 @@ impl<DB: Database> Joined<'_, DB> {
             self.kill_if_stuck().await;
         }
         (is_undone, state)
+    }
+
+    /// Returns whether the pending replies have ended within `limit`, and kills a connection that is stuck.
+    async fn read_replies(&mut self, limit: Duration) -> bool {
+        let mut replies = boxed(drain::<DB>(&mut self.connection));
+        let have_ended = limits::run_despite_stalls(limit, &mut replies).await;
+
+        if !have_ended && let Some(kill_switch) = &self.kill_switch {
+            boxed(kill_switch.read_or_kill(replies)).await;
+        }
+        have_ended
     }
 
     /// Ends the application's connection if it waits for a reply that the server will never send.

@@ -45,6 +45,11 @@ impl<DB: Database> KillSwitch<DB> {
 
     /// Kills `connection` if it waits for a reply although its server is idle. A slow statement is left alone.
     pub(crate) async fn kill_if_stuck(&self, connection: &mut DB::Connection) {
+        self.read_or_kill(drain::<DB>(connection)).await;
+    }
+
+    /// Does the same as [`kill_if_stuck`](Self::kill_if_stuck) with a [`drain`] that may have begun.
+    pub(super) async fn read_or_kill(&self, replies: impl Future) {
         let options = self.pool.connect_options();
         let is_stuck = async {
             tokio::time::sleep(self.patience.for_pending_reply()).await;
@@ -57,7 +62,7 @@ impl<DB: Database> KillSwitch<DB> {
 
         tokio::select! {
             biased;
-            _ = drain::<DB>(connection) => {}
+            _ = replies => {}
             is_stuck = is_stuck => if is_stuck { self.kill().await },
         }
     }

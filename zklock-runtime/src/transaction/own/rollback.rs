@@ -12,6 +12,9 @@
 //! A rollback has three steps. It reads the pending replies, checks the guard savepoint, and sends ROLLBACK. Only
 //! the first step has a short limit, because only a statement that the body has left running needs a cancellation.
 //! The check precedes the slow undoing, so that an abort during ROLLBACK does not lose the proof.
+//!
+//! After a dropped read, sqlx's MySQL driver can misread all later replies. Unless the second step has ruled that
+//! out, `Driver::check_replies` does, so that such a connection is aborted and never returns to the pool.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,6 +29,7 @@ use super::{
 };
 use crate::{
     boxed::boxed,
+    error::code::is_interruption,
     hold::Hold,
     transaction::{
         driver::{CommitOutcome, Conflict, Database, GUARD, drain, unwind},
@@ -43,14 +47,14 @@ const TIMEOUT_IN_PROCESS: Duration = Duration::from_secs(5);
 pub(crate) async fn roll_back<DB: Database>(transaction: Box<OwnTransaction<DB>>) -> bool {
     let handle = transaction.handle.clone();
     // A join error means that the runtime has shut down. The transaction's `Drop` has then aborted it.
-    handle.spawn(boxed(transaction.roll_back(true))).await.unwrap_or(false)
+    handle.spawn(boxed(transaction.roll_back(Check::Writes))).await.unwrap_or(false)
 }
 
-/// Rolls back a transaction whose body has not run. Dropping the caller does not cancel the
-/// rollback.
+/// Rolls back a transaction whose body has not run, and whose statements have all returned. Dropping
+/// the caller does not cancel the rollback.
 pub(crate) async fn clean_up<DB: Database>(transaction: Box<OwnTransaction<DB>>) {
     let handle = transaction.handle.clone();
-    let _ = handle.spawn(boxed(transaction.roll_back(false))).await;
+    let _ = handle.spawn(boxed(transaction.roll_back(Check::Nothing))).await;
 }
 
 /// Starts a rollback without waiting for it.
@@ -58,13 +62,23 @@ pub(crate) fn roll_back_in_background<DB: Database>(transaction: Box<OwnTransact
     let handle = transaction.handle.clone();
     // Nothing needs to wait for the task, because `transaction` keeps the lock from being released
     // until the rollback has finished.
-    drop(handle.spawn(boxed(transaction.roll_back(false))));
+    drop(handle.spawn(boxed(transaction.roll_back(Check::Connection))));
+}
+
+/// What a rollback checks before it sends ROLLBACK.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    /// The body has not run, and no read was dropped.
+    Nothing,
+    /// No caller needs the result, but a read may have been dropped.
+    Connection,
+    /// The caller needs to know whether all writes are undone. This includes the check of the connection.
+    Writes,
 }
 
 impl<DB: Database> OwnTransaction<DB> {
-    /// Rolls back, and returns whether all of the transaction's writes are known to be undone. Pass
-    /// `verify = false` to skip the extra queries if the result is not needed.
-    pub(super) async fn roll_back(mut self: Box<Self>, verify: bool) -> bool {
+    /// Rolls back, and returns whether all of the transaction's writes are known to be undone.
+    pub(super) async fn roll_back(mut self: Box<Self>, check: Check) -> bool {
         match self.phase {
             Phase::Idle => {
                 self.conclude();
@@ -84,8 +98,10 @@ impl<DB: Database> OwnTransaction<DB> {
         if self.phase == Phase::Open && !self.is_counted() {
             self.running.mark_partial();
         }
+
+        let verify = check == Check::Writes;
         DB::interrupt(&self.running.identity);
-        if let Err(failure) = self.undo(verify).await {
+        if let Err(failure) = self.undo(check).await {
             return self.abort(failure, verify).await;
         }
 
@@ -108,9 +124,10 @@ impl<DB: Database> OwnTransaction<DB> {
         is_certain
     }
 
-    /// Rolls back on the transaction's own connection. With `verify`, it also sets the phase to
+    /// Rolls back on the transaction's own connection. With `Check::Writes`, it also sets the phase to
     /// `Certain` if the original transaction was still open and none of its writes can remain.
-    async fn undo(&mut self, verify: bool) -> Result<(), Failure> {
+    async fn undo(&mut self, check: Check) -> Result<(), Failure> {
+        let verify = check == Check::Writes;
         let patience = self.running.patience();
         let timer = StepTimer {
             hold: self.hold().clone(),
@@ -124,21 +141,22 @@ impl<DB: Database> OwnTransaction<DB> {
         } else {
             patience.for_pending_reply()
         };
-        let read_replies = async {
+        let mut read_replies = boxed(async {
             DB::clear_interrupt(connection).await?;
             drain::<DB>(connection).await
-        };
-        match timer.run::<DB, _>(limit, read_replies).await {
+        });
+        match timer.run::<DB, _>(limit, &mut read_replies).await {
             // Cancel only the running statement. Killing the connection is the last resort, because zklock
             // needs it to check whether the body has committed anything.
             Err(Failure::Silence) if verify && !DB::IN_PROCESS => {
                 let usual = TIMEOUT_AFTER_CANCEL.max(patience.for_pending_reply());
                 let limit = if self.running.cancel().await { patience.for_undo::<DB>() } else { usual };
                 let timer = StepTimer { hold: timer.hold.clone(), allowance: timer.allowance.max(usual) };
-                timer.run::<DB, _>(limit, drain::<DB>(connection)).await?;
+                timer.run::<DB, _>(limit, &mut read_replies).await?;
             }
             drained => drained?,
         }
+        drop(read_replies);
 
         // On MySQL, a rollback does not undo writes to non-transactional tables, and the server reports them only
         // in a warning. The check before COMMIT has not looked for that warning.
@@ -146,10 +164,17 @@ impl<DB: Database> OwnTransaction<DB> {
         if needs_warning_check {
             self.phase = Phase::Open;
         } else if verify && self.phase == Phase::Open {
-            let check = check_guard(connection, &self.running);
-            if timer.run::<DB, _>(patience.for_statements(), check).await? {
+            let is_certain = check_guard(connection, &self.running);
+            if timer.run::<DB, _>(patience.for_statements(), is_certain).await? {
                 self.phase = Phase::Certain;
             }
+        }
+
+        // A guard savepoint or a conflict can only have been found in a reply that was read correctly.
+        let has_read_own_reply =
+            needs_warning_check || self.phase == Phase::Certain || self.running.conflict().is_some();
+        if check != Check::Nothing && !has_read_own_reply {
+            timer.run::<DB, _>(patience.for_statements(), check_replies(connection, &self.running)).await?;
         }
 
         let roll_back = async {
@@ -220,6 +245,21 @@ async fn find_conflict<DB: Database>(
     let conflict = DB::last_conflict(connection).await.ok()??;
     let stored = DB::read_row(connection, &row.table, &row.key).await.ok()??;
     (row.commit_outcome(&stored) == CommitOutcome::NotCommitted).then_some(conflict)
+}
+
+/// Fails if `connection` misreads its replies, because its reply to ROLLBACK would then prove nothing.
+async fn check_replies<DB: Database>(
+    connection: &mut DB::Connection,
+    running: &Running<DB>,
+) -> sqlx::Result<()> {
+    match DB::check_replies(connection).await {
+        // An abort would make more work for a server that is already interrupting statements.
+        Err(error) if is_interruption(&error) => {
+            running.discard_connection();
+            Ok(())
+        }
+        checked => checked,
+    }
 }
 
 /// Limits the steps of a rollback.

@@ -3,7 +3,7 @@
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
-use super::message::send;
+use super::{echo, message::send};
 use crate::{
     error::code::my,
     transaction::{
@@ -60,7 +60,10 @@ pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> 
             return raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop);
         }
     }
-    result
+    result?;
+
+    let statements = text.split(';').count();
+    if replies.len() == statements { Ok(()) } else { echo::check(connection).await }
 }
 
 /// Finds a conflict that [`SAVE_LAST_ERROR`] alone does not confirm, among the `codes` of the last statement's

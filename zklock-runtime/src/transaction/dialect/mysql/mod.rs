@@ -4,7 +4,10 @@
 //! variables, so `settings` restores them afterwards. DDL and conflicts end a transaction implicitly, and
 //! writes to non-transactional tables survive a rollback; both cases are detected and reported
 //! (G12). `snapshot` detects stale reads in joined transactions, and `message` keeps MariaDB from ending
-//! such a transaction because of zklock's own rows.
+//! such a transaction because of zklock's own rows. `echo` detects a connection that misreads its replies.
+//!
+//! The statements run in the application's `sql_mode`. They write an empty value as `X''`, because MariaDB's
+//! mode `EMPTY_STRING_IS_NULL` turns `''` into NULL.
 
 use std::{fmt::Write, future::poll_fn, sync::Arc, time::Duration};
 
@@ -36,6 +39,7 @@ use crate::{
 
 mod abort;
 mod conflict;
+mod echo;
 mod fence;
 mod locking_read;
 mod message;
@@ -177,7 +181,7 @@ impl Driver for MySql {
         identity: &Identity,
         _: Option<Duration>,
     ) -> sqlx::Result<()> {
-        raw_sql(AssertSqlSafe(identity.closing_statements().join("; "))).execute(connection).await.map(drop)
+        echo::release_checked(connection, &identity.closing_statements()).await
     }
 
     async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
@@ -207,6 +211,10 @@ impl Driver for MySql {
     fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool {
         my::number(error) == Some(my::DOES_NOT_EXIST)
             && error.as_database_error().is_some_and(|error| is_named(error.message(), savepoint))
+    }
+
+    async fn check_replies(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+        echo::check(connection).await
     }
 
     async fn has_undone_all(connection: &mut MySqlConnection) -> sqlx::Result<bool> {

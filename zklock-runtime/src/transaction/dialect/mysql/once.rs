@@ -13,7 +13,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 
 use super::{
-    Hex, IDENTIFY, Identity, LOCATION, identify,
+    Hex, IDENTIFY, Identity, LOCATION, echo, identify,
     message::{MARKER, NO_SNAPSHOT_CHECK, reply},
 };
 use crate::{
@@ -300,19 +300,19 @@ async fn store_after(
     once: &Once,
     answer: &str,
 ) -> sqlx::Result<sqlx::Result<()>> {
-    let text = first.join("; ");
     if answer.len() > MAX_IN_VARIABLE {
-        raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
+        echo::release_checked(connection, first).await?;
         return Ok(store_large(connection, once, answer).await);
     }
     bind(connection, once, answer).await?;
     // Send the rest in one message. The server stops at the first error, so the write is skipped
     // if an earlier statement fails. The record already exists, but an upsert is faster here than
     // an UPDATE.
+    let text = first.join("; ");
     let insert = insert(once, false);
     let text =
         format!("{text}; {insert} ON DUPLICATE KEY UPDATE answer = CONVERT(@zklock_result USING utf8mb4)");
-    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
+    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(&mut *connection);
     let mut succeeded = 0;
     while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
         match reply {
@@ -320,6 +320,11 @@ async fn store_after(
             Err(error) if succeeded >= first.len() => return Ok(Err(error)),
             Err(error) => return Err(error),
         }
+    }
+    drop(replies);
+
+    if succeeded <= first.len() {
+        echo::check(connection).await?;
     }
     Ok(Ok(()))
 }

@@ -158,7 +158,7 @@ impl<DB: Database> Begin<DB> {
                 // have to wait for the rollback. The lock is not released until the rollback has
                 // finished. A separate task for the rollback would not be watched.
                 let _ = reply.send(Err(self.hold.error(reason).into()));
-                boxed(session.roll_back(false)).await;
+                boxed(session.roll_back(rollback::Check::Connection)).await;
                 return;
             }
         };
