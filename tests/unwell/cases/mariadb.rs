@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use zklock::{
-    Error, Locks,
+    Error,
     sqlx::{self, Row as _},
     zk_lock,
 };
@@ -10,8 +10,11 @@ use zklock_testkit::{Direction, MariaDb as Server, Request};
 
 use self::shop::{Form, LONG, Shop, Then, number, run, write};
 
+mod abandoned;
+mod checked_pool;
 mod distant;
 mod early_commit;
+mod empty_strings;
 mod interrupted;
 mod open_writers;
 mod shop;
@@ -145,23 +148,6 @@ async fn a_backup_does_not_make_calls_read_the_deleted_entries_of_other_paths() 
     server.sql(&url, FINISHED_LOCKS).await?;
     let after = cheapest_round(200).await?;
     assert!(after < before + 200, "a round has read {after} pages instead of {before}");
-    Ok(())
-}
-
-#[zk_lock(path = "/welcome", once, timeout = LONG, locks = locks, transactional)]
-async fn welcome(locks: &Locks, value: u32, #[tx] _tx: &mut Connection) -> Result<u32, Problem> {
-    Ok(value)
-}
-
-#[tokio::test]
-async fn g14_once_needs_no_key_if_an_empty_string_is_null() -> Outcome {
-    let shop = Shop::open().await?;
-    run(&mut *shop.pool.acquire().await?, "SET sql_mode = CONCAT(@@sql_mode, ',EMPTY_STRING_IS_NULL')")
-        .await?;
-    let locks = Locks::builder("memory:").pool(shop.pool.clone()).await?;
-
-    assert_eq!(welcome(&locks, 1).await?, 1);
-    assert_eq!(welcome(&locks, 2).await?, 1);
     Ok(())
 }
 
