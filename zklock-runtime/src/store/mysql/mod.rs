@@ -59,8 +59,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, GrantState, Heartbeat, Inspected, Purpose, Reply, Server,
-            SessionRow, Status, Survey, Surveyed, Token,
+            Amendment, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose, Reply,
+            Server, SessionRow, Status, Survey, Surveyed, Token,
         },
         sql::{kinds, options::Options},
     },
@@ -120,7 +120,11 @@ impl Server for MySql {
     ) -> sqlx::Result<Reply> {
         let (ensemble, timeout) = (connection.ensemble, connection.statement_timeout);
         let ask = |leaves: &[i64]| {
-            let mut text = statements::begin_with_timeout(timeout);
+            // Positions alone need no transaction and no settings, because a wrong one costs only time.
+            let mut text = String::new();
+            if batch.concerns_grants() || batch.heartbeat.is_some() {
+                text = statements::begin_with_timeout(timeout);
+            }
             statements::batch(&mut text, session, ensemble, batch, leaves);
             text
         };
@@ -158,6 +162,7 @@ impl Server for MySql {
                 statements::ALIVE => reply.is_expired = false,
                 statements::RUN => tokens.run = Some((row.try_get(1)?, row.try_get(2)?)),
                 statements::STATUS => reply.statuses.push(status(row, batch, &taken, &mut tokens)?),
+                statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(row)?),
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
                 statements::HEARTBEAT => reply.heartbeats.push(heartbeat(row)?),
                 _ => {}
@@ -289,6 +294,10 @@ impl Server for MySql {
     fn is_refusal(error: &sqlx::Error) -> bool {
         my::is_access_denied(error)
     }
+}
+
+fn entry_ahead(row: &MySqlRow) -> sqlx::Result<EntryAhead> {
+    Ok(EntryAhead { session: uuid(row)?, ticket: row.try_get(3)?, kind: Kind::of_code(row.try_get(4)?) })
 }
 
 fn heartbeat(row: &MySqlRow) -> sqlx::Result<Heartbeat> {

@@ -1,4 +1,4 @@
-//! Builds the SQL messages for MySQL and MariaDB. Each message starts with [`begin`], and the
+//! Builds the SQL messages for MySQL and MariaDB. Each transaction starts with [`begin`], and the
 //! connection appends the COMMIT.
 //!
 //! The rows of all statements in a message arrive in one list, so the first column of each row is a
@@ -20,8 +20,10 @@ use crate::{
     path::LockPath,
     store::sql::{
         MAX_REMOVED,
-        kinds::{KIND, Rule},
-        server::{Amendment, Batch, ENDED, Join, MAX_WATCHED, Reconcile, SessionRow},
+        kinds::{KIND, Rule, kind_ahead},
+        server::{
+            Amendment, Batch, ENDED, Join, MAX_AHEAD, MAX_WATCHED, PositionQuery, Reconcile, SessionRow,
+        },
         text::{list, numbers},
     },
     token::Ensemble,
@@ -35,6 +37,7 @@ pub(super) const HEARTBEAT: i64 = 4;
 pub(super) const RUN: i64 = 5;
 pub(super) const PATH: i64 = 6;
 pub(super) const FREE_PATH: i64 = 7;
+pub(super) const AHEAD: i64 = 8;
 pub(super) const CLOCK: i64 = 20;
 pub(super) const UNFINISHED: i64 = 21;
 
@@ -142,7 +145,7 @@ pub(super) fn open(session: &SessionRow) -> String {
 /// `ensemble` is the lock store's id when the session began. If the database now has another id,
 /// the session counts as expired, because other processes would not accept its fencing tokens.
 pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch: &Batch, leaves: &[i64]) {
-    let Batch { heartbeat, joins, checks, reconcile, acknowledged, watch, .. } = batch;
+    let Batch { heartbeat, joins, positions, checks, reconcile, acknowledged, watch, .. } = batch;
     let id = Hex(session.as_bytes());
     let server = format!("zklock_server WHERE only_row = 1 AND ensemble = {}", Hex(&ensemble.to_bytes()));
     if let Some(heartbeat) = heartbeat {
@@ -167,6 +170,7 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
     {
         join(text, session, *heartbeat, joins);
     }
+    entries_ahead(text, positions);
     let checked = joins.iter().map(|join| (join.entry, &join.path));
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
     if !checked.is_empty() {
@@ -288,6 +292,22 @@ fn highest_ticket(path: &str) -> String {
         "(SELECT IF(l.path IS NULL, 0, (SELECT ticket FROM zklock_line WHERE path = {path} ORDER BY ticket DESC LIMIT 1)) \
          FROM (SELECT 1) one_row LEFT JOIN zklock_line l FORCE INDEX (PRIMARY) ON l.path = {path} LIMIT 1)"
     )
+}
+
+/// Writes the SQL that lists the front of each queue in `queries`, up to the waiting entry.
+///
+/// Each queue has a statement of its own, because a dependent subquery would read the whole queue. If the
+/// server skips the subquery for a stored number of permits, the declared number applies to one pause.
+fn entries_ahead(text: &mut String, queries: &[PositionQuery]) {
+    let kind = kind_ahead(queries);
+    for PositionQuery { path, entry, ticket, .. } in queries {
+        let _ = write!(
+            text,
+            "SELECT {AHEAD}, l.session, {entry}, l.ticket, {kind} FROM zklock_line l FORCE INDEX (PRIMARY) \
+             WHERE l.path = {} AND l.ticket < {ticket} ORDER BY l.path, l.ticket LIMIT {MAX_AHEAD}; ",
+            Hex(path.as_str().as_bytes())
+        );
+    }
 }
 
 /// Writes the SQL that finds out whether the lock requests in `checked` are granted. A request is

@@ -14,14 +14,14 @@ use super::{
     holder::HOLDERS,
     prepared::Statement,
     statements::{
-        ALIVE, ENTRY, HEARTBEAT, NOTHING, Quoted, REMOVED, STATUS, UNDELETABLE, current_run, wake_next,
+        AHEAD, ALIVE, ENTRY, HEARTBEAT, NOTHING, Quoted, REMOVED, STATUS, UNDELETABLE, current_run, wake_next,
     },
 };
 use crate::{
     path::LockPath,
     store::sql::{
         kinds::{self, Rule},
-        server::{Batch, Join, Reconcile},
+        server::{Batch, Join, MAX_AHEAD, PositionQuery, Reconcile},
         text::{list, numbers},
     },
 };
@@ -32,7 +32,8 @@ const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
 pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) -> Vec<Statement> {
-    let Batch { heartbeat, skips_write, leaves, joins, checks, reconcile, acknowledged, watch } = batch;
+    let Batch { heartbeat, skips_write, leaves, joins, positions, checks, reconcile, acknowledged, watch } =
+        batch;
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
     let mut all = Vec::new();
@@ -65,6 +66,9 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
     }
     if !joins.is_empty() {
         all.extend([serialize_joins(joins), join(&session, joins)]);
+    }
+    if !positions.is_empty() {
+        all.push(entries_ahead(positions));
     }
     let checked = joins.iter().map(|join| (join.entry, &join.path));
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
@@ -132,6 +136,26 @@ fn join(session: &str, joins: &[Join]) -> Statement {
         texts(|join| join.function),
     ];
     Statement { label: "join", text: text.to_owned(), values }
+}
+
+/// Returns the statement that lists the front of each queue in `queries`, up to the waiting entry.
+fn entries_ahead(queries: &[PositionQuery]) -> Statement {
+    let text = format!(
+        "SELECT {AHEAD}, l.session::text, v.place, l.ticket, l.kind \
+         FROM unnest($1::text[], $2::int8[], $3::int8[]) v(path, place, ticket), \
+         LATERAL (SELECT l.session, l.ticket, {kind} AS kind FROM zklock_line l \
+         WHERE l.path = v.path AND l.ticket < v.ticket ORDER BY l.ticket LIMIT {MAX_AHEAD}) l \
+         ORDER BY l.ticket",
+        kind = kinds::kind_ahead(queries)
+    );
+
+    let paths = list(queries, |text, query| write!(text, "{}", Quoted(query.path.as_str())));
+    let values = vec![
+        format!("ARRAY[{paths}]"),
+        array(queries.iter().map(|query| query.entry)),
+        array(queries.iter().map(|query| query.ticket)),
+    ];
+    Statement { label: "ahead", text, values }
 }
 
 /// Returns the statement that finds out whether the lock requests in `checked` are granted. A

@@ -56,8 +56,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, GrantState, Heartbeat, Inspected, Purpose, Reply, Server,
-            SessionRow, Status, Survey, Surveyed, Token,
+            Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose,
+            Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
         },
         sql::{kinds, options::Options},
     },
@@ -203,6 +203,7 @@ impl Server for Postgres {
                         status.entry != entry || !matches!(status.turn, GrantState::Granted(_))
                     });
                 }
+                statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(&row)?),
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
                 statements::HEARTBEAT => reply.heartbeats.push(heartbeat(&row)?),
                 // Make the driver reconnect. The new connection is then refused with the full reason.
@@ -307,7 +308,11 @@ impl Server for Postgres {
         Ok(entries)
     }
 
-    async fn wakeup(&self, connection: &mut Connection, _: bool) -> sqlx::Result<Option<Status>> {
+    async fn wakeup(
+        &self,
+        connection: &mut Connection,
+        _: Option<AwaitedTurn>,
+    ) -> sqlx::Result<Option<Status>> {
         match outlined(connection.listener.try_recv()).await? {
             Some(_) => {
                 // Discard the other buffered notifications, because one status query covers them
@@ -338,6 +343,10 @@ impl Server for Postgres {
     fn is_refusal(error: &sqlx::Error) -> bool {
         pg::is(error, &[pg::INSUFFICIENT_PRIVILEGE])
     }
+}
+
+fn entry_ahead(row: &PgRow) -> sqlx::Result<EntryAhead> {
+    Ok(EntryAhead { session: uuid(row)?, ticket: row.try_get(3)?, kind: Kind::of_code(row.try_get(4)?) })
 }
 
 fn heartbeat(row: &PgRow) -> sqlx::Result<Heartbeat> {

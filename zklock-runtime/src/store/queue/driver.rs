@@ -9,9 +9,9 @@ use uuid::Uuid;
 use super::{
     expiry::{Liveness, watch_lease},
     jobs::{self, JobServer},
-    poll::{self, Activity},
+    poll::{self, Activity, Wakeups},
     reconnect::{ReconnectPause, Renewal},
-    server::{Batch, Failure, Heartbeat, Inspected, Purpose, Reply, Server, valid_for},
+    server::{AwaitedTurn, Batch, Failure, Heartbeat, Inspected, Purpose, Reply, Server, valid_for},
     session::{OwnSession, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
@@ -22,11 +22,6 @@ use crate::{
 /// This process regularly compares its queue entries with those on the server, one page at a time.
 /// This is the pause between two pages.
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The shortest and longest interval at which a waiter polls if a transaction holds the path
-/// directly. The end of a transaction sends no notification, so the waiter polls quickly at first
-/// and then backs off.
-const BLOCKED_INTERVAL: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(25)];
 
 /// How long a batch without urgent work is delayed, counted from the previous reply. When a lock
 /// passes between tasks of this process, the server need not know at once. The delay lets one
@@ -189,7 +184,7 @@ impl<S: JobServer> Driver<S> {
                 + self.session_timeout / if is_idle { IDLE_HEARTBEATS } else { BUSY_HEARTBEATS };
             let is_reconciling = self.shared.lock().queues.is_reconciling();
             let next_page = if is_reconciling { self.last_page + PAGE_INTERVAL } else { Tick::NEVER };
-            let next_check = self.next_check();
+            let (next_check, awaited) = self.next_check();
             let next_batch_due = self.shared.next_batch_due(self.last_reply + GATHER_DELAY);
             let next_work = next_heartbeat.min(next_page).min(next_check).min(next_batch_due);
             self.renewal.start_if_due(&self.server, &self.shared, self.session_timeout, self.connect_timeout);
@@ -200,7 +195,7 @@ impl<S: JobServer> Driver<S> {
                 // Otherwise a process that always has work to send would never receive them.
                 biased;
                 connected = self.renewal.connected() => renewed = Some(connected),
-                wakeup = self.server.wakeup(connection, self.shared.is_waiting()) => {
+                wakeup = self.server.wakeup(connection, awaited) => {
                     match wakeup.map_err(|error| End::Broken(convert_error(error, &*self.server)))? {
                         Some(granted) => {
                             let reply = Reply { statuses: vec![granted], ..Reply::default() };
@@ -234,9 +229,11 @@ impl<S: JobServer> Driver<S> {
                 || now >= next_work
                 || now >= self.shared.next_batch_due(self.last_reply + GATHER_DELAY)
             {
-                let batch = self.next_batch(now, checks, heartbeat_due, next_page);
-                let Batch { joins, leaves, checks, reconcile, .. } = &batch;
-                if reconcile.is_some() || !(joins.is_empty() && leaves.is_empty() && checks.is_empty()) {
+                let mut batch = self.next_batch(now, checks, heartbeat_due, next_page);
+                if !was_woken {
+                    self.shared.skip_distant_checks(&mut batch, now);
+                }
+                if batch.concerns_grants() || !batch.positions.is_empty() {
                     let heartbeat_due = std::mem::take(&mut heartbeat_due);
                     self.send_batch(session, connection, batch, heartbeat_due, was_woken).await?;
                 }
@@ -275,27 +272,46 @@ impl<S: JobServer> Driver<S> {
         batch
     }
 
-    fn next_check(&mut self) -> Tick {
-        if !self.shared.is_waiting() {
-            return Tick::NEVER;
+    /// Returns the time of the next poll, and the nearest turn for which the process waits.
+    fn next_check(&mut self) -> (Tick, Option<AwaitedTurn>) {
+        let deadline = self.shared.deadlines.first_after(self.last_check);
+        let queues = &self.shared.lock().queues;
+        let now = Tick::now();
+
+        if queues.is_blocked() {
+            let since = *self.blocked_since.get_or_insert(now);
+            let awaited = AwaitedTurn { not_before: now, last_change: queues.last_change };
+            return (self.last_check + poll::interval_when_blocked(now.since(since)), Some(awaited));
         }
-        if !self.shared.lock().queues.is_blocked() {
-            self.blocked_since = None;
-            let queues = &self.shared.lock().queues;
-            // The server may notify only some of the waiting readers and semaphore requests.
-            if self.gets_wakeups && !queues.has_waiting_sharer() {
-                return self.last_check + poll::SLOW;
-            }
-            let activity = Activity {
-                waiting_paths: queues.waiting_paths(),
-                since_change: queues.last_change.elapsed(),
-                since_move: queues.last_move.elapsed(),
-            };
-            return self.last_check + activity.interval(S::SENDS_WAKEUPS);
+        if !queues.is_waiting() {
+            return (Tick::NEVER, None);
         }
-        let [soon, later] = BLOCKED_INTERVAL;
-        let since = *self.blocked_since.get_or_insert_with(Tick::now);
-        self.last_check + (since.elapsed() / 4).clamp(soon, later)
+        self.blocked_since = None;
+
+        let activity = Activity {
+            wakeups: self.wakeups(),
+            waiting_paths: queues.waiting_paths(),
+            since_change: now.since(queues.last_change),
+            last_poll: self.last_check,
+            deadline,
+        };
+        let mut next_check = Tick::NEVER;
+        let mut not_before = Tick::NEVER;
+        for wait in queues.waits(now) {
+            next_check = next_check.min(self.last_check + activity.interval(&wait));
+            not_before = not_before.min(self.last_check + activity.remaining_pause(&wait));
+        }
+        (next_check, Some(AwaitedTurn { not_before, last_change: queues.last_change }))
+    }
+
+    fn wakeups(&self) -> Wakeups {
+        if self.gets_wakeups {
+            Wakeups::Arriving
+        } else if S::SENDS_WAKEUPS {
+            Wakeups::Missing
+        } else {
+            Wakeups::Unsupported
+        }
     }
 
     async fn send_batch(

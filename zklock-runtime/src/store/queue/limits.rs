@@ -113,6 +113,11 @@ impl Limits {
         self.retry.as_ref().map(|(part, _)| *part)
     }
 
+    /// Returns whether the current batch may contain every part.
+    pub(super) fn allows_all_parts(&self) -> bool {
+        self.current.is_none()
+    }
+
     pub(super) fn retry_due(&self) -> Tick {
         if self.paused.is_empty() { Tick::NEVER } else { self.retry_at }
     }

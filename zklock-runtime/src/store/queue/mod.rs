@@ -11,6 +11,8 @@
 //! - `driver` is the background task that sends batches and heartbeats, and `reconnect` replaces its
 //!   connection. `session` opens the sessions that it uses.
 //!   `failure` and `limits` keep a request that fails from blocking the others.
+//! - `poll` decides when the driver asks for the status of waiting entries. It goes by their `position`
+//!   in the queue and by the `deadlines` of their calls.
 //! - `cleanup` removes dead sessions, and `survey` finds them while a program connects (G8).
 //! - `expiry` ends this process's holds when its lease runs out (G1, G7) and detects dead processes
 //!   (G8).
@@ -18,6 +20,7 @@
 //! - `jobs` reads and writes the records of jobs, normally on a second connection.
 
 mod cleanup;
+mod deadlines;
 mod driver;
 mod expiry;
 mod failure;
@@ -26,6 +29,7 @@ mod hold_back;
 pub(super) mod jobs;
 mod limits;
 mod poll;
+mod position;
 mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;
@@ -160,6 +164,7 @@ impl QueueStore {
             let is_try = joined.is_none() && request.wait_until <= now;
             // A call that tries only once still needs time for one round trip to the server.
             let until = if is_try { now + REPLY_TIMEOUT } else { request.wait_until };
+            let _deadline = shared.deadlines.register(request.wait_until);
             let mut waiting = joined.map_or_else(|| shared.wait(request, is_try), Ok)?;
             let outage =
                 || outage_wait.map_or(Tick::NEVER, |wait| (now + wait).max(shared.lock().last_reply + lease));

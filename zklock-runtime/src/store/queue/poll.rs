@@ -1,13 +1,33 @@
 //! Decides how often a process asks the server whether its waiting requests have been granted.
+//!
+//! Only the next waiter of a queue polls quickly. The others pause for a part of the time until their
+//! turn, so that a handover costs the server about the same however many processes wait. A wrong estimate
+//! only delays a grant. Nothing here does I/O or reads a clock.
+
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
+use super::position::Position;
+use crate::background::clock::Tick;
+
 /// The interval while notifications arrive, and the usual interval without them.
-pub(super) const SLOW: Duration = Duration::from_millis(250);
+const SLOW: Duration = Duration::from_millis(250);
 const USUAL: Duration = Duration::from_millis(25);
 
 /// The interval just after a queue has moved, on a server that has no notifications.
 const FASTEST: Duration = Duration::from_millis(1);
+
+/// The bounds of a waiter's pause, for each process that waits ahead of it.
+const PAUSE_PER_PROCESS: [Duration; 2] = [Duration::from_millis(2), USUAL];
+
+/// The longest pause of a waiter that is far from its turn. The waiters ahead can all give up at once,
+/// and the lock then stays unused for the rest of the pause.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// How often a waiter that is far from its turn asks for its status.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Each path for which the process waits adds this much to the interval. Many paths would otherwise keep the
 /// server busy.
@@ -17,53 +37,86 @@ const PER_PATH: Duration = Duration::from_micros(250);
 /// interval is the time without news divided by this factor.
 const QUIET_FACTOR: u32 = 64;
 
-/// What a process has seen of the queues in which it waits.
+/// How a process learns that a lock has been released.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Wakeups {
+    /// The server has no notifications.
+    Unsupported,
+    /// The server has notifications, but none has arrived since one was missed. A pooler can drop them.
+    Missing,
+    Arriving,
+}
+
+/// The facts that apply to all queues in which a process waits.
 pub(super) struct Activity {
+    pub(super) wakeups: Wakeups,
     pub(super) waiting_paths: usize,
     /// The time since the server last reported any news, which includes the grant of a free path.
     pub(super) since_change: Duration,
-    /// The time since a request began to wait, or last saw its queue move.
+    pub(super) last_poll: Tick,
+    /// The earliest time at which the `wait` of a call ends.
+    pub(super) deadline: Tick,
+}
+
+/// What a process has seen of one queue in which it waits.
+pub(super) struct Wait<'a> {
+    /// Whether the first local waiter wants a read lock or a permit.
+    pub(super) is_shared: bool,
+    /// The time since a request began to wait, or last saw the queue move.
     pub(super) since_move: Duration,
+    /// The position of the first local waiter, once a poll has read it.
+    pub(super) position: Option<&'a Position>,
 }
 
 impl Activity {
-    /// Returns the interval for a process that gets no notifications now. `can_notify` says whether its server has any.
-    pub(super) fn interval(&self, can_notify: bool) -> Duration {
+    /// Returns the time from the last poll to the next one that `wait` needs.
+    pub(super) fn interval(&self, wait: &Wait<'_>) -> Duration {
+        self.interval_when_next(wait).max(self.remaining_pause(wait))
+    }
+
+    fn interval_when_next(&self, wait: &Wait<'_>) -> Duration {
         let for_paths = PER_PATH * u32::try_from(self.waiting_paths).unwrap_or(u32::MAX);
         let when_quiet = (self.since_change / QUIET_FACTOR).min(SLOW);
-        if can_notify {
-            return for_paths.clamp(USUAL, SLOW).max(when_quiet);
+
+        match self.wakeups {
+            // The server may notify only some of the waiting readers and semaphore requests.
+            Wakeups::Arriving if !wait.is_shared => SLOW,
+            Wakeups::Arriving | Wakeups::Missing => for_paths.clamp(USUAL, SLOW).max(when_quiet),
+            // Only a poll can reveal a release here, and a queue that has just moved is likely to move again.
+            Wakeups::Unsupported => {
+                (wait.since_move / 4).max(for_paths).clamp(FASTEST, USUAL).max(when_quiet)
+            }
         }
-        // Only a poll can reveal a release here, and a queue that has just moved is likely to move again.
-        (self.since_move / 4).max(for_paths).clamp(FASTEST, USUAL).max(when_quiet)
+    }
+
+    /// Returns how much of the waiter's [`pause`] was left at the last poll.
+    pub(super) fn remaining_pause(&self, wait: &Wait<'_>) -> Duration {
+        let Some(position) = wait.position else { return Duration::ZERO };
+        let remaining = pause(position).saturating_sub(self.last_poll.since(position.read_at));
+
+        // A call must not sleep through the end of its `wait`, because the lock may be its own by then.
+        remaining.min(self.deadline.since(self.last_poll) / 2)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Returns how long a waiter needs no poll after it has read its `position`.
+pub(super) fn pause(position: &Position) -> Duration {
+    // While the queue stands still, the pause grows with the standstill, because the pace says nothing then.
+    let estimate = (position.time_until_next() / 2).max(position.standstill() / 4);
 
-    /// Counts the polls of a wait during which the queue stands still.
-    fn polls(wait: Duration, waiting_paths: usize, has_other_grants: bool) -> usize {
-        let next = |&since_move: &Duration| {
-            let since_change = if has_other_grants { Duration::ZERO } else { since_move };
-            Some(since_move + Activity { waiting_paths, since_change, since_move }.interval(false))
-        };
-        std::iter::successors(Some(Duration::ZERO), next).skip(1).take_while(|&time| time <= wait).count()
-    }
+    // A few processes cannot overload the server, so they keep polling almost as quickly as the next one.
+    let [shortest, longest] = PAUSE_PER_PROCESS.map(|pause| pause * position.processes_ahead);
+    estimate.clamp(shortest, longest).min(LONGEST_PAUSE)
+}
 
-    #[test]
-    fn a_queue_that_has_just_moved_is_polled_quickly_unless_many_paths_wait() {
-        assert_eq!(polls(Duration::from_millis(5), 1, false), 5);
-        assert_eq!(polls(Duration::from_millis(100), 1000, false), 4);
-    }
+/// Returns whether even a waiter that is far from its turn must ask for its status, and not only for its
+/// position. The status names the holder for `Error::Busy`, and reveals a holder without a session.
+pub(super) fn needs_status(since_status: Duration, until_deadline: Duration) -> bool {
+    since_status >= STATUS_INTERVAL || until_deadline <= 2 * SLOW
+}
 
-    #[test]
-    fn a_long_wait_sends_few_polls() {
-        for (seconds, most) in [(5, 169), (30, 350), (3600, 14_630)] {
-            assert!(polls(Duration::from_secs(seconds), 1, false) <= most, "{seconds} s");
-        }
-        let beside_other_grants = |seconds| polls(Duration::from_secs(seconds), 1, true);
-        assert_eq!(beside_other_grants(2) - beside_other_grants(1), 40);
-    }
+/// Returns the interval for a waiter at the front of its queue, while a transaction holds the path directly.
+/// The end of a transaction sends no notification, so the waiter polls quickly at first and then backs off.
+pub(super) fn interval_when_blocked(blocked_for: Duration) -> Duration {
+    (blocked_for / 4).clamp(2 * FASTEST, USUAL)
 }

@@ -1,6 +1,6 @@
 //! The interface between the queue engine and a server, and the messages that they exchange.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use uuid::Uuid;
 
@@ -150,7 +150,7 @@ pub(crate) trait Server: Send + Sync + 'static {
 
     /// Resolves when the server signals that an entry of this session may have reached the front of
     /// its queue, or when the connection breaks. If the server cannot signal, the future never
-    /// resolves and the driver polls more often. `is_waiting` says whether the session has a
+    /// resolves and the driver polls more often. `awaited` is `None` if the session has no
     /// waiting entry. This method is cancel safe.
     ///
     /// If the signal identifies the entry and its grant, returning that status saves the driver a
@@ -158,7 +158,7 @@ pub(crate) trait Server: Send + Sync + 'static {
     fn wakeup(
         &self,
         _connection: &mut Self::Connection,
-        _is_waiting: bool,
+        _awaited: Option<AwaitedTurn>,
     ) -> impl TryFuture<Option<Status>, Self::Error> {
         std::future::pending()
     }
@@ -203,6 +203,20 @@ pub(crate) const ENDED: i64 = (1 << 53) - 1;
 
 /// The maximum number of sessions that one request reads.
 pub(crate) const MAX_WATCHED: usize = 1000;
+
+/// The maximum number of entries that a server lists for one [`PositionQuery`].
+#[cfg(any(feature = "sqlx", test))]
+pub(crate) const MAX_AHEAD: usize = 256;
+
+/// Tells a server that must poll for its [wakeups](Server::wakeup) when they are needed.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "sqlite"), allow(dead_code, reason = "only SQLite polls for its wakeups"))]
+pub(crate) struct AwaitedTurn {
+    /// No waiter of the session expects its turn before this time.
+    pub(crate) not_before: Tick,
+    /// The time at which the server last reported news about an entry of the session.
+    pub(crate) last_change: Tick,
+}
 
 /// The circumstances of a call to [`Server::connect`].
 #[derive(Clone, Copy, Debug)]
@@ -313,6 +327,8 @@ pub(crate) struct Batch {
     /// The lock requests to add to their queues, in order. Each gets a ticket, the number that
     /// orders the queue, higher than all earlier tickets of its path.
     pub(crate) joins: Vec<Join>,
+    /// The waiting entries whose positions are requested. A server on which a poll is cheap may ignore them.
+    pub(crate) positions: Vec<PositionQuery>,
     /// The existing entries whose status is requested. New entries always get a status.
     pub(crate) checks: Vec<Check>,
     /// Asks which of this session's queue entries exist in a range of ids, so that the process can
@@ -321,6 +337,17 @@ pub(crate) struct Batch {
     /// How many other sessions' heartbeats the reply should list. All sessions form a ring, and the
     /// server lists those that follow this session. Every session is thus watched by some process.
     pub(crate) watch: usize,
+}
+
+impl Batch {
+    /// Returns whether the batch adds, removes or checks any entry. A position does not count, because
+    /// it decides no grant.
+    pub(crate) fn concerns_grants(&self) -> bool {
+        !self.joins.is_empty()
+            || !self.leaves.is_empty()
+            || !self.checks.is_empty()
+            || self.reconcile.is_some()
+    }
 }
 
 /// A request for the entries of this session whose ids are between `from` and `until`, inclusive.
@@ -356,6 +383,24 @@ pub(crate) struct Check {
     pub(crate) entry: i64,
 }
 
+/// A request for the entries ahead of a waiting entry, in their order from the front of the queue.
+#[derive(Clone, Debug)]
+pub(crate) struct PositionQuery {
+    pub(crate) path: LockPath,
+    pub(crate) entry: i64,
+    pub(crate) kind: Kind,
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis does not need it"))]
+    pub(crate) ticket: i64,
+}
+
+/// One entry in the reply to a [`PositionQuery`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EntryAhead {
+    pub(crate) ticket: i64,
+    pub(crate) session: Uuid,
+    pub(crate) kind: Kind,
+}
+
 /// The server's reply to a [`Batch`].
 #[derive(Debug, Default)]
 pub(crate) struct Reply {
@@ -364,6 +409,8 @@ pub(crate) struct Reply {
     /// The statuses of the entries that the batch added or checked. If such an entry is missing
     /// from this list, it is not in the queue.
     pub(crate) statuses: Vec<Status>,
+    /// The reply to each [`PositionQuery`], by the id of its entry.
+    pub(crate) ahead: HashMap<i64, Vec<EntryAhead>>,
     /// The ids of this session's queue entries that exist in the range that `Batch::reconcile`
     /// asked for.
     pub(crate) entries: Vec<i64>,
@@ -371,7 +418,7 @@ pub(crate) struct Reply {
     pub(crate) heartbeats: Vec<Heartbeat>,
 }
 
-/// The position of an entry in its queue.
+/// The state of an entry in its queue.
 #[derive(Debug)]
 pub(crate) struct Status {
     pub(crate) entry: i64,

@@ -13,6 +13,7 @@ use uuid::Uuid;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use super::reservation::Reservations;
 use super::{
+    deadlines::Deadlines,
     limits::Limits,
     server::{Amendment, Batch, GrantState, Reply},
     state::{self, QueueState, Refusal},
@@ -41,6 +42,7 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Shared {
     state: Mutex<State>,
+    pub(super) deadlines: Deadlines,
     /// Wakes the driver when there is something to send to the server.
     pub(super) work: Notify,
     /// Starts a check for forgotten job records when the driver has lost its connection.
@@ -146,6 +148,7 @@ impl Shared {
         };
         Arc::new(Self {
             state: Mutex::new(state),
+            deadlines: Deadlines::default(),
             work: Notify::new(),
             disconnected: Notify::new(),
             identity,
@@ -207,12 +210,6 @@ impl Shared {
         }
     }
 
-    /// Returns whether any entry of this process waits for another process or for a transaction
-    /// lock.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.lock().queues.is_waiting()
-    }
-
     /// Returns whether a call is waiting for a lock or for the reply to an admin request.
     pub(super) fn has_callers(&self) -> bool {
         let state = self.lock();
@@ -222,8 +219,22 @@ impl Shared {
     /// Builds the next batch of requests for the server. See [`QueueState::next_batch`].
     pub(super) fn next_batch(&self, checks: bool, reconcile: bool) -> Batch {
         let State { queues, limits, .. } = &mut *self.lock();
-        limits.advance(Tick::now());
-        queues.next_batch(limits, checks, reconcile)
+        let now = Tick::now();
+        limits.advance(now);
+
+        let mut batch = queues.next_batch(limits, checks, reconcile);
+        batch.positions = queues.position_queries(&batch.checks, now);
+        batch
+    }
+
+    /// Makes a poll cheaper, unless its batch serves to find the cause of a failure. See
+    /// [`QueueState::skip_distant_checks`].
+    pub(super) fn skip_distant_checks(&self, batch: &mut Batch, now: Tick) {
+        let deadline = self.deadlines.first_after(now);
+        let state = self.lock();
+        if state.limits.allows_all_parts() {
+            state.queues.skip_distant_checks(batch, now, deadline);
+        }
     }
 
     /// Applies a reply. Returns true if it granted the lock to an entry that had been waiting.

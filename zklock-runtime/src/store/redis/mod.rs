@@ -42,8 +42,8 @@ use super::{
     queue::{
         Connect,
         server::{
-            Amendment, Batch, Connecting, Failure, GrantState, Heartbeat, Inspected, Join, MAX_WATCHED,
-            Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, valid_for,
+            Amendment, AwaitedTurn, Batch, Connecting, Failure, GrantState, Heartbeat, Inspected, Join,
+            MAX_WATCHED, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, valid_for,
         },
     },
 };
@@ -165,7 +165,7 @@ impl Server for Redis {
             },
         });
         statuses.extend(reported);
-        Ok(Reply { is_expired: false, statuses, entries, heartbeats: heartbeats.collect() })
+        Ok(Reply { statuses, entries, heartbeats: heartbeats.collect(), ..Reply::default() })
     }
 
     async fn survey(&self, connection: &mut Connection) -> RedisResult<Survey> {
@@ -231,7 +231,11 @@ impl Server for Redis {
         Ok(entries.collect())
     }
 
-    async fn wakeup(&self, connection: &mut Connection, _: bool) -> RedisResult<Option<Status>> {
+    async fn wakeup(
+        &self,
+        connection: &mut Connection,
+        _: Option<AwaitedTurn>,
+    ) -> RedisResult<Option<Status>> {
         let message = connection.message().await?;
         // A cluster passes messages between its nodes, so this one may come from a former primary.
         // Do not trust the grant in it, but ask the current primary for the status.

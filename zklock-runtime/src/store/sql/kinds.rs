@@ -5,7 +5,7 @@
 //! Each request is a row of `zklock_line`, and its ticket number orders it in the queue. In each
 //! expression, `l` is the row being judged.
 
-use super::server::{Batch, GrantState, Join};
+use super::server::{Batch, GrantState, Join, PositionQuery};
 use crate::kind::Kind;
 
 /// An SQL expression for the kind of the lock request in row `l`: 0 for exclusive, -1 for a reader,
@@ -70,6 +70,12 @@ impl Rule {
 pub(in crate::store) fn disagreement(batch: &Batch, entry: i64, theirs: Option<i64>) -> Option<GrantState> {
     let theirs = u32::try_from(theirs?).ok()?;
     batch.joins.iter().any(|join| join.entry == entry).then_some(GrantState::Disagrees(theirs))
+}
+
+/// Returns the SQL expression for the kind of row `l` in the reply to `queries`. Only semaphores read
+/// `zklock_permits`, because other locks must work without that table.
+pub(in crate::store) fn kind_ahead(queries: &[PositionQuery]) -> &'static str {
+    if queries.iter().any(|query| matches!(query.kind, Kind::Permit(_))) { KIND } else { "l.kind" }
 }
 
 /// Returns the ids of the new lock requests that must be granted immediately or not at all.

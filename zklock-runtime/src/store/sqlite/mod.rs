@@ -48,8 +48,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, GrantState, Heartbeat, Inspected, Purpose, Reply, Server,
-            SessionRow, Status, Survey, Surveyed, Token,
+            Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose,
+            Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
         },
         sql::kinds,
     },
@@ -60,7 +60,7 @@ use crate::{
 const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 
 /// The shortest and longest interval at which a waiting process polls the file for changes. The
-/// interval grows with the time since this process last changed a queue.
+/// interval grows with the time since this process last changed a queue, or saw one move.
 const POLL_INTERVAL: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(30)];
 
 /// The SQLite server of the queue engine.
@@ -187,6 +187,7 @@ impl Server for Sqlite {
                     self.highest_run.fetch_max(run, Ordering::Relaxed);
                     reply.statuses.push(status(&row, batch)?);
                 }
+                statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(&row)?),
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
                 statements::HEARTBEAT => reply.heartbeats.push(heartbeat(&row)?),
                 _ => {}
@@ -251,14 +252,19 @@ impl Server for Sqlite {
     }
 
     /// SQLite has no notifications, so this method polls the file's `data_version`, which is very
-    /// cheap.
-    async fn wakeup(&self, connection: &mut Connection, is_waiting: bool) -> sqlx::Result<Option<Status>> {
-        if !is_waiting {
-            return std::future::pending().await;
-        }
+    /// cheap. Every change of the file would wake every waiter, so those far from their turn start later.
+    async fn wakeup(
+        &self,
+        connection: &mut Connection,
+        awaited: Option<AwaitedTurn>,
+    ) -> sqlx::Result<Option<Status>> {
+        let Some(awaited) = awaited else { return std::future::pending().await };
+        let changed = connection.changed.max(awaited.last_change);
         let [soon, later] = POLL_INTERVAL;
+
         loop {
-            sleep((connection.changed.elapsed() / 8).clamp(soon, later)).await;
+            let interval = (changed.elapsed() / 8).clamp(soon, later);
+            sleep(interval.max(awaited.not_before.remaining())).await;
             if connection.has_changed().await? {
                 return Ok(None);
             }
@@ -284,6 +290,12 @@ fn missing(location: &Location) -> Error {
     Error::config(format!(
         "the lock tables are missing in {location}; create them there once with:\n{TABLES}"
     ))
+}
+
+fn entry_ahead(row: &SqliteRow) -> sqlx::Result<EntryAhead> {
+    // A leftover row can have any text as its session, which must not fail the batch.
+    let session = row.try_get(1).and_then(uuid).unwrap_or_default();
+    Ok(EntryAhead { session, ticket: row.try_get(3)?, kind: Kind::of_code(row.try_get(4)?) })
 }
 
 fn heartbeat(row: &SqliteRow) -> sqlx::Result<Heartbeat> {

@@ -16,7 +16,7 @@ use crate::{
     store::sql::{
         MAX_REMOVED,
         kinds::{self, KIND, Rule},
-        server::{Amendment, Batch, ENDED, MAX_WATCHED, SessionRow},
+        server::{Amendment, Batch, ENDED, MAX_AHEAD, MAX_WATCHED, PositionQuery, SessionRow},
     },
 };
 
@@ -25,6 +25,7 @@ pub(super) const STATUS: i64 = 2;
 pub(super) const ENTRY: i64 = 3;
 pub(super) const HEARTBEAT: i64 = 4;
 pub(super) const VERSION: i64 = 5;
+pub(super) const AHEAD: i64 = 6;
 
 pub(super) type Text = Query<'static, Sqlite, SqliteArguments>;
 
@@ -59,6 +60,18 @@ fn check(Rule { waits_for, disagrees }: &Rule) -> String {
     )
 }
 
+/// Returns the SQL that lists the front of each queue in `queries`, up to the waiting entry.
+fn entries_ahead(queries: &[PositionQuery]) -> String {
+    format!(
+        "SELECT {AHEAD}, l.session, own.place, l.ticket, {kind} FROM json_each($13) asked \
+         CROSS JOIN zklock_line own ON own.session = $1 AND own.place = asked.value \
+         CROSS JOIN zklock_line l ON l.path = own.path AND l.ticket IN (SELECT a.ticket FROM zklock_line a \
+         WHERE a.path = own.path AND a.ticket < own.ticket ORDER BY a.ticket LIMIT {MAX_AHEAD}) \
+         ORDER BY l.ticket; ",
+        kind = kinds::kind_ahead(queries)
+    )
+}
+
 /// Returns the SQL that deletes two kinds of new lock requests: those that are not granted and do
 /// not want to wait, and those that declare another number of permits than their queue.
 fn refuse(Rule { waits_for, disagrees }: &Rule) -> String {
@@ -80,12 +93,13 @@ const WATCH: &str = "SELECT 4, id, beat, lease, process FROM (\
 const COMMIT: &str = "COMMIT";
 
 pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
-    let Batch { heartbeat, leaves, joins, checks, reconcile, acknowledged, watch, .. } = batch;
+    let Batch { heartbeat, leaves, joins, positions, checks, reconcile, acknowledged, watch, .. } = batch;
     let checked: Vec<i64> =
         joins.iter().map(|join| join.entry).chain(checks.iter().map(|check| check.entry)).collect();
     let (tries, permits, rule) = (kinds::tries(joins), kinds::permits(joins), Rule::of(batch));
     let joins: Vec<_> =
         joins.iter().map(|join| (join.path.as_str(), join.entry, join.function, join.kind.code())).collect();
+    let positioned: Vec<i64> = positions.iter().map(|query| query.entry).collect();
     let writes = heartbeat.is_some() || !leaves.is_empty();
     let parts = [
         (writes, BEGIN),
@@ -93,6 +107,8 @@ pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
         (!leaves.is_empty(), LEAVE),
         (heartbeat.is_some() && !joins.is_empty(), JOIN),
         (!checked.is_empty(), &check(&rule)),
+        // This comes after the `data_version` has been read, so that a later move causes a wakeup.
+        (!positions.is_empty(), &entries_ahead(positions)),
         (!tries.is_empty() || !permits.is_empty(), &refuse(&rule)),
         (reconcile.is_some(), RECONCILE),
         (*watch > 0, WATCH),
@@ -112,6 +128,7 @@ pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
         .bind(reconcile.as_ref().map(|page| page.until))
         .bind(i64::try_from(*watch).unwrap_or(i64::MAX))
         .bind(ensemble.to_string())
+        .bind(json(&positioned))
 }
 
 fn json(items: &[impl Serialize]) -> Cow<'static, str> {

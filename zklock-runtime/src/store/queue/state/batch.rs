@@ -201,6 +201,9 @@ impl<W, H, D> QueueState<W, H, D> {
             missing.remove(&status.entry);
             self.apply_status(now, status, &mut outcome, &mut grant);
         }
+        for query in &batch.positions {
+            self.apply_position(now, query, reply.ahead.get(&query.entry).map_or(&[], Vec::as_slice));
+        }
         if let Some(page) = &batch.reconcile {
             self.compare(page, &reply.entries.into_iter().collect(), &mut missing);
         }
@@ -255,14 +258,19 @@ impl<W, H, D> QueueState<W, H, D> {
         if entry.is_try {
             return self.refuse(entry_id, &Refusal::Busy(holder), outcome);
         }
-        let before = match &entry.stage {
-            Stage::Queued { ahead, holder, .. } => Some((*ahead, holder)),
-            Stage::Joining | Stage::Held { .. } => None,
-        };
-        if before != Some((ahead, &holder)) {
-            (self.last_change, self.last_move) = (now, now);
+
+        let mut has_moved = true;
+        let mut position = None;
+        if let Stage::Queued { ahead: old_ahead, holder: old_holder, position: known, .. } = &mut entry.stage
+        {
+            has_moved = *old_ahead != ahead || *old_holder != holder;
+            position = known.take();
         }
-        entry.stage = Stage::Queued { ticket, ahead, holder };
+        entry.stage = Stage::Queued { ticket, ahead, holder, checked_at: now, position };
+
+        if has_moved {
+            self.on_move(now, &path);
+        }
         self.update_behind(&path);
     }
 

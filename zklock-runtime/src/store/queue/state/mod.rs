@@ -1,12 +1,14 @@
 //! This process's view of the server's queues: which entries it has or wants, which local task is
 //! next, and what to send to the server.
 //!
-//! This file has the state and its queries. `batch` builds batches and applies replies, and
-//! `handover` passes locks between local tasks in FIFO order (G9). Nothing here does I/O or reads a
-//! clock, so the tests can run it against a simulated server.
+//! This file has the state and its queries. `batch` builds batches and applies replies, `handover`
+//! passes locks between local tasks in FIFO order (G9), and `positions` tracks how far the waiters are
+//! from their turns. Nothing here does I/O or reads a clock, so the tests can run it against a
+//! simulated server.
 
 mod batch;
 mod handover;
+mod positions;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +20,7 @@ use std::{
 pub(super) use self::batch::{Outcome, Refusal};
 use super::{
     limits::{Limits, Part},
+    position::Position,
     server::Token,
 };
 use crate::{background::clock::Tick, kind::Kind, path::LockPath};
@@ -49,11 +52,9 @@ pub(super) struct QueueState<W, H, D> {
     checked_before: Option<LockPath>,
     /// The time at which the server last reported news about an entry.
     pub(super) last_change: Tick,
-    /// The time at which an entry last began to wait, or saw its queue move.
-    pub(super) last_move: Tick,
     /// The paths on which a waiting reader or semaphore request has just got the lock. The requests
     /// behind it may now get the lock too. Each path maps to the number of requests that the next
-    /// batch checks.
+    /// batch checks. A path is also listed if its first waiter has found its position at the front.
     admitting: BTreeMap<LockPath, usize>,
     /// Whether the server may have queue entries of this session that this process does not know
     /// about, for example after a lost reply. The next batch then asks for the server's list.
@@ -73,6 +74,8 @@ pub(super) struct QueueState<W, H, D> {
 struct LocalEntries {
     held: BTreeSet<i64>,
     waiting: BTreeSet<i64>,
+    /// The time at which an entry last began to wait on the server, or saw the queue move.
+    last_move: Option<Tick>,
 }
 
 /// One entry in the queue of a path. A fair entry has one waiter, while all local unfair waiters of
@@ -94,8 +97,14 @@ enum Stage<H> {
     Joining,
     /// The entry waits in the server's queue. `ticket` is the number that orders the queue, and
     /// `ahead` is the ticket of the entry directly in front. New entries join at the back, so none
-    /// can come between the two.
-    Queued { ticket: i64, ahead: Option<i64>, holder: String },
+    /// can come between the two. Only the first local waiter of a path reads its `position`.
+    Queued {
+        ticket: i64,
+        ahead: Option<i64>,
+        holder: String,
+        checked_at: Tick,
+        position: Option<Box<Position>>,
+    },
     /// One of the entry's waiters holds the lock.
     Held { ticket: i64, grant: Granted, first: Tick, hold: H },
 }
@@ -137,7 +146,6 @@ impl<W, H, D> QueueState<W, H, D> {
             last_checked: None,
             checked_before: None,
             last_change: Tick::from_nanos(0),
-            last_move: Tick::from_nanos(0),
             admitting: BTreeMap::new(),
             needs_reconciliation: false,
             oldest: 0,
@@ -161,7 +169,7 @@ impl<W, H, D> QueueState<W, H, D> {
         let is_common = |entry: &Entry<W, H>| entry.kind == Kind::Unfair && !entry.is_try;
         if kind == Kind::Unfair
             && !is_try
-            && let Some(LocalEntries { held, waiting }) = self.paths.get(path)
+            && let Some(LocalEntries { held, waiting, .. }) = self.paths.get(path)
             && let Some(&entry_id) =
                 held.iter().chain(waiting).find(|entry_id| self.entries.get(entry_id).is_some_and(is_common))
             && let Some(entry) = self.entries.get_mut(&entry_id)
@@ -263,12 +271,6 @@ impl<W, H, D> QueueState<W, H, D> {
                 .is_some_and(|(_, entry)| matches!(entry.stage, Stage::Queued { ahead: None, .. }))
         };
         self.behind.iter().any(is_first)
-    }
-
-    /// Returns whether this process waits for a read lock or a semaphore permit that only the
-    /// server can grant. Only the first waiter of each path counts.
-    pub(super) fn has_waiting_sharer(&self) -> bool {
-        self.behind.iter().any(|path| self.first(path).is_some_and(|(_, entry)| entry.kind.is_shared()))
     }
 
     /// Returns whether this process has no entries, not even ones that are still being added or
