@@ -213,8 +213,12 @@ async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<()
     }
     let Some(limit) = steps.start_watch().await else { return Ok(()) };
     // A long watch only serves to detect a deadlock, and delays the rollback of a call that is cancelled.
-    let limit = if route.may_deadlock().await? { limit } else { FIRST_WAIT };
-    watch(steps, route, limit).await?;
+    // A short one only finds a stalled head, so calls outside the room spare the server that work.
+    if route.may_deadlock().await? {
+        watch(steps, route, limit).await?;
+    } else if steps.is_in_room() {
+        watch(steps, route, FIRST_WAIT).await?;
+    }
     steps.end_watch();
     Ok(())
 }

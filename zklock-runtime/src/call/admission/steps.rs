@@ -316,6 +316,10 @@ impl Steps {
         self.decide(Visit::start_watch)
     }
 
+    pub(super) fn is_in_room(&self) -> bool {
+        self.visit.is_in_room()
+    }
+
     pub(super) fn end_watch(&mut self) {
         self.decide(|visit, _, now| visit.end_watch(now));
     }

@@ -375,6 +375,14 @@ impl TakeOvers<'_, '_> {
         self.paths.iter().map(|path| self.locking.request.locks.store().fence_key(path)).collect()
     }
 
+    /// Warns if the lock connection gets no replies, although the transaction has just got one.
+    fn warn_if_store_is_silent(&self) {
+        let locks = &self.locking.request.locks;
+        if locks.store().health() == Health::Disconnected {
+            locks.databases().until_commit().warn_of_silent_store(self.paths.first());
+        }
+    }
+
     /// Returns whether the transaction has other paths, which all sort before these. If two transactions
     /// deadlock, the one that locks out of order must give up. A transaction that is in order therefore
     /// starts its watches later, and ignores the first deadlock that the server reports.
@@ -389,9 +397,12 @@ impl Attempts for TakeOvers<'_, '_> {
     }
 
     fn may_deadlock(&mut self) -> Reply<'_, bool> {
-        Box::pin(
-            async move { may_deadlock(self.locking.tx).await.map_err(|error| self.locking.failed(error)) },
-        )
+        Box::pin(async move {
+            let may_deadlock =
+                may_deadlock(self.locking.tx).await.map_err(|error| self.locking.failed(error))?;
+            self.warn_if_store_is_silent();
+            Ok(may_deadlock)
+        })
     }
 
     fn last_writer(&mut self, _: bool) -> Reply<'_, Option<Vec<u8>>> {
@@ -423,9 +434,7 @@ impl Attempts for TakeOvers<'_, '_> {
                 watched = watch(self.locking.tx, &keys, limit.min(left)).await;
             }
             let watched = watched.map_err(|error| self.locking.failed(error))?;
-            if locks.store().health() == Health::Disconnected {
-                locks.databases().until_commit().warn_of_silent_store(first);
-            }
+            self.warn_if_store_is_silent();
             if watched == Watched::Deadlock {
                 let holder = "a transaction that waits for this one".to_owned();
                 return Err(self.locking.busy(first.clone(), Some(holder)));
