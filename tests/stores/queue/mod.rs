@@ -7,6 +7,7 @@ mod grants;
 mod idle;
 mod isolation;
 mod outage;
+mod positions;
 mod redis;
 mod restore;
 mod scale;

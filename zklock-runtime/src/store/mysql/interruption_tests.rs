@@ -13,7 +13,7 @@ use super::{
     statements::{ALIVE, STATUS, begin, begin_with_timeout},
     *,
 };
-use crate::store::queue::server::{Check, Join};
+use crate::store::queue::server::{Check, Join, MAX_AHEAD, PositionQuery};
 
 /// A number of iterations that `BENCHMARK` never finishes.
 const ENDLESS: u64 = 1 << 50;
@@ -89,6 +89,26 @@ async fn a_live_session_is_not_reported_as_expired() {
     assert!(reply.is_none_or(|rows| rows.iter().any(|row| row.get::<i64, _>(0) == ALIVE)));
 }
 
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn a_position_among_10_000_waiters_reads_few_rows_and_has_no_subquery_to_skip() {
+    let mut store = HeldLock::new().await;
+    let insert = "INSERT INTO zklock_line (path, ticket, session, place, caller) \
+                  SELECT path, 10 + seq, session, 10 + seq, caller FROM zklock_line, seq_1_to_10000; ";
+    store.run(insert).await;
+
+    for ticket in [12, 5000, 10_010] {
+        let query = PositionQuery { path: path(), entry: ticket, kind: Kind::Fair, ticket };
+        let text = store.text(&Batch { positions: vec![query], ..Batch::default() });
+        assert_eq!(text.matches("SELECT").count(), 1, "{text}");
+
+        let before = store.rows_read().await;
+        store.run(&text).await;
+        let read = store.rows_read().await - before;
+        assert!((1..=MAX_AHEAD).contains(&read), "the server read {read} rows for ticket {ticket}");
+    }
+}
+
 /// The id of the holder's queue entry.
 const HOLDER: i64 = 1;
 
@@ -126,6 +146,11 @@ impl HeldLock {
     async fn interrupt(&mut self, text: &str, part: &str, stalled: &str) -> Option<Vec<MySqlRow>> {
         let reply = connection::run(&mut self.connection, with_stall(text, part, stalled)).await;
         reply.inspect_err(assert_transient).ok()
+    }
+
+    async fn rows_read(&mut self) -> usize {
+        let rows = self.run("SHOW SESSION STATUS LIKE 'Handler_read_next'; ").await;
+        rows[0].get::<String, _>(1).parse().unwrap()
     }
 
     /// Returns the ids of the queue entries, in their order.

@@ -402,6 +402,22 @@ fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens)
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::store::sql::position_tests;
+
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn a_position_lists_the_front_of_its_queue() {
+        let server = zklock_testkit::MariaDb::shared().await.unwrap();
+        let url = server.create_database("positions").await.unwrap();
+
+        let options = Options::Own(Arc::new(url.parse().unwrap()));
+        let server = MySql { options, migrate: true, location: OnceLock::new() };
+        position_tests::lists_the_front_of_a_queue(server).await;
+    }
+
     /// A server that restarts within the second in which it started would repeat its `UUID_SHORT()`
     /// values, and therefore its tokens.
     #[tokio::test]

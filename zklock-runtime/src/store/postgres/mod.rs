@@ -394,3 +394,21 @@ impl Keys {
         Self { joining: part(0), held: part(8) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::store::sql::position_tests;
+
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn a_position_lists_the_front_of_its_queue() {
+        let server = zklock_testkit::Postgres::shared().await.unwrap();
+        let url = server.create_database("positions").await.unwrap();
+
+        let options = Options::Own(Arc::new(url.parse().unwrap()));
+        position_tests::lists_the_front_of_a_queue(Postgres::new(options, true)).await;
+    }
+}

@@ -11,6 +11,8 @@ pub(super) mod home;
 pub(super) mod kinds;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod options;
+#[cfg(test)]
+pub(super) mod position_tests;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod text;
 #[cfg(any(feature = "postgres", feature = "mysql"))]

@@ -333,3 +333,21 @@ fn lack_of_descriptors() -> Option<String> {
     let message = std::fs::read_dir(".").err()?.to_string();
     (ClientFault::find(&message) == Some(ClientFault::Descriptors)).then_some(message)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::sql::position_tests;
+
+    #[tokio::test]
+    async fn a_position_lists_the_front_of_its_queue() {
+        let folder = zklock_testkit::Folder::create("positions").unwrap();
+        let file = folder.path().join("shop.db");
+        std::fs::write(&file, "").unwrap();
+
+        let data = SqliteConnectOptions::new().filename(file);
+        let location = Location::beside(&data);
+        let server = Sqlite { data, location, migrate: true, highest_run: Arc::default() };
+        position_tests::lists_the_front_of_a_queue(server).await;
+    }
+}
