@@ -85,8 +85,11 @@ pub(super) enum RoomEntry {
 impl RoomEntry {
     /// Joins the room's queue. The request is sent before this returns, so it precedes that of the call
     /// which gets the path next.
-    pub(super) fn new(request: &LockRequest) -> Self {
-        let options = LockOptions { kind: Kind::Fair, timeout: None, wait: None, ..request.options };
+    ///
+    /// The entry never times out. `remaining` is the rest of the call's `wait`, before whose end the store polls.
+    pub(super) fn new(request: &LockRequest, remaining: Duration) -> Self {
+        let options =
+            LockOptions { kind: Kind::Fair, timeout: None, wait: Some(remaining), ..request.options };
         let path = room::of(&request.paths);
         let granting =
             request.locks.store().acquire(Request { path, options, wait_until: Tick::NEVER, overseer: None });

@@ -266,7 +266,8 @@ impl Steps {
         self.step = step;
         self.plan_unlock();
         if self.visit.is_in_room() && self.room_entry.is_none() {
-            self.room_entry = Some(RoomEntry::new(&self.admission.request));
+            let remaining = self.remaining();
+            self.room_entry = Some(RoomEntry::new(&self.admission.request, remaining));
             self.blocker = Some(OPEN_TRANSACTION);
         }
         if matches!(step, Step::Pause(_) | Step::Watch | Step::Ask) {

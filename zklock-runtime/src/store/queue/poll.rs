@@ -92,7 +92,7 @@ impl Activity {
     /// Returns how much of the waiter's [`pause`] was left at the last poll.
     pub(super) fn remaining_pause(&self, wait: &Wait<'_>) -> Duration {
         let Some(position) = wait.position else { return Duration::ZERO };
-        let remaining = pause(position).saturating_sub(self.last_poll.since(position.read_at));
+        let remaining = (position.read_at + pause(position)).since(self.last_poll).min(LONGEST_PAUSE);
 
         // A call must not sleep through the end of its `wait`, because the lock may be its own by then.
         remaining.min(self.deadline.since(self.last_poll) / 2)
@@ -100,13 +100,25 @@ impl Activity {
 }
 
 /// Returns how long a waiter needs no poll after it has read its `position`.
-pub(super) fn pause(position: &Position) -> Duration {
+fn pause(position: &Position) -> Duration {
     // While the queue stands still, the pause grows with the standstill, because the pace says nothing then.
     let estimate = (position.time_until_next() / 2).max(position.standstill() / 4);
 
     // A few processes cannot overload the server, so they keep polling almost as quickly as the next one.
     let [shortest, longest] = PAUSE_PER_PROCESS.map(|pause| pause * position.processes_ahead);
     estimate.clamp(shortest, longest).min(LONGEST_PAUSE)
+}
+
+/// Returns whether a poll at the time `now` should read a waiter's `position` again.
+pub(super) fn needs_position(position: &Position, now: Tick) -> bool {
+    let age = now.since(position.read_at);
+    if position.processes_ahead == 0 {
+        // The next waiter stays the next one, unless the server has left out the waiters ahead.
+        return position.is_partial && age >= SLOW;
+    }
+
+    // The poll may have come early, for the sake of another path.
+    age >= pause(position) / 2
 }
 
 /// Returns whether even a waiter that is far from its turn must ask for its status, and not only for its

@@ -4,7 +4,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use super::server::EntryAhead;
+use super::server::{EntryAhead, MAX_AHEAD};
 use crate::{background::clock::Tick, kind::Kind};
 
 /// The pace that a waiter assumes at first, and the fastest one that it accepts.
@@ -18,8 +18,10 @@ const FASTEST_PACE: Duration = Duration::from_millis(2);
 pub(super) struct Position {
     /// The last ticket of each turn that must end before the waiter gets the lock.
     turns: Vec<i64>,
-    /// The number of processes that wait ahead. It is zero for the next waiter.
+    /// The number of processes that wait ahead, including those that will share the lock with this waiter.
     pub(super) processes_ahead: u32,
+    /// Whether the server may have left out some of the entries ahead.
+    pub(super) is_partial: bool,
     /// The time that one turn has recently taken.
     pace: Duration,
     pub(super) read_at: Tick,
@@ -38,6 +40,7 @@ impl Position {
         Self {
             turns: turns.iter().filter_map(|turn| turn.last()).map(|entry| entry.ticket).collect(),
             processes_ahead: count(waiting.len()),
+            is_partial: ahead.len() >= MAX_AHEAD,
             pace: FASTEST_PACE,
             read_at: now,
             reached_at: now,

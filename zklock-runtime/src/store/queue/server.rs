@@ -205,7 +205,6 @@ pub(crate) const ENDED: i64 = (1 << 53) - 1;
 pub(crate) const MAX_WATCHED: usize = 1000;
 
 /// The maximum number of entries that a server lists for one [`PositionQuery`].
-#[cfg(any(feature = "sqlx", test))]
 pub(crate) const MAX_AHEAD: usize = 256;
 
 /// Tells a server that must poll for its [wakeups](Server::wakeup) when they are needed.

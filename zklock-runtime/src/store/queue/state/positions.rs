@@ -42,12 +42,8 @@ impl<W, H, D> QueueState<W, H, D> {
             return None;
         }
 
-        if let Some(position) = entry.position() {
-            // The next waiter stays the next one. Any other position can wait if this poll has come early
-            // for the sake of another path.
-            if position.processes_ahead == 0 || now.since(position.read_at) < poll::pause(position) / 2 {
-                return None;
-            }
+        if entry.position().is_some_and(|position| !poll::needs_position(position, now)) {
+            return None;
         }
         Some(PositionQuery { path: check.path.clone(), entry: entry_id, kind: entry.kind, ticket })
     }
@@ -62,7 +58,8 @@ impl<W, H, D> QueueState<W, H, D> {
         for query in &batch.positions {
             // An empty `holder` means an entry without a session, which each further status helps to remove.
             if let Some(entry) = self.entries.get(&query.entry)
-                && let Stage::Queued { holder, checked_at, position: Some(_), .. } = &entry.stage
+                && let Stage::Queued { holder, checked_at, position: Some(position), .. } = &entry.stage
+                && position.processes_ahead > 0
                 && !holder.is_empty()
                 && !poll::needs_status(now.since(*checked_at), deadline.since(now))
             {
