@@ -12,7 +12,7 @@ use super::{
     poll::{self, Activity, Wakeups},
     reconnect::{ReconnectPause, Renewal},
     server::{AwaitedTurn, Batch, Failure, Heartbeat, Inspected, Purpose, Reply, Server, valid_for},
-    session::{OwnSession, connecting, convert_error, request_timeout},
+    session::{OwnSession, connect, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
 use crate::{
@@ -146,8 +146,8 @@ impl<S: JobServer> Driver<S> {
                 {
                     return Some(connection);
                 }
-                let connect = self.server.connect(connecting(Purpose::Background, session_timeout));
-                let (mut connection, _) = outlined(connect).await.ok()?;
+                let attempt = connect(&*self.server, connecting(Purpose::Background, session_timeout));
+                let (mut connection, _) = attempt.await.ok()?;
                 let _ = self.close(&mut connection, session.id).await;
                 Some(connection)
             };

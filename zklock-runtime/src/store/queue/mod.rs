@@ -205,7 +205,7 @@ impl QueueStore {
 #[cfg(feature = "sqlx")]
 async fn in_use<S: server::Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
     let connecting = session::connecting(server::Purpose::Background, session_timeout);
-    let (mut connection, ensemble) = crate::boxed::outlined(server.connect(connecting)).await.ok()?;
+    let (mut connection, ensemble) = session::connect(&*server, connecting).await.ok()?;
     let paths = server.paths(&mut connection).await;
     S::disconnect(connection).await;
     Some(super::InUse { ensemble, paths: paths?, tokens_from: None })

@@ -51,6 +51,7 @@ use crate::{
     background::clock::Tick,
     error::{Cause, Error},
     kind::Kind,
+    logging::log,
     path::LockPath,
     token::Ensemble,
 };
@@ -346,7 +347,7 @@ impl Redis {
             if !is_first || left >= self.connect_until.remaining() {
                 return Err(self.address.unavailable(Cause::answered(reason)));
             }
-            tracing::info!(target: "zklock", "waiting for {}: {reason}", self.address());
+            log!(info: "waiting for {}: {reason}", self.address());
             self.last_cause.set(Some(Cause::answered(reason)));
             let until = Tick::now() + left;
             while Tick::now() < until {
