@@ -3,6 +3,7 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod addresses;
+mod alerts;
 mod axum_types;
 mod errors;
 mod health;
