@@ -123,3 +123,25 @@ async fn percent_escapes_silence_the_warning_about_an_sqlite_name() {
     finish_typed(&site, RUN, "sqlite:shop #2.db").await.expect_code(0).expect_message("percent-encode");
     assert_eq!(finish_typed(&site, RUN, "sqlite:shop %232.db").await.expect_code(0).stderr, "");
 }
+
+#[tokio::test]
+async fn an_address_in_another_format_is_explained_without_its_password() {
+    // This is `redis://:hunter2@cache.invalid/0`.
+    const ENCODED: &str = "cmVkaXM6Ly86aHVudGVyMkBjYWNoZS5pbnZhbGlkLzA=";
+
+    let site = Site::new(Store::Sqlite).await;
+    for (address, cause) in [
+        (ENCODED, "base64"),
+        ("cache.invalid:6379,1,hunter2", "list of fields"),
+        ("redis://cache.invalid:6379,1,hunter2", "redis://user:password@host"),
+        ("mysql://app:hunter2@tcp(db.invalid:3306)/shop", "Go's driver"),
+        ("app:hunter2@tcp(db.invalid:3306)/shop", "Go's driver"),
+    ] {
+        finish_typed(&site, "jobs --url {}", address).await.expect_code(1).expect_message(cause);
+
+        for args in [RUN, "jobs {}", "doctor {}", "doctor --database {}"] {
+            let output = format!("{:?}", finish_typed(&site, args, address).await);
+            assert!(!output.contains("hunter2") && !output.contains(&ENCODED[12..20]), "{args}: {output}");
+        }
+    }
+}

@@ -2,9 +2,11 @@
 //!
 //! `slip` recognizes common typing mistakes, and `percent` decodes escapes. Before a message repeats
 //! any input, `secrets` removes passwords and `length` shortens it. `reader` selects the advice that
-//! the reader of a message can follow. `sqlite_file` finds the file that an SQLite address names.
+//! the reader of a message can follow. `sqlite_file` finds the file that an SQLite address names, and
+//! `pem` recognizes certificate files that were saved in another form.
 
 mod length;
+mod pem;
 mod percent;
 mod reader;
 mod secrets;
@@ -16,11 +18,12 @@ mod sqlite_file;
 pub use self::sqlite_file::sqlite_file;
 pub use self::{
     length::{bounded, excerpt},
+    pem::{pem_mistake, without_byte_order_marks},
     percent::{PERCENT_ADVICE, escaped_bytes, unescaped},
     reader::{auth_name, library_or_command, use_command_wording},
     secrets::{
-        has_ambiguous_login, has_password_option, is_password_key, is_windows_path, shown, shown_argument,
-        split_scheme, without_secrets,
+        before_positional_fields, has_ambiguous_login, has_password_option, is_password_key, is_windows_path,
+        may_be_base64, shown, shown_argument, split_scheme, without_secrets,
     },
     slip::{Slip, is_blank, is_quote},
 };

@@ -15,7 +15,16 @@ pub fn shown(text: &str) -> String {
     let is_plain_path = is_path && !text.contains(['?', '&', ';', ' ']);
     let has_password =
         text.rsplit('=').skip(1).filter(|key| !(is_plain_path && is_word(key))).any(is_password_key);
-    if has_login || has_password { without_secrets(text) } else { excerpt(text) }
+    // These are the three ways in which base64 can encode `://`.
+    let is_encoded_address =
+        may_be_base64(text) && ["Oi8v", "ovL", "6Ly"].iter().any(|part| text.contains(part));
+    let has_fields = !is_path && before_positional_fields(text).is_some();
+
+    if has_login || has_password || is_encoded_address || has_fields {
+        without_secrets(text)
+    } else {
+        excerpt(text)
+    }
 }
 
 /// Like `shown`, for an argument that the command cannot use. Such an argument may also be a misplaced
@@ -55,7 +64,17 @@ fn after_drive(text: &str) -> Option<&str> {
 /// The text may be in any format, so this keeps only what is known to be harmless: the scheme, the
 /// hosts with their ports, and the path. Everything else is replaced with `..`.
 pub fn without_secrets(url: &str) -> String {
+    if may_be_base64(url) {
+        return "..".to_owned();
+    }
+
     let (scheme, rest) = split_scheme(url);
+    if let Some(server) = before_positional_fields(url) {
+        // If an `@` follows, the comma may be inside the password of a login.
+        let may_be_login = url[server.len()..].contains(['@', '＠']);
+        return if may_be_login { format!("{scheme}..") } else { format!("{},..", without_secrets(server)) };
+    }
+
     // The colon of a drive starts no password, and the folders after it may contain `@` and blanks.
     let on_drive =
         after_drive(rest).filter(|_| scheme.to_ascii_lowercase().contains("sqlite") || is_windows_path(url));
@@ -81,6 +100,39 @@ pub fn without_secrets(url: &str) -> String {
         }
     }
     excerpt(&format!("{scheme}{start}{rest}"))
+}
+
+/// Returns `true` if `text` starts with a long word in mixed case that has only the characters of base64.
+pub fn may_be_base64(text: &str) -> bool {
+    /// The length of `redis://:p@h` in base64.
+    const SHORTEST: usize = 16;
+
+    let mut words = text.split(|c| is_blank(c) || is_quote(c)).filter(|word| !word.is_empty());
+    // zsh prints `%` after an output that has no final line break, and people copy it.
+    let word = words.next().unwrap_or_default().trim_end_matches(['=', '%']);
+
+    word.len() >= SHORTEST
+        && !word.starts_with('/')
+        && word.chars().all(|c| c.is_ascii_alphanumeric() || "+/-_".contains(c))
+        && word.contains(char::is_uppercase)
+        && word.contains(char::is_lowercase)
+}
+
+/// Returns the text before the first comma, if the fields after it are not further servers. Some frameworks
+/// write an address as `host:port,1,PASSWORD`.
+pub fn before_positional_fields(url: &str) -> Option<&str> {
+    let scheme = split_scheme(url).0.to_ascii_lowercase();
+    // These addresses may list hosts without ports, or name a file with a comma.
+    if ["zk", "zookeeper", "sentinel", "cluster", "sqlite"].iter().any(|name| scheme.contains(name)) {
+        return None;
+    }
+
+    let (server, fields) = url.split_once(',')?;
+    let next = fields.split(',').map(str::trim).find(|field| !field.is_empty())?;
+    let has_port =
+        |text: &str| text.split(':').skip(1).any(|port| !port.is_empty() && starts_with_port(port));
+    let is_number = next.bytes().all(|byte| byte.is_ascii_digit());
+    (is_number && fields.contains(',') || has_port(server) && !has_port(next)).then_some(server)
 }
 
 /// Splits `url` after its scheme. The first part is empty if the text has no scheme.

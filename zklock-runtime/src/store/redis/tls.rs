@@ -14,7 +14,11 @@ use tokio::{net::TcpStream, task::spawn_blocking};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::address::TlsOptions;
-use crate::{error::Error, store::crypto};
+use crate::{
+    error::Error,
+    store::crypto,
+    typed::{pem_mistake, without_byte_order_marks},
+};
 
 pub(super) const NO_SYSTEM_ROOTS: &str = "the system has no trusted certificates";
 
@@ -71,8 +75,11 @@ fn read_roots(file: &Path) -> Result<RootCertStore, Error> {
 
 fn read_client(certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey, Error> {
     let chain = read_certificates("tls_cert", certificate_file)?;
-    let key = PrivateKeyDer::from_pem_slice(&read("tls_key", key_file)?)
-        .map_err(|_| unusable("tls_key", key_file, "it contains no unencrypted private key in PEM format"))?;
+    let content = read("tls_key", key_file)?;
+    let key = PrivateKeyDer::from_pem_slice(&content).map_err(|_| {
+        let reason = pem_mistake(&content).unwrap_or("it contains no unencrypted private key in PEM format");
+        unusable("tls_key", key_file, reason)
+    })?;
     CertifiedKey::from_der(chain, key, &crypto::install_provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
             unusable("tls_key", key_file, "the key and the certificate in `tls_cert` do not belong together")
@@ -83,11 +90,16 @@ fn read_client(certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey,
 }
 
 fn read_certificates(option: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let content = read(option, file)?;
+
     // The parser's error is dropped because it quotes the file, which may also contain a key.
-    let certificates = CertificateDer::pem_slice_iter(&read(option, file)?).collect::<Result<Vec<_>, _>>();
+    let certificates = CertificateDer::pem_slice_iter(&content).collect::<Result<Vec<_>, _>>();
     let certificates = certificates.ok().filter(|certificates| !certificates.is_empty());
-    certificates
-        .ok_or_else(|| unusable(option, file, "it contains no certificate in PEM format, or a damaged one"))
+    certificates.ok_or_else(|| {
+        let reason =
+            pem_mistake(&content).unwrap_or("it contains no certificate in PEM format, or a damaged one");
+        unusable(option, file, reason)
+    })
 }
 
 fn read(option: &str, file: &Path) -> Result<Vec<u8>, Error> {
@@ -96,7 +108,9 @@ fn read(option: &str, file: &Path) -> Result<Vec<u8>, Error> {
         let reason = format!("the option `{option}` takes the path of a file, not its content");
         return Err(Error::Config { reason });
     }
-    crate::collect::tls_file(file).map_err(|error| unusable(option, file, error))
+
+    let content = crate::collect::tls_file(file).map_err(|error| unusable(option, file, error))?;
+    Ok(without_byte_order_marks(&content))
 }
 
 fn unusable(option: &str, file: &Path, reason: impl std::fmt::Display) -> Error {

@@ -26,6 +26,10 @@ pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
             sqlx::Error::Configuration(cause) if cause.is::<std::str::Utf8Error>() => {
                 PERCENT_ADVICE.to_owned()
             }
+            _ if rest.contains("tcp(") => {
+                "`tcp(..)` is the syntax of Go's driver; write \"mysql://user:password@host:3306/database\""
+                    .to_owned()
+            }
             error => error.to_string(),
         };
         Error::config(format!("the database URL of the lock store is invalid: {reason}"))

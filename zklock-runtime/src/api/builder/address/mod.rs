@@ -3,7 +3,10 @@
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod sql;
 
-use crate::typed::{Slip, is_blank, is_password_key, is_quote, is_windows_path, without_secrets};
+use crate::typed::{
+    Slip, before_positional_fields, is_blank, is_password_key, is_quote, is_windows_path, may_be_base64,
+    without_secrets,
+};
 #[cfg(feature = "sqlx")]
 use crate::typed::{has_password_option, split_scheme};
 
@@ -119,6 +122,8 @@ pub(super) fn advice(url: &str) -> Option<String> {
         || ["./", "../"].iter().any(|start| url.starts_with(start));
     Some(if url.is_empty() {
         "it is empty; check the variable or the setting that supplies the URL".to_owned()
+    } else if may_be_base64(url) {
+        "it may still be in base64; decode it, for example with `base64 -d`".to_owned()
     } else if url.starts_with(is_quote) {
         "remove the quotes around it".to_owned()
     } else if scheme == "jdbc" {
@@ -146,6 +151,13 @@ pub(super) fn advice(url: &str) -> Option<String> {
         "write a URL instead of `key=value` pairs, such as \"postgres://user:password@host/database\" or \
          \"redis://:password@host:6379\""
             .to_owned()
+    } else if before_positional_fields(url).is_some() {
+        "write a URL instead of a list of fields, such as \"redis://:password@host:6379/0\" or \
+         \"zk://host:2181,host:2181/path\""
+            .to_owned()
+    } else if url.contains("@tcp(") {
+        "`tcp(..)` is the syntax of Go's driver; write \"mysql://user:password@host:3306/database\""
+            .to_owned()
     } else if is_file && !url.contains(['@', ':']) || is_windows_path(url) {
         format!("for an SQLite database, write {:?}", format!("sqlite:{}", without_secrets(url)))
     } else {
@@ -167,7 +179,11 @@ mod tests {
     use super::*;
 
     /// The ways in which people write a password into an address. `{}` stands for the password.
-    const FORMS: [&str; 13] = [
+    const FORMS: [&str; 17] = [
+        "cache:6379,1,{}",
+        "cache:6379,{}",
+        "redis://cache,1,{}",
+        "postgres://me:{},1,{}@db/shop",
         "URL=postgres://me:{}@db/shop",
         "PGPASSWORD={} psql postgres://db/shop",
         "“redis://:{}@cache”",
@@ -206,6 +222,12 @@ mod tests {
             let url = form.replace("{}", &password);
             let shown = format!("{} {} {:?}", without_secrets(&url), crate::typed::shown(&url), advice(&url));
             prop_assert!(!shown.contains('Z'), "{} is shown as {}", url, shown);
+        }
+
+        #[test]
+        fn an_address_in_base64_is_not_shown(url in "[ \"]?cmVkaXM6Ly86[A-Za-z0-9+/]{4,64}(\n[A-Za-z]{4})?={0,2}[%\"\n]?") {
+            prop_assert_eq!([without_secrets(&url), crate::typed::shown(&url)], ["..", ".."]);
+            prop_assert!(advice(&url).unwrap().contains("base64"));
         }
 
         #[test]

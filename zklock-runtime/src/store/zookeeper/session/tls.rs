@@ -20,6 +20,7 @@ use crate::{
         crypto,
         zookeeper::address::{Address, security::TlsFiles},
     },
+    typed::{pem_mistake, without_byte_order_marks},
 };
 
 /// The contents of the TLS files.
@@ -201,6 +202,11 @@ impl Pem {
             return Err(file.unusable("the option takes the path of a file, not its content"));
         }
         let content = crate::collect::tls_file(path).map_err(|error| file.unusable(error))?;
+        let content = without_byte_order_marks(&content);
+        if let Some(mistake) = pem_mistake(&content) {
+            return Err(file.unusable(mistake));
+        }
+
         file.text = String::from_utf8_lossy(&content).into_owned();
         Ok(file)
     }

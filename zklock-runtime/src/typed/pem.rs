@@ -1,0 +1,64 @@
+//! Handles files of certificates and keys as editors and other tools save them.
+
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Removes the byte order mark from the start of each line. A bundle has one mark for each file that was
+/// appended to it.
+pub fn without_byte_order_marks(content: &[u8]) -> Vec<u8> {
+    lines(content).flat_map(|line| line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)).copied().collect()
+}
+
+/// Explains why a PEM parser would miss the certificates or the key in `content`. The text quotes nothing,
+/// because the file may contain a key.
+pub fn pem_mistake(content: &[u8]) -> Option<&'static str> {
+    let has_line = |start: &str| lines(content).any(|line| line.starts_with(start.as_bytes()));
+    if has_line("\u{feff}-----BEGIN") {
+        return Some("it has a byte order mark; save it as UTF-8 without that mark");
+    }
+    if has_line("-----BEGIN") {
+        return None;
+    }
+
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=\r\n".contains(byte);
+    Some(match content.trim_ascii() {
+        [] => "it is empty",
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "it is in UTF-16; save it as UTF-8 without a byte order mark",
+        text if text.iter().all(is_base64) => {
+            "it is in base64 without a BEGIN line; decode it with `base64 -d`, or restore its BEGIN and END lines"
+        }
+        // This is the tag of an ASN.1 sequence.
+        [0x30, ..] => "it is in a binary format such as DER or PKCS #12; convert it to PEM with openssl",
+        _ => "it is not in PEM format, because no line starts with five dashes and BEGIN",
+    })
+}
+
+fn lines(content: &[u8]) -> impl Iterator<Item = &[u8]> {
+    content.split_inclusive(|byte| matches!(byte, b'\n' | b'\r'))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn every_mark_in_a_bundle_is_found_and_removed(
+            saved in "(\u{feff}?-----BEGIN A-----\r?\n[A-Za-z]{0,9}\n-----END A-----\r?\n){1,3}",
+        ) {
+            let clean = saved.replace('\u{feff}', "");
+            prop_assert_eq!(without_byte_order_marks(saved.as_bytes()), clean.as_bytes());
+            prop_assert_eq!(pem_mistake(saved.as_bytes()).is_none(), saved == clean);
+        }
+
+        #[test]
+        fn random_bytes_are_not_taken_for_pem(content: Vec<u8>) {
+            prop_assert!(pem_mistake(&content).is_some());
+        }
+    }
+}
