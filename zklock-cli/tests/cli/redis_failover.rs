@@ -1,8 +1,8 @@
 //! The checks of `doctor` for what a failover of Redis will need.
 
-use zklock_testkit::{Redis, RedisCluster, RedisSentinel};
+use zklock_testkit::{Redis, RedisCluster, RedisSentinel, wait_until};
 
-use crate::support::{Site, Store, finish};
+use crate::support::{DEADLINE, Site, Store, finish};
 
 /// Runs `doctor` on `url`, and checks that it fails with a warning of `check` that contains `text`.
 async fn expect_warning(site: &Site, url: &str, check: &str, text: &str) {
@@ -61,4 +61,48 @@ async fn doctor_reports_a_cluster_replica_that_fails_the_tls_check() {
         report.stdout.contains("can be reached") && report.stdout.contains("fewer than three"),
         "{report:?}"
     );
+}
+
+#[tokio::test]
+async fn doctor_reports_sentinels_that_reject_each_other() {
+    let servers = RedisSentinel::start().await.unwrap();
+    let site = Site::new(Store::Sqlite).await;
+    let url = format!("{}?sentinel_user=shop&sentinel_password=secret", servers.new_store().unwrap());
+    let on_all = |command| {
+        for sentinel in &servers.sentinels {
+            sentinel.command(command).unwrap();
+        }
+    };
+
+    // A user who may not ask for the quorum gets only a note.
+    on_all("ACL SETUSER shop on >secret +sentinel|get-master-addr-by-name +sentinel|master");
+    let report = finish(site.zklock(&format!("doctor --url {url}"))).await.expect_code(0).stdout;
+    assert!(report.contains("quorum: not checked"), "{report}");
+
+    on_all("ACL SETUSER shop +sentinel|ckquorum");
+    on_all("ACL SETUSER default -ping");
+    servers.detect_failures().unwrap();
+    let is_reported = async || {
+        finish(site.zklock(&format!("doctor --url {url}"))).await.stdout.contains("warning  quorum: ")
+    };
+    wait_until(DEADLINE, "a warning about the quorum", is_reported).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_acl_of_the_manual_lets_doctor_check_a_cluster() {
+    let cluster = RedisCluster::start().await.unwrap();
+    let mut site = Site::new(Store::Sqlite).await;
+    site.url = cluster.new_store().unwrap().replace("//", "//shop:secret@");
+    let (_, prefix) = site.url.split_once("prefix=").unwrap();
+
+    let page = include_str!("../../../docs/stores/redis.md");
+    let rules = |start| page.split('`').find(|code| code.starts_with(start)).unwrap();
+    let service = rules("~zklock:* &zklock:*").replace("zklock:", &format!("{{{prefix}:zklock}}:"));
+    let doctor = rules("+cluster");
+    for node in &cluster.nodes {
+        node.command(&format!("ACL SETUSER shop on >secret {service} {doctor}")).unwrap();
+    }
+
+    let report = finish(site.zklock("doctor")).await.expect_code(0).stdout;
+    assert!(report.lines().all(|line| line.starts_with("ok")), "{report}");
 }

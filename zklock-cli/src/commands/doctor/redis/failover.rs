@@ -51,6 +51,11 @@ pub(super) async fn check(report: &mut Report, probe: &mut RedisProbe, primary: 
         }
         replicas_in_cluster(&probe.namespace, primary).await
     };
+    if let Some(master) = &probe.master
+        && replicas.as_ref().is_ok_and(|replicas| !replicas.is_empty())
+    {
+        check_quorum(report, master, probe, &mut listed).await;
+    }
     match replicas {
         Ok(replicas) => check_replicas(report, probe, replicas).await,
         Err(error) => report.skipped("replicas", error),
@@ -111,6 +116,40 @@ async fn check_unlisted_sentinels(
             format_args!("the address lists {count} of {known} sentinels"),
             "List all of them, or a lock can have two holders after a failover. If the others were retired, run \
              `SENTINEL RESET` on each sentinel.",
+        );
+    }
+}
+
+/// Reports the sentinels that reach too few of the others to start a failover. They still name the primary,
+/// so the other checks pass.
+async fn check_quorum(
+    report: &mut Report,
+    master: &str,
+    probe: &RedisProbe,
+    listed: &mut [(usize, MultiplexedConnection)],
+) {
+    let mut isolated = Vec::new();
+    let mut failure = None;
+    for (index, sentinel) in &mut *listed {
+        match in_time(cmd("SENTINEL").arg(("CKQUORUM", master)).exec_async(sentinel)).await {
+            Ok(()) => {}
+            Err(error) if error.contains("NOQUORUM") => isolated.push(probe.listed[*index].to_string()),
+            Err(error) => failure = Some(error),
+        }
+    }
+
+    if let Some(error) = failure {
+        report.skipped("quorum", error);
+    }
+    if !isolated.is_empty() {
+        // One sentinel that reaches the others is enough for a failover.
+        let level = if isolated.len() == listed.len() { Level::Warning } else { Level::Note };
+        report.add(
+            level,
+            "quorum",
+            format_args!("these sentinels reach too few others to start a failover: {}", isolated.join(", ")),
+            "Check the quorum, the network between the sentinels, and the login that they use with each other \
+             (`sentinel-user` and `sentinel-pass`, or else `requirepass`).",
         );
     }
 }

@@ -58,7 +58,7 @@ pub(crate) async fn differences(root: &zk::Client, config: &Config) -> Result<Ve
 }
 
 /// Returns the paths of up to `limit` children of the readable `parents`.
-async fn children(
+pub(crate) async fn children(
     root: &zk::Client,
     config: &Config,
     parents: &[String],
