@@ -11,6 +11,7 @@ mod blocked;
 mod broken;
 mod child;
 mod crashes;
+mod cron;
 mod descendants;
 mod doctor;
 mod environment;
