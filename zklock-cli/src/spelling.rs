@@ -5,10 +5,39 @@
 
 use zklock::{
     __private::typed::{Slip, escaped_bytes, shown, unescaped},
-    LockPath,
+    Error, LockPath,
 };
 
 use crate::logging::NOTICE;
+
+/// Warns if a listing with `prefix` will probably miss the paths that the user wants.
+pub(crate) fn check_prefix(prefix: &str) {
+    // The listing itself rejects such a prefix, unless it is empty.
+    if !prefix.starts_with('/') {
+        return;
+    }
+
+    let typed = shown(prefix);
+    if prefix.contains('*') {
+        tracing::warn!(
+            "the prefix {typed:?} is taken literally, so `*` is no wildcard; write only the text with which the \
+             paths start"
+        );
+    } else if let Some(reason) = why_no_path_starts_with(prefix) {
+        let hint = hint(prefix).map(|hint| format!("; {hint}")).unwrap_or_default();
+        tracing::warn!("no path can start with {typed:?}: {reason}{hint}");
+    } else {
+        warn_if_different(prefix);
+    }
+}
+
+fn why_no_path_starts_with(prefix: &str) -> Option<String> {
+    // A prefix such as `/jobs/` is not a path itself, but one more character makes it one.
+    match LockPath::new(prefix).or_else(|_| LockPath::new(&format!("{prefix}a"))) {
+        Err(Error::InvalidPath { reason, .. }) => Some(reason),
+        _ => None,
+    }
+}
 
 /// Warns if a template would spell `path` differently. `path` may also be a prefix that ends with `/`.
 pub(crate) fn warn_if_different(path: &str) {

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use zklock::{__private::typed::is_blank, Cause, Error, Locks, LocksBuilder, sqlx};
+use zklock::{
+    __private::{malformed_tls_file, typed::is_blank},
+    Cause, Error, Locks, LocksBuilder,
+    sqlx::{self, mysql::MySqlConnectOptions, postgres::PgConnectOptions},
+};
 
 use crate::{duration, failure::Failure, logging::NOTICE};
 
@@ -144,7 +148,18 @@ impl Database {
     pub(crate) fn explain(&self, error: sqlx::Error) -> String {
         match Locks::builder(&self.url).admin() {
             Err(mistake) if self.dialect != Dialect::Sqlite => mistake.to_string(),
-            _ => Cause::new(error).to_string(),
+            _ => match self.malformed_tls_file() {
+                Some(mistake) => format!("{}; {mistake}", Cause::new(error)),
+                None => Cause::new(error).to_string(),
+            },
+        }
+    }
+
+    fn malformed_tls_file(&self) -> Option<String> {
+        match self.dialect {
+            Dialect::Postgres => malformed_tls_file(&self.url.parse::<PgConnectOptions>().ok()?),
+            Dialect::Mysql => malformed_tls_file(&self.url.parse::<MySqlConnectOptions>().ok()?),
+            Dialect::Sqlite => None,
         }
     }
 }

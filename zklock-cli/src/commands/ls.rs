@@ -37,7 +37,7 @@ pub(crate) struct Args {
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
     let admin = context.store.builder()?.admin()?;
-    spelling::warn_if_different(&args.prefix);
+    spelling::check_prefix(&args.prefix);
     if !args.watch {
         print(&read(&admin, args).await?, context)?;
         return Ok(ExitCode::SUCCESS);

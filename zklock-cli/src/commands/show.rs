@@ -3,7 +3,10 @@
 use std::process::ExitCode;
 
 use serde_json::json;
-use zklock::{__private::typed::shown, Admin, Error, JobOutcome, JobRecord, LockStatus};
+use zklock::{
+    __private::{paths_with_live_holders, typed::shown},
+    Admin, Error, JobOutcome, JobRecord, LockStatus,
+};
 
 use super::Context;
 use crate::{failure::Failure, output::escape, spelling, table};
@@ -45,8 +48,13 @@ async fn last_run(admin: &Admin, name: &str) -> Result<Option<(JobRecord, String
     }
     // The holders must be read between two equal records. Otherwise a run that has just started or
     // finished would look interrupted.
-    let is_interrupted = admin.show(name).await?.holders.is_empty() && admin.job(name).await? == Some(record);
+    let is_interrupted = !has_live_holder(admin, name).await? && admin.job(name).await? == Some(record);
     Ok(Some((record, if is_interrupted { "interrupted" } else { "running" }.to_owned())))
+}
+
+pub(super) async fn has_live_holder(admin: &Admin, path: &str) -> Result<bool, Error> {
+    let live = paths_with_live_holders(async || Ok(vec![admin.show(path).await?])).await?;
+    Ok(!live.is_empty())
 }
 
 /// Returns the lock that `name` stands for, which is a path or a hash from `zklock ls`.

@@ -1,7 +1,7 @@
 //! `doctor`.
 
 use serde_json::Value;
-use zklock_testkit::{MariaDb, PgBouncer, Postgres, Redis};
+use zklock_testkit::{MariaDb, PgBouncer, Postgres, Redis, ZooKeeper};
 
 use crate::{
     admin::{connect, read_only_url},
@@ -171,4 +171,40 @@ async fn a_missing_or_forbidden_function_of_until_commit_is_reported() {
         sql(Store::Postgres, &site, change).await;
         expect(&findings(&site, &url).await, &[finding]);
     }
+}
+
+#[tokio::test]
+async fn a_trigger_that_reads_xmin_gets_a_note() {
+    let site = Site::new(Store::Postgres).await;
+    let schema = "CREATE TABLE accounts (); \
+        CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql \
+        AS 'BEGIN PERFORM OLD.xmin::text = txid_current()::text; RETURN NEW; END'; \
+        CREATE TRIGGER history BEFORE UPDATE ON accounts FOR EACH ROW EXECUTE FUNCTION keep()";
+    sql(Store::Postgres, &site, schema).await;
+
+    let note = ["note triggers: the trigger history on accounts"];
+    expect(&findings(&site, &site.url).await, &note);
+    expect(&findings(&site, &format!("sqlite:shop.db --database {}", site.url)).await, &note);
+}
+
+#[tokio::test]
+async fn a_node_that_the_login_may_not_write_gets_a_note() {
+    let site = Site::new(Store::ZooKeeper).await;
+    let server = ZooKeeper::shared().await.unwrap();
+    let chroot = site.url.strip_prefix(&server.url()).unwrap();
+    finish(site.zklock("run /jobs/report --once-per 366d --timeout 1h -- true")).await.expect_code(0);
+    expect(&findings(&site, &site.url).await, &["ok lock"]);
+
+    for (node, permissions, missing) in
+        [("/jobs/report/_c_job", "ra", "WRITE"), ("/jobs/report", "rca", "DELETE"), ("/jobs", "ra", "CREATE")]
+    {
+        server.set_permissions(&format!("{chroot}{node}"), permissions).await.unwrap();
+        let report = finish(site.zklock("doctor")).await.expect_code(0).stdout;
+        let names_node =
+            |line: &str| line.starts_with("note     lock") && line.contains(node) && line.contains(missing);
+        assert!(report.lines().any(names_node), "{report}");
+    }
+
+    // The trials have not changed the record.
+    assert!(finish(site.zklock("jobs")).await.stdout.contains("succeeded"));
 }

@@ -2,19 +2,28 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::Value;
 use zklock::{
     Acl, Error, Locks,
     sqlx::{self, AssertSqlSafe, SqlitePool},
 };
-use zklock_testkit::{MariaDb, Postgres, Redis, ZooKeeper};
+use zklock_testkit::{Direction, MariaDb, Postgres, Proxy, Redis, ZooKeeper, wait_until};
 
-use crate::support::{DEADLINE, Running, Site, Store, finish};
+use crate::{
+    admin::{json, read_only_url},
+    support::{DEADLINE, Running, Site, Store, finish},
+};
 
 on_every_store!(
     a_job_is_listed_and_can_be_reset_except_during_a_run,
     a_long_list_is_complete_and_its_prefix_is_literal,
     a_damaged_record_is_listed_and_can_be_reset,
+);
+
+on_stores!(
+    [postgres = Postgres, mariadb = MariaDb, sqlite = Sqlite, redis = Redis]:
+    a_killed_run_is_listed_as_interrupted_although_its_entry_remains,
 );
 
 const JOB: &str = "--once-per 366d --timeout 1h";
@@ -46,6 +55,55 @@ async fn a_job_is_listed_and_can_be_reset_except_during_a_run(store: Store) {
     assert_eq!(list(&site, "/job").await, ["/job reset"]);
     assert_eq!(finish(site.run(JOB, "echo ran")).await.expect_code(0).stdout, "ran\n");
     assert_eq!(list(&site, "").await, ["/job succeeded", "/other interrupted"]);
+}
+
+async fn a_killed_run_is_listed_as_interrupted_although_its_entry_remains(store: Store) {
+    let mut site = Site::new(store).await;
+    let mut holder = Running::start(site.run(&format!("{JOB} --session-timeout 4s"), "echo started; cat"));
+    holder.line().await;
+    holder.signal(Signal::KILL);
+    holder.finish().await;
+
+    if store != Store::Sqlite {
+        site.url = read_only_url(store, &site).await;
+    }
+    let is_interrupted = async || list(&site, "").await == ["/job interrupted"];
+    wait_until(DEADLINE, "an interrupted run", is_interrupted).await.unwrap();
+
+    let shown = json(&site, "show /job").await;
+    assert_eq!(shown["job"]["outcome"], "interrupted");
+    assert_eq!(shown["holders"].as_array().unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_holder_whose_clock_is_behind_is_listed_as_running() {
+    let site = Site::new(Store::Postgres).await;
+    let mut holder = Running::start(site.run(&format!("{JOB} --session-timeout 20s"), "echo started; cat"));
+    holder.line().await;
+
+    // Through this schema, every heartbeat appears to be an hour old.
+    let views = "CREATE SCHEMA late; \
+        CREATE VIEW late.zklock_session AS SELECT id, beat - 3600000000 AS beat, lease, identity FROM zklock_session";
+    Postgres::shared().await.unwrap().sql(&site.url, views).await.unwrap();
+    let mut command = site.zklock("jobs");
+    command.env("PGOPTIONS", "-c search_path=late,public");
+
+    let started = std::time::Instant::now();
+    assert!(finish(command).await.expect_code(0).stdout.contains("running"));
+    assert!(started.elapsed() >= Duration::from_secs(5), "the command has not waited for a heartbeat");
+    holder.finish().await.expect_code(0);
+}
+
+#[tokio::test]
+async fn a_slow_listing_reports_its_progress() {
+    let mut site = Site::new(Store::ZooKeeper).await;
+    finish(site.zklock(&format!("run /a/b/c/d/e/f/g/h {JOB} -- true"))).await.expect_code(0);
+
+    // Each level of the path costs one round trip.
+    let proxy = Proxy::start(&site.url).await.unwrap();
+    proxy.delay(Duration::from_millis(125), Direction::Both);
+    site.url = proxy.url(&site.url);
+    finish(site.zklock("jobs -v")).await.expect_code(0).expect_message("jobs read so far");
 }
 
 async fn a_long_list_is_complete_and_its_prefix_is_literal(store: Store) {
@@ -97,6 +155,8 @@ async fn an_unreadable_job_is_named_and_hides_no_other() {
 
     assert_eq!(list(&site, "").await, ["/job succeeded"]);
     finish(site.zklock("jobs")).await.expect_code(0).expect_message("skipped /private");
+    let finished = finish(site.zklock("jobs --json")).await.expect_code(0).expect_message("skipped /private");
+    assert!(finished.stdout.contains(r#""unreadable":["/private"]"#), "{finished:?}");
     finish(site.zklock("jobs --reset /private --yes")).await.expect_code(1).expect_message("READ");
 }
 

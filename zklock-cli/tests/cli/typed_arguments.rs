@@ -138,3 +138,20 @@ async fn misplaced_credentials_and_quoted_command_lines_are_cut() {
         finish_typed(&site, args, typed).await.expect_message(expected);
     }
 }
+
+#[tokio::test]
+async fn a_prefix_with_a_wildcard_or_without_possible_paths_gets_a_warning() {
+    let site = used_site().await;
+    for args in ["ls {}", "jobs {}"] {
+        let finished =
+            finish_typed(&site, args, "/jobs/*").await.expect_code(0).expect_message("no wildcard");
+        assert!(!finished.stderr.contains("%2A"), "{finished:?}");
+
+        for prefix in ["//jobs", "/jobs//", "/jobs/\r", "/jobs/../a", "/jobs/😀"] {
+            finish_typed(&site, args, prefix).await.expect_code(0).expect_message("no path can start");
+        }
+        for prefix in ["", "/", "/jobs/", "/jobs/.", "/jobs/re"] {
+            assert_eq!(finish_typed(&site, args, prefix).await.expect_code(0).stderr, "");
+        }
+    }
+}

@@ -1,5 +1,11 @@
 //! The functions that the `zklock` command uses.
 
+pub use crate::api::admin::liveness::paths_with_live_holders;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub use crate::store::sql::tls::malformed_tls_file;
+#[cfg(feature = "sqlite")]
+pub use crate::store::sqlite_access::{check_sqlite_reader, sqlite_wal_files};
+
 /// Returns `url` in the form that the stores pass to sqlx, for the connections that the command opens
 /// itself.
 pub fn normalize_address(url: &str) -> String {
@@ -13,7 +19,7 @@ pub async fn zookeeper_ids(builder: &crate::LocksBuilder) -> Result<Vec<crate::E
 }
 
 /// Checks that a lock could be taken on ZooKeeper, without changing any node. Returns `Ok` with the
-/// refusal if that works only further down than directly below the chroot.
+/// refusal if that works only for some paths.
 #[cfg(feature = "zookeeper")]
 pub async fn zookeeper_dry_run(builder: &crate::LocksBuilder) -> Result<Option<crate::Error>, crate::Error> {
     crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).dry_run().await

@@ -6,7 +6,7 @@
 
 use std::{
     pin::Pin,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use serde::{Serialize, Serializer};
@@ -187,11 +187,34 @@ pub struct LockEntry {
         allow(dead_code, reason = "the number alone identifies a hold in memory")
     )]
     pub(crate) owner: String,
+    /// The last heartbeat of the entry's process. It is `None` if the server itself removes the entry of a
+    /// dead process.
+    #[serde(skip)]
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only the command reads heartbeats"))]
+    pub(crate) heartbeat: Option<LastHeartbeat>,
+}
+
+/// The state of a session in the store. The default stands for a session that has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LastHeartbeat {
+    /// The heartbeat's number, which is roughly its time in microseconds since 1970.
+    pub(crate) number: u64,
+    pub(crate) session_timeout: Duration,
 }
 
 impl LockEntry {
     pub(crate) fn new(name: String, kind: EntryKind, number: i64, owner: String) -> Self {
-        Self { name, kind, identity: None, function: None, since: None, held_path: None, number, owner }
+        Self {
+            name,
+            kind,
+            identity: None,
+            function: None,
+            since: None,
+            held_path: None,
+            number,
+            owner,
+            heartbeat: None,
+        }
     }
 
     pub(crate) fn path(&self) -> &str {

@@ -53,6 +53,8 @@ pub(crate) mod redis;
 pub(crate) mod sql;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+#[cfg(feature = "sqlite")]
+pub(crate) mod sqlite_access;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;
 

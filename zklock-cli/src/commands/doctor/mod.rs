@@ -12,6 +12,7 @@ mod redis;
 mod report;
 mod sql;
 mod sqlite;
+mod triggers;
 mod zookeeper;
 
 use std::{fmt::Write, process::ExitCode, time::Duration};
@@ -99,7 +100,17 @@ async fn check(report: &mut Report, url: &str, store: &Store, database: Option<&
         None if is_zookeeper(url) => zookeeper::check(report, url, store).await,
         None => redis::check(report, url).await,
     }
+
+    if let Some(Database { dialect: Dialect::Sqlite, url }) = database
+        && let Err(error) = sqlite::check_data_reader(url)
+    {
+        return report.skipped("foreign-fence", error);
+    }
     fence::check(report, store, database).await;
+
+    if let Some(data) = database.or(Database::at(url).as_ref()) {
+        triggers::check(report, data).await;
+    }
 }
 
 fn is_zookeeper(url: &str) -> bool {

@@ -2,12 +2,14 @@
 
 use std::{
     fs,
+    io::Read,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
+use rustix::{fs::Access, io::Errno, process::geteuid};
 use zklock::{
-    __private::typed::sqlite_file,
+    __private::{check_sqlite_reader, sqlite_wal_files, typed::sqlite_file},
     sqlx::{ConnectOptions, Connection, sqlite::SqliteConnectOptions},
 };
 
@@ -39,6 +41,12 @@ pub(super) async fn check(report: &mut Report, url: &str) {
             CREATE_THEM,
         );
     }
+
+    if let Err(error) = check_sqlite_reader(&locks) {
+        return report.add(Level::Error, "connection", error, "");
+    }
+    check_write_access(report, &locks);
+
     let mut connection = match SqliteConnectOptions::new().filename(&locks).connect().await {
         Ok(connection) => connection,
         Err(error) => return report.unreachable(error),
@@ -47,6 +55,53 @@ pub(super) async fn check(report: &mut Report, url: &str) {
     report.store_id = connection.value("SELECT ensemble FROM zklock_server").await.ok();
     sql::watch_sessions(report, &mut connection, "id").await;
     let _ = connection.close().await;
+}
+
+/// Fails if reading the application's database at `url` would lock out its writers.
+pub(super) fn check_data_reader(url: &str) -> Result<(), zklock::Error> {
+    /// The header has the value 2 at this offset if the database is in WAL mode.
+    const WRITE_VERSION: usize = 18;
+
+    let file = url.parse().ok().and_then(|options| sqlite_file(&options));
+    let Some(Ok(file)) = file.map(fs::canonicalize) else { return Ok(()) };
+
+    let mut header = [0; WRITE_VERSION + 1];
+    let read = fs::File::open(&file).and_then(|mut opened| opened.read_exact(&mut header));
+    if read.is_ok() && header[WRITE_VERSION] == 2 { check_sqlite_reader(&file) } else { Ok(()) }
+}
+
+/// Reports the files that a lock needs, and that this user or the lock file's owner may not write. Only the
+/// owner's lack is an error, because this user may be a monitor.
+fn check_write_access(report: &mut Report, locks: &Path) {
+    const GROUP_OR_OTHERS_WRITE: u32 = 0o022;
+
+    let Ok(owner) = fs::metadata(locks).map(|file| file.uid()) else { return };
+    for file in std::iter::once(locks.to_owned()).chain(sqlite_wal_files(locks)) {
+        let Ok(metadata) = fs::metadata(&file) else { continue };
+        let is_denied = rustix::fs::access(&file, Access::WRITE_OK) == Err(Errno::ACCESS);
+        let excludes_owner = if geteuid().as_raw() == owner {
+            is_denied
+        } else {
+            owner != 0 && metadata.uid() != owner && metadata.mode() & GROUP_OR_OTHERS_WRITE == 0
+        };
+
+        if excludes_owner {
+            report.add(
+                Level::Error,
+                "rights",
+                format_args!("the owner of the lock file may not write {}", file.display()),
+                "That user cannot take locks. Give this file the database's owner and mode with `chown --reference` \
+                 and `chmod --reference`. Do not delete it, because it can contain locks and records of jobs.",
+            );
+        } else if is_denied {
+            report.add(
+                Level::Note,
+                "rights",
+                format_args!("this user cannot take locks, because it may not write {}", file.display()),
+                "Run `zklock doctor` as the service's user to check the service's rights.",
+            );
+        }
+    }
 }
 
 fn check_files(report: &mut Report, data: &Path, locks: &Path) {

@@ -16,8 +16,12 @@ use crate::{
 };
 
 /// Lists the jobs whose paths start with the text `prefix`. The time limit applies to each reply of
-/// the store, so the list may have any length.
-pub async fn list_jobs(admin: &Admin, prefix: &str) -> Result<JobList, Error> {
+/// the store, so the list may have any length. After each reply, `on_progress` gets the number of jobs so far.
+pub async fn list_jobs(
+    admin: &Admin,
+    prefix: &str,
+    mut on_progress: impl FnMut(usize),
+) -> Result<JobList, Error> {
     let prefix = checked_prefix(prefix)?;
     let store = admin.store()?;
     let (sender, mut pages) = mpsc::unbounded_channel();
@@ -28,6 +32,7 @@ pub async fn list_jobs(admin: &Admin, prefix: &str) -> Result<JobList, Error> {
         while let Some(page) = in_time(&*store, Box::pin(async { Ok(pages.recv().await) })).await? {
             list.records.extend(page.records.into_iter().map(|(path, stored)| (path, StoredJob(stored))));
             list.unreadable.extend(page.unreadable);
+            on_progress(list.records.len());
         }
         Ok(())
     };

@@ -1,6 +1,8 @@
 //! Lets operators list, show and break the locks of all processes.
 
 pub(crate) mod jobs;
+#[cfg(feature = "sqlx")]
+pub(crate) mod liveness;
 mod rooms;
 
 use std::{sync::Arc, time::Duration};

@@ -75,7 +75,10 @@ impl AdminServer for MySql {
         let text = format!(
             "SELECT l.path, l.ticket, HEX(l.session), {KIND}, \
              (SELECT identity FROM zklock_session WHERE id = l.session), l.caller, \
-             CAST(UNIX_TIMESTAMP(l.since) * 1000000 AS SIGNED) FROM zklock_line l FORCE INDEX (PRIMARY) \
+             CAST(UNIX_TIMESTAMP(l.since) * 1000000 AS SIGNED), \
+             (SELECT beat FROM zklock_session WHERE id = l.session), \
+             (SELECT lease FROM zklock_session WHERE id = l.session) \
+             FROM zklock_line l FORCE INDEX (PRIMARY) \
              WHERE l.path > {0} OR l.path = {0} AND l.ticket > {ticket} ORDER BY l.path, l.ticket LIMIT {CHUNK}",
             Hex(path.as_bytes())
         );

@@ -59,7 +59,9 @@ impl AdminServer for Postgres {
             "{BEGIN} SET LOCAL enable_sort = off; \
              SELECT l.path, l.ticket, l.session::text, {KIND}, \
              (SELECT identity FROM zklock_session WHERE id = l.session), l.function, \
-             (date_part('epoch', l.since) * 1000000)::int8 \
+             (date_part('epoch', l.since) * 1000000)::int8, \
+             (SELECT beat FROM zklock_session WHERE id = l.session), \
+             (SELECT lease::int8 FROM zklock_session WHERE id = l.session) \
              FROM zklock_line l WHERE (l.path, l.ticket) > ({}, {ticket}) ORDER BY l.path, l.ticket LIMIT {CHUNK}; ",
             Quoted(path)
         );

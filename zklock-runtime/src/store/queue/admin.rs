@@ -7,7 +7,7 @@ use tokio::{sync::mpsc::UnboundedSender, time::timeout};
 
 use super::{
     jobs::server::{KEY_PREFIX, key},
-    server::TryFuture,
+    server::{ENDED, TryFuture},
 };
 use crate::{
     error::Error,
@@ -15,7 +15,8 @@ use crate::{
     observe::log,
     path::LockPath,
     store::admin::{
-        AdminReply, AdminStore, EntryKind, JobPage, LockEntry, LockPage, LockStatus, PathRange, count_holders,
+        AdminReply, AdminStore, EntryKind, JobPage, LastHeartbeat, LockEntry, LockPage, LockStatus,
+        PathRange, count_holders,
     },
 };
 
@@ -134,6 +135,17 @@ impl Row {
             kind,
             entry: LockEntry::new(format!("ticket:{ticket}"), EntryKind::of(kind), ticket, owner),
         }
+    }
+
+    /// Records the state of the entry's session. The values are `None` if the session no longer exists.
+    pub(in crate::store) fn set_heartbeat(&mut self, number: Option<i64>, timeout_millis: Option<i64>) {
+        self.entry.heartbeat = Some(match (number, timeout_millis) {
+            (Some(number), Some(millis)) if number != ENDED => LastHeartbeat {
+                number: number.unsigned_abs(),
+                session_timeout: Duration::from_millis(millis.unsigned_abs()),
+            },
+            _ => LastHeartbeat::default(),
+        });
     }
 }
 

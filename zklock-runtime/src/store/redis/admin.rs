@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use redis::{RedisError, RedisResult, cmd};
+use redis::{FromRedisValue, RedisError, RedisResult, cmd};
 use uuid::Uuid;
 
 use super::{
@@ -157,21 +157,22 @@ impl<'a> Member<'a> {
     }
 }
 
-/// Looks up the identities and the stored numbers of permits for `members`.
+/// Looks up the sessions and the stored numbers of permits for `members`.
 async fn complete(connection: &mut Connection, members: &[Member<'_>]) -> RedisResult<Vec<Row>> {
-    let (mut sessions, mut permits) = (cmd("HMGET"), cmd("HMGET"));
-    sessions.arg(connection.address.key("sessions"));
-    permits.arg(connection.address.key("permits"));
-    for member in members {
-        sessions.arg(member.session);
-        permits.arg(member.path);
-    }
-    let sessions: Vec<Option<String>> = sessions.query_async(&mut connection.node.commands).await?;
-    let permits: Vec<Option<i64>> = permits.query_async(&mut connection.node.commands).await?;
-    let rows = members.iter().zip(sessions).zip(permits).map(|((member, session), stored)| {
+    let sessions: Vec<Option<String>> =
+        read_fields(connection, "sessions", members, |member| member.session.to_owned()).await?;
+    let heartbeats =
+        read_fields(connection, "server", members, |member| format!("beat:{}", member.session)).await?;
+    let permits = read_fields(connection, "permits", members, |member| member.path.to_owned()).await?;
+
+    let rows = members.iter().zip(sessions).zip(heartbeats).zip(permits);
+    let rows = rows.map(|(((member, session), heartbeat), stored)| {
         let kind = stored.filter(|_| member.kind > 0).unwrap_or(member.kind);
         let mut row = Row::new(member.path.to_owned(), member.ticket, member.text.to_owned(), kind);
-        row.entry.identity = session.and_then(|session| Some(session.split_once(' ')?.1.to_owned()));
+
+        let session = session.as_deref().and_then(|session| session.split_once(' '));
+        row.set_heartbeat(heartbeat, session.and_then(|(timeout, _)| timeout.parse().ok()));
+        row.entry.identity = session.map(|(_, identity)| identity.to_owned());
         row.entry.function = Some(member.function.to_owned());
         // The ticket, which orders the queue, is the server's time of the request in microseconds.
         row.entry.since =
@@ -179,4 +180,19 @@ async fn complete(connection: &mut Connection, members: &[Member<'_>]) -> RedisR
         row
     });
     Ok(rows.collect())
+}
+
+/// Reads one field of `hash` for each of `members`.
+async fn read_fields<T: FromRedisValue>(
+    connection: &mut Connection,
+    hash: &str,
+    members: &[Member<'_>],
+    field: fn(&Member<'_>) -> String,
+) -> RedisResult<Vec<Option<T>>> {
+    let mut read = cmd("HMGET");
+    read.arg(connection.address.key(hash));
+    for member in members {
+        read.arg(field(member));
+    }
+    read.query_async(&mut connection.node.commands).await
 }

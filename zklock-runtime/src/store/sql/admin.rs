@@ -21,7 +21,7 @@ pub(in crate::store) const BREAK_NOTE: &str = "broken:";
 pub(in crate::store) const BREAK_NOTE_SECONDS: u32 = 24 * 60 * 60;
 
 /// Decodes a queue entry. The columns are the path, the ticket, the session, the kind, the identity,
-/// the function and the time in microseconds.
+/// the function, the time in microseconds, and the session's heartbeat and timeout.
 pub(in crate::store) fn read_entry<R: sqlx::Row>(row: &R) -> sqlx::Result<Row>
 where
     usize: ColumnIndex<R>,
@@ -38,6 +38,7 @@ where
     read.entry.identity = row.try_get_unchecked(4)?;
     read.entry.function = row.try_get_unchecked(5)?;
     read.entry.since = time(row.try_get_unchecked(6)?);
+    read.set_heartbeat(row.try_get_unchecked(7)?, row.try_get_unchecked(8)?);
     Ok(read)
 }
 

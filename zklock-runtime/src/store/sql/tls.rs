@@ -8,7 +8,11 @@ use std::{any::Any, io, time::Duration};
 use sqlx::ConnectOptions;
 
 use super::options::Options;
-use crate::error::{Cause, Error, is_tls_mistake, message::TLS_ADVICE};
+use crate::{
+    collect::tls_file,
+    error::{Cause, Error, is_tls_mistake, message::TLS_ADVICE},
+    typed::pem_mistake,
+};
 
 /// Installs a default provider for rustls if sqlx needs one to connect with `options`. sqlx brings
 /// its own provider, except in the mode that verifies the authority but not the host name.
@@ -57,13 +61,29 @@ impl<DB: sqlx::Database> Options<DB> {
             sqlx::Error::Tls(_) if !sqlx_core::net::tls::available() => format!("{error}; {TLS_ADVICE}"),
             _ if is_tls_mistake(error) => {
                 let error = Cause::message_of(error);
-                format!("{error}; check the TLS mode, the CA file, the host name and the client certificate")
+                let advice = malformed_tls_file(&*self.now()).unwrap_or_else(|| {
+                    "check the TLS mode, the CA file, the host name and the client certificate".to_owned()
+                });
+                format!("{error}; {advice}")
             }
             sqlx::Error::Io(error) => unreadable_file(&*self.now(), error)?,
             _ => return None,
         };
         Some(Error::unavailable(server.to_owned(), Duration::ZERO, Cause::mistake(cause)))
     }
+}
+
+/// Returns a message if one of the TLS files in `options` is not in the form that sqlx reads. sqlx takes such a
+/// file for one without certificates, and then blames the server's certificate.
+pub fn malformed_tls_file(options: &dyn Any) -> Option<String> {
+    tls_files(options).into_iter().find_map(|(option, path)| {
+        // Reading a pipe for a second time could block.
+        if !std::path::Path::new(&path).is_file() {
+            return None;
+        }
+        let mistake = pem_mistake(&tls_file(&path).ok()?)?;
+        Some(format!("cannot use the {option} file {path:?}: {mistake}"))
+    })
 }
 
 /// Returns a message if `error` comes from reading one of the TLS files in `options`. sqlx reports
@@ -74,6 +94,19 @@ fn unreadable_file(options: &dyn Any, error: &io::Error) -> Option<String> {
     if !matches!(error.kind(), IsADirectory | NotFound | PermissionDenied) {
         return None;
     }
+
+    let is_cause = |path: &str| tls_file(path).is_err_and(|own| own.kind() == error.kind());
+    let (option, path) = tls_files(options).into_iter().find(|(_, path)| is_cause(path))?;
+    Some(if path.contains("-----BEGIN") {
+        // Do not show the value, because it may be a private key.
+        format!("the option {option} takes the path of a file, not its content")
+    } else {
+        format!("cannot read the {option} file {path:?}: {error}")
+    })
+}
+
+/// Returns the name and the value of each option that names a TLS file.
+fn tls_files(options: &dyn Any) -> Vec<(String, String)> {
     // sqlx shows the files only in a URL, and panics if the host or the user is not valid in one.
     // Skip Unix sockets, which cause the same errors while their server is down.
     let mut url = None;
@@ -90,16 +123,9 @@ fn unreadable_file(options: &dyn Any, error: &io::Error) -> Option<String> {
     {
         url = Some(options.clone().host("host").username("user").to_url_lossy());
     }
-    url?.query_pairs().find_map(|(option, value)| {
-        let path = value.strip_prefix("file: ").filter(|_| option.starts_with("ssl"))?;
-        let is_cause = crate::collect::tls_file(path).is_err_and(|own| own.kind() == error.kind());
-        is_cause.then(|| {
-            if path.contains("-----BEGIN") {
-                // Do not show the value, because it may be a private key.
-                format!("the option {option} takes the path of a file, not its content")
-            } else {
-                format!("cannot read the {option} file {path:?}: {error}")
-            }
-        })
-    })
+
+    let pairs = url.iter().flat_map(|url| url.query_pairs()).filter(|(option, _)| option.starts_with("ssl"));
+    pairs
+        .filter_map(|(option, value)| Some((option.into_owned(), value.strip_prefix("file: ")?.to_owned())))
+        .collect()
 }

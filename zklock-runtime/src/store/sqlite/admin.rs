@@ -2,7 +2,7 @@
 
 use sqlx::{AssertSqlSafe, Row as _, query};
 
-use super::{Sqlite, connection::Connection};
+use super::{Sqlite, address::Location, connection::Connection};
 use crate::{
     error::{Error, code::sqlite},
     store::{
@@ -14,6 +14,7 @@ use crate::{
             server::Server,
         },
         sql::{admin, kinds::KIND},
+        sqlite_access::check_sqlite_reader,
     },
 };
 
@@ -27,6 +28,10 @@ impl AdminServer for Sqlite {
 
     async fn open(&self) -> Result<Connection, Error> {
         let location = self.location.clone().map_err(|reason| Error::Config { reason })?;
+        if let Location::File(file) = &location {
+            check_sqlite_reader(file)?;
+        }
+
         Connection::open(&location, &self.data, false).await.map_err(|error| self.convert(error))
     }
 
@@ -37,7 +42,9 @@ impl AdminServer for Sqlite {
     async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
         let text = format!(
             "SELECT l.path, l.ticket, l.session, {KIND}, \
-             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, l.since * 1000 \
+             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, l.since * 1000, \
+             (SELECT beat FROM zklock_session WHERE id = l.session), \
+             (SELECT lease FROM zklock_session WHERE id = l.session) \
              FROM zklock_line l WHERE (l.path, l.ticket) > ($1, $2) ORDER BY l.path, l.ticket LIMIT {CHUNK}"
         );
         let select = || query(AssertSqlSafe(text.clone())).bind(path.to_owned()).bind(ticket);

@@ -1,0 +1,83 @@
+//! Users who may not write all files of an SQLite store.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::{PermissionsExt, chown},
+};
+
+use rustix::process::geteuid;
+use zklock::sqlx::{self, Connection, SqliteConnection};
+
+use crate::support::{BINARY, Finished, Site, Store, finish};
+
+/// Runs `zklock ARGS` without root's power to ignore the permissions of files.
+async fn unprivileged(site: &Site, args: &str) -> Finished {
+    if !geteuid().is_root() {
+        return finish(site.zklock(args)).await;
+    }
+
+    let mut command = site.command("setpriv");
+    command.args(["--bounding-set=-all", "--inh-caps=-all", BINARY]).args(args.split(' '));
+    finish(command).await
+}
+
+fn allow_only_reading(site: &Site, name: &str) {
+    fs::set_permissions(site.file(name), Permissions::from_mode(0o444)).unwrap();
+    if geteuid().is_root() {
+        chown(site.file(name), Some(4711), None).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_reader_leaves_no_files_beside_an_unused_lock_file() {
+    let site = Site::new(Store::Sqlite).await;
+    finish(site.run("", "true")).await.expect_code(0);
+    // A listing waits until SQLite has closed the file.
+    finish(site.zklock("ls")).await.expect_code(0);
+    allow_only_reading(&site, "shop.db-locks");
+
+    for (args, code) in [("jobs", 1), ("ls", 1), ("show /job", 1), ("doctor", 1)] {
+        let finished = unprivileged(&site, args).await.expect_code(code);
+        assert!(format!("{finished:?}").contains("may not write"), "{finished:?}");
+        assert!(
+            !site.file("shop.db-locks-wal").exists() && !site.file("shop.db-locks-shm").exists(),
+            "{args}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_reader_can_list_while_a_service_is_connected() {
+    let site = Site::new(Store::Sqlite).await;
+    let _held = site.locks().await.mutex("/job").timeout(None).acquire().await.unwrap();
+    for name in ["shop.db-locks", "shop.db-locks-wal", "shop.db-locks-shm"] {
+        allow_only_reading(&site, name);
+    }
+
+    assert!(unprivileged(&site, "ls").await.expect_code(0).stdout.contains("/job"));
+}
+
+#[tokio::test]
+async fn doctor_leaves_no_files_beside_data_that_it_may_only_read() {
+    let site = Site::new(Store::Sqlite).await;
+    site.locks().await.close().await;
+    let url = site.url.replace("shop.db", "data.db");
+    let mut data = SqliteConnection::connect(&url).await.unwrap();
+    sqlx::raw_sql("PRAGMA journal_mode = wal").execute(&mut data).await.unwrap();
+    data.close().await.unwrap();
+    allow_only_reading(&site, "data.db");
+
+    let report = unprivileged(&site, &format!("doctor --database {url}")).await;
+    assert!(!site.file("data.db-wal").exists());
+    assert!(report.expect_code(0).stdout.contains("foreign-fence: not checked"));
+}
+
+#[tokio::test]
+async fn doctor_names_a_wal_file_that_the_service_may_not_write() {
+    let site = Site::new(Store::Sqlite).await;
+    let _service = site.locks().await;
+    allow_only_reading(&site, "shop.db-locks-wal");
+
+    let report = unprivileged(&site, "doctor").await.expect_code(1).stdout;
+    assert!(report.contains("error    rights") && report.contains("shop.db-locks-wal"), "{report}");
+}
