@@ -24,7 +24,7 @@ const PAUSE_PER_PROCESS: [Duration; 2] = [Duration::from_millis(2), USUAL];
 
 /// The longest pause of a waiter that is far from its turn. The waiters ahead can all give up at once,
 /// and the lock then stays unused for the rest of the pause.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = SLOW;
 
 /// How often a waiter that is far from its turn asks for its status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
@@ -101,8 +101,11 @@ impl Activity {
 
 /// Returns how long a waiter needs no poll after it has read its `position`.
 fn pause(position: &Position) -> Duration {
-    // While the queue stands still, the pause grows with the standstill, because the pace says nothing then.
-    let estimate = (position.time_until_next() / 2).max(position.standstill() / 4);
+    // Many readers can be next at once. For any other waiter, the pause also grows while the queue stands still.
+    let mut estimate = position.time_until_next() / 2;
+    if !estimate.is_zero() {
+        estimate = estimate.max(position.standstill() / 4);
+    }
 
     // A few processes cannot overload the server, so they keep polling almost as quickly as the next one.
     let [shortest, longest] = PAUSE_PER_PROCESS.map(|pause| pause * position.processes_ahead);

@@ -57,7 +57,7 @@ fn quick_holders_after_a_long_one_are_delayed_by_about_one_pause() {
         let mut fleet = Fleet::new(30, 1);
         fleet.processes[0].hold = long_hold * MILLISECOND;
 
-        fleet.run(long_hold + (long_hold / 2).min(700) + 150);
+        fleet.run(long_hold + (long_hold / 2).min(250) + 150);
         assert_eq!(fleet.grants, 30, "after a hold of {long_hold} ms");
     }
 }
@@ -76,7 +76,7 @@ fn an_occasional_slow_holder_does_not_make_the_others_oversleep() {
 #[test]
 fn the_delay_is_bounded_if_all_waiters_ahead_give_up() {
     for (processes, waited, longest_delay) in
-        [(3, 1000, 25), (30, 100, 100), (30, 3000, 700), (60, 3000, 1000)]
+        [(3, 1000, 25), (30, 100, 100), (30, 3000, 250), (60, 3000, 250)]
     {
         let mut fleet = Fleet::new(processes, 60_000);
         fleet.run(waited);
@@ -98,6 +98,18 @@ fn a_waiter_finds_its_grant_before_its_wait_ends() {
         fleet.run(25);
         assert_eq!(fleet.grants, 2, "with a wait of {wait} ms");
     }
+}
+
+#[test]
+fn readers_directly_behind_a_long_writer_keep_the_shortest_pause() {
+    let entry = |(ticket, kind)| EntryAhead { ticket, session: Uuid::new_v4(), kind };
+    let kinds = [Kind::Write].into_iter().chain([Kind::Read; 30]);
+    let ahead: Vec<_> = (1..).zip(kinds).map(entry).collect();
+
+    let start = Tick::from_nanos(0);
+    let first = Position::new(Kind::Read, &ahead, start);
+    let later = Position::new(Kind::Read, &ahead, start + 3000 * MILLISECOND).after(&first);
+    assert_eq!(pause(&later), 60 * MILLISECOND);
 }
 
 #[test]
