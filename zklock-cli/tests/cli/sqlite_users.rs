@@ -36,7 +36,7 @@ async fn a_reader_leaves_no_files_beside_an_unused_lock_file() {
     finish(site.zklock("ls")).await.expect_code(0);
     allow_only_reading(&site, "shop.db-locks");
 
-    for (args, code) in [("jobs", 1), ("ls", 1), ("show /job", 1), ("doctor", 1)] {
+    for (args, code) in [("jobs", 1), ("ls", 1), ("show /job", 1), ("doctor", 1), ("run /job -- true", 125)] {
         let finished = unprivileged(&site, args).await.expect_code(code);
         assert!(format!("{finished:?}").contains("may not write"), "{finished:?}");
         assert!(
@@ -73,11 +73,12 @@ async fn doctor_leaves_no_files_beside_data_that_it_may_only_read() {
 }
 
 #[tokio::test]
-async fn doctor_names_a_wal_file_that_the_service_may_not_write() {
+async fn doctor_and_run_name_a_wal_file_that_the_service_may_not_write() {
     let site = Site::new(Store::Sqlite).await;
     let _service = site.locks().await;
     allow_only_reading(&site, "shop.db-locks-wal");
 
     let report = unprivileged(&site, "doctor").await.expect_code(1).stdout;
     assert!(report.contains("error    rights") && report.contains("shop.db-locks-wal"), "{report}");
+    unprivileged(&site, "run /job -- true").await.expect_code(125).expect_message("`-wal`");
 }

@@ -52,6 +52,7 @@ use crate::{
             Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
         },
         sql::kinds,
+        sqlite_access::check_sqlite_reader,
     },
     token::Ensemble,
 };
@@ -110,9 +111,12 @@ impl Server for Sqlite {
         if let (Location::File(file), Purpose::Start) = (&location, connecting.purpose) {
             sharing::check(file)?;
         }
+        if let Location::File(file) = &location {
+            check_sqlite_reader(file)?;
+        }
         let failed = |error: sqlx::Error| match sqlite::primary(&error) {
             Some(sqlite::PERM | sqlite::READONLY | sqlite::CANTOPEN | sqlite::AUTH | sqlite::NOTADB) => {
-                let error = lack_of_descriptors().unwrap_or_else(|| error.to_string());
+                let error = lack_of_descriptors().unwrap_or_else(|| with_advice(&error));
                 Error::Refused {
                     path: None,
                     reason: format!("cannot access the lock file {location}: {error}"),
@@ -283,6 +287,16 @@ impl Server for Sqlite {
 
     fn is_refusal(error: &sqlx::Error) -> bool {
         matches!(sqlite::primary(error), Some(sqlite::PERM | sqlite::READONLY | sqlite::AUTH))
+    }
+}
+
+fn with_advice(error: &sqlx::Error) -> String {
+    if sqlite::primary(error) == Some(sqlite::READONLY) {
+        format!(
+            "{error}; this user must be able to write that file, its folder, and its `-wal` and `-shm` files"
+        )
+    } else {
+        error.to_string()
     }
 }
 
