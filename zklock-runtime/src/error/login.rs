@@ -5,6 +5,7 @@ use super::Error;
 use super::code::{my, pg};
 
 /// Follows the server's message, which is often the same for all of these causes.
+#[cfg(any(feature = "sqlx", feature = "redis"))]
 pub(crate) const ADVICE: &str = "; the login may be wrong, expired or disabled, so check the credentials";
 
 /// Follows `PgBouncer`'s message that its own logins keep failing, as they also do while the database is down.
