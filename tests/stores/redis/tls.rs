@@ -49,6 +49,7 @@ async fn connects_to_a_server_and_a_sentinel_that_require_certificates_and_passw
             (&*ca, &*other.file("ca.pem"), "mistake", "invalid peer certificate"),
             (&*ca, &*key, "config", "no certificate"),
             (&*ca, "-----BEGIN%20PRIVATE%20KEY-----secret", "config", "takes the path of a file"),
+            (&*ca, "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tsecret", "config", "takes the path of a file"),
             ("ca.pem", "missing.pem", "config", "missing.pem"),
             ("&tls_name=localhost", "", "mistake", "`tls_name`"),
             ("=localhost", "=example.com", "mistake", "not valid for name"),

@@ -18,7 +18,7 @@ mod sqlite_file;
 pub use self::sqlite_file::sqlite_file;
 pub use self::{
     length::{bounded, excerpt},
-    pem::{pem_mistake, without_byte_order_marks},
+    pem::{is_pem_content, pem_mistake, without_byte_order_marks},
     percent::{PERCENT_ADVICE, escaped_bytes, unescaped},
     reader::{auth_name, library_or_command, use_command_wording},
     secrets::{

@@ -2,6 +2,15 @@
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
+/// Returns `true` if `value`, which should be the path of a PEM file, is the content of such a file. A message
+/// must not repeat that value, because it may be a private key.
+pub fn is_pem_content(value: &str) -> bool {
+    /// The start of a BEGIN line in base64, which is how Kubernetes shows a secret.
+    const ENCODED_BEGIN: &str = "LS0tLS1CRUdJT";
+
+    value.contains("-----BEGIN") || value.contains(ENCODED_BEGIN)
+}
+
 /// Removes the byte order mark from the start of each line. A bundle has one mark for each file that was
 /// appended to it.
 pub fn without_byte_order_marks(content: &[u8]) -> Vec<u8> {

@@ -17,7 +17,7 @@ use super::address::TlsOptions;
 use crate::{
     error::Error,
     store::crypto,
-    typed::{pem_mistake, without_byte_order_marks},
+    typed::{is_pem_content, pem_mistake, without_byte_order_marks},
 };
 
 pub(super) const NO_SYSTEM_ROOTS: &str = "the system has no trusted certificates";
@@ -104,7 +104,7 @@ fn read_certificates(option: &str, file: &Path) -> Result<Vec<CertificateDer<'st
 
 fn read(option: &str, file: &Path) -> Result<Vec<u8>, Error> {
     // The other errors quote `file`, and pasted PEM text may include a private key.
-    if file.to_string_lossy().contains("-----BEGIN") {
+    if is_pem_content(&file.to_string_lossy()) {
         let reason = format!("the option `{option}` takes the path of a file, not its content");
         return Err(Error::Config { reason });
     }

@@ -11,7 +11,7 @@ use super::options::Options;
 use crate::{
     collect::tls_file,
     error::{Cause, Error, is_tls_mistake, message::TLS_ADVICE},
-    typed::pem_mistake,
+    typed::{is_pem_content, pem_mistake},
 };
 
 /// Installs a default provider for rustls if sqlx needs one to connect with `options`. sqlx brings
@@ -97,7 +97,7 @@ fn unreadable_file(options: &dyn Any, error: &io::Error) -> Option<String> {
 
     let is_cause = |path: &str| tls_file(path).is_err_and(|own| own.kind() == error.kind());
     let (option, path) = tls_files(options).into_iter().find(|(_, path)| is_cause(path))?;
-    Some(if path.contains("-----BEGIN") {
+    Some(if is_pem_content(&path) {
         // Do not show the value, because it may be a private key.
         format!("the option {option} takes the path of a file, not its content")
     } else {

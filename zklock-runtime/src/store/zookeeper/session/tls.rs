@@ -20,7 +20,7 @@ use crate::{
         crypto,
         zookeeper::address::{Address, security::TlsFiles},
     },
-    typed::{pem_mistake, without_byte_order_marks},
+    typed::{is_pem_content, pem_mistake, without_byte_order_marks},
 };
 
 /// The contents of the TLS files.
@@ -196,7 +196,7 @@ struct Pem {
 impl Pem {
     fn read(option: &'static str, path: &str) -> Result<Self, Error> {
         let mut file = Self { option, path: path.to_owned(), text: String::new() };
-        if path.contains("-----BEGIN") {
+        if is_pem_content(path) {
             // The value is the content of a file, and may be a private key.
             file.path = "..".into();
             return Err(file.unusable("the option takes the path of a file, not its content"));
