@@ -13,7 +13,6 @@ mod open_writers;
 mod shop;
 mod standby;
 mod triggers;
-mod writer_checks;
 
 type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;

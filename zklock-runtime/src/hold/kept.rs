@@ -73,21 +73,6 @@ impl Hold {
         self.notify();
     }
 
-    /// Postpones the deadline of this keeper by `delay`, unless its lock has ended. The `kept` locks follow.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn postpone(self: &Arc<Self>, delay: Duration, kept: &[Arc<Self>]) {
-        let timeout = self.remaining().map(|left| left.saturating_add(delay));
-        if self.check().and_then(|()| self.restart(timeout)).is_err() {
-            return;
-        }
-
-        for inner in kept {
-            for hold in std::iter::once(inner).chain(inner.list_parts()) {
-                hold.follow_outer_deadline();
-            }
-        }
-    }
-
     /// Postpones the deadline to that of the keeper, after the inner call has returned. A `timeout`
     /// that the inner call chose itself keeps running, unless the lock is kept on a guess.
     pub(super) fn follow_outer_deadline(&self) {

@@ -21,11 +21,7 @@ use crate::{
     error::Error,
     handle::waiting_room::Caller,
     hold::Hold,
-    transaction::{
-        Database, Row, RowWait, Running, failed,
-        fence::{row_check, writer_check::WriterCheck},
-        pool::{NEGLIGIBLE_WAIT, caveats::Caveat},
-    },
+    transaction::{Database, Row, RowWait, Running, failed, fence::row_check, pool::caveats::Caveat},
 };
 
 /// The pauses between the checks of a locked row.
@@ -68,8 +64,7 @@ pub(super) async fn wait_in<DB: Database>(
 
     let hold = call.guard.hold().clone();
     let locks = call.guard.locks();
-    let state = locks.databases().pool_states().of(outer.pool());
-    let table = state.tables.names().fence;
+    let table = locks.databases().pool_states().of(outer.pool()).tables.names().fence;
     let parts = hold.parts().iter().filter(|part| !may_have_row(&call.frame, part));
     let rows: Vec<_> = parts.map(|part| Row::new(part, uuid::Uuid::nil(), table.clone())).collect();
     if rows.is_empty() {
@@ -84,8 +79,7 @@ pub(super) async fn wait_in<DB: Database>(
     // Only a `transactional` call may wait beyond its `wait` (G13).
     admission.deadline.extension = Some(Duration::ZERO);
     let visible = visible.filter(|_| !DB::must_check_beside(&outer.identity, false));
-    let beside = WriterCheck::new(outer.pool().clone(), state, &rows);
-    let mut checks = Checks { call, connection, visible, beside, outer, rows, has_found_writer: false };
+    let mut checks = Checks { call, connection, visible, outer, rows, has_found_writer: false };
     admission.run(FirstGrant::Granted(hold), &mut checks).await.map(drop)
 }
 
@@ -104,7 +98,6 @@ struct Checks<'c, DB: Database> {
     /// The id of the connection of `outer`.
     connection: usize,
     visible: Option<&'c mut DB::Connection>,
-    beside: WriterCheck<DB>,
     outer: Arc<Running<DB>>,
     rows: Vec<Row>,
     has_found_writer: bool,
@@ -136,69 +129,36 @@ impl<DB: Database> Checks<'_, DB> {
         let (remaining, spent) = budget.unwrap_or_default();
 
         if self.has_found_writer {
-            return Ok(self.ask_server(remaining).await? == RowState::Free);
+            return Ok(self.ask_server(remaining).await? == Some(true));
         }
 
         let has_time = remaining.is_none_or(|left| spent <= left / SHARE_OF_TIMEOUT);
         let remaining = remaining.into_iter().chain(self.call.guard.remaining()).min();
-        let state = if has_time { self.ask_server(remaining).await? } else { RowState::Unknown };
+        let are_free = if has_time { self.ask_server(remaining).await? } else { None };
 
         let Call { guard, frame, .. } = &*self.call;
-        let elapsed = start.elapsed();
-        frame.with_transaction_on(self.connection, |_, open| open.check_time += elapsed);
-
-        match state {
-            RowState::Free => Ok(true),
-            RowState::Locked => Ok(false),
-            RowState::Unknown => {
-                guard.locks().databases().caveats().warn(Caveat::WritersUnchecked, guard.path());
-                // The server's own time limits allow the transaction only `grace` beyond its first deadline.
-                self.postpone_outer_deadline(elapsed.min(guard.locks().grace().saturating_sub(spent)));
-                Ok(true)
-            }
+        frame.with_transaction_on(self.connection, |_, open| open.check_time += start.elapsed());
+        if are_free.is_none() {
+            guard.locks().databases().caveats().warn(Caveat::WritersUnchecked, guard.path());
         }
+        Ok(are_free != Some(false))
     }
 
-    async fn ask_server(&mut self, remaining: Option<Duration>) -> Result<RowState, Error> {
+    /// Returns whether the rows are free, or `None` if no second connection replies in time.
+    async fn ask_server(&mut self, remaining: Option<Duration>) -> Result<Option<bool>, Error> {
+        let pool = self.outer.pool();
         let reply = if let Some(connection) = &mut self.visible {
             Some(DB::await_writers(connection, &Vec::from_iter(&self.rows), RowWait::AGAIN.limit).await)
         } else if self.has_found_writer {
-            self.beside.again().await
+            row_check::are_free_now(pool, &self.rows).await
         } else {
-            self.beside.first(remaining.map_or(LONGEST_CHECK, |left| LONGEST_CHECK.min(left / 4))).await
+            let state = self.call.guard.locks().databases().pool_states().of(pool);
+            let limit = remaining.map_or(LONGEST_CHECK, |left| LONGEST_CHECK.min(left / 4));
+            state.writer_checks.try_within(limit, row_check::are_free_now(pool, &self.rows)).await
         };
 
-        match reply {
-            Some(Ok(true)) => Ok(RowState::Free),
-            Some(Ok(false)) => Ok(RowState::Locked),
-            Some(Err(error)) => Err(failed(self.call.guard.hold(), error)),
-            None => Ok(RowState::Unknown),
-        }
+        reply.transpose().map_err(|error| failed(self.call.guard.hold(), error))
     }
-
-    /// Gives the outer body back the time that it has lost to a check without a result. A shorter limit on the check
-    /// would instead skip it whenever a login is slow, and could lose an update.
-    fn postpone_outer_deadline(&self, lost: Duration) {
-        if lost < NEGLIGIBLE_WAIT {
-            return;
-        }
-
-        let holds = self.call.frame.with_transaction_on(self.connection, |owner, open| {
-            let kept: Vec<_> = open.joined.iter().map(|guard| guard.hold().clone()).collect();
-            (owner.clone(), kept)
-        });
-        if let Some((owner, kept)) = holds {
-            owner.postpone(lost, &kept);
-        }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RowState {
-    Free,
-    Locked,
-    /// The check had no time or no second connection.
-    Unknown,
 }
 
 impl<DB: Database> Attempts for Checks<'_, DB> {

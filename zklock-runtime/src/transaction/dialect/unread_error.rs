@@ -1,4 +1,4 @@
-//! Sends a statement without reading its reply, usually to make the next statement fail.
+//! Makes the next statement on a connection fail.
 
 use std::{future::poll_fn, task::Poll};
 
@@ -6,8 +6,8 @@ use sqlx::Connection;
 
 use crate::boxed::BoxFuture;
 
-/// Starts a statement through `send`, and leaves its reply unread. sqlx reads pending replies before it sends anything.
-/// If the statement fails, sqlx returns its error in place of the next statement's result, even if that is COMMIT.
+/// Starts a statement that fails through `send`, and leaves its reply unread. sqlx reads pending replies before it sends
+/// anything, so it returns that error in place of the next statement's result, even if that is COMMIT.
 ///
 /// An error that was already pending is returned instead.
 pub(super) async fn leave_unread<C: Connection>(

@@ -16,9 +16,6 @@ pub trait RowLocks: Driver {
     /// Whether a search for a missing row can lock the gap around that row, and so block other paths.
     const LOCKS_GAPS: bool = false;
 
-    /// Whether [`await_writers_and_pin`](Self::await_writers_and_pin) really pins its connection.
-    const PINS: bool = false;
-
     /// How long the database waits for a locked row by default. A call without a `timeout` waits for at
     /// least this long.
     const USUAL_WAIT: Option<Duration>;
@@ -42,23 +39,6 @@ pub trait RowLocks: Driver {
         limit: Duration,
     ) -> impl SqlFuture<bool> {
         Self::are_free(connection, rows, limit)
-    }
-
-    /// Does the same as [`await_writers`](Self::await_writers) on a second connection. With `PINS`, it leaves a
-    /// transaction open even after an error, so that a pooler keeps the server connection for this client.
-    /// `is_pinned` says that an earlier check has done so.
-    fn await_writers_and_pin(
-        connection: &mut Self::Connection,
-        rows: &[&Row],
-        limit: Duration,
-        _is_pinned: bool,
-    ) -> impl SqlFuture<bool> {
-        Self::await_writers(connection, rows, limit)
-    }
-
-    /// Ends the transaction of a pinned connection.
-    fn unpin(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
-        async { Ok(()) }
     }
 
     /// Returns whether an inner reader must try [`are_free_beside`](Self::are_free_beside) first, because a check in

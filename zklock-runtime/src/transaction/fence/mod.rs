@@ -16,9 +16,9 @@
 //!
 //! `sweep` deletes old rows and raises the floor to their tokens. `adopt` moves rows to another
 //! ensemble, `list` handles many rows at once, and `unused` removes the rows that another ensemble
-//! has created but never written. `row_wait`, `row_check` and `writer_check` wait for a row that an
-//! earlier transaction still has locked, and `function` decides whether a PostgreSQL function advances
-//! the row.
+//! has created but never written. `row_wait` and `row_check` wait for a row that an earlier
+//! transaction still has locked, and `function` decides whether a PostgreSQL function advances the
+//! row.
 
 mod adopt;
 mod function;
@@ -27,7 +27,6 @@ pub(crate) mod row_check;
 pub(super) mod row_wait;
 mod sweep;
 pub(super) mod unused;
-pub(crate) mod writer_check;
 
 use std::hash::BuildHasher;
 

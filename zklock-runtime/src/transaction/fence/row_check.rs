@@ -7,8 +7,10 @@ use sqlx::Pool;
 use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
 use uuid::Uuid;
 
+use super::row_wait::RowWait;
 use crate::{
     boxed::BoxFuture,
+    error::code::is_interruption,
     hold::Hold,
     transaction::{
         driver::Database,
@@ -44,6 +46,23 @@ pub(crate) async fn are_free<DB: Database>(
         Box::pin(async move { check::<DB>(connection, &rows, is_shared, limit).await })
     })
     .await
+}
+
+/// Returns whether no open transaction has written one of `rows`, or `None` if no second connection replies.
+pub(crate) async fn are_free_now<DB: Database>(pool: &Pool<DB>, rows: &[Row]) -> Option<sqlx::Result<bool>> {
+    let rows: Arc<[Row]> = rows.into();
+    let are_free = second_connection::run(pool, IfPoolIsFull::Connect, None, move |connection| {
+        let rows = rows.clone();
+        Box::pin(async move {
+            match check::<DB>(connection, &rows, true, RowWait::AGAIN.limit).await {
+                Err(error) if is_interruption(&error) => {
+                    end_implicit_transaction::<DB>(connection).await.map(|()| Err(error))
+                }
+                are_free => are_free.map(Ok),
+            }
+        })
+    });
+    are_free.await
 }
 
 /// Returns the fence rows for which a call under `hold` waits. A reader inside a writer does not wait, because
@@ -119,9 +138,7 @@ pub(crate) async fn last_writer<DB: Database>(
 }
 
 /// With `autocommit = 0`, every read begins a transaction on MySQL.
-pub(super) async fn end_implicit_transaction<DB: Database>(
-    connection: &mut DB::Connection,
-) -> sqlx::Result<()> {
+async fn end_implicit_transaction<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<()> {
     if DB::CHECK_KEEPS_LOCKS { DB::plain_rollback(connection).await } else { Ok(()) }
 }
 

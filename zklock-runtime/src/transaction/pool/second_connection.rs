@@ -10,7 +10,7 @@ use sqlx::{
     ConnectOptions, Connection, Pool,
     pool::{CloseEvent, PoolConnection, PoolOptions},
 };
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::sync::Semaphore;
 
 use crate::{
     boxed::{BoxFuture, boxed, outlined},
@@ -72,30 +72,19 @@ pub(crate) async fn run<DB: Driver, T>(
     remaining: Option<Duration>,
     work: impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
 ) -> Option<T> {
-    let (value, connection) = run_and_keep(pool, if_full, remaining, &work).await?;
-    connection.give_back().await;
-    Some(value)
-}
-
-/// Does the same as [`run`], and also returns the connection.
-pub(crate) async fn run_and_keep<DB: Driver, T>(
-    pool: &Pool<DB>,
-    if_full: IfPoolIsFull,
-    remaining: Option<Duration>,
-    work: &impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
-) -> Option<(T, SecondConnection<DB>)> {
     let limit = remaining.map_or(TIMEOUT, |left| TIMEOUT.min(left / 4));
     let run = async {
         let _permit = QUERIES.acquire().await.ok()?;
         // Never wait for a full pool, whose connections may all be waiting for the caller's lock.
         if let Some(idle) = pool.try_acquire()
-            && let Ok(value) = run_on(idle, work).await
+            && let Ok(value) = run_on(idle, &work).await
         {
             return value;
         }
         if pool.size() < pool.options().get_max_connections()
-            && let Ok(Ok(pooled)) = timeout(POOL_TIMEOUT.min(limit / 2), pool::acquire(pool)).await
-            && let Ok(value) = run_on(pooled, work).await
+            && let Ok(Ok(pooled)) =
+                tokio::time::timeout(POOL_TIMEOUT.min(limit / 2), pool::acquire(pool)).await
+            && let Ok(value) = run_on(pooled, &work).await
         {
             return value;
         }
@@ -103,73 +92,44 @@ pub(crate) async fn run_and_keep<DB: Driver, T>(
             return None;
         }
         if let Some(spare) = Spare::of(pool) {
-            return run_on(outlined(spare.pool.acquire()).await.ok()?, work).await.ok()?;
+            return run_on(outlined(spare.pool.acquire()).await.ok()?, &work).await.ok()?;
         }
         let mut fresh = outlined(pool.connect_options().connect()).await.ok()?;
-        let Ok(value) = work(&mut fresh).await else {
-            let _ = fresh.close().await;
-            return None;
-        };
-        Some((value, SecondConnection { pooled: None, unpooled: Some(fresh) }))
+        let result = work(&mut fresh).await;
+        let _ = fresh.close().await;
+        result.ok()
     };
-    timeout(limit, run).await.ok()?
+    tokio::time::timeout(limit, run).await.ok()?
 }
 
 /// Returns `Ok(None)` if `work` fails on a live connection, and `Err` if the connection is broken.
-pub(crate) async fn run_on<DB: Driver, T>(
+async fn run_on<DB: Driver, T>(
     connection: PoolConnection<DB>,
     work: &impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
-) -> sqlx::Result<Option<(T, SecondConnection<DB>)>> {
-    let mut borrowed = SecondConnection { pooled: None, unpooled: None };
-    let connection = borrowed.pooled.insert(connection);
+) -> sqlx::Result<Option<T>> {
+    let mut borrowed = Borrowed(None);
+    let connection = borrowed.0.insert(connection);
     if let Ok(value) = work(connection).await {
-        return Ok(Some((value, borrowed)));
+        drop(borrowed.0.take());
+        return Ok(Some(value));
     }
     // The kind of error proves nothing, because a server can send one when it closes an idle connection.
     let pinged = connection.ping().await;
     if pinged.is_err() {
         // This makes room in the pool at once, whereas sqlx would close the connection in the background.
-        drop(borrowed.pooled.take().map(PoolConnection::detach));
+        drop(borrowed.0.take().map(PoolConnection::detach));
     }
     pinged.map(|()| None)
 }
 
-/// A connection that is closed when this value is dropped, unless it is given back. Only one field is set.
-pub(crate) struct SecondConnection<DB: Driver> {
-    pooled: Option<PoolConnection<DB>>,
-    unpooled: Option<DB::Connection>,
-}
+/// Closes its connection when it is dropped, unless the connection has been taken out.
+struct Borrowed<DB: Driver>(Option<PoolConnection<DB>>);
 
-impl<DB: Driver> SecondConnection<DB> {
-    pub(crate) fn get(&mut self) -> sqlx::Result<&mut DB::Connection> {
-        self.pooled.as_deref_mut().or(self.unpooled.as_mut()).ok_or(sqlx::Error::PoolClosed)
-    }
-
-    pub(crate) fn is_pooled(&self) -> bool {
-        self.pooled.is_some()
-    }
-
-    /// Lets the pool open another connection in place of this one.
-    pub(crate) fn leave_pool(&mut self) {
-        if let Some(pooled) = self.pooled.take() {
-            self.unpooled = Some(pooled.detach());
-        }
-    }
-
-    /// Returns the connection to its pool, or closes it if it has none.
-    pub(crate) async fn give_back(mut self) {
-        drop(self.pooled.take());
-        if let Some(connection) = self.unpooled.take() {
-            let _ = timeout(TIMEOUT, connection.close()).await;
-        }
-    }
-}
-
-impl<DB: Driver> Drop for SecondConnection<DB> {
+impl<DB: Driver> Drop for Borrowed<DB> {
     fn drop(&mut self) {
         // Closing a connection of SQLite could destroy an in-memory database, and no work on SQLite
         // opens a transaction.
-        if let Some(connection) = self.pooled.as_mut().filter(|_| !DB::IN_PROCESS) {
+        if let Some(connection) = self.0.as_mut().filter(|_| !DB::IN_PROCESS) {
             connection.close_on_drop();
         }
     }
@@ -203,7 +163,7 @@ impl<DB: sqlx::Database> Spare<DB> {
     /// Closes the spare pool after `SPARE_LIFETIME`, or as soon as the application's pool is
     /// `closed`, because an open connection delays `DROP DATABASE`.
     async fn close_later(mut self: Arc<Self>, closed: CloseEvent) {
-        let _ = timeout(SPARE_LIFETIME, closed).await;
+        let _ = tokio::time::timeout(SPARE_LIFETIME, closed).await;
         loop {
             match Arc::try_unwrap(self) {
                 Ok(unused) => return outlined(unused.pool.close()).await,

@@ -13,12 +13,11 @@ use std::{
 };
 
 use sqlx::{Database, Pool, pool::CloseEvent};
-use tokio::sync::{mpsc::WeakSender, oneshot};
 
 use super::{
     Shortage, known_rows::KnownRows, lock_tables::LockTables, tables::Tables, writer_queue::WriterQueue,
 };
-use crate::{background::clock::Tick, sync::Mutex, transaction::fence_row::Row};
+use crate::{background::clock::Tick, sync::Mutex};
 
 /// The states of all pools that a `Locks` has used.
 pub(crate) struct PoolStates {
@@ -57,20 +56,11 @@ pub struct PoolState {
     pub(crate) second_connections: super::availability::Availability,
     /// Whether calls with a bare `until_commit` get their second connections, for which they wait longer.
     pub(crate) writer_checks: super::availability::Availability,
-    /// The queue of the connection that `fence::writer_check` has pinned, while calls wait for open writers.
-    pub(crate) pinned_checks: Mutex<Option<WeakSender<CheckRequest>>>,
     pub(crate) writers: WriterQueue,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) idle_limit: super::idle_limit::KnownLimit,
     #[cfg(feature = "postgres")]
     pub(crate) postgres: crate::transaction::dialect::postgres::Hints,
-}
-
-/// Asks whether an open transaction still has one of `rows` after `limit`.
-pub(crate) struct CheckRequest {
-    pub(crate) rows: Arc<[Row]>,
-    pub(crate) limit: std::time::Duration,
-    pub(crate) are_free: oneshot::Sender<bool>,
 }
 
 /// What the pools of one `Locks` share.

@@ -15,7 +15,6 @@ use crate::{
     error::code::pg,
     observe::log,
     transaction::{
-        dialect::unread_error::leave_unread,
         driver::row_locks::RowLocks,
         fence_row::Row,
         pool::{
@@ -27,7 +26,6 @@ use crate::{
 
 impl RowLocks for Postgres {
     const CHECK_KEEPS_LOCKS: bool = false;
-    const PINS: bool = true;
     const USUAL_WAIT: Option<Duration> = None;
 
     async fn are_free(connection: &mut PgConnection, rows: &[&Row], limit: Duration) -> sqlx::Result<bool> {
@@ -39,28 +37,15 @@ impl RowLocks for Postgres {
         rows: &[&Row],
         limit: Duration,
     ) -> sqlx::Result<bool> {
-        Ok(may_reader_go_on(&wait(connection, rows, limit, Waiter::Reader).await?, rows))
-    }
-
-    async fn await_writers_and_pin(
-        connection: &mut PgConnection,
-        rows: &[&Row],
-        limit: Duration,
-        is_pinned: bool,
-    ) -> sqlx::Result<bool> {
-        // Each check has a new transaction, because an old one would hold back VACUUM. A pooler sees only the
-        // state at the end of the message.
-        let begin = if is_pinned { "END; BEGIN; " } else { "BEGIN; " };
-        Ok(may_reader_go_on(&wait_after(connection, begin, rows, limit, Waiter::Reader).await?, rows))
-    }
-
-    /// This costs no round trip. The pool reads the reply when it takes the connection back, and closes the
-    /// connection if that reply is an error.
-    async fn unpin(connection: &mut PgConnection) -> sqlx::Result<()> {
-        leave_unread(connection, |connection| {
-            Box::pin(async { raw_sql("END").execute(connection).await.map(drop) })
-        })
-        .await
+        // The warning is about the setup, so one for the whole process is enough.
+        static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+        let state = wait(connection, rows, limit, Waiter::Reader).await?;
+        if state == RowState::Forbidden && !HAS_WARNED.swap(true, Ordering::Relaxed) {
+            log!(warn: path = rows[0].key, "a reader or permit holder cannot wait for the open transaction of a \
+                writer, because its connection is read-only or may not insert into `zklock_fence`. If a writer \
+                of this path uses `until_commit = tx` or joins your own transaction, give the reader that access");
+        }
+        Ok(state != RowState::Locked)
     }
 
     /// At SERIALIZABLE, both a search for a missing row and its insert would conflict with other calls.
@@ -114,19 +99,6 @@ impl RowLocks for Postgres {
     }
 }
 
-/// Returns `false` if the rows are locked, and warns if they could not be checked.
-fn may_reader_go_on(state: &RowState, rows: &[&Row]) -> bool {
-    // The warning is about the setup, so one for the whole process is enough.
-    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-
-    if *state == RowState::Forbidden && !HAS_WARNED.swap(true, Ordering::Relaxed) {
-        log!(warn: path = rows[0].key, "a reader or permit holder cannot wait for the open transaction of a \
-            writer, because its connection is read-only or may not insert into `zklock_fence`. If a writer \
-            of this path uses `until_commit = tx` or joins your own transaction, give the reader that access");
-    }
-    *state != RowState::Locked
-}
-
 /// Returns a text that identifies the server, the database and the table of `row`, unless that table is missing.
 async fn table_id(connection: &mut PgConnection, row: &Row) -> sqlx::Result<Option<String>> {
     let text = format!(
@@ -169,17 +141,6 @@ pub(super) async fn wait(
     limit: Duration,
     waiter: Waiter,
 ) -> sqlx::Result<RowState> {
-    wait_after(connection, "", rows, limit, waiter).await
-}
-
-/// Does the same as [`wait`], in a message that starts with `first_statements`.
-async fn wait_after(
-    connection: &mut PgConnection,
-    first_statements: &str,
-    rows: &[&Row],
-    limit: Duration,
-    waiter: Waiter,
-) -> sqlx::Result<RowState> {
     // If this message is a transaction of its own, that transaction keeps no change, and need not wait for the disk.
     const NO_FLUSH: &str =
         ", CASE WHEN now() = statement_timestamp() THEN set_config('synchronous_commit', 'off', true) END";
@@ -194,8 +155,7 @@ async fn wait_after(
     };
     let skip = if is_reader { concat!(include_str!("skip_missing_rows.sql"), "; ") } else { "" };
     let text = format!(
-        "{first_statements}{level}SELECT set_config('zklock.fence_table', {}, true), \
-         set_config('zklock.row_wait', '{}', true), \
+        "{level}SELECT set_config('zklock.fence_table', {}, true), set_config('zklock.row_wait', '{}', true), \
          set_config('zklock.fence_keys', ARRAY[{}]::text, true) IS NULL{}; \
          {skip}{}; SELECT current_setting('zklock.row_state')",
         Text(&first.table),
