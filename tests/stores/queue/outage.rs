@@ -22,19 +22,19 @@ async fn g13_a_slow_network_allows_a_reconnect() -> Outcome {
     Ok(())
 }
 
-/// If each attempt waited for the previous one to time out, the fourth would begin after the lease.
+/// If each attempt waited for the previous one to time out, the third would begin after the lease.
 #[tokio::test]
-async fn a_lock_survives_three_connections_that_get_no_answer() -> Outcome {
+async fn a_lock_survives_two_connections_that_get_no_answer() -> Outcome {
     let store = Store::redis().await?;
     let proxy = Proxy::start(&store.url).await?;
-    let locks = at(&proxy.url(&store.url)).session_timeout(Duration::from_secs(24)).await?;
+    let locks = at(&proxy.url(&store.url)).session_timeout(Duration::from_secs(20)).await?;
     let guard = locks.mutex("/held").acquire().await?;
 
     let silent = TcpListener::bind("127.0.0.1:0").await?;
     proxy.redirect(&silent.local_addr()?.to_string());
     proxy.cut();
     let mut unanswered = Vec::new();
-    while unanswered.len() < 3 {
+    while unanswered.len() < 2 {
         unanswered.push(soon("an attempt to reconnect", silent.accept()).await?);
     }
     proxy.redirect(&store.url);

@@ -168,7 +168,7 @@ impl<S: Server> Driver<S> {
 }
 
 /// Makes an attempt to connect, and starts spare attempts beside it while they can still save `lease`.
-/// A lease lasts for three quarters of `session_timeout`, so a slow server gets at most five of them.
+/// A slow server gets at most two of them, because each one slows down the logins of an overloaded server.
 async fn connect_with_spares<S: Server>(
     server: &Arc<S>,
     purpose: Purpose,
@@ -185,7 +185,7 @@ async fn connect_with_spares<S: Server>(
         let is_valid = !lease.has_ended() && Tick::now() < lease.valid_until();
         is_valid.then(|| attempt(Purpose::Background))
     };
-    spare_attempts::race(attempt(purpose), session_timeout / 8, spare).await
+    spare_attempts::race(attempt(purpose), session_timeout / 4, spare).await
 }
 
 /// The pause before the next attempt to reconnect. It keeps growing until a connection has proved
