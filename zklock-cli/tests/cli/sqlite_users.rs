@@ -36,7 +36,11 @@ async fn a_reader_leaves_no_files_beside_an_unused_lock_file() {
     finish(site.zklock("ls")).await.expect_code(0);
     allow_only_reading(&site, "shop.db-locks");
 
-    for (args, code) in [("jobs", 1), ("ls", 1), ("show /job", 1), ("doctor", 1), ("run /job -- true", 125)] {
+    // `doctor` fails only for the file's owner, and root has given the file to another user.
+    let doctor_code = i32::from(!geteuid().is_root());
+    for (args, code) in
+        [("jobs", 1), ("ls", 1), ("show /job", 1), ("doctor", doctor_code), ("run /job -- true", 125)]
+    {
         let finished = unprivileged(&site, args).await.expect_code(code);
         assert!(format!("{finished:?}").contains("may not write"), "{finished:?}");
         assert!(

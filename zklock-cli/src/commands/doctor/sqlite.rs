@@ -42,10 +42,10 @@ pub(super) async fn check(report: &mut Report, url: &str) {
         );
     }
 
-    if let Err(error) = check_sqlite_reader(&locks) {
-        return report.add(Level::Error, "connection", error, "");
-    }
     check_write_access(report, &locks);
+    if let Err(error) = check_sqlite_reader(&locks) {
+        return report.skipped("connection", error);
+    }
 
     let mut connection = match SqliteConnectOptions::new().filename(&locks).connect().await {
         Ok(connection) => connection,
