@@ -1,7 +1,7 @@
 //! Replaces the driver's connection when it breaks or gets old, and its session when the server no
 //! longer has it.
 
-mod spare_attempts;
+mod spare_attempt;
 
 use std::{sync::Arc, time::Duration};
 
@@ -60,7 +60,7 @@ impl<S: Server> Driver<S> {
             let asked = Tick::now();
             let attempt = async {
                 let (connection, ensemble) =
-                    connect_with_spares(&self.server, purpose, &session.lease, self.session_timeout).await?;
+                    connect_with_spare(&self.server, purpose, &session.lease, self.session_timeout).await?;
                 self.switch_to(session, connection, ensemble).await
             };
             let error = match timeout(limit, attempt).await {
@@ -167,9 +167,11 @@ impl<S: Server> Driver<S> {
     }
 }
 
-/// Makes an attempt to connect, and starts spare attempts beside it while they can still save `lease`.
-/// A slow server gets at most two of them, because each one slows down the logins of an overloaded server.
-async fn connect_with_spares<S: Server>(
+/// Makes an attempt to connect, and starts a spare attempt beside it shortly before `lease` ends.
+///
+/// Earlier or further spares would slow down the logins of an overloaded server, and so cost the locks
+/// that the first attempt would have saved.
+async fn connect_with_spare<S: Server>(
     server: &Arc<S>,
     purpose: Purpose,
     lease: &Lease,
@@ -180,12 +182,13 @@ async fn connect_with_spares<S: Server>(
         boxed(async move { connect(&*server, connecting(purpose, session_timeout)).await })
     };
 
-    // A spare attempt never creates tables, because the first attempt may be busy doing that.
-    let spare = || {
-        let is_valid = !lease.has_ended() && Tick::now() < lease.valid_until();
-        is_valid.then(|| attempt(Purpose::Background))
-    };
-    spare_attempts::race(attempt(purpose), session_timeout / 4, spare).await
+    let delay = lease.valid_until().remaining().saturating_sub(session_timeout / 10);
+    if delay.is_zero() || lease.has_ended() {
+        return attempt(purpose).await;
+    }
+
+    // The spare never creates tables, because the first attempt may be busy doing that.
+    spare_attempt::race(attempt(purpose), delay, attempt(Purpose::Background)).await
 }
 
 /// The pause before the next attempt to reconnect. It keeps growing until a connection has proved
