@@ -126,13 +126,16 @@ impl ZooKeeperAdmin {
         let config = &self.0;
         let io = Io::start(&Handle::current())
             .map_err(|error| Error::config(format!("cannot start a thread: {error}")))?;
+
         let connection = boxed(connect::connect_for_request(config, &io.tasks)).await?;
         let (client, handle) = (zk::Client::clone(&connection), connection.handle.clone());
         drop(connection);
+
         let result = match boxed(Tree::enter(config, client)).await {
             Ok(tree) => request(tree).await,
             Err(error) => Err(error),
         };
+
         // The client has been dropped, so the library is closing its session.
         let _ = timeout(CLOSE_TIMEOUT, handle.ended()).await;
         io.end().await;
@@ -188,12 +191,14 @@ impl<'a> Tree<'a> {
         let mut pending = BTreeSet::from([parent(range.prefix).to_owned()]);
         let (mut found, mut visits) = (BTreeMap::<String, Queue>::new(), 0);
         let mut unreadable = Vec::new();
+
         while let Some(lowest) = pending.first() {
             let is_full =
                 visits >= MAX_VISITS || found.keys().take_while(|path| *path < lowest).count() >= range.limit;
             if is_full && lowest.as_str() > range.from {
                 break;
             }
+
             let nodes: Vec<_> = std::iter::from_fn(|| pending.pop_first()).take(PIPELINE).collect();
             let replies: Vec<_> = nodes.iter().map(|node| self.client.get_children(node)).collect();
             for (node, reply) in nodes.iter().zip(replies) {
@@ -211,8 +216,10 @@ impl<'a> Tree<'a> {
                 };
                 let Some((children, stat)) = reply else { continue };
                 visits += 1;
+
                 let below = children.iter().map(|child| join(node, child));
                 pending.extend(below.filter(|child| leads_into(child, range)));
+
                 if range.contains(node) {
                     let queue = self.queue(node, &children, &stat, 0).await?;
                     if !queue.entries.is_empty() {
@@ -221,11 +228,14 @@ impl<'a> Tree<'a> {
                 }
             }
         }
+
         let unread = found.keys().nth(range.limit).into_iter().chain(pending.first()).min().cloned();
         let mut locks = self.describe(found.into_values().take(range.limit).collect()).await?;
+
         // An ephemeral node without a tag belongs to another program and is not a lock.
         locks
             .retain(|lock| lock.holders.iter().all(|each| !each.owner.is_empty() || each.identity.is_some()));
+
         let page = LockPage::new(locks, unread, range.limit);
         unreadable.retain(|node| range.contains(node) && page.next.as_ref().is_none_or(|next| node < next));
         unreadable.sort();
@@ -238,6 +248,7 @@ impl<'a> Tree<'a> {
         while !pending.is_empty() {
             let mut page = JobPage::default();
             let mut jobs = Vec::new();
+
             let nodes = pending.split_off(pending.len().saturating_sub(PIPELINE));
             let replies: Vec<_> = nodes.iter().map(|node| self.client.list_children(node)).collect();
             for (node, reply) in nodes.iter().zip(replies) {
@@ -250,9 +261,11 @@ impl<'a> Tree<'a> {
                     }
                     reply => self.answer(node, "READ", reply)?.unwrap_or_default(),
                 };
+
                 if node.starts_with(prefix) && children.iter().any(|child| child == job::NODE) {
                     jobs.push((node, join(node, job::NODE)));
                 }
+
                 let below = children.iter().map(|child| join(node, child));
                 pending
                     .extend(below.filter(|child| child.starts_with(prefix) && LockPath::new(child).is_ok()));
@@ -268,8 +281,10 @@ impl<'a> Tree<'a> {
                     }
                 }
             }
+
             let _ = pages.send(page);
         }
+
         Ok(())
     }
 
@@ -291,6 +306,7 @@ impl<'a> Tree<'a> {
             );
             return Ok(Queue { path: path.to_owned(), entries: vec![entry], holding: 1, wanted: 1 });
         }
+
         let mut contenders = entries::read(children);
         if !position::names_decide(&position::in_order(children)) {
             // The sequence counter has overflowed, so the creating transactions decide the order.
@@ -302,12 +318,14 @@ impl<'a> Tree<'a> {
             }
             contenders.sort_by_key(|contender| created.get(&contender.uuid).copied());
         }
+
         let mut stored = None;
         if !contenders.is_empty() && children.iter().any(|child| child == permits::NODE) {
             let node = join(path, permits::NODE);
             let data = self.answer(&node, "READ", self.client.get_data(&node).await)?;
             stored = data.and_then(|(data, _)| String::from_utf8_lossy(&data).parse().ok());
         }
+
         let holding = count_holders(contenders.iter().map(|each| each.kind.with_permits(stored)));
         let entry =
             |each: entries::Entry| LockEntry::new(each.name.clone(), EntryKind::of(each.kind), 0, each.name);
@@ -325,10 +343,12 @@ impl<'a> Tree<'a> {
                 wanted.push((node, entry));
             }
         }
+
         while !wanted.is_empty() {
             let (nodes, entries): (Vec<_>, Vec<_>) =
                 wanted.drain(wanted.len().saturating_sub(PIPELINE)..).unzip();
             let replies: Vec<_> = nodes.iter().map(|node| self.client.get_data(node)).collect();
+
             for ((node, entry), reply) in nodes.iter().zip(entries).zip(replies) {
                 let reply = match reply.await {
                     // Another program created this queue node, with an ACL that does not let us
@@ -336,15 +356,18 @@ impl<'a> Tree<'a> {
                     Err(zk::Error::NoAuth) => continue,
                     reply => self.answer(node, "READ", reply)?,
                 };
+
                 // The node of an unfair lock may belong to a later holder by now.
                 let is_same = |stat: &zk::Stat| !entry.owner.is_empty() || stat.czxid == entry.number;
                 let Some((data, stat)) = reply.filter(|(_, stat)| is_same(stat)) else { continue };
+
                 let tag = Tag::read(&data);
                 (entry.identity, entry.function) = (tag.identity, tag.function);
                 let created = u64::try_from(stat.ctime).ok().map(Duration::from_millis);
                 entry.since = created.and_then(|created| UNIX_EPOCH.checked_add(created));
             }
         }
+
         Ok(queues
             .into_iter()
             .map(|queue| LockStatus::new(&queue.path, queue.entries, queue.holding))
@@ -362,6 +385,7 @@ impl<'a> Tree<'a> {
             else {
                 return Ok(false);
             };
+
             let names: BTreeSet<_> = entry.marker.into_iter().chain([entry.name]).collect();
             let delete = async {
                 let mut writer = self.client.new_multi_writer();
@@ -370,6 +394,7 @@ impl<'a> Tree<'a> {
                 }
                 Ok(writer.commit().await?)
             };
+
             // If a node is missing, the holder has left or has downgraded its lock, so look again.
             if self.answer(path, "DELETE", delete.await)?.is_some() {
                 return Ok(true);
@@ -386,6 +411,7 @@ impl<'a> Tree<'a> {
     async fn break_unfair(&self, holder: &LockEntry) -> Result<bool, Error> {
         let (path, directory) = (holder.path(), parent(holder.path()));
         let probe = join(directory, "_c_break");
+
         for _ in 0..MAX_TRIES {
             // The server answers in order, so it reads the count before it reads the node.
             let (above, node) = (self.client.check_stat(directory), self.client.check_stat(path));
@@ -394,6 +420,7 @@ impl<'a> Tree<'a> {
             let (Some(above), Some(_)) = (above, node.filter(|node| node.czxid == holder.number)) else {
                 return Ok(false);
             };
+
             // `cversion` counts creates and deletes, and `num_children` is their difference.
             let created = above.cversion.wrapping_add(above.num_children).cast_unsigned() / 2;
             let delete = async {
@@ -404,10 +431,12 @@ impl<'a> Tree<'a> {
                 writer.add_delete(path, None)?;
                 Ok(writer.commit().await?)
             };
+
             if self.answer(directory, "CREATE or DELETE", delete.await)?.is_some() {
                 return Ok(true);
             }
         }
+
         let why = format!(
             "the lock was not broken. Too many other locks below \"{directory}\" are changing, so zklock \
              cannot delete this holder without the risk of deleting a later one; try again, or stop the \

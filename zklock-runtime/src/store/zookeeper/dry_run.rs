@@ -48,6 +48,7 @@ async fn find_read_only_node(root: &zk::Client, config: &Config, acl: &NodeAcl) 
     let mut tried = Vec::new();
     let mut level = vec![config.address.chroot_node().to_owned()];
     let mut left = MAX_TRIED;
+
     while !level.is_empty() && left > 0 {
         level = audit::children(root, config, &level, left).await.ok()?;
         left -= level.len();
@@ -78,6 +79,7 @@ async fn find_read_only_node(root: &zk::Client, config: &Config, acl: &NodeAcl) 
             }
         }
     }
+
     None
 }
 
@@ -120,6 +122,7 @@ async fn may_work_further_down(root: &zk::Client, config: &Config, acl: &NodeAcl
             Err(zk::Error::NoAuth | zk::Error::NoNode) => continue,
             children => children.map_err(|error| config.unavailable(Some(error)))?,
         };
+
         // No lock can have one of these names.
         let nodes = children.iter().filter(|child| !child.starts_with("_c_"));
         for node in nodes.map(|child| format!("{parent}/{child}")).filter(|node| node != "/zookeeper") {
@@ -130,6 +133,7 @@ async fn may_work_further_down(root: &zk::Client, config: &Config, acl: &NodeAcl
             parents.push_back(node);
         }
     }
+
     Ok(false)
 }
 
@@ -161,11 +165,13 @@ async fn lock_below(root: &zk::Client, config: &Config, acl: &NodeAcl, directory
         .and_then(|()| multi.add_delete(&node, None))
         .and_then(|()| multi.add_check_version(&node, -1))
         .map_err(|error| Error::backend(None, error))?;
+
     let (permission, error) = match multi.commit().await {
         Ok(_) | Err(zk::MultiWriteError::OperationFailed { index: 2, .. }) => return Ok(()),
         Err(zk::MultiWriteError::OperationFailed { index: 1, source }) => ("DELETE", source),
         Err(error) => ("CREATE", error.into()),
     };
+
     Err(match error {
         zk::Error::UnexpectedErrorCode(marker::EPHEMERAL_ON_LOCAL_SESSION) => marker::local_sessions(),
         error => request_failed(config, permission, parent(&node), error),

@@ -63,6 +63,7 @@ pub(crate) async fn read(
         let node = format!("{}{node}", session.config.address.chroot());
         AttemptError::from(refused(Some(path), "READ", &node, error))
     };
+
     let answer = session
         .ask(|client| async move {
             client.sync(node).await?;
@@ -76,6 +77,7 @@ pub(crate) async fn read(
         // below.
         Ok(_) | Err(_) => {}
     }
+
     let turn = session.read_limiter.turn(node).await;
     let listed = session.ask(|client| async move { client.list_children(node).await }).await?;
     drop(turn);
@@ -84,9 +86,13 @@ pub(crate) async fn read(
         Err(zk::Error::NoNode) => return Ok(Vec::new()),
         Err(error) => return Err(failed(error)),
     };
+
     let line = entries::read(&children);
+    // After an overflow of the sequence counter, the names do not show which entries come first.
+    // Up to `MOST` entries are then read, and sorted by their creation zxids.
     let clear = position::names_decide(&position::in_order(&children));
     let most = if clear { most } else { MOST };
+
     // Each entry is paired with the creation zxid of its node.
     let mut entries: Vec<(i64, Kind, QueueEntry)> = Vec::new();
     for contenders in line[..line.len().min(most)].chunks(100) {
@@ -94,6 +100,7 @@ pub(crate) async fn read(
             .ask(|client| async move {
                 let asked: Vec<_> =
                     contenders.iter().map(|one| client.get_data(&format!("{node}/{}", one.name))).collect();
+
                 let mut answers = Vec::with_capacity(asked.len());
                 for answer in asked {
                     answers.push(match answer.await {
@@ -109,6 +116,7 @@ pub(crate) async fn read(
             })
             .await?
             .map_err(failed)?;
+
         for (contender, answer) in contenders.iter().zip(answers) {
             let (name, kind) = (contender.telling_name(), contender.kind);
             match answer {
@@ -133,12 +141,15 @@ pub(crate) async fn read(
             }
         }
     }
+
     if !clear {
         entries.sort_by_key(|(czxid, ..)| *czxid);
     }
+
     let stored = permits::stored(session, path, &children).await?;
     let first = entries.first().map_or(Kind::Fair, |(_, kind, _)| *kind);
     let sharing = entries.iter().take_while(|(_, kind, _)| kind.shares_with(first)).count();
+
     let entries = entries.into_iter().enumerate().map(|(ahead, (_, kind, entry))| QueueEntry {
         is_holder: kind.with_permits(stored).may_hold(ahead, ahead < sharing),
         permits: kind.with_permits(stored).permits(),

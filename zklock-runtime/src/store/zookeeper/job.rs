@@ -84,6 +84,7 @@ async fn exchange(
     loop {
         let (reply, version) = read(session, path, node).await?;
         let Some(change) = change.filter(|change| change.applies_to(reply.stored)) else { return Ok(reply) };
+
         let data = &change.to.to_string().into_bytes();
         let written = session.ask(|client| async move {
             if version.is_some() {
@@ -92,6 +93,7 @@ async fn exchange(
             let options = zk::CreateMode::Persistent.with_acls(session.acl.acls());
             client.create(node, data, &options).await.map(drop)
         });
+
         match written.await? {
             Ok(()) => return Ok(JobReply { stored: Some(change.to), ..reply }),
             // The node has changed, possibly through this very write if its first reply was lost.
@@ -116,6 +118,7 @@ async fn read(
             let mut writer = client.new_multi_writer();
             probe::add(&mut writer, session, path)?;
             let (probed, found) = (writer.commit(), client.get_data(node));
+
             let now = probe::read(&probed.await?)?.mtime;
             let (stored, version) = match found.await {
                 Ok((data, stat)) => (Some(parse(&data)), Some(stat.version)),
@@ -127,6 +130,7 @@ async fn read(
             };
             Ok(Ok((JobReply { stored, now, sent }, version)))
         });
+
         match replies.await? {
             Ok(result) => return result,
             Err(zk::Error::NoNode) => parents::make_directory(session, path, path.as_str()).await?,

@@ -91,6 +91,7 @@ impl More {
         if let Some(common) = self.find(number)? {
             return Ok(common);
         }
+
         let started = Tick::now();
         let until = wait_until.max(started + ONE_TRY);
         let open = async {
@@ -98,11 +99,13 @@ impl More {
             if let Some(common) = self.find(number)? {
                 return Ok(common);
             }
+
             let next = ZooKeeper::connect(self.background.clone(), self.config.clone(), until).await?;
             let common = next.common.clone();
             self.opened.lock().as_mut().ok_or(Error::Closed)?.push(next);
             Ok(common)
         };
+
         tokio::select! {
             common = open => common,
             // Another call may be opening the session, with a later deadline than ours. Do not wait

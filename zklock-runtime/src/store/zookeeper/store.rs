@@ -48,9 +48,11 @@ impl ZooKeeper {
         let started = Tick::now();
         let handle = background.handle().clone();
         let opening = config.clone();
+
         let (tasks, current) = on_background(&background, move |gone| async move {
             let io = Io::start(&handle)
                 .map_err(|error| Error::config(format!("cannot start a thread: {error}")))?;
+
             let mut last = None;
             let opened = tokio::select! {
                 opened = open(&opening, &io, &mut last) => opened,
@@ -60,14 +62,17 @@ impl ZooKeeper {
                 }),
                 () = gone => Err(Error::Closed),
             };
+
             let first = opened.map_err(|error| after(started, error))?;
             ensemble_check::check_at_connect(&first, wait_until).await?;
+
             let (current, receiver) = watch::channel(Current::Live(first.clone()));
             let tasks = io.tasks.clone();
             handle.spawn(boxed(supervisor::supervise(opening, first, io, current, closed)));
             Ok((tasks, receiver))
         })
         .await?;
+
         Ok(Self {
             common: Arc::new(Common { background, tasks, config, current, recipe: Recipe::default() }),
             closing,
@@ -166,6 +171,7 @@ impl ZooKeeper {
         } else {
             self.closing.send_replace(true);
         }
+
         let mut current = self.common.current.clone();
         Box::pin(async move {
             // The supervisor closes the session within a time limit, and then drops the sender.
@@ -191,6 +197,7 @@ async fn open(config: &Arc<Config>, io: &Io, last: &mut Option<Error>) -> Result
             Err(error @ Error::Unavailable { .. }) => error,
             opened => return opened,
         };
+
         // The deadline may pass during the probe, so keep an error before it begins.
         last.get_or_insert_with(|| error.clone());
         match outlined(probe::explain(config, started, error)).await {
@@ -200,6 +207,7 @@ async fn open(config: &Arc<Config>, io: &Io, last: &mut Option<Error>) -> Result
             }
             error => return Err(error),
         }
+
         backoff.pause().await;
     }
 }
@@ -213,14 +221,17 @@ where
 {
     let (answer, answered) = oneshot::channel();
     let (here, gone) = oneshot::channel::<()>();
+
     let task = task(Box::pin(async move {
         // No value is ever sent. This returns when the sender is dropped.
         let _ = gone.await;
     }));
+
     background.handle().spawn(boxed(async move {
         // If the caller has gone, the result is dropped here, which releases any lock in it.
         let _ = answer.send(task.await);
     }));
+
     let answer = answered.await;
     drop(here);
     // The sender is dropped without a reply only if the background thread has stopped.

@@ -44,6 +44,7 @@ pub(crate) async fn differences(root: &zk::Client, config: &Config) -> Result<Ve
         differences
             .push("the chroot is protected, but this address creates open nodes by default".to_owned());
     }
+
     for (nodes, kind) in [
         (open, "open nodes, which any client can change although the chroot is protected"),
         (closed, "nodes that lock out clients which the chroot admits, as `Acl::Creator` does"),
@@ -51,9 +52,11 @@ pub(crate) async fn differences(root: &zk::Client, config: &Config) -> Result<Ve
         differences
             .extend(nodes.first().map(|first| format!("{kind}: {}, such as \"{first}\"", nodes.len())));
     }
+
     if is_protected && left == 0 {
         differences.push(format!("only the first {MAX_NODES} nodes were checked, so others may be open"));
     }
+
     Ok(differences)
 }
 

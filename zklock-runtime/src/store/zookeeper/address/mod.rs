@@ -45,17 +45,20 @@ impl Address {
         if has_option(url) {
             return Err("its options must follow a `?`, as in zk://host:port/path?tls_ca=FILE".into());
         }
+
         let security = query.map(Security::parse).transpose()?.unwrap_or_default();
         let Fault { reason, taken_for } = match Self::read(url) {
             Ok(address) => return Ok(Self { security, ..address }),
             Err(fault) => fault,
         };
+
         let right = Self::corrected(url);
         let meant = right.as_ref().and_then(|right| Self::read(right).ok());
         let mut message = match right {
             Some(right) => format!("{reason}; write {right:?} if that is what you meant"),
             None => format!("{reason}; write zk://host:port,host:port/path"),
         };
+
         if query.is_some() {
             message.push_str(", followed by the options");
         } else if taken_for.is_some_and(|chroot| meant.is_none_or(|meant| meant.chroot != chroot)) {
@@ -65,6 +68,7 @@ impl Address {
                  processes would not exclude each other",
             );
         }
+
         Err(message)
     }
 
@@ -98,8 +102,10 @@ impl Address {
                  sasl_password",
             )));
         }
+
         let (servers, chroot) = rest.find('/').map_or((rest, ""), |slash| rest.split_at(slash));
         let servers = servers.split(',').map(server).collect::<Result<Vec<_>, _>>().map_err(wrong)?;
+
         let chroot = chroot.strip_suffix('/').unwrap_or(chroot);
         if chroot.split('/').skip(1).any(|segment| matches!(segment, "" | "." | "..")) {
             return Err(wrong("its path has an empty or relative segment"));
@@ -107,6 +113,7 @@ impl Address {
         if chroot.chars().any(|c| !is_legal(c)) {
             return Err(wrong("its path has a character that ZooKeeper does not allow"));
         }
+
         // Release 0.1.0 accepted the mistakes checked below, so running services may still use such
         // an address. Record the chroot that 0.1.0 chose, so that the error can warn if the
         // correction changes it.
@@ -199,12 +206,14 @@ fn server(text: &str) -> Result<String, &'static str> {
             None => (text, None),
         }
     };
+
     if host.is_empty() {
         return Err("a host is missing");
     }
     if host.chars().any(|c| c.is_whitespace() || c.is_control()) {
         return Err("a host name contains whitespace");
     }
+
     let port = match port {
         None => Address::DEFAULT_PORT,
         // Check the digits first, because `parse` accepts a leading plus sign.
@@ -213,6 +222,7 @@ fn server(text: &str) -> Result<String, &'static str> {
         }
         Some(_) => return Err("a port is not a number"),
     };
+
     Ok(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 

@@ -54,12 +54,14 @@ impl Security {
                     NAMES.join(", ")
                 ));
             };
+
             let name = NAMES[index];
             let value = decode(name, text).map_err(|reason| format!("its option {name} {reason}"))?;
             if values[index].replace(value).is_some() {
                 return Err(format!("its option {name} appears twice"));
             }
         }
+
         let [ca, certificate, key, user, password, acl] = values;
         if certificate.is_some() != key.is_some() {
             return Err("it needs both tls_cert and tls_key, or neither".into());
@@ -77,6 +79,7 @@ impl Security {
             Some("creator") => Some(AclOption::Creator),
             Some(_) => return Err("its option acl must be `chroot` or `creator`".into()),
         };
+
         Ok(Self {
             acl,
             tls: ca.map(|ca| TlsFiles { ca, client: certificate.zip(key) }),

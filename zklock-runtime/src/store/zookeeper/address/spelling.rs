@@ -13,18 +13,22 @@ pub(super) fn guess(url: &str) -> Option<String> {
         Some(_) => return None,
         None => text,
     };
+
     let text = match text.split_once('@') {
         Some((_, rest)) if rest.contains('@') => return None,
         Some((_, rest)) => rest,
         None => text,
     };
+
     let text = text.split(['?', '#']).next()?.replace('\\', "/");
     let text = if repeats_its_path(&text) { text.replace(' ', ",") } else { text };
+
     let (mut servers, mut path) = (Vec::new(), String::new());
     for part in text.split([',', ';']).map(str::trim).filter(|part| !part.is_empty()) {
         let part = part.strip_prefix(SCHEME).unwrap_or(part);
         let (server, below) = part.find('/').map_or((part, ""), |slash| part.split_at(slash));
         servers.push(server);
+
         let below = below.split('/').map(str::trim).filter(|segment| !segment.is_empty());
         let below: String = below.flat_map(|segment| ["/", segment]).collect();
         if !path.is_empty() && !below.is_empty() && path != below {
@@ -32,6 +36,7 @@ pub(super) fn guess(url: &str) -> Option<String> {
         }
         path.push_str(if path.is_empty() { &below } else { "" });
     }
+
     Some(format!("{SCHEME}{}{}", servers.join(","), unescaped(&path)?))
 }
 

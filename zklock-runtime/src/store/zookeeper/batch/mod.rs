@@ -127,11 +127,13 @@ pub(crate) fn write(
     then: impl FnOnce(Result<Written, Failure>) + Send + Sync + 'static,
 ) {
     let pending = PendingWrite { write, then: Box::new(then), caller, is_risky, failures: 0 };
+
     let mut state = session.batcher.state.lock();
     if state.is_over {
         drop(state);
         return pending.fails_too_late();
     }
+
     let is_awaited = pending.write.is_awaited();
     state.waiting.push_back(pending);
     if state.adds_sender(is_awaited) {
@@ -174,11 +176,13 @@ async fn send_all(session: Arc<Session>) {
         if session.batcher.state.lock().last >= CROWD {
             gather(&session).await;
         }
+
         if session.batcher.state.lock().start_linger() {
             let since = Tick::now();
             let is_joined = linger(&session).await;
             session.batcher.state.lock().linger.learns(is_joined, since.elapsed());
         }
+
         let Next { together, alone, unwanted } = {
             let mut state = session.batcher.state.lock();
             state.starting = false;
@@ -186,17 +190,20 @@ async fn send_all(session: Arc<Session>) {
                 state.senders -= 1;
                 return;
             }
+
             let next = state.take(session.acl.size());
             if state.adds_sender(false) {
                 start(&session);
             }
             next
         };
+
         unwanted.into_iter().for_each(PendingWrite::fails_unsent);
         for pending in alone {
             let sending = session.clone();
             spawn(&session, async move { send(&sending, vec![pending]).await });
         }
+
         if !together.is_empty() {
             send(&session, together).await;
         }
@@ -271,15 +278,18 @@ async fn ask(
     plan: &Plan,
 ) -> Result<Vec<Written>, (Option<Op>, zk::Error)> {
     let client = session.connected_client().await.map_err(|_| (None, zk::Error::SessionExpired))?;
+
     let mut multi = client.new_multi_writer();
     let write_of = |index: usize| writes.get(index).map(|pending| &pending.write);
     for op in &plan.ops {
         op.add(write_of, plan, &mut multi, session.acl.acls()).map_err(|error| (Some(*op), error))?;
     }
+
     let results = multi.commit().await.map_err(|error| match error {
         zk::MultiWriteError::OperationFailed { index, source } => (plan.ops.get(index).copied(), source),
         zk::MultiWriteError::RequestFailed { source } => (None, source),
     })?;
+
     // If the results do not match the plan, report an unknown outcome, so that each caller searches
     // for its node.
     plan.read(results).ok_or((None, zk::Error::RuntimeInconsistent))
@@ -293,6 +303,7 @@ fn fail(session: &Session, writes: Vec<PendingWrite>, plan: &Plan, op: Option<Op
     let is_refused = is_lasting_refusal(error);
     let is_for_all = writes.len() == 1 || (op.is_none() && !is_refused);
     let step = op.map_or(Step::Node, Op::step);
+
     let mut again = Vec::new();
     let mut has_spoiled = false;
     for (index, mut pending) in writes.into_iter().enumerate() {
@@ -305,14 +316,18 @@ fn fail(session: &Session, writes: Vec<PendingWrite>, plan: &Plan, op: Option<Op
             again.push(pending);
         }
     }
+
     let mut state = session.batcher.state.lock();
     if has_spoiled {
         state.caution = CAUTION;
     }
+
     if state.is_over {
         drop(state);
         return again.into_iter().for_each(PendingWrite::fails_too_late);
     }
+
+    // The requeued writes keep their order, and stay ahead of the newer ones.
     for pending in again.into_iter().rev() {
         state.waiting.push_front(pending);
     }

@@ -50,10 +50,12 @@ pub(super) enum Op {
 impl Plan {
     pub(super) fn of(writes: &[&Write]) -> Self {
         let mut plan = Self::default();
+
         // Find the lock directories in which this batch deletes one of our nodes, and the creation
         // zxid that we remember for each. That node has kept its directory from being deleted, so
         // the remembered zxid is still correct. The batch then need not ask the server for it.
         let left: HashMap<&str, i64> = writes.iter().filter_map(|write| write.leaves()).collect();
+
         let mut known: HashMap<&str, usize> = HashMap::new();
         let mut creates = Vec::new();
         let mut slot = 0_u16;
@@ -81,6 +83,7 @@ impl Plan {
                         });
                         plan.directories.len() - 1
                     });
+
                     let entered = &mut plan.directories[number];
                     // If several new nodes need the same missing directory, create the directory
                     // only once.
@@ -88,6 +91,7 @@ impl Plan {
                         creates.push(Op::MakeDirectory(number));
                         entered.made_in = None;
                     }
+
                     entered.items.push(index);
                     creates.push(Op::Contender(index));
                     slot = slot.saturating_add(1);
@@ -95,6 +99,7 @@ impl Plan {
             }
         }
         plan.ops.append(&mut creates);
+
         // Add a data write to each directory whose creation zxid we do not know. Its reply contains
         // that zxid and the number of children. The batch needs at least one data write in any
         // case, because no other reply contains the zxid of the multi itself.
@@ -105,6 +110,7 @@ impl Plan {
         {
             plan.ops.push(Op::Count(0));
         }
+
         plan
     }
 
@@ -140,6 +146,7 @@ impl Plan {
         if results.len() != self.ops.len() {
             return None;
         }
+
         let mut written: Vec<Option<Written>> = self.slots.iter().map(|_| None).collect();
         let mut paths: HashMap<usize, String> = HashMap::new();
         let mut counts: HashMap<usize, zk::Stat> = HashMap::new();
@@ -164,9 +171,12 @@ impl Plan {
                 _ => return None,
             }
         }
+
         for (number, entered) in self.directories.iter().enumerate() {
             let stat = counts.get(&number);
             for (later, &item) in entered.items.iter().rev().enumerate() {
+                // The server counted the children after all creates of this batch, so each node's count
+                // must leave out the nodes that were created after it.
                 let later = i32::try_from(later).ok()?;
                 written[item] = Some(Written::Contender {
                     path: paths.remove(&item)?,
@@ -176,6 +186,7 @@ impl Plan {
                 });
             }
         }
+
         written.into_iter().collect()
     }
 }
@@ -214,6 +225,7 @@ impl Op {
         let directory =
             |number: usize| plan.directories.get(number).map(|entered| &*entered.path).ok_or_else(unfit);
         let write = |item: usize| write_of(item).ok_or_else(unfit);
+
         match self {
             Self::MakeDirectory(number) => {
                 writer.add_create(directory(number)?, b"", &zk::CreateMode::Container.with_acls(acls))

@@ -49,19 +49,24 @@ impl State {
                 next.unwanted.extend(self.waiting.pop_front());
                 continue;
             }
+
             bytes += pending.write.size(acl_size);
             taken += 1;
+            // The first write is always taken, or an oversized write would block the queue forever.
             if taken > 1 && (bytes > MOST_BYTES || taken > MOST_WRITES) {
                 break;
             }
+
             let Some(pending) = self.waiting.pop_front() else { break };
             let is_cautious = pending.is_risky && self.caution > 0;
             if is_cautious {
                 self.caution -= 1;
             }
+
             let is_alone = pending.failures >= MOST_FAILURES || is_cautious;
             if is_alone { next.alone.push(pending) } else { next.together.push(pending) }
         }
+
         self.last = next.together.len();
         next
     }

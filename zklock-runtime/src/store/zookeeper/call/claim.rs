@@ -45,6 +45,7 @@ impl Claim {
             attempt: self.attempt,
             lease: session.lease.clone(),
         };
+
         match session.grant(own.node().clone(), own, grant) {
             Ok(hold) => {
                 if let Some(sender) = self.call.reply.take() {

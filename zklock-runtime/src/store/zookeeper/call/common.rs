@@ -70,6 +70,7 @@ pub(crate) async fn live(
             Current::Live(_) | Current::None(_) => {}
             Current::Closed => return Err(Error::Closed),
         }
+
         if current.changed().await.is_err() {
             return Err(Error::Closed);
         }

@@ -64,6 +64,7 @@ impl Call {
                 // would otherwise increase the task size of every mutex waiter.
                 _ => boxed(shared::acquire(&attempt)).await,
             };
+
             match tried {
                 Ok(()) => return Ok(()),
                 Err(AttemptError::Failed(error)) => return Err(error),
@@ -91,6 +92,7 @@ impl Call {
     pub(crate) fn timed_out(&self) -> Error {
         let waited = self.started.elapsed();
         let config = &self.common.config;
+
         let answers = match &*self.common.current.borrow() {
             // Just after an outage, a session may exist but be unable to grant locks yet. Treat
             // that as an unavailable server, because other holders are not the cause.
@@ -102,10 +104,12 @@ impl Call {
             Current::Closed => return Error::Closed,
         };
         let Some(answered) = answers else { return self.unanswered() };
+
         let asked_for = self.progress.lasts();
         // A call with no wait time reports `Busy` only if the server has shown that the lock is
         // taken.
         let is_try = self.request.wait_until <= self.started;
+
         match self.progress.stage() {
             Stage::BeforeDirectory => {
                 let node = format!("{}{}", config.address.chroot(), self.request.path);

@@ -147,6 +147,7 @@ impl Job {
         let mut backoff =
             Backoff::new(Duration::from_millis(20), self.session.timeout.min(Duration::from_secs(5)));
         let mut complained = false;
+
         loop {
             match outcome {
                 Outcome::Done => return,
@@ -159,10 +160,12 @@ impl Job {
                             other processes cannot acquire the lock until this process's session ends; grant \
                             the DELETE permission on the parent node");
                     }
+
                     // An operator may now delete our node by hand, and the next holder would create
                     // its node at the same path. Later retries must therefore check that the node
                     // is still ours.
                     self.is_certain = false;
+
                     // Stop blocking the caller of `release` and our local waiters, since the delete
                     // may never succeed.
                     if let Some(done) = self.done.take() {
@@ -171,6 +174,7 @@ impl Job {
                     if let Removal::Unfair { going } = &mut self.removal {
                         *going = None;
                     }
+
                     self.pause(&mut backoff).await;
                 }
                 Outcome::NotDone => self.pause(&mut backoff).await,
@@ -180,6 +184,7 @@ impl Job {
                     self.pause(&mut backoff).await;
                 }
             }
+
             outcome = self.attempt().await;
         }
     }
@@ -229,6 +234,7 @@ impl Job {
             Removal::Fair { directory, .. } => directory.take(),
             Removal::Unfair { .. } => None,
         };
+
         let Err(Failure { step, error, .. }) = answer else { return Outcome::Done };
         match kind(&error) {
             ErrorClass::SessionOver => Outcome::Done,

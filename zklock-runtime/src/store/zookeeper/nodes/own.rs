@@ -80,6 +80,7 @@ impl OwnNode {
                 // Leave the in-memory queue before deleting the node. If the next waiter is in this
                 // session, it then gets the lock without waiting for the delete.
                 queue.leave(sequence, !self.node.is_gone());
+
                 let made_in = queue.made_in;
                 let is_last = made_in.is_some_and(|czxid| queue.is_ours() && presence.leave_last(czxid));
                 let directory = is_last.then(|| presence.path.clone());
@@ -98,6 +99,7 @@ impl OwnNode {
                 return;
             }
         };
+
         self.delete(removal, done);
     }
 

@@ -32,6 +32,7 @@ pub(crate) async fn make_directory(
             if result != Err(zk::Error::NoNode) || config.address.chroot().is_empty() {
                 return result;
             }
+
             // The chroot was deleted. The node that stores the ensemble's id may have been deleted
             // with it, so recreate both.
             let root = (*client).clone().chroot("/").map_err(|_| zk::Error::NoNode)?;
@@ -41,6 +42,7 @@ pub(crate) async fn make_directory(
             make_below_chroot(&client, directory, session.acl.acls()).await
         })
         .await?;
+
     match made {
         // `NoNode` means that an ancestor was deleted again in the meantime. The caller retries.
         Ok(()) | Err(zk::Error::NoNode) => Ok(()),
@@ -60,19 +62,23 @@ async fn make_below_chroot(
         // This is the chroot itself. It must be persistent, so only check that it exists.
         return if exists::stands(client, directory).await? { Ok(()) } else { Err(zk::Error::NoNode) };
     }
+
     let containers = zk::CreateMode::Container.with_acls(acls);
     let child = format!("{directory}/_c_first");
     // The paths to create, from `directory` upwards.
     let mut missing = vec![directory];
+
     loop {
         let mut writer = client.new_multi_writer();
         for path in missing.iter().rev() {
             writer.add_create(path, b"", &containers)?;
         }
+
         // Create and delete a dummy child. The server never removes a container that has had no
         // child, and our caller may be cancelled before it creates one.
         writer.add_create(&child, b"", &zk::CreateMode::Persistent.with_acls(acls))?;
         writer.add_delete(&child, None)?;
+
         match writer.commit().await.map_err(zk::Error::from) {
             Err(zk::Error::NoNode) => match missing.last().and_then(|path| path.rsplit_once('/')) {
                 Some(("", _)) | None => return Err(zk::Error::NoNode),

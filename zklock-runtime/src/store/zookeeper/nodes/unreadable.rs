@@ -39,6 +39,7 @@ pub(crate) async fn watch(
         Err(zk::Error::NoAuth) => (None, None),
         Err(error) => return Ok(Err(error)),
     };
+
     let changed = changed(session.clone(), path.to_owned(), stat.map(|stat| stat.czxid), watcher);
     let changed = Box::pin(async move {
         let _permit = permit;
@@ -60,12 +61,14 @@ async fn changed(
             None => std::future::pending().await,
         }
     });
+
     let path = &*path;
     loop {
         tokio::select! {
             event = &mut told => return event,
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
+
         match session.ask(|client| async move { client.check_stat(path).await }).await {
             Ok(Ok(None)) => return zk::EventType::NodeDeleted,
             // Either the node was replaced, or it has become readable.

@@ -53,6 +53,7 @@ impl Watched {
         if self.0.as_ref().is_some_and(|(watched, _)| watched == name) {
             return Ok(true);
         }
+
         let (session, node) = (attempt.session, format!("{}/{name}", attempt.node()));
         let event = match session.watch_budget.others.try_take(session.length_from_root(&node)) {
             Some(permit) => watch(session, &node, priority, permit).await?.map_err(|error| {
@@ -60,6 +61,7 @@ impl Watched {
             })?,
             None => Some(Box::pin(watch_later(session.clone(), node, priority)) as _),
         };
+
         self.0 = event.map(|event| (name.clone(), event));
         Ok(self.0.is_some())
     }
@@ -133,6 +135,7 @@ impl Own {
                 Some(_) => {}
             }
         }
+
         let (path, czxid) = (&*node.path(), node.czxid);
         let looked = session.ask(|client| async move {
             // Our current server may lag behind the one that sent the event.
@@ -174,6 +177,7 @@ async fn watch(
             }
         }
     });
+
     match read.await? {
         Ok(watcher) => {
             return Ok(Ok(Some(Box::pin(async move {
@@ -187,6 +191,7 @@ async fn watch(
         Err(zk::Error::NoAuth) => {}
         Err(error) => return Ok(Err(error)),
     }
+
     // Box this rare future, so that it does not enlarge the task of every waiter.
     let unread = outlined(unreadable::watch(session, node, Some(permit))).await?;
     Ok(unread.map(|unread| unread.map(|unread| unread.changed)))
@@ -273,6 +278,7 @@ pub(crate) async fn node_gone(session: &Session, node: &Node) -> Result<(), Atte
         let turn = session.read_limiter.node_permit().await;
         let asked = boxed(watch_own(session, node)).await?;
         drop(turn);
+
         let event = match asked {
             Ok(Some(watcher)) => watcher.changed().await,
             Ok(None) => break,
@@ -283,6 +289,7 @@ pub(crate) async fn node_gone(session: &Session, node: &Node) -> Result<(), Atte
             break;
         }
     }
+
     node.mark_gone();
     Ok(())
 }

@@ -49,6 +49,7 @@ pub(super) async fn connect(
 #[cfg_attr(not(feature = "zookeeper-tls"), allow(clippy::unused_async))]
 pub(super) async fn connector(config: &Config) -> Result<zk::Connector, Error> {
     config.check_features()?;
+
     // Disable the library's own retries. The lease is counted from the start of an attempt, so time
     // spent on retries would shorten it.
     let mut connector =
@@ -56,15 +57,18 @@ pub(super) async fn connector(config: &Config) -> Result<zk::Connector, Error> {
     for (scheme, auth) in &config.auth {
         connector = connector.with_auth(scheme, auth);
     }
+
     #[cfg(feature = "zookeeper-tls")]
     if let Some(tls) = load_tls(&config.address).await? {
         connector = connector.with_tls(tls.options);
     }
+
     #[cfg(feature = "zookeeper-sasl")]
     if let Some(login) = &config.address.security.sasl {
         connector =
             connector.with_sasl(zk::SaslOptions::digest_md5(login.user.clone(), login.password.clone()));
     }
+
     Ok(connector)
 }
 
@@ -87,6 +91,7 @@ pub(super) async fn attempt(
     let prefix = if config.address.security.tls.is_some() { "tcp+tls://" } else { "" };
     let (endpoint, asked) = (format!("{prefix}{server}"), Tick::now());
     let connected = tasks.connect(async move { connector.connect(&endpoint).await }).await;
+
     // `None` means that the client library panicked.
     let (client, task) = connected.ok_or_else(|| config.unavailable(None))?;
     let client = client.map_err(|error| match error {
@@ -94,6 +99,7 @@ pub(super) async fn attempt(
         zk::Error::BadArguments(reason) => Error::Config { reason: (*reason).to_string() },
         error => config.unavailable(Some(error)),
     })?;
+
     Ok(Accepted { client, task: task.ok_or_else(|| config.unavailable(None))?, server, asked })
 }
 

@@ -93,21 +93,25 @@ impl Accepted {
         let (sender, open) = watch::channel(());
         let (abort, states) = (Arc::new(Notify::new()), client.state_watcher());
         let handle = ConnectionHandle { server, asked, open, abort: abort.clone(), states: states.clone() };
+
         tasks.detach(async move {
             // This local is dropped before `task`, which `Watch::changed` relies on.
             let _open = sender;
+
             // The library needs more than one poll to open a socket, so it is stopped before it can
             // send another connect request.
             let serve = poll_fn(|context| match task.as_mut().poll(context) {
                 Poll::Pending if states.peek_state() != zk::SessionState::Disconnected => Poll::Pending,
                 _ => Poll::Ready(()),
             });
+
             tokio::select! {
                 biased;
                 () = serve => {}
                 () = abort.notified() => {}
             }
         });
+
         Connection { client, handle }
     }
 }

@@ -57,11 +57,14 @@ async fn compare(session: &Arc<Session>, minority_wait: Duration) -> Result<(), 
         let session = session.clone();
         asked.spawn(boxed(async move { (check_server(&session, &server).await, server) }));
     }
+
     loop {
+        // The wait is limited only once more servers have passed the check than are still being asked.
         let passed = session.config.known.servers(session.id_node.ensemble, |known| known.len());
         let limit = if passed > asked.len() { minority_wait } else { Duration::MAX };
         let Ok(Some(answer)) = timeout(limit, asked.join_next()).await else { return Ok(()) };
         let Ok((Some(is_ours), server)) = answer else { continue };
+
         if !is_ours {
             return Err(Error::config(format!(
                 "server {server} is not in the same ensemble as the other servers in {}, so two processes \
@@ -69,6 +72,7 @@ async fn compare(session: &Arc<Session>, minority_wait: Duration) -> Result<(), 
                 session.config.address.servers()
             )));
         }
+
         session.config.known.servers(session.id_node.ensemble, |known| known.push(server));
     }
 }
@@ -97,12 +101,14 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
         Err(error) if is_lasting_refusal(&error) => return Some(true),
         Err(_) => return None,
     }
+
     // This server has a different ensemble id than ours, or none. That does not prove a second
     // ensemble yet, because someone may have deleted the node that stores the id. Recreate that
     // node through our own session, and then read the id from both servers again.
     let ours = zk::Client::clone(&*session.client().ok()?).chroot("/").ok()?;
     // Ignore errors, because the read below shows whether our id node exists.
     let _ = ensemble::restore(&ours, &session.config, &session.acl, id_node).await;
+
     let id_there = id(&theirs, &id_node.node).await;
     let stands = id(&ours, &id_node.node).await == Ok(Some(id_node.ensemble));
     match id_there {
@@ -125,11 +131,13 @@ async fn connect_to(session: &Session, server: &str) -> Option<Connection> {
                 Ok(accepted) => return Some(accepted.start(&session.tasks)),
                 Err(error) => error,
             };
+
         if started.elapsed() > LOGIN_PATIENCE
             || !connect::may_be_login_race(&session.config, &servers, &error).await
         {
             return None;
         }
+
         sleep(connect::LOGIN_RETRY_PAUSE).await;
     }
 }

@@ -78,15 +78,18 @@ impl Heartbeats {
     /// Records an answered heartbeat, and extends the deadline if possible.
     pub(crate) fn answered(&mut self, beat: Heartbeat) {
         let timeout = self.timeout;
+
         // Replies that arrive together are processed in any order, so keep the list sorted.
         self.beats.insert(self.beats.partition_point(|other| other.sent <= beat.sent), beat);
         let Some(&last) = self.beats.back() else { return };
+
         let is_reported = |beat: &Heartbeat| last.sent.since(beat.answered) >= timeout / 4;
         while self.beats.get(1).is_some_and(is_reported) {
             self.beats.pop_front();
             self.is_new = false;
         }
         let Some(first) = self.beats.front().filter(|first| is_reported(first)) else { return };
+
         // Followers report active sessions to the leader at least every quarter of the timeout. If
         // our heartbeats had no gap, the leader has therefore heard of this session within a
         // quarter of the timeout before the last heartbeat. After a gap, we can rely only on the

@@ -31,9 +31,11 @@ pub(crate) async fn create(
     id_node: &IdNode,
 ) -> Result<Identity, Error> {
     let marker = format!("{}/session-{}", id_node.node, Uuid::new_v4());
+
     // The sweep of any service must be able to read when the marker was created.
     let acl = acl.with_anyone(zk::Permission::READ);
     let options = zk::CreateMode::Ephemeral.with_acls(acl.acls());
+
     match root.create(&marker, b"", &options).await {
         Ok((stat, _)) => Ok(Identity { id: stat.ephemeral_owner, marker: Some(marker) }),
         // Another client created the parent with an ACL that forbids children. Continue without a
@@ -65,6 +67,7 @@ pub(crate) async fn check_quorum(
     client: &zk::Client,
 ) -> Result<bool, zk::Error> {
     let root = client.clone().chroot("/").unwrap_or_else(|client| client);
+
     // Fall back to `node`, because the marker may never have been created, or may have been
     // deleted.
     let marker = identity.marker.as_deref();
@@ -78,6 +81,7 @@ pub(crate) async fn check_quorum(
             Err(error) => return Err(error),
         }
     }
+
     client.sync("/").await.map(|()| false)
 }
 
@@ -98,6 +102,7 @@ async fn check(client: &zk::Client, node: &str) -> Result<(), zk::Error> {
 pub(crate) async fn in_use(client: zk::Client, id_node: &IdNode) -> Option<crate::store::InUse> {
     let root = client.chroot("/").ok()?;
     let IdNode { ensemble, ref node, .. } = *id_node;
+
     // Probe for TTL support. The probe's parent does not exist, so no node is ever created.
     let probe = zk::CreateMode::Persistent
         .with_acls(zk::Acls::anyone_all())
@@ -106,6 +111,7 @@ pub(crate) async fn in_use(client: zk::Client, id_node: &IdNode) -> Option<crate
         .await
         .err()
         .filter(|error| *error == zk::Error::Unimplemented)?;
+
     root.sync(node).await.ok()?;
     let (acls, _) = root.get_acl(node).await.ok()?;
     let admits_all = crate::store::zookeeper::acl::grants_anyone(&acls, zk::Permission::CREATE);
@@ -117,6 +123,7 @@ pub(crate) async fn in_use(client: zk::Client, id_node: &IdNode) -> Option<crate
     for child in root.list_children(node).await.ok()?.iter().filter(|child| child.starts_with("session-")) {
         created.extend(root.check_stat(&format!("{node}/{child}")).await.ok()?.map(|stat| stat.czxid));
     }
+
     let lowest = crate::token::FencingToken::new(ensemble, created.into_iter().min()?.cast_unsigned(), 0, 0);
     Some(crate::store::InUse { ensemble, paths: Vec::new(), tokens_from: Some(lowest) })
 }

@@ -149,6 +149,7 @@ impl Session {
         let sent = Tick::now();
         client.sync("/").await.map_err(|error| config.unavailable(Some(error)))?;
         let timeout = client.session_timeout();
+
         let id_node = boxed(ensemble::read(&root, config, &acl)).await?;
         let identity = marker::create(&root, config, &acl, &id_node).await?;
         // Drop the extra client, because any remaining client would keep the session from closing.
@@ -180,6 +181,7 @@ impl Session {
             nodes: Mutex::default(),
             ended: Notify::new(),
         };
+
         // Creating the session was a write that a quorum committed.
         session.wrote(asked);
         session.confirm(sent, &Heartbeats::anew(asked, timeout), false);

@@ -51,8 +51,10 @@ pub(crate) async fn explain(config: &Config, started: Tick, error: Error) -> Err
     if is_outage || !matches!(error, Error::Unavailable { .. }) {
         return explain_outage(config, started, error).await;
     }
+
     let probe_started = Tick::now();
     let Ok(probed) = on_each_server(&config.address, Transport::mistake).await else { return error };
+
     let is_permanent = probed.iter().all(|(_, mistake)| mistake.is_some());
     match probed.into_iter().find_map(|(_, mistake)| mistake) {
         Some(mistake) if is_permanent => mistake,
@@ -183,6 +185,7 @@ async fn expects_tls(server: &str) -> Option<Error> {
     if !exchange(server, &EMPTY_HELLO, ALERT.len()).await.ok()?.starts_with(&ALERT) {
         return None;
     }
+
     // With `client.portUnification`, one port accepts both TLS and plain text. That port answers a
     // four-letter command even while the server has no quorum. The line break makes the command as
     // long as the header of a TLS record, for which a TLS port would otherwise wait.
@@ -190,6 +193,7 @@ async fn expects_tls(server: &str) -> Option<Error> {
         Ok(answer) => !answer.first().is_some_and(u8::is_ascii_alphabetic),
         Err(error) => error.kind() == io::ErrorKind::ConnectionReset,
     };
+
     let advice =
         "the port expects TLS; add the option tls_ca=FILE to the address, or use the server's plain port";
     rejects_plain_text

@@ -38,18 +38,22 @@ where
     loop {
         let mut servers = outlined(config.servers()).await;
         servers.sort_by_cached_key(|server| (Some(server.as_str()) == suspect, Uuid::new_v4()));
+
         for server in &servers {
             if race.failed.get(server).is_some_and(is_rejected_login) || !race.running.insert(server.clone())
             {
                 continue;
             }
+
             let (name, connecting) = (server.clone(), attempt(server.clone()));
             race.attempts.spawn(boxed(async move { (name, connecting.await) }));
+
             let failure = race.run_until(|race| !race.running.contains(server));
             if let Ok(ControlFlow::Break(result)) = timeout(head_start, failure).await {
                 return result;
             }
         }
+
         let failures = race.run_until(|race| servers.iter().all(|server| race.failed.contains_key(server)));
         match timeout(RETRY_PAUSE, failures).await {
             Ok(ControlFlow::Break(result)) => return result,

@@ -34,6 +34,7 @@ const PROBE_PAUSE: Duration = Duration::from_secs(2);
 pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Heartbeat)> {
     let mut suspect = session.connection_handle().server;
     let (mut head_start, mut backoff) = (first_head_start(&session), BACKOFF);
+
     loop {
         let connection = resume(&session, &suspect, head_start, cause_recorder(&session)).await?;
         if connection.session_timeout() < session.timeout {
@@ -44,6 +45,7 @@ pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Hear
             connection.handle.abort().await;
             return None;
         }
+
         let sent = Tick::now();
         match session.check_quorum(&connection).await {
             Ok(true) => return Some((connection, Heartbeat { sent, answered: Tick::now() })),
@@ -58,6 +60,7 @@ pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Hear
             // that could happen again and again on a slow network.
             Err(_) => head_start = (2 * head_start).min(session.timeout),
         }
+
         connection.handle.abort().await;
         suspect.clone_from(&connection.handle.server);
         backoff.pause().await;
@@ -69,6 +72,7 @@ pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Hear
 fn cause_recorder(session: &Session) -> impl FnMut(Error) {
     let mut probing = JoinSet::new();
     let warning = Arc::new(Throttle::default());
+
     move |error| {
         if probing.is_empty() || probing.try_join_next().is_some() {
             let config = session.config.clone();
@@ -79,6 +83,7 @@ fn cause_recorder(session: &Session) -> impl FnMut(Error) {
                     log!(warn: %error, "cannot reconnect to ZooKeeper, probably because a login or a \
                         certificate has changed or expired; zklock keeps retrying");
                 }
+
                 config.record_failure(&error);
                 sleep(PROBE_PAUSE).await;
             }));
@@ -124,12 +129,14 @@ async fn resume(
             if let Ok(current) = connect::connector(&session.config).await {
                 *session.connector.lock() = current;
             }
+
             let connector = session.connector.lock().clone();
             let connector =
                 connector.with_session_timeout(session.timeout).with_session(session.credentials.clone());
             outlined(connect::attempt(&session.config, &session.tasks, connector, server)).await
         }
     };
+
     let mut backoff = BACKOFF;
     loop {
         match race::first_to_accept(&session.config, Some(suspect), head_start, attempt).await {

@@ -66,6 +66,7 @@ async fn keep(
     let mut session = first;
     loop {
         current.send_replace(Current::Live(session.clone()));
+
         let mut split = None;
         let reason = tokio::select! {
             reason = Monitor::new(&session).run() => reason,
@@ -77,6 +78,7 @@ async fn keep(
             }
             _ = closing.wait_for(|closing| *closing) => LostReason::Closed,
         };
+
         if reason == LostReason::Closed {
             // Publish `Closed` before ending the session. Otherwise its waiting calls would try to
             // start again on a new session.
@@ -88,11 +90,13 @@ async fn keep(
             }
             return;
         }
+
         log!(warn: session = %format_args!("{:#x}", session.id()), %reason,
             "the session has ended, so this process has lost any locks that it held; zklock is opening a new \
             one");
         current.send_replace(Current::None(split));
         session.end(reason);
+
         let next = tokio::select! {
             next = reopen(config, io, current, session.timeout) => next,
             _ = closing.wait_for(|closing| *closing) => {
@@ -100,6 +104,7 @@ async fn keep(
                 return;
             }
         };
+
         // Close the old session only now that a server replies. If only the replies were lost, each
         // earlier attempt would have extended that session, and kept its abandoned locks taken.
         let old = std::mem::replace(&mut session, next);
@@ -122,6 +127,7 @@ async fn reopen(
         // Pause with jitter, because many clients lose their sessions together and must not all
         // reconnect at once.
         backoff.pause().await;
+
         let started = Tick::now();
         let opened = timeout(patience, outlined(Session::open(config, &io.tasks))).await;
         let error = match opened {
@@ -132,6 +138,7 @@ async fn reopen(
             Ok(Err(error)) => outlined(probe::explain_reconnect(config, started, error)).await,
             Err(_) => config.unavailable(None),
         };
+
         log!(warn: %error, "cannot open a new session with ZooKeeper; zklock keeps retrying, and calls \
             cannot acquire locks until it succeeds");
         config.record_failure(&error);
@@ -210,6 +217,7 @@ impl<'a> Monitor<'a> {
         loop {
             let connection = session.connection_handle();
             let valid_until = session.lease.valid_until();
+
             tokio::select! {
                 biased;
                 () = session.ended() => return LostReason::SessionExpired,
@@ -239,6 +247,7 @@ impl<'a> Monitor<'a> {
                     if Tick::now() >= valid_until {
                         self.loss = Some(valid_until);
                         self.has_lost |= session.lapse();
+
                         // The lease has expired, but give the session a twentieth of its timeout to
                         // recover before we abandon it. If this process was merely paused, the
                         // heartbeat replies arrive at once.
@@ -259,6 +268,7 @@ impl<'a> Monitor<'a> {
                             and its locks, so check the connection to ZooKeeper");
                         return LostReason::SessionExpired;
                     }
+
                     self.heartbeat();
                 }
                 () = sleep_until(self.next_sweep) => self.sweep(),
@@ -329,12 +339,14 @@ impl<'a> Monitor<'a> {
 
     fn sweep(&mut self) {
         self.next_sweep = Instant::now() + Duration::from_secs(1);
+
         let mut others = Vec::new();
         for (node, permit) in self.session.unwatched() {
             let Some(permit) = permit else {
                 others.push(node);
                 continue;
             };
+
             let session = self.session.clone();
             // This task ends when the node is deleted or the session ends.
             self.session.tasks.spawn(async move {
@@ -344,15 +356,19 @@ impl<'a> Monitor<'a> {
                 }
             });
         }
+
+        // The polling task owns the `Arc` behind `self.polling`, so only one such task runs at a time.
         if others.is_empty() || self.polling.strong_count() > 0 {
             return;
         }
+
         // Poll the nodes round-robin. This is approximate, because their order can change between
         // sweeps.
         let (next, all) = (self.poll_cursor % others.len(), others.len());
         others.rotate_left(next);
         others.truncate(POLLS_PER_SWEEP);
         self.poll_cursor = (next + others.len()) % all;
+
         let (session, polling) = (self.session.clone(), Arc::new(()));
         self.polling = Arc::downgrade(&polling);
         self.session.tasks.spawn(async move {

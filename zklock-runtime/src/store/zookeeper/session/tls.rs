@@ -55,6 +55,7 @@ impl Tls {
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::config(format!("cannot use the default provider of rustls: {error}")))?;
+
         let ca = Pem::read("tls_ca", &files.ca)?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(ca.certificates()?);
@@ -62,20 +63,25 @@ impl Tls {
         let verifier =
             WebPkiServerVerifier::builder_with_provider(roots.into(), provider).with_crls(revoked).build();
         let builder = builder.with_webpki_verifier(verifier.map_err(|error| ca.unusable(error))?);
+
         let options = zk::TlsOptions::new().with_pem_ca(&ca.text).map_err(|error| ca.unusable(error))?;
+
         let Some((certificate, key)) = &files.client else {
             return Ok(Self { options, config: builder.with_no_client_auth().into(), files });
         };
+
         let (certificate, key) = (Pem::read("tls_cert", certificate)?, Pem::read("tls_key", key)?);
         let chain = certificate.certificates()?;
         // Do not pass on a parser's error, because it can quote a part of the key.
         let no_key = || key.unusable("it contains no unencrypted private key in PEM format");
         let secret = PrivateKeyDer::from_pem_slice(key.text.as_bytes()).map_err(|_| no_key())?;
+
         let config = builder.with_client_auth_cert(chain, secret).map_err(|error| {
             certificate
                 .unusable(format_args!("it is invalid, or does not match the key in tls_key ({error})"))
         })?;
         let options = options.with_pem_identity(&certificate.text, &key.text).map_err(|_| no_key())?;
+
         Ok(Self { options, config: config.into(), files })
     }
 
@@ -85,6 +91,7 @@ impl Tls {
             ClientConnection::new(self.config.clone(), server_name(server)?).map_err(io::Error::other)?;
         // rustls buffers the request until the handshake is complete.
         tls.writer().write_all(request)?;
+
         let socket = socket::open(server).await?;
         let mut answer = Vec::new();
         while answer.len() < MAX_ANSWER {
@@ -93,15 +100,18 @@ impl Tls {
             while tls.wants_write()
                 && socket.write_with(|mut stream| tls.write_tls(&mut stream)).await.is_ok()
             {}
+
             if socket.read_with(|mut stream| tls.read_tls(&mut stream)).await? == 0 {
                 break;
             }
             tls.process_new_packets().map_err(io::Error::other)?;
+
             // This read appends the bytes so far, and succeeds only once the server has closed.
             if tls.reader().read_to_end(&mut answer).is_ok() {
                 break;
             }
         }
+
         if tls.is_handshaking() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(answer) }
     }
 
@@ -118,10 +128,12 @@ impl Tls {
             if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref()) {
                 return self.explain(server, error);
             }
+
             if !socket::exchange(server, b"srvr", 1).await.ok()?.first()?.is_ascii_alphabetic() {
                 return None;
             }
         }
+
         Some(Error::config(format!(
             "ZooKeeper at {server} does not use TLS on that port; use the server's secureClientPort"
         )))
@@ -176,6 +188,7 @@ impl Tls {
             }
             _ => return None,
         };
+
         Some(Error::config(format!("cannot use TLS with ZooKeeper at {server}: {advice} ({error})")))
     }
 }

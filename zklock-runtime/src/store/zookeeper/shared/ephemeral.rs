@@ -32,6 +32,7 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
     let session = attempt.session;
     let own = run_to_completion(session, Own::create(session.clone(), attempt.call.clone())).await?;
     let pair = &own.pair;
+
     while outlined(turn::wait(attempt, pair)).await? {
         let grant = Grant {
             path: pair.path.clone(),
@@ -44,11 +45,13 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
             session.share_hold(&own.lock, &own.state.lock().marker);
             return Ok(Some(hold));
         }
+
         // The server may have expired the session. Wait until the lease is valid again, then list
         // the directory again.
         attempt.set_stage(Stage::Asking);
         session.stands().await?;
     }
+
     Ok(None)
 }
 
@@ -87,9 +90,11 @@ impl Own {
     async fn replace_marker(self: Arc<Self>) -> Result<(), AttemptError> {
         let Self { session, pair, .. } = &*self;
         let reader = &entries::downgraded(&pair.marker);
+
         // Unregister the writer's marker node before we delete it. Otherwise the session would see
         // the deletion and report the lock as lost.
         session.forget(&self.state.lock().marker);
+
         let replaced = session.ask(|client| async move {
             let mut writer = client.new_multi_writer();
             writer.add_create(reader, b"", &zk::CreateMode::Ephemeral.with_acls(session.acl.acls()))?;
@@ -106,6 +111,7 @@ impl Own {
             zk::Error::NoNode => self.lost(LostReason::NodeGone).into(),
             error => refusal(session, &pair.path, "CREATE or DELETE", error),
         })?;
+
         let marker = noted(session, reader, stat.czxid);
         session.share_hold(&self.lock, &marker);
         let writer = mem::replace(&mut self.state.lock().marker, marker);
@@ -152,14 +158,18 @@ impl Drop for Own {
         let state = self.state.get_mut();
         let (nodes, done) = ([self.lock.clone(), state.marker.clone()], state.done.take());
         let (session, mut pair) = (self.session.clone(), self.pair.clone());
+        // A downgrade may have replaced the marker since the pair was created.
         pair.marker = state.marker.path().to_string();
+
         for node in &nodes {
             session.forget(node);
         }
+
         let pending = self.common.recipe.deletes.subscribe();
         self.session.tasks.spawn(async move {
             let pair = &pair;
             let deleted = session.ask(|client| async move { pair.delete(&client, None).await }).await;
+
             for node in nodes {
                 if let Ok(Err(_)) = deleted {
                     // The server refused the delete. Pass the node to the `janitor` module, which
@@ -170,6 +180,7 @@ impl Drop for Own {
                     session.release_weight(&node);
                 }
             }
+
             if let (Ok(Err(error)), Some(done)) = (deleted, done) {
                 done.failed(undeletable(&pair.lock, error));
             }

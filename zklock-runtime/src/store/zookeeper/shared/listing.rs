@@ -26,6 +26,7 @@ pub(crate) async fn list(session: &Arc<Session>, lister: &Lister) -> Result<Arc<
     if let Some(listing) = last.as_ref().filter(|listing| listing.asked > since) {
         return Ok(listing.clone());
     }
+
     let asked = Tick::now();
     let answer = session.ask(|client| async move { client.get_children(path.as_str()).await });
     let (children, pzxid) = match answer.await? {
@@ -33,6 +34,7 @@ pub(crate) async fn list(session: &Arc<Session>, lister: &Lister) -> Result<Arc<
         Err(zk::Error::NoNode) => (Vec::new(), 0),
         Err(error) => return Err(refusal(session, path, "READ", error)),
     };
+
     let permits = permits::stored(session, path, &children).await?;
     let change: BoxFuture<()> = Box::pin(children_change(session.clone(), path.clone(), pzxid));
     let listing = Listing { entries: entries::read(&children), permits, asked, change: Some(change).into() };
@@ -48,11 +50,13 @@ async fn children_change(session: Arc<Session>, path: LockPath, pzxid: i64) {
     let Some(_permit) = session.watch_budget.others.try_take(session.length_from_root(path)) else {
         return tokio::time::sleep(POLL).await;
     };
+
     // Ignore errors here, because the next listing reports them.
     let watched = session.ask(|client| async move {
         let (_, stat, watcher) = client.get_and_watch_children(path).await?;
         Ok((stat, client.wrap_watcher(watcher)))
     });
+
     if let Ok(Ok((stat, watcher))) = watched.await
         && stat.pzxid == pzxid
     {

@@ -42,6 +42,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
             break hold;
         }
     };
+
     if let Some(answer) = call.reply.take() {
         call.request.granted(&hold);
         let _ = answer.send(Ok(hold));

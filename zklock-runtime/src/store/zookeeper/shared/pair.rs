@@ -48,14 +48,17 @@ impl Pair {
         let (session, path) = (attempt.session, attempt.path());
         let mut with_directory = false;
         let mut backoff = REQUEST_BACKOFF;
+
         loop {
             session.answers().await?;
             if !attempt.call.reply.is_open() {
                 return Err(Error::Closed.into());
             }
+
             let (client, sent) = (session.connected_client().await?, Tick::now());
             let created = session.answer(Self::send(attempt, &client, uuid, data, with_directory)).await;
             drop(client);
+
             match created.ok_or(AttemptError::SessionOver)? {
                 Ok(pair) => {
                     session.wrote(sent);
@@ -100,6 +103,7 @@ impl Pair {
                 .with_ttl(Duration::from_millis(millis.into())),
             _ => zk::CreateMode::EphemeralSequential.with_acls(acls),
         };
+
         let mut writer = client.new_multi_writer();
         if with_directory {
             writer.add_create(path.as_str(), b"", &zk::CreateMode::Container.with_acls(acls))?;
@@ -107,8 +111,10 @@ impl Pair {
         writer.add_create(&names::prefix_in(path.as_str(), uuid), &attempt.tag(uuid), &options)?;
         writer.add_create(&format!("{path}/{}", entries::marker_prefix(uuid, kind)), data, &options)?;
         probe::add(&mut writer, attempt.session, path)?;
+
         let results = writer.commit().await?;
         let czxid = probe::read(&results)?.mzxid;
+
         let mut results = results.into_iter().skip(with_directory.into());
         let mut created = || match results.next() {
             Some(zk::MultiWriteResult::Create { path, .. }) => Ok(path),
@@ -129,11 +135,13 @@ impl Pair {
         let found = session.ask(|client| async move {
             // Commit a write first, because our current server may not have seen the create yet.
             session.check_quorum(&client).await?;
+
             let line = entries::read(&client.list_children(path.as_str()).await?);
             let entry = line.iter().find(|entry| entry.uuid == uuid).ok_or(zk::Error::NoNode)?;
             let stat = client.check_stat(&format!("{path}/{}", entry.name)).await?;
             Ok(Self::listed(path, entry, stat.ok_or(zk::Error::NoNode)?.czxid))
         });
+
         match found.await? {
             Ok(pair) => Ok(Some(pair)),
             Err(zk::Error::NoNode) => Ok(None),
@@ -165,6 +173,7 @@ impl Pair {
         // that the directory is still ours. Once our nodes are gone, the path may be another
         // client's unfair lock.
         let mut with_directory = self.made_directory;
+
         while !nodes.is_empty() {
             let mut writer = client.new_multi_writer();
             for &(node, version) in &nodes {
@@ -173,6 +182,7 @@ impl Pair {
             if with_directory {
                 writer.add_delete(self.path.as_str(), None)?;
             }
+
             match writer.commit().await {
                 Ok(_) => break,
                 Err(zk::MultiWriteError::OperationFailed { index, .. }) if index >= nodes.len() => {
@@ -184,6 +194,7 @@ impl Pair {
                 Err(error) => return Err(error.into()),
             }
         }
+
         Ok(())
     }
 }

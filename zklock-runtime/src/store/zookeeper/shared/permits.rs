@@ -24,12 +24,14 @@ pub(crate) async fn stored(
     if !children.iter().any(|child| child == NODE) {
         return Ok(None);
     }
+
     let node = &format!("{path}/{NODE}");
     let data = match session.ask(|client| async move { client.get_data(node).await }).await? {
         Ok((data, _)) => data,
         Err(zk::Error::NoNode) => return Ok(None),
         Err(error) => return Err(refusal(session, path, "READ", error)),
     };
+
     let number = String::from_utf8_lossy(&data).parse().map_err(|_| {
         Error::config(format!(
             "node \"{node}\" does not hold a number of permits; {}",
@@ -51,6 +53,7 @@ pub(crate) async fn store(
 ) -> Result<(), AttemptError> {
     let node = &format!("{path}/{NODE}");
     let mut exists = true;
+
     loop {
         let stored = session.ask(|client| async move {
             let mut writer = client.new_multi_writer();
@@ -63,6 +66,7 @@ pub(crate) async fn store(
             }
             Ok(writer.commit().await?)
         });
+
         match stored.await? {
             Ok(_) => return Ok(()),
             Err(zk::Error::NoNode) if permits.is_none() => return Ok(()),

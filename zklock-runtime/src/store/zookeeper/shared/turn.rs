@@ -31,15 +31,18 @@ async fn decide(attempt: &Attempt<'_>, own: &Pair) -> Result<bool, AttemptError>
     let declared = attempt.call.request.options.kind;
     let lister = attempt.call.common.recipe.listings.of(attempt.session.id(), attempt.path());
     let mut is_new = true;
+
     loop {
         let listing = listing::list(attempt.session, &lister).await?;
         let Some(ahead) = ahead_of(attempt.session, own, &listing.entries).await? else { return Ok(false) };
+
         if std::mem::take(&mut is_new)
             && listing.permits.is_none()
             && let Some(theirs) = other_permits(declared, &ahead)
         {
             return Err(kind::other_permits(attempt.path(), theirs).into());
         }
+
         let kind = declared.with_permits(listing.permits);
         // Find the nearest node ahead of us that cannot share the lock with us. For a semaphore
         // with N permits, check only the first N nodes. If more nodes than that are ahead, we must
@@ -49,6 +52,7 @@ async fn decide(attempt: &Attempt<'_>, own: &Pair) -> Result<bool, AttemptError>
         if kind.may_hold(ahead.len(), blocker.is_none()) {
             return Ok(true);
         }
+
         if let Some(blocker) = blocker.cloned() {
             // Drop the listing before waiting. Otherwise each waiter in a long queue would keep its
             // own copy.
@@ -77,9 +81,11 @@ async fn ahead_of<'a>(
     if !entries[lower..].iter().any(|entry| own.lock.ends_with(&entry.name) && entry.marker.is_some()) {
         return Ok(None);
     }
+
     if is_in_order(sequence) {
         return Ok(Some(entries[..lower].into()));
     }
+
     // The server's counter has overflowed and repeats numbers. Order the nodes by the transactions
     // that created them instead.
     let mut ahead = Vec::new();
@@ -89,6 +95,7 @@ async fn ahead_of<'a>(
         let stat = stat.map_err(|error| refusal(session, &own.path, "READ", error))?;
         ahead.extend(stat.filter(|stat| stat.czxid < own.czxid).map(|stat| (stat.czxid, entry)));
     }
+
     ahead.sort_by_key(|(czxid, _)| *czxid);
     Ok(Some(ahead.into_iter().map(|(_, entry)| entry.clone()).collect()))
 }

@@ -29,12 +29,14 @@ pub(super) async fn grant(mut ttl_lock: TtlLock, id_node: &IdNode) -> Result<Opt
         if !nodes.renew(State::Held).await? {
             return Ok(None);
         }
+
         // Accept the renewal only if its reply was fast. After a slow reply, too little of the
         // lease would be left for the next renewal, so renew again first.
         if sent.elapsed() < nodes.periods.guard / 2 {
             break sent + nodes.periods.guard;
         }
     };
+
     let lease = Lease::with_alias(until, nodes.common.config.address.chroot(), id_node.alias);
     let grant = Grant {
         path: nodes.pair.path.clone(),
@@ -43,12 +45,14 @@ pub(super) async fn grant(mut ttl_lock: TtlLock, id_node: &IdNode) -> Result<Opt
         attempt: crate::store::attempt::attempt(),
         lease: lease.clone(),
     };
+
     let (end, ended) = oneshot::channel();
     let deletes = nodes.common.recipe.deletes.clone();
     let hold = Hold::new(
         grant,
         Box::new(Holder { uuid: nodes.pair.uuid, detach: ttl_lock.ending.detach, end, deletes }),
     );
+
     let tasks = nodes.common.tasks.clone();
     tasks.spawn(keep(ttl_lock, lease, Arc::downgrade(&hold), ended));
     Ok(Some(hold))
@@ -79,16 +83,19 @@ async fn keep(
 async fn renew(nodes: &mut Nodes, lease: &Lease) -> LostReason {
     loop {
         sleep(nodes.periods.renew.min(lease.valid_until().remaining())).await;
+
         let sent = Tick::now();
         if let Some(reason) = lease.verdict(sent) {
             return reason;
         }
+
         let renewed = timeout(lease.valid_until().remaining(), nodes.renew(State::Held)).await;
         // Do not extend an expired lease. A guard that has reported the lock as lost must never
         // report it as held again.
         if let Some(reason) = lease.verdict(Tick::now()) {
             return reason;
         }
+
         match renewed {
             Ok(Ok(true)) => lease.confirm(sent + nodes.periods.guard),
             Ok(Ok(false)) => return LostReason::NodeGone,

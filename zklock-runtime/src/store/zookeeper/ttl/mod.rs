@@ -48,8 +48,10 @@ async fn create(session: Arc<Session>, call: Arc<Call>, periods: Periods) -> Res
     let open = common.recipe.persistent.subscribe();
     let record = Record { owner: uuid.to_string(), ..Record::default() };
     let expires = Tick::now() + without_slack(periods.ttl, periods.ttl);
+
     let created =
         outlined(Pair::create(&Attempt { session: &session, call: &call }, uuid, &record.to_bytes())).await;
+
     let options = call.request.options;
     let ttl_lock = move |pair| TtlLock {
         nodes: Nodes { common, pair, periods, record, options, version: 0, expires, _open: open },
@@ -58,6 +60,7 @@ async fn create(session: Arc<Session>, call: Arc<Call>, periods: Periods) -> Res
     if !matches!(created, Err(AttemptError::SessionOver)) {
         return created.map(ttl_lock);
     }
+
     // The nodes may exist, and TTL nodes survive the end of a session. Find and delete them on the
     // next session.
     session.tasks.spawn(async move {
@@ -68,5 +71,6 @@ async fn create(session: Arc<Session>, call: Arc<Call>, periods: Periods) -> Res
             drop(ttl_lock(pair));
         }
     });
+
     Err(AttemptError::SessionOver)
 }

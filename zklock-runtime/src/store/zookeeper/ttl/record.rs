@@ -90,10 +90,12 @@ impl Seen {
             let mut writer = client.new_multi_writer();
             probe::add(&mut writer, session, path)?;
             let now = probe::read(&writer.commit().await?)?.mtime;
+
             let (data, stat) = client.get_data(marker).await?;
             let age = Duration::from_millis(now.saturating_sub(stat.mtime).try_into().unwrap_or(0));
             Ok(Self { record: Record::read(&data), stat, age })
         });
+
         match seen.await? {
             Ok(seen) => Ok(Some(seen)),
             Err(zk::Error::NoNode) => Ok(None),
@@ -112,12 +114,14 @@ pub(crate) async fn expire(
 ) -> Result<Option<Duration>, AttemptError> {
     let marker = format!("{path}/{}", entry.telling_name());
     let Some(Seen { record, stat, age }) = Seen::of(session, path, &marker).await? else { return Ok(None) };
+
     let periods = Periods::of(millis);
     let is_waiting = record.is_some_and(|record| record.state == State::Waiting);
     let left = if is_waiting { periods.abandoned } else { periods.ttl }.saturating_sub(age);
     if !left.is_zero() {
         return Ok(Some(left));
     }
+
     let pair = &Pair::listed(path, entry, stat.czxid);
     // Delete the nodes only if the marker's version is unchanged, because their owner may have
     // renewed them since we read it.

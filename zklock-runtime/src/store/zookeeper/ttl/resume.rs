@@ -42,6 +42,7 @@ pub(crate) async fn resume(common: Arc<Common>, request: Request, uuid: Uuid) ->
         let tried = common
             .on_any_session(|session| async move { attempt_resume(common, &session, request, uuid).await });
         let tried = timeout(request.wait_until.remaining().max(ONE_TRY), tried).await;
+
         let path = request.path.clone();
         match tried.map_err(|_| after(started, common.config.unanswered()))?? {
             Tried::Granted(hold) => {
@@ -51,6 +52,7 @@ pub(crate) async fn resume(common: Arc<Common>, request: Request, uuid: Uuid) ->
             Tried::Gone => return Err(Error::Lost { path, reason: LostReason::Expired, rolled_back: false }),
             Tried::Owned(left) => sleep(left.min(POLL).min(request.wait_until.remaining())).await,
         }
+
         if request.wait_until <= Tick::now() {
             return Err(Error::Busy { path, waited: started.elapsed(), holder: None });
         }
@@ -74,16 +76,19 @@ async fn attempt_resume(
     let (Kind::Ttl(millis), Some(pair)) = (options.kind, Pair::find(session, path, uuid).await?) else {
         return Ok(Tried::Gone);
     };
+
     // The lock cannot be resumed if one of its two nodes is gone. It also cannot be resumed if the
     // request names a different TTL than the lock's node does, because we would renew it at the
     // wrong intervals.
     if pair.lock == pair.marker || !pair.marker.contains(&entries::marker_prefix(uuid, options.kind)) {
         return Ok(Tried::Gone);
     }
+
     let (periods, asked) = (Periods::of(millis), Tick::now());
     let Some(Seen { record: Some(last), stat, age }) = Seen::of(session, path, &pair.marker).await? else {
         return Ok(Tried::Gone);
     };
+
     let left = without_slack(periods.ttl, periods.ttl).saturating_sub(age);
     if left.is_zero() || last.state == State::Waiting {
         return Ok(Tried::Gone);
@@ -91,6 +96,8 @@ async fn attempt_resume(
     if last.state == State::Held && age < periods.abandoned {
         return Ok(Tried::Owned(periods.abandoned.saturating_sub(age)));
     }
+
+    // The count is part of the fencing token, so it must not wrap around.
     let Some(resumed) = last.resumed.checked_add(1) else { return Ok(Tried::Gone) };
     let nodes = Nodes {
         common: common.clone(),
@@ -103,6 +110,7 @@ async fn attempt_resume(
         expires: asked + left,
         _open: common.recipe.persistent.subscribe(),
     };
+
     let ttl_lock = TtlLock { nodes, ending: Ending { detach: true, ..Ending::default() } };
     Ok(holder::grant(ttl_lock, &session.id_node).await?.map_or(Tried::Owned(Duration::ZERO), Tried::Granted))
 }

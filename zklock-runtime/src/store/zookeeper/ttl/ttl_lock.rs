@@ -46,11 +46,13 @@ impl Drop for TtlLock {
         let common = &self.nodes.common;
         let pending = pending.unwrap_or_else(|| common.recipe.deletes.subscribe());
         let patience = common.config.session_timeout;
+
         common.tasks.spawn(async move {
             let servers = nodes.common.config.address.servers();
             let (path, expires) = (nodes.pair.path.clone(), nodes.expires);
             let ended = timeout(nodes.periods.ttl, nodes.end(detach));
             tokio::pin!(ended);
+
             // Let the caller's `release` return after one session timeout, so that a long outage
             // does not block it. The request continues in the background.
             match (timeout(patience, &mut ended).await, done) {
@@ -69,6 +71,7 @@ impl Drop for TtlLock {
                     let _ = ended.await;
                 }
             }
+
             drop(pending);
         });
     }
@@ -164,6 +167,7 @@ impl Nodes {
             if written != Err(zk::Error::BadVersion) {
                 return written.map(|()| Some(version.wrapping_add(1)));
             }
+
             // The version differs either because the reply to one of our writes was lost, or
             // because another process resumed the lock. The owner field shows which.
             client.sync(&self.pair.marker).await?;

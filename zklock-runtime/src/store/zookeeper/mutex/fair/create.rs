@@ -43,30 +43,37 @@ type Tried = Result<CreateOutcome, AttemptError>;
 /// Cancel-safe.
 pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptError> {
     attempt.set_stage(Stage::Asking);
+
     let session = attempt.session;
     let path = attempt.path();
     let directory = attempt.node();
     let presence = session.directories.enter(directory);
+
     let mut uuid = crate::store::attempt::attempt();
     // This becomes `true` if we lack the permission to create the lock's directory. We can then
     // only add a node to a directory that another client has created.
     let mut only_join = false;
     let mut backoff = REQUEST_BACKOFF;
+
     for round in 0_u32.. {
         if round > 3 {
             // Another client keeps deleting what we create, so slow down.
             backoff.pause().await;
         }
+
         let way = match presence.way() {
             Way::Found if only_join => Way::Join,
             way => way,
         };
+
         // Wait until the session's heartbeats are being answered. Before that we could not
         // grant the lock, so our node would only block other processes.
         session.answers().await?;
+
         let answered = send_create(attempt, way, session.directories.enter(directory), uuid)?;
         // The sender is dropped without a reply only if the I/O thread has stopped.
         let tried = answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?;
+
         match tried? {
             CreateOutcome::Created(contender) => return Ok(contender),
             // The request whose reply was lost may have left a node with our UUID in another
@@ -113,6 +120,7 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptE
             }
         }
     }
+
     Err(AttemptError::SessionOver)
 }
 
@@ -175,24 +183,29 @@ impl NewNode {
         } else {
             presence.mark_present();
         }
+
         let name = Name::read(self.path.rsplit('/').next().unwrap_or_default());
         let Some(name) = name.filter(|name| name.uuid == uuid) else {
             let why = format!("ZooKeeper created a lock node with the unexpected name \"{}\"", self.path);
             return Err(Error::backend(None, why).into());
         };
+
         let sequence = name.sequence;
         let node = Node::contender(presence.path.clone(), name, self.created);
+
         // This session's callers for one directory share an in-memory queue, ordered by sequence
         // number. The node can join that queue only if we know the directory's creation zxid and
         // the node's number has not overflowed.
         let queue =
             self.directory.filter(|_| is_in_order(sequence)).map(|directory| presence.queue(directory));
+
         // Sequence numbers in one directory only increase. If the new node's number did not, the
         // directory may have been recreated. Old and new numbers cannot be compared, so give the
         // node its own in-memory queue.
         let is_known = queue.as_ref().is_none_or(|queue| queue.takes(sequence));
         let alone = || Arc::new(FairQueue::of(self.directory.filter(|_| is_known)));
         let queue = queue.filter(|_| is_known).unwrap_or_else(alone);
+
         let membership = Membership::Fair { presence, queue: queue.clone(), sequence };
         let own = OwnNode::new(session, node, membership);
         Ok(CreateOutcome::Created(CreatedNode { own, queue, name, is_alone: self.is_alone }))
@@ -212,8 +225,10 @@ fn send_create(
     let directory = presence.path.clone();
     let prefix = names::prefix_in(&directory, uuid);
     let reserved = Reserved::of(session, &directory, true)?;
+
     let (sender, receiver) = oneshot::channel();
     let then = move |tried: Tried| drop(sender.send(tried));
+
     let asking = session.clone();
     let answered = move |answer: Result<NewNode, Failure>| match answer {
         Ok(new_node) => {
@@ -239,6 +254,7 @@ fn send_create(
             }
         },
     };
+
     match way {
         Way::Bare => {
             let creating = session.clone();
@@ -265,6 +281,7 @@ fn send_create(
             });
         }
     }
+
     Ok(receiver)
 }
 
@@ -305,12 +322,14 @@ async fn find(
             // Commit a write first, because our current server may not have seen the create yet. A
             // `sync` is not enough, since a leader that has lost its quorum still answers one.
             session.check_quorum(&client).await?;
+
             // Listing our own ephemeral nodes needs no permission, unlike listing the directory.
             // Servers before 3.6 do not support the request.
             let own = match client.list_ephemerals(prefix).await {
                 Err(zk::Error::Unimplemented) => None,
                 own => Some(own?.into_iter().next()),
             };
+
             let is_known = own.is_some();
             let path = if let Some(path) = own.flatten() {
                 path
@@ -324,6 +343,7 @@ async fn find(
                     // dropped.
                     return Err(zk::Error::SessionExpired);
                 }
+
                 match client.list_children(directory).await {
                     Err(zk::Error::NoNode) => return Ok(Err(Found::Nothing)),
                     Err(zk::Error::NoAuth) if is_known => return Ok(Err(Found::Stray)),
@@ -333,6 +353,7 @@ async fn find(
                     },
                 }
             };
+
             // Read the directory's metadata first, then the node's. A directory cannot be deleted
             // while it contains the node. So if the node still exists, we have read the right
             // directory.
@@ -344,6 +365,7 @@ async fn find(
             Ok(Ok((path, stat, directory.map(|directory| directory.czxid))))
         })
         .await?;
+
     match found {
         Ok(Ok((path, stat, directory))) => {
             let created = Created { czxid: stat.czxid, slot, version: stat.version };
@@ -351,6 +373,7 @@ async fn find(
             if stat.ephemeral_owner == session.id() {
                 return Ok(Found::Ours(new_node));
             }
+
             // The node belongs to a session that is no longer ours. Try to delete the node. If that
             // is refused, the server deletes it when that session expires.
             let stray = Node::at(new_node.path.into(), created);

@@ -74,15 +74,18 @@ fn enter(attempt: &Attempt<'_>, contender: CreatedNode) -> Waiter {
 async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, AttemptError> {
     let Waiter { handle, node, sequence, since } = waiter;
     let (node, sequence) = (&**node, *sequence);
+
     let gone = watches::gone(attempt.session, node, *since);
     let over = attempt.session.ended();
     tokio::pin!(gone, over);
+
     let mut ahead = Watched::default();
     let mut next = Watched::default();
     let mut own = Own::default();
     // A lagging server may omit our node from a listing. This flag records that we have already
     // listed again after a `sync`. Only then do we believe that the node is gone.
     let mut is_missed = false;
+
     loop {
         let before = match handle.status() {
             Status::Granted => return Ok(true),
@@ -90,6 +93,7 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
             Status::Behind(before) => before,
         };
         is_missed &= before == Before::Missing;
+
         match before {
             Before::Unknown if is_in_order(sequence) => list_for_all(attempt, &handle.queue, false).await?,
             Before::Unknown => {
@@ -115,10 +119,12 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
             Before::Ours(_) => {
                 attempt.must_wait(None)?;
                 attempt.set_stage(Stage::Queueing);
+
                 // The node ahead of us now belongs to our own session, so drop the watches on other
                 // nodes. A semaphore limits the watches per session, and an unused watch that is
                 // queued for a permit would block other waiters.
                 (ahead, next) = Default::default();
+
                 tokio::select! {
                     () = handle.changed() => {}
                     () = &mut over => return Err(AttemptError::SessionOver),
@@ -129,6 +135,7 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
             }
             Before::Theirs(theirs) => {
                 attempt.must_wait(None)?;
+
                 // Watch three nodes: our predecessor, the node ahead of that one, and our own. The
                 // requests run concurrently, so they take one round trip.
                 let (next_stands, ahead_stands, ()) = tokio::try_join!(
@@ -136,12 +143,14 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
                     ahead.ensure_watch(attempt, theirs.ahead(), WatchPriority::Later),
                     own.watch(attempt.session, node),
                 )?;
+
                 if own.is_watched() {
                     // Our node now has its own watch, so we stop polling the `gone` future. That
                     // future may be queued for a semaphore permit, where it would block other
                     // waiters. Replace it with one that has not started.
                     gone.set(watches::gone(attempt.session, node, *since));
                 }
+
                 if !next_stands {
                     settle(attempt, waiter, &theirs, &mut own).await?;
                     continue;
@@ -150,6 +159,7 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
                     handle.moves_up(theirs);
                     continue;
                 }
+
                 attempt.set_stage(Stage::Queueing);
                 tokio::select! {
                     // If several nodes are deleted together, handle them in the order of the
@@ -233,6 +243,7 @@ async fn list_for_all(
 async fn list(attempt: &Attempt<'_>, synced: bool) -> Result<Vec<String>, AttemptError> {
     let directory = attempt.node();
     let session = attempt.session;
+
     let turn = session.read_limiter.turn(directory).await;
     let answer = session
         .ask(|client| async move {
@@ -243,6 +254,7 @@ async fn list(attempt: &Attempt<'_>, synced: bool) -> Result<Vec<String>, Attemp
         })
         .await?;
     drop(turn);
+
     match answer {
         Ok(children) => Ok(children),
         Err(zk::Error::NoNode) => Ok(Vec::new()),
@@ -258,8 +270,11 @@ async fn locate_by_listing(
     node: &Node,
 ) -> Result<bool, AttemptError> {
     attempt.set_stage(Stage::Asking);
+
     let Some(name) = node.name else { return Ok(false) };
     let name = name.to_string();
+
+    // A lagging server may omit our node, so list again after a `sync` before giving the node up.
     for synced in [false, true] {
         let children = list(attempt, synced).await?;
         let contenders;
@@ -270,6 +285,7 @@ async fn locate_by_listing(
             }
             position => position,
         };
+
         match position {
             Position::First => {
                 handle.mark_first();
@@ -282,6 +298,7 @@ async fn locate_by_listing(
             Position::Missing | Position::Unclear => {}
         }
     }
+
     Ok(false)
 }
 
@@ -301,6 +318,7 @@ async fn transactions(
                 // all futures before awaiting any makes the whole chunk take one round trip.
                 let asked: Vec<_> =
                     names.iter().map(|name| client.check_stat(&format!("{directory}/{name}"))).collect();
+
                 let mut stats = Vec::with_capacity(asked.len());
                 for answer in asked {
                     stats.push(answer.await?);
@@ -309,9 +327,11 @@ async fn transactions(
             })
             .await?
             .map_err(|error| Error::backend(None, error))?;
+
         let found =
             names.iter().zip(stats).filter_map(|(name, stat)| Some(((*name).to_owned(), stat?.czxid)));
         contenders.extend(found);
     }
+
     Ok(contenders)
 }

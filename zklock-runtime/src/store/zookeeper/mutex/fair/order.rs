@@ -157,6 +157,7 @@ impl<W: Waits> Order<W> {
         if self.holder.is_some() {
             return None;
         }
+
         let done = self.done?;
         let next = done.wrapping_add(1);
         let (&sequence, waiter) = self.waiting.get_key_value(&next).or_else(|| {
@@ -167,12 +168,14 @@ impl<W: Waits> Order<W> {
                 |waiter: &Waiter<W>| matches!(waiter.before, Before::Ours(before) if before <= done);
             self.waiting.range(next..).next().filter(|(_, waiter)| is_next(waiter))
         })?;
+
         // Do not grant the lock if the waiter's node may no longer exist. That is the case if it
         // was missing from a directory listing, or if the session may have expired since the last
         // listing. Another session could then take the lock at the same time.
         if matches!(waiter.before, Before::Unconfirmed | Before::Missing) {
             return None;
         }
+
         self.holder = Some(sequence);
         self.take(sequence).map(|waiter| (sequence, waiter.who))
     }
@@ -292,7 +295,9 @@ impl<W: Waits> Order<W> {
         if synced {
             listings.finished_synced = number;
         }
+
         self.has_foreign |= position::has_foreign(children);
+
         let names = position::in_order(children);
         let mut listed = 0;
         let mut found: Vec<(i32, Before)> = Vec::new();
@@ -303,6 +308,7 @@ impl<W: Waits> Order<W> {
             if !is_waiting {
                 continue;
             }
+
             let ahead = |distance: usize| names.get(index.checked_sub(distance)?).copied();
             let before = match ahead(1) {
                 None => {
@@ -323,8 +329,10 @@ impl<W: Waits> Order<W> {
             };
             found.push((sequence, before));
         }
+
         let has_others = listed < names.len();
         self.has_others |= has_others;
+
         let mut found = found.into_iter().peekable();
         for (sequence, waiter) in &mut self.waiting {
             while found.next_if(|(earlier, _)| earlier < sequence).is_some() {}
@@ -337,6 +345,7 @@ impl<W: Waits> Order<W> {
             };
             waiter.set_before(before);
         }
+
         has_others
     }
 

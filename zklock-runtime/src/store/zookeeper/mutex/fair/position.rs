@@ -27,6 +27,7 @@ pub(crate) enum Position<'a> {
 /// [`Position::Unclear`].
 pub(crate) fn locate<'a>(children: &'a [String], own: &str) -> Position<'a> {
     let Some(own_sequence) = names::sequence(own) else { return Position::Missing };
+
     let mut listed = false;
     let mut clear = !is_past_the_end(own_sequence);
     let mut before: Option<(i32, &str)> = None;
@@ -35,6 +36,7 @@ pub(crate) fn locate<'a>(children: &'a [String], own: &str) -> Position<'a> {
             listed = true;
             continue;
         }
+
         let Some(sequence) = names::sequence(child) else { continue };
         let ahead = sequence.wrapping_sub(own_sequence);
         if ahead == 0 {
@@ -44,6 +46,7 @@ pub(crate) fn locate<'a>(children: &'a [String], own: &str) -> Position<'a> {
             before = Some((ahead, child));
         }
     }
+
     match (listed, clear, before) {
         (false, ..) => Position::Missing,
         (true, false, _) => Position::Unclear,
@@ -61,6 +64,7 @@ pub(crate) fn by_transaction<'a>(contenders: &'a [(String, i64)], own: &str) -> 
         return Position::Missing;
     };
     let own_sequence = names::sequence(own).unwrap_or_default();
+
     // Returns a sort key that is greatest for the node directly ahead of ours. Returns `None` for
     // nodes that are behind ours.
     let distance = |name: &str, czxid: i64| {
@@ -68,6 +72,7 @@ pub(crate) fn by_transaction<'a>(contenders: &'a [(String, i64)], own: &str) -> 
         let order = (czxid.wrapping_sub(*own_czxid), ahead);
         (order < (0, 0)).then_some(order)
     };
+
     contenders
         .iter()
         .filter(|(name, _)| name != own)

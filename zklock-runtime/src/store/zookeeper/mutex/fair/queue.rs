@@ -158,14 +158,17 @@ impl<C: Candidate> FairQueue<C> {
             return;
         }
         state.is_advancing = true;
+
         while let Some((sequence, Entrant { candidate, signal })) = state.order.next() {
             let node = candidate.node().clone();
             drop(state);
+
             let granted =
                 if node.is_gone() { Err(candidate) } else { unless_it_panics(|| candidate.grant()) };
             if granted.is_ok() {
                 signal.end_wait(WaitState::Granted);
             }
+
             state = self.state.lock();
             match granted {
                 Ok(()) => {}
@@ -183,6 +186,7 @@ impl<C: Candidate> FairQueue<C> {
                 Err(candidate) => state.order.put_back(sequence, Entrant { candidate, signal }),
             }
         }
+
         state.is_advancing = false;
     }
 

@@ -56,6 +56,7 @@ type Tried = Result<CreateOutcome, AttemptError>;
 pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
     let session = attempt.session;
     let queue = session.local.queue(attempt.node());
+
     // A call with no wait time bypasses the local queue and sends one request of its own.
     let mut passes_by = attempt.call.is_try();
     let handle = if passes_by {
@@ -63,11 +64,14 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
     } else {
         queue.enter(attempt.call.claim(crate::store::attempt::attempt()))
     };
+
     let over = session.ended();
     tokio::pin!(over);
+
     let mut others = None;
     let mut tries = Tries::default();
     let mut is_settled = false;
+
     loop {
         match handle.status(passes_by) {
             Status::Granted => return Ok(()),
@@ -76,6 +80,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                 if waits == Status::Waits {
                     attempt.set_stage(Stage::Queueing);
                 }
+
                 tokio::select! {
                     () = handle.changed() => {}
                     () = &mut over => return Err(AttemptError::SessionOver),
@@ -90,16 +95,19 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                     }
                     continue;
                 }
+
                 attempt.set_stage(Stage::Asking);
                 if gives_way {
                     tries.contention.is_likely = true;
                     others = give_way(attempt, &queue).await?.map(|other| tries.saw(other));
                     continue;
                 }
+
                 tries.pause().await;
                 // Wait until the session's heartbeats are being answered. Before that we could
                 // not grant the lock, and would have to delete the new node again.
                 session.answers().await?;
+
                 let whom = if passes_by {
                     For::This(handle.newcomer(attempt.call.claim(crate::store::attempt::attempt())))
                 } else {
@@ -108,6 +116,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                 let answered = ask(attempt, queue.clone(), whom, tries.contention)?;
                 // The sender is dropped without a reply only if the I/O thread has stopped.
                 let create = answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?;
+
                 match create? {
                     // The node went to the waiter that was first when the reply arrived, which may
                     // not be this call.
@@ -122,6 +131,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                             is_settled = true;
                             continue;
                         }
+
                         others = watch(attempt, &queue, false).await?.map(|other| tries.saw(other));
                         if others.is_some() {
                             tries.number = 0;
@@ -210,6 +220,7 @@ async fn watch(
     let session = attempt.session;
     let path = attempt.path();
     let node = attempt.node();
+
     let permit = session.watch_budget.others.try_take(session.length_from_root(node));
     let is_watched = permit.is_some();
     let read = session
@@ -224,6 +235,7 @@ async fn watch(
             client.get_data(node).await.map(|(data, stat)| (data, stat, None))
         })
         .await?;
+
     let (stat, holder, gone): (_, _, Gone) = match read {
         Ok((data, stat, Some(watcher))) => {
             let gone = async move {
@@ -246,6 +258,7 @@ async fn watch(
         },
         Err(error) => return Err(refused(Some(path), "READ", &attempt.full(node), error).into()),
     };
+
     if let Some(stat) = stat.filter(|stat| !is_held(stat)) {
         // The path is a directory instead of a lock node. It may be a container left by a fair
         // lock, which the server will remove, or a persistent node, which we must not delete.
@@ -263,6 +276,7 @@ async fn watch(
         }
         attempt.set_stage(Stage::Queueing);
     }
+
     Ok(Some(Other { gone, version: stat.map(|stat| stat.version) }))
 }
 
@@ -299,12 +313,14 @@ fn ask(
 ) -> Result<oneshot::Receiver<Tried>, AttemptError> {
     let (result, answered) = oneshot::channel();
     let session = attempt.session;
+
     // Use a new UUID for each request, so that a node left by an earlier request is not mistaken
     // for this one's.
     let uuid = crate::store::attempt::attempt();
     let reserved = Reserved::of(session, attempt.node(), false)?;
     let (session, path) = (session.clone(), attempt.node().clone());
     let create = Pending { session, queue, path, uuid, whom, result, _reserved: reserved };
+
     let write = Write::Unfair { path: create.path.clone(), tag: attempt.tag(uuid), unlike: contention.last };
     let session = create.session.clone();
     batch::write(&session, None, write, contention.is_likely, move |answer| create.settle(answer));
@@ -340,6 +356,7 @@ impl Pending {
             }
             Err(failure) => failure,
         };
+
         match kind(&error) {
             ErrorClass::SessionOver => self.finish(Err(AttemptError::SessionOver)),
             ErrorClass::Refusal => self.finish(Ok(CreateOutcome::Refused(error))),
@@ -388,6 +405,7 @@ async fn find(session: &Session, node: &str, uuid: Uuid) -> Result<Option<zk::St
         .ask(|client| async move {
             // Commit a write first, because our current server may not have seen the create yet.
             session.check_quorum(&client).await?;
+
             // Check ownership first. That needs no permission, whereas another client's node may be
             // unreadable.
             if exists::is_own(&client, node).await? {
@@ -397,6 +415,7 @@ async fn find(session: &Session, node: &str, uuid: Uuid) -> Result<Option<zk::St
             }
         })
         .await?;
+
     match found {
         Ok(Some((data, stat))) => {
             let is_ours = stat.ephemeral_owner == session.id() && Tag::read(&data).is_of(uuid);

@@ -53,6 +53,7 @@ impl ChrootId {
             // At most one of several stamps can match.
             _ => true,
         };
+
         if is_foreign {
             return Ok(Self::Foreign { children });
         }

@@ -65,6 +65,7 @@ pub(crate) async fn read(root: &zk::Client, config: &Config, acl: &NodeAcl) -> R
     if id_node.node != NODE {
         chroot_id::pin(root, &node).await.map_err(unusable)?;
     }
+
     Ok(id_node)
 }
 

@@ -112,6 +112,7 @@ impl LocalQueue {
             if let Some(Newcomer { ticket, waiter }) = first {
                 state.enter(ticket, waiter);
             }
+
             let (left, held) = (state.node.replace((own, None)), state.held.take());
             // The server let us create a new node at this path, so the node that one of our calls
             // holds must have been deleted. Mark the old node as gone under the mutex, before its
@@ -121,11 +122,13 @@ impl LocalQueue {
             }
             (left, held)
         };
+
         // A path has only one node, so another client must have deleted any node that we thought we
         // had.
         let replaced = left.as_ref().map(|(left, _)| left.node()).into_iter().chain(&held);
         replaced.for_each(|node| session.on_node_deleted(node));
         drop(left);
+
         self.advance();
     }
 
@@ -159,14 +162,17 @@ impl LocalQueue {
             return;
         }
         state.is_advancing = true;
+
         while let Some((own, done)) = state.node.take() {
             let Some((ticket, Waiter { claim, signal })) = state.next(&own, self.queues.limit) else {
                 state = self.delete_node(state, own, done);
                 continue;
             };
+
             state.held = Some(own.node().clone());
             state.slice.count(Tick::now());
             drop(state);
+
             let granted = unless_it_panics(|| claim.grant(own));
             // The previous holder's release is complete, because the node now belongs to the next
             // holder.
@@ -174,6 +180,7 @@ impl LocalQueue {
             if granted.is_ok() {
                 signal.grant();
             }
+
             state = self.state.lock();
             match granted {
                 Ok(()) => {}
@@ -187,8 +194,10 @@ impl LocalQueue {
                 }
             }
         }
+
         state.is_advancing = false;
         state.wake_first();
+
         // The value may own the last reference to the session, so drop it with the mutex released.
         let deferred = state.deferred.take();
         drop(state);
