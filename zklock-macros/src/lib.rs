@@ -266,6 +266,7 @@ fn expand(written: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = Errors::default();
     let args = options::parse(written.clone(), &mut errors);
     let hints = expand::editor::hints(written, &args);
+
     let mut function: Function = match syn::parse2(item.clone()) {
         Ok(function) => function,
         Err(error) => {
@@ -273,12 +274,16 @@ fn expand(written: TokenStream, item: TokenStream) -> TokenStream {
             return errors.append_to(item);
         }
     };
+
+    // This check must come first, because `Injected::take` removes the `#[tx]` parameters.
     unmarked::report_missing_tx(&mut function.sig, &args, &mut errors);
     let tokens = function.body.as_ref().map(|body| body.tokens.clone()).unwrap_or_default();
     let injected = Injected::take(&mut function.sig, &tokens, &mut errors);
+
     let krate = args.krate.clone();
     let is_stacked = java::report_stack(&mut function.attrs, &mut errors);
     let plan = if is_stacked { None } else { Plan::new(args, &function, &injected, &mut errors) };
+
     match (plan, &function.body) {
         (Some(plan), Some(body)) => expand::expand(&plan, &function, body, &hints),
         _ => errors.append_to(expand::without_lock(krate.as_ref(), &function, &injected, &hints)),

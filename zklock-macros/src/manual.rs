@@ -46,6 +46,7 @@ fn rewrite_link(page: &str, label: &str, target: &str) -> String {
     if target.starts_with('#') || target.contains("://") {
         return format!("[{label}]({target})");
     }
+
     let (file, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
     let mut path: Vec<_> = page.split('/').collect();
     path.pop();
@@ -56,6 +57,7 @@ fn rewrite_link(page: &str, label: &str, target: &str) -> String {
             path.push(segment);
         }
     }
+
     match path[..] {
         ["docs", section, name] if section != "internals" => {
             let module = name.trim_end_matches(".md").replace('-', "_");

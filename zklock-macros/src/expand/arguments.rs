@@ -31,6 +31,7 @@ impl Expansion<'_> {
         let block = |first: TokenStream| {
             self.deferred(brace, &quote!(move), &quote!(#return_type_hint #first #statements))
         };
+
         match &self.plan.until_commit {
             // Without a database feature, no enclosing call has a transaction. A blocking function cannot use one.
             _ if !cfg!(feature = "transactional") || self.plan.blocking.is_some() => {
@@ -42,11 +43,13 @@ impl Expansion<'_> {
             None if self.candidates.is_empty() => return block(TokenStream::new()),
             None => {}
         }
+
         let (guess, output) = (self.guess(), self.plan.shape.output().0);
         // These return types cannot be written in an expression.
         if ["impl", "!"].into_iter().any(|word| mentions(output.to_token_stream(), word)) {
             return block(guess);
         }
+
         let body = block(quote!(#guess #rt::Returning::<#output>::start_watching().await;));
         quote!({
             use #rt::NotWatched as _;
@@ -75,12 +78,14 @@ impl Expansion<'_> {
                 } else {
                     description(index).into_token_stream()
                 };
+
                 if *is_mutable {
                     quote!(#(#cfgs)* #rt::Argument::at(#argument, #rt::Referent(&*#name).address()))
                 } else {
                     quote!(#(#cfgs)* #argument)
                 }
             });
+
         quote!({
             use #rt::Fallback as _;
             #rt::keep_lock(&[#(#arguments),*]);
@@ -100,10 +105,12 @@ impl Expansion<'_> {
         if names.is_empty() && !self.waits_for_writers() {
             return rest;
         }
+
         let (error, err) = (local("error"), quote!(#rt::core::result::Result::Err));
         let wait = self.waits_for_writers().then(
             || quote!(if let #err(#error) = #rt::wait_for_writers(&mut #call).await { #err(#error) } else),
         );
+
         quote! {
             let mut #call = #call;
             #(if let #err(#error) = {

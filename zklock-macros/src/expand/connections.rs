@@ -46,20 +46,25 @@ pub(crate) fn candidates(sig: &Signature, body: &TokenStream) -> Vec<Candidate> 
                 _ => (&param.attrs, None, ungrouped(&param.ty).clone()),
             },
         };
+
         // A `cfg_attr` can expand to a `cfg` that removes the parameter.
         if is_plain(&ty) || attrs.iter().any(|attr| attr.path().is_ident("cfg_attr")) {
             return None;
         }
+
         let is_mutable = name.is_some() && matches!(&ty, Type::Reference(reference) if is_mutable(reference));
         // A macro in the type may expand to `impl Trait`.
         let ty = Some(ty)
             .filter(|ty| !mentions(ty.to_token_stream(), "impl") && !mentions(ty.to_token_stream(), "!"));
+
         // Without a type, the generated code needs the value. A boxed future must not capture a value
         // that the body does not use.
         let is_used = name.as_ref().is_some_and(|name| mentions(body.clone(), &name.to_string()));
+
         let cfgs = attrs.iter().filter(|attr| attr.path().is_ident("cfg")).cloned().collect();
         (ty.is_some() || is_mutable || is_used).then_some(Candidate { cfgs, name, ty, is_mutable })
     };
+
     sig.inputs.iter().filter_map(candidate).collect()
 }
 

@@ -62,8 +62,10 @@ impl Expansion<'_> {
         let cfgs: Vec<_> = param.attrs.iter().filter(|attr| attr.path().is_ident("cfg")).collect();
         let is_borrowed =
             reference_mutability(&param.ty) == Some(true) && !matches!(*param.pat, Pat::Reference(_));
+
         let mut bindings = Bindings::default();
         bindings.visit_pat_mut(&mut (*param.pat).clone());
+
         let copy = |PatIdent { by_ref, mutability, ident, .. }| {
             let mutability: Option<_> = mutability.filter(|_| by_ref.is_none());
             // A mutable borrow keeps the compiler from calling the `mut` of the parameter unused.
@@ -78,8 +80,10 @@ impl Expansion<'_> {
             } else {
                 self.cloned(&borrowed, ident.span())
             };
+
             Some(quote!(#(#cfgs)* #[allow(unused_mut, unused_variables)] let #mutability #ident = #value;))
         };
+
         bindings.0.into_iter().filter_map(copy).collect()
     }
 
@@ -131,6 +135,7 @@ fn rename_self(tokens: TokenStream) -> TokenStream {
     while let Some(token) = tokens.next() {
         let next = tokens.peek();
         let starts_path = matches!(next, Some(TokenTree::Punct(colon)) if colon.as_char() == ':' && colon.spacing() == Spacing::Joint);
+
         match &token {
             TokenTree::Ident(word) if word == "self" && !starts_path => {
                 renamed.push(self_copy(word.span()).into());
@@ -157,6 +162,7 @@ fn rename_self(tokens: TokenStream) -> TokenStream {
             _ => renamed.push(token),
         }
     }
+
     renamed.into_iter().collect()
 }
 

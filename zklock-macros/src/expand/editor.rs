@@ -47,6 +47,7 @@ fn imports<T>(written: TokenStream, known: &[Definition<T>]) -> TokenStream {
         let name: Ident = syn::parse_str(name).ok()?;
         Some(quote!(#[doc = #summary] pub const #name: () = ();))
     });
+
     let tokens: Vec<_> = written.into_iter().collect();
     let is_comma = |token: &TokenTree| matches!(token, TokenTree::Punct(mark) if mark.as_char() == ',');
     let uses = tokens.split(is_comma).filter_map(|entry| {
@@ -60,6 +61,7 @@ fn imports<T>(written: TokenStream, known: &[Definition<T>]) -> TokenStream {
         };
         Some(quote!(use options::#key as _; #inner))
     });
+
     quote!({ #[allow(non_upper_case_globals)] mod options { #(#constants)* } #(#uses)* })
 }
 

@@ -19,13 +19,16 @@ impl Expansion<'_> {
         let rt = &self.rt;
         let [enter, run, error, out] = ["enter", "run", "error", "out"].map(local);
         let (result, option) = (quote!(#rt::core::result::Result), quote!(#rt::core::option::Option));
+
         let period = match &job.period {
             Period::Literal(length) => self.duration(*length),
             Period::Expression(period) => period.to_token_stream(),
         };
         let attempts = job.attempts.as_ref().map_or_else(|| quote!(1), ToTokens::to_token_stream);
+
         let (bind_blocking, entered) = self.wait_for_lock(&quote!(#enter), locks);
         let success = self.at_output(&quote!(#rt::JobResult::success()));
+
         quote! {
             // A separate statement ends the temporaries of the user's expressions before the first await.
             let #enter = #rt::enter_job(#arguments, #period, #attempts);

@@ -59,25 +59,30 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body, hints: &
     } else {
         Vec::new()
     };
+
     // A call that joins a transaction keeps its lock for that transaction anyway, and borrows its
     // connection exclusively. Only another `&mut` parameter is likely to lead to a second one.
     if let Some(Transaction { source, .. }) = plan.transaction.as_ref().filter(|own| own.source.joins()) {
         let is_joined = |name: &Ident| source.joins_parameter(&name.to_string());
         candidates.retain(|each| each.is_mutable && !each.name.as_ref().is_some_and(is_joined));
     }
+
     // A generic `pool` argument is moved into the transaction, so the body cannot use it.
     if let Some(Transaction { source: Source::Generic(pool), .. }) = &plan.transaction {
         candidates.retain(|each| each.name.as_ref() != Some(pool));
     }
+
     match plan.until_commit {
         // zklock guesses nothing, but still checks the snapshot of a `&mut` connection.
         Some(UntilCommit::Enclosing) => candidates.retain(|each| each.is_mutable && each.ty.is_some()),
         Some(UntilCommit::Never | UntilCommit::Given(_)) => candidates.clear(),
         None => {}
     }
+
     let name = function.sig.ident.unraw().to_string();
     let expansion =
         Expansion { plan, sig: &function.sig, name, candidates, rt: runtime(plan.krate.as_ref()) };
+
     let body = match &plan.shape {
         Shape::Plain { .. } => {
             let locked = expansion.locked(body.brace, &body.tokens);
@@ -90,6 +95,7 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body, hints: &
             quote!(#(#before)* #pin(#(#attrs)* async move { #hints #locked }))
         }
     };
+
     function.with_body(&body)
 }
 
@@ -134,9 +140,11 @@ impl Expansion<'_> {
             ["path", "locks", "call", "guard", "error", "out"].map(local);
         let core = quote!(#rt::core);
         let (ok, err) = (quote!(#core::result::Result::Ok), quote!(#core::result::Result::Err));
+
         let key = self.path(&plan.path);
         let is_list = matches!(plan.path, Path::List(_));
         let (warnings, descriptions) = (self.warnings(), self.describe_values());
+
         let (bind_locks, given_locks) = match &plan.locks {
             // The type annotation triggers deref coercion, so the user may pass a `Locks`, a
             // `&Locks` or an `Arc<Locks>`.
@@ -145,9 +153,11 @@ impl Expansion<'_> {
             }
             None => (TokenStream::new(), quote!(#core::option::Option::None)),
         };
+
         let bind_guard =
             plan.guard.map(|param| bind(param, &respan(&quote!(#rt::guard(#guard)), param.ty.span())));
         let (bind_period, start_period) = self.at_least().unzip();
+
         let held = match (&plan.transaction, &plan.until_commit) {
             (None, Some(UntilCommit::Given(given))) if plan.once.is_some() => {
                 self.once_in_given(given, brace, &quote!(#bind_guard), body)
@@ -158,6 +168,7 @@ impl Expansion<'_> {
                 let body = self.checking_connection(brace, body);
                 let run = self.run(&self.body(brace, &quote!(#bind_guard), &body));
                 let released = self.wait(&quote!(#error));
+
                 self.check_snapshots(
                     &call,
                     quote! {
@@ -177,7 +188,9 @@ impl Expansion<'_> {
             }
             (Some(transaction), _) => self.transaction(transaction, brace, &quote!(#bind_guard), body),
         };
+
         let fail = self.convert_error(&error);
+
         let (once, path_of) = match &plan.once {
             Some(once) => {
                 let name = local("once");
@@ -187,6 +200,7 @@ impl Expansion<'_> {
             }
             None => (TokenStream::new(), quote!(#path)),
         };
+
         let (bind_spec, spec) = self.spec();
         let arguments = quote!(#spec, #given_locks, #path_of);
         let attempts = if let (Some(retry), Some(transaction)) = (&plan.retry, &plan.transaction) {
@@ -202,6 +216,7 @@ impl Expansion<'_> {
             let attempt = self.attempt(self.with_period(enter), &given_locks, &held);
             quote!(#bind_kind #bind_via #bind_outer #attempt)
         };
+
         quote! {
             #warnings
             #descriptions
@@ -224,6 +239,7 @@ impl Expansion<'_> {
         let Self { plan, rt, .. } = self;
         let [call, error, out] = ["call", "error", "out"].map(local);
         let (ok, err) = (quote!(#rt::core::result::Result::Ok), quote!(#rt::core::result::Result::Err));
+
         let mutable = plan.transaction.as_ref().map(|_| quote!(mut));
         let replay_if_busy = self.replay_if_busy(locks);
         let (bind_refusal, enter) = if replay_if_busy.is_some() {
@@ -233,7 +249,9 @@ impl Expansion<'_> {
         } else {
             (TokenStream::new(), enter)
         };
+
         let (bind_blocking, enter) = self.wait_for_lock(&enter, locks);
+
         quote! {
             #bind_refusal
             #bind_blocking
@@ -292,14 +310,17 @@ impl Expansion<'_> {
         if let Type::Never(_) = ungrouped(output) {
             return TokenStream::new();
         }
+
         let mut output = output.clone();
         InferImplTrait.visit_type_mut(&mut output);
+
         let ret = local_at("ret", span);
         let rt = &self.rt;
         let core = self.at_output(&quote!(#rt::core));
         // An alias of `!` makes the `return` unreachable. A `Result` gets no `allow`, which would be
         // an error in a crate that forbids this lint.
         let allow = (!mentions(quote!(#output), "Result")).then(|| quote!(#[allow(unreachable_code)]));
+
         quote_spanned! {for_errors(span)=>
             #allow
             if let #core::option::Option::Some(#ret) = #core::option::Option::None::<#output> {

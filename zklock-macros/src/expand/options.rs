@@ -51,28 +51,34 @@ impl Expansion<'_> {
         let rt = &self.rt;
         let core = quote!(#rt::core);
         let Once { template, key, same, span, keep, name } = once;
+
         let option = |value: Option<TokenStream>| {
             value.map_or_else(
                 || quote!(#core::option::Option::None),
                 |value| quote!(#core::option::Option::Some(#value)),
             )
         };
+
         let template = option(template.as_ref().map(|template| quote!(#template)));
         let (key_values, same_values) = (values(key, *span), self.compared(same, *span));
         let (key, same) = (self.parts(key), self.parts(same));
+
         let binding = local("once");
         let (once, path) = match self.plan.path {
             Path::List(_) => (quote!(#rt::once_all), quote!(&#path)),
             Path::Template(_) | Path::Expression(_) => (quote!(#rt::once), quote!(#path)),
         };
+
         let rename = name.as_ref().map(|name| quote!(let #binding = #rt::with_name(#binding, #name);));
         let set_keep = matches!(keep, Limit::Expression(_)).then(|| {
             let keep = self.limit(keep);
             quote!(let #binding = #rt::with_keep(#binding, #keep);)
         });
         let keep = option(if let Limit::Some(keep) = keep { Some(self.duration(*keep)) } else { None });
+
         let (answers, codec) = (local("answers"), self.codec());
         let or_equal = self.or_equal(&answers);
+
         quote! {
             let #binding = #once(
                 const { &#rt::OnceSpec {
@@ -162,6 +168,7 @@ impl Expansion<'_> {
         } else {
             quote!(#rt::core::option::Option::None)
         };
+
         let value = quote! {
             #rt::Spec {
                 function: #rt::core::concat!(#rt::core::module_path!(), "::", #name),
@@ -171,6 +178,7 @@ impl Expansion<'_> {
                 template: #template,
             }
         };
+
         let spec = local("spec");
         if let (Limit::Expression(_), _) | (_, Limit::Expression(_)) = (&plan.timeout, &plan.wait) {
             // A separate `let` statement ends the temporary borrows of the user's expressions

@@ -28,6 +28,7 @@ impl Expansion<'_> {
         let [attempts, kind, locks, via, once, source, out, pause] =
             ["attempts", "kind", "locks", "via", "once", "source", "out", "pause"].map(local);
         let (connection, written_limit, limit) = (&transaction.connection, &retry.limit, local("limit"));
+
         let (bind_source, next_source, enter) = if let Source::Generic(name) = &transaction.source {
             let convert = respan(&quote!(#rt::retry::any_source::<#connection, _>(#name)), name.span());
             (
@@ -38,12 +39,15 @@ impl Expansion<'_> {
         } else {
             (None, None, quote!(#attempts.enter(#via)))
         };
+
         let next_key =
             plan.once.as_ref().map(|_| quote!(let #once = #rt::core::clone::Clone::clone(&#once);));
+
         let given_locks = quote!(#locks.as_ref());
         let (bind_kind, bind_via) = (self.bind_kind(), self.bind_via(transaction, &given_locks));
         let (attempt, cause) = (self.attempt(enter, &given_locks, held), self.retryable_cause(retry));
         let label = self.checked_pool().map(|_| loop_label()).map(|label| quote!(#label:));
+
         quote! {
             #bind_kind
             let #limit: #rt::core::primitive::u32 = #written_limit;

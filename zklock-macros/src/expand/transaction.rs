@@ -25,9 +25,11 @@ impl Expansion<'_> {
             ["call", "tx", "slot", "lent", "error", "out", "once"].map(local);
         let core = quote!(#rt::core);
         let (ok, err) = (quote!(#core::result::Result::Ok), quote!(#core::result::Result::Err));
+
         let Transaction { param, connection, source, commit_if, .. } = transaction;
         let (spec, lend_guard) = (self.transaction_spec(transaction), self.lend_guard());
         let (source, pool) = self.source(source);
+
         // Wrapping the function in a closure makes the compiler report a mismatched signature only
         // once.
         let commits = {
@@ -37,9 +39,11 @@ impl Expansion<'_> {
                 commit_if.as_ref().map_or_else(|| quote!(#rt::Commits::commits), |path| quote!(#path));
             respan(&quote!(|#out| #commits(#out)), span)
         };
+
         // Every call that depends on the connection type gets the span of that type. If the type is
         // not a connection, the compiler then merges the errors into one that points at the type.
         let on_type = |tokens: TokenStream| respan(&tokens, connection.span());
+
         let begin = if self.plan.once.is_some() {
             quote!(#rt::begin_once::<#connection, _>(&mut #call, #spec, #source, #once).await)
         } else {
@@ -49,9 +53,11 @@ impl Expansion<'_> {
             Some(span) => respan(&begin, span),
             None => on_type(begin),
         };
+
         let close = on_type(quote!(#rt::close::<#connection, _>(&#call, #slot, #out, #commits).await));
         let bind_tx = bind(param, &on_type(quote!(#rt::param::<#connection>(#lent))));
         let binds = quote!(#bind_tx #binds);
+
         let (open, body) = if self.plan.retry.is_some() {
             let (attempts, (copies, body)) =
                 (local("attempts"), self.copy_arguments(&transaction.source, body));
@@ -61,6 +67,7 @@ impl Expansion<'_> {
             (quote!(#rt::open::<#connection>(&mut #tx).await), self.body(brace, &binds, body))
         };
         let open = on_type(open);
+
         let run = quote! {
             match #open {
                 #ok(mut #slot) => {
@@ -71,6 +78,7 @@ impl Expansion<'_> {
                 #err(#error) => #err(#error),
             }
         };
+
         let run = if self.plan.once.is_some() {
             let kept = local("answers");
             quote! {
@@ -85,12 +93,14 @@ impl Expansion<'_> {
         } else {
             run
         };
+
         let abandon = if self.plan.once.is_some() {
             let answers = local("answers");
             on_type(quote!(#rt::abandon_once::<#connection, _>(#call, #error, &#answers).await))
         } else {
             quote!(#rt::abandon(#call, #error).await)
         };
+
         quote! {
             match #begin {
                 #ok(mut #tx) => {
@@ -134,6 +144,7 @@ impl Expansion<'_> {
         } else {
             quote!(#rt::core::option::Option::None)
         };
+
         let chosen = if transaction.source.is_known_before_lock() {
             let (spec, connection) = (self.transaction_spec(transaction), &transaction.connection);
             let (source, pool) = self.source(&transaction.source);
@@ -144,10 +155,12 @@ impl Expansion<'_> {
             let joins = transaction.source.joins();
             quote!(#rt::via_unevaluated(#joins))
         };
+
         // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy.
         let own_locks = local("own_locks");
         let bind_own_locks = (plan.once.is_some() && transaction.source.joins())
             .then(|| quote!(let #own_locks = #rt::own_locks(#locks);));
+
         quote!(let #via = #chosen; #bind_own_locks)
     }
 
@@ -171,6 +184,7 @@ impl Expansion<'_> {
     pub(super) fn replay_if_busy(&self, locks: &TokenStream) -> Option<TokenStream> {
         let Self { plan, rt, .. } = self;
         plan.once.as_ref()?;
+
         let [error, once, answers, refusal, own_locks] =
             ["error", "once", "answers", "refusal", "own_locks"].map(local);
         let replay = if let Some(UntilCommit::Given(given)) = &plan.until_commit {
@@ -183,6 +197,7 @@ impl Expansion<'_> {
             let replay = quote!(#rt::without_lock::<#connection, _, _>(#locks, #source, #once, &#answers, #error).await);
             respan(&replay, pool.unwrap_or_else(|| connection.span()))
         };
+
         Some(
             quote!(#rt::core::result::Result::Err(#error) if #rt::is_busy(&#error) => #refusal.finish(#replay),),
         )

@@ -34,8 +34,10 @@ impl Expansion<'_> {
         let [call, once, answers, key, out, error] =
             ["call", "once", "answers", "key", "out", "error"].map(local);
         let (result, flow) = (quote!(#rt::core::result::Result), quote!(#rt::core::ops::ControlFlow));
+
         let (tx, lend_guard) = (self.borrow(given), self.lend_guard());
         let commits = self.at_output(&quote!(#rt::Commits::commits));
+
         // The transaction is needed after the body, so the body must not take its argument away.
         let (reborrow, capture) = match &given.passing {
             Passing::Shared => (None, quote!(move)),
@@ -45,16 +47,19 @@ impl Expansion<'_> {
             ),
             Passing::ExclusiveSelf | Passing::Owned => (None, TokenStream::new()),
         };
+
         let (hint, mut block) = (self.return_type_hint(), TokenStream::new());
         let body =
             if let Passing::ExclusiveSelf = given.passing { reborrow_self(body) } else { body.clone() };
         brace.surround(&mut block, |tokens| tokens.extend(body));
+
         let claim = self.wait(&quote!(#rt::until_commit::claim(&mut #call, #tx, #once, &#answers)));
         let run =
             self.run(&self.deferred(brace, &capture, &quote!(#hint #binds #[allow(unused_braces)] #block)));
         let finish =
             self.wait(&quote!(#rt::until_commit::finish(#call, #tx, #key, &#answers, #out, #commits)));
         let abandon = self.wait(&quote!(#rt::abandon(#call, #error)));
+
         quote! {
             let mut #call = #call;
             let #key = match #claim {
@@ -83,6 +88,7 @@ impl Expansion<'_> {
         let (Some(_), Some(UntilCommit::Given(given))) = (plan.blocking, &plan.until_commit) else {
             return body.clone();
         };
+
         let lent = sig.inputs.iter().find_map(|input| {
             let FnArg::Typed(param) = input else { return None };
             let (Pat::Ident(pat), Type::Reference(reference)) = (&*param.pat, &*param.ty) else {
@@ -92,15 +98,18 @@ impl Expansion<'_> {
             let is_plain = pat.mutability.is_none() && pat.by_ref.is_none() && param.attrs.is_empty();
             (pat.ident == given.argument && is_lent && is_plain).then_some(&pat.ident)
         });
+
         let output = plan.shape.output().0;
         // `fn(&()) -> R` cannot contain `impl Trait` or the never type, and would give an elided lifetime
         // another meaning.
         let is_nameable =
             !["impl", "!", "_", "&"].into_iter().any(|word| mentions(output.to_token_stream(), word));
         let Some(name) = lent.filter(|_| is_nameable) else { return body.clone() };
+
         let (hint, tx, mut block) = (self.return_type_hint(), self.borrow(given), TokenStream::new());
         brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
         let block = covered_block(brace, &quote!(#hint _ = &#name; #[allow(unused_braces)] #block));
+
         quote! {
             use #rt::until_commit::GiveAway as _;
             #rt::until_commit::Lender::<fn(&()) -> #output>::zklock_lend(

@@ -18,9 +18,11 @@ impl Blocking {
     pub(crate) fn parse(&mut self, input: ParseStream<'_>) -> syn::Result<()> {
         const WHAT: &str =
             "write `blocking`, or `blocking(reentrant)` if the function may re-enter its caller's lock";
+
         if input.peek(Token![=]) {
             return Err(input.error(format!("`blocking` takes no value; {WHAT}")));
         }
+
         if input.peek(Paren) {
             let content;
             let parentheses = parenthesized!(content in input);
@@ -33,6 +35,7 @@ impl Blocking {
             }
             self.is_reentrant = true;
         }
+
         Ok(())
     }
 }

@@ -22,6 +22,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     if rest.is_empty() {
         return Err("the duration is empty; write one such as `\"5s\"`".to_owned());
     }
+
     while !rest.is_empty() {
         let (number, after) = split(rest, |c| c.is_ascii_digit() || c == '.');
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -31,6 +32,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
                  `1m 30s`"
             ));
         }
+
         let (unit, after) = split(after.trim_start(), char::is_alphabetic);
         let Some((_, one)) = UNITS.iter().find(|(name, _)| *name == unit) else {
             return Err(match unit {
@@ -38,6 +40,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
                 other => format!("unknown time unit `{other}`; use {NAMES}"),
             });
         };
+
         total = format!("0{whole}")
             .parse()
             .ok()
@@ -46,6 +49,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
             .ok_or_else(|| format!("`{text}` {TOO_LONG}"))?;
         rest = after.trim_start();
     }
+
     Ok(total)
 }
 

@@ -43,12 +43,14 @@ impl Injected {
     pub(crate) fn take(sig: &mut Signature, body: &TokenStream, errors: &mut Errors) -> Self {
         let mut this = Self::default();
         let mut lifetimes = Vec::new();
+
         let inputs = std::mem::take(&mut sig.inputs);
         for mut input in inputs.into_pairs() {
             let Some(marker) = take_marker(input.value_mut(), errors) else {
                 sig.inputs.extend([input]);
                 continue;
             };
+
             match input.into_value() {
                 FnArg::Typed(param) => this.add(marker, param, &mut lifetimes, errors),
                 receiver @ FnArg::Receiver(_) => {
@@ -61,6 +63,7 @@ impl Injected {
                 }
             }
         }
+
         remove_unused_lifetimes(&lifetimes, sig, body);
         this
     }
@@ -76,6 +79,7 @@ impl Injected {
             ty = group.elem;
         }
         Elide(lifetimes).visit_type_mut(&mut ty);
+
         if let Some(cfg) = attrs.iter().find(|attr| attr.path().is_ident("cfg")) {
             errors.at(
                 cfg,
@@ -83,6 +87,7 @@ impl Injected {
                  the function instead",
             );
         }
+
         let is_tx = marker.path().is_ident("tx");
         let slot = if is_tx { &mut self.tx } else { &mut self.guard };
         if slot.is_some() {
@@ -94,6 +99,7 @@ impl Injected {
             };
             errors.at(&marker, format!("more than one parameter is marked {kind}"));
         }
+
         match (&mut *ty, is_tx) {
             (ty, true) if is_foreign_to_orm(ty) => errors.at(
                 ty,
@@ -121,6 +127,7 @@ impl Injected {
             (Type::Reference(reference), false) if !is_mutable(reference) => {}
             (ty, false) => errors.at(ty, "a `#[guard]` parameter must be a shared reference; write `&Guard`"),
         }
+
         let param = Param { attrs, pat: *pat, ty: *ty, marker };
         if slot.is_none() {
             *slot = Some(param);
@@ -145,6 +152,7 @@ fn take_marker(input: &mut FnArg, errors: &mut Errors) -> Option<Attribute> {
     };
     let markers: Vec<Attribute> =
         attrs.extract_if(.., |attr| attr.path().is_ident("tx") || attr.path().is_ident("guard")).collect();
+
     for marker in &markers {
         if marker.meta.require_path_only().is_err() {
             let name = marker.path().get_ident().map(ToString::to_string).unwrap_or_default();
@@ -158,6 +166,7 @@ fn take_marker(input: &mut FnArg, errors: &mut Errors) -> Option<Attribute> {
              attributes",
         );
     }
+
     markers.into_iter().next()
 }
 
@@ -193,6 +202,7 @@ fn remove_unused_lifetimes(lifetimes: &[Ident], sig: &mut Signature, body: &Toke
     let Signature { inputs, output, generics, .. } = sig;
     inputs.iter_mut().for_each(|input| used.visit_fn_arg_mut(input));
     used.visit_return_type_mut(output);
+
     for param in &mut generics.params {
         if !matches!(param, GenericParam::Lifetime(_)) {
             used.visit_generic_param_mut(param);
@@ -214,6 +224,7 @@ fn remove_unused_lifetimes(lifetimes: &[Ident], sig: &mut Signature, body: &Toke
         }
         _ => true,
     });
+
     if let Some(clause) = &mut generics.where_clause {
         retain(&mut clause.predicates, |predicate| match predicate {
             WherePredicate::Lifetime(predicate) => {

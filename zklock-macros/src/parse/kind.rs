@@ -30,6 +30,7 @@ impl KindArg {
             );
             return Err(syn::Error::new(key.span(), message));
         }
+
         let kind = match key.to_string().as_str() {
             "permits" => permits(key, input)?,
             "ttl" => ttl(key, input)?,
@@ -39,6 +40,7 @@ impl KindArg {
             "read" => Kind::Read,
             _ => Kind::Write,
         };
+
         Ok(Self { key: key.clone(), kind })
     }
 }

@@ -24,20 +24,24 @@ pub(super) fn entries(
             }
             seen.push(key.clone());
         }
+
         let mut result = entry(&key, input, errors);
         if result.is_ok() && !input.is_empty() && !input.peek(Token![,]) {
             result = Err(input.error("expected `,` before the next option"));
         }
+
         if let Err(error) = result {
             errors.push(error);
             while !input.is_empty() && !input.peek(Token![,]) {
                 input.parse::<TokenTree>()?;
             }
         }
+
         if !input.is_empty() {
             input.parse::<Token![,]>()?;
         }
     }
+
     Ok(())
 }
 

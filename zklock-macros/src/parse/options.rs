@@ -203,12 +203,15 @@ fn option(args: &mut Args, key: &Key, input: ParseStream<'_>, errors: &mut Error
         if !input.peek(LitStr) {
             return Err(input.error(format!("expected one of `{}`", names(OPTIONS).join("`, `"))));
         }
+        // This flag prevents a second error, which would say that `path` is missing.
         args.path_seen = true;
         return Err(input.error("the path is missing its option name; write `path = \"/orders/{id}\"`"));
     };
+
     if let Some(option) = OPTIONS.iter().find(|option| key == option.name) {
         return (option.parse)(args, key, input, errors);
     }
+
     let message = if TRANSACTIONAL.iter().any(|option| key == option.name) {
         let value = if key == "unfenced" || key == "requires_new" { "" } else { " = .." };
         format!("`{key}` is an option of `transactional`; write `transactional({key}{value})`")
@@ -252,9 +255,11 @@ fn transactional_option(
     let Key::Word(key) = key else {
         return Err(input.error(format!("expected one of `{}`", names(TRANSACTIONAL).join("`, `"))));
     };
+
     if let Some(option) = TRANSACTIONAL.iter().find(|option| key == option.name) {
         return (option.parse)(args, key, input, errors);
     }
+
     let message = if key == "retry" || key == "retry_if" {
         format!("`{key}` is not an option of `transactional`; write `{key} = .., transactional`")
     } else {

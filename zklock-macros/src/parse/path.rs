@@ -25,6 +25,7 @@ pub(crate) struct Repeat {
 impl PathArg {
     pub(crate) fn parse(key: &Ident, input: ParseStream<'_>) -> syn::Result<Self> {
         let span = equals(key, input, WHAT)?;
+
         // An expression such as `[a, b][i]` starts with a bracket too, but is not a list.
         if !input.peek(Bracket) || !matches!(input.fork().parse(), Ok(Expr::Array(_)) | Err(_)) {
             let path = Self::single(input.parse().map_err(|_| syn::Error::new(span, WHAT))?)?;
@@ -35,16 +36,19 @@ impl PathArg {
             }
             return Ok(path);
         }
+
         let content;
         let brackets = bracketed!(content in input);
         let elements = content.parse_terminated(element, Token![,]);
         // Consume the rest of an invalid list, which would otherwise cause a second error.
         content.parse::<proc_macro2::TokenStream>()?;
         let elements = elements?;
+
         if elements.is_empty() {
             let message = "the list of paths is empty; add at least one path to lock";
             return Err(syn::Error::new(brackets.span.join(), message));
         }
+
         Ok(Self::List(elements.into_iter().collect()))
     }
 

@@ -76,6 +76,7 @@ pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
     );
     let span = equals(key, input, &what)?;
     let expr: Expr = input.parse().map_err(|_| syn::Error::new(span, &what))?;
+
     let (none_means, advice) = if key == "at_least" {
         ("no minimum", "write a time below the interval between the job's runs")
     } else {

@@ -27,6 +27,7 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
         }
         return true;
     };
+
     if !args.timeout_seen && args.blocking.is_none() {
         errors.on(
             span,
@@ -34,6 +35,7 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
              in `timeout = \"10m\"`",
         );
     }
+
     let conflict = if args.once.span().is_some() {
         "`once`; keep `once` if the job's writes must commit exactly once, and `once_per` otherwise"
     } else if args.transactional.is_some() || keeps_until_commit(args) {
@@ -56,6 +58,7 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
     } else {
         return true;
     };
+
     errors.on(span, format!("`once_per` cannot be combined with {conflict}"));
     false
 }
@@ -64,6 +67,7 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
 /// `false` if there is such an option, because the other checks would give advice for async code.
 pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
     let Some(blocking) = args.blocking else { return true };
+
     if !args.timeout_seen {
         errors.on(
             blocking.span,
@@ -71,6 +75,7 @@ pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
              beside a slow body; allow ample time, as in `timeout = \"10m\"`, or write `timeout = \"none\"`",
         );
     }
+
     let (span, problem) = if let Some(transactional) = &args.transactional {
         (
             transactional.span,
@@ -94,6 +99,7 @@ pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
     } else {
         return true;
     };
+
     errors.on(span, problem);
     false
 }
@@ -147,6 +153,7 @@ pub(super) fn once(args: &Args, errors: &mut Errors) {
         }
         return;
     };
+
     if !has_transaction(args) {
         errors.on(
             span,
@@ -213,6 +220,7 @@ pub(super) fn retry(args: &Args, joins: bool, has_commit_if: bool, errors: &mut 
         }
         return;
     };
+
     let problem = if keeps_until_commit(args) {
         "`retry` cannot be combined with `until_commit`, because only the caller can begin its transaction \
          again; move `retry` to the outer `transactional` function, or repeat your own transaction in a loop"
@@ -228,6 +236,7 @@ pub(super) fn retry(args: &Args, joins: bool, has_commit_if: bool, errors: &mut 
     } else {
         return;
     };
+
     errors.on(span, problem);
 }
 

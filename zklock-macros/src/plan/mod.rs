@@ -85,6 +85,7 @@ impl<'a> Plan<'a> {
         if !conflicts::job(&args, errors) || !conflicts::blocking(&args, errors) {
             return None;
         }
+
         if args.path.is_none() && !args.path_seen {
             errors.on(
                 Span::call_site(),
@@ -94,16 +95,20 @@ impl<'a> Plan<'a> {
         }
         let sig = &function.sig;
         let mut path = args.path.take().map(|path| Path::new(path, None, sig, injected, errors));
+
         conflicts::at_least(&args, errors);
         let until_commit = match &args.until_commit {
             Some(option) if conflicts::until_commit(&args, errors) => until_commit::plan(option, sig, errors),
             _ => None,
         };
+
         conflicts::once(&args, errors);
         let template = path.as_ref().and_then(Path::without_values);
         let once = once::plan(&args.once, template, sig, injected, errors);
+
         conflicts::kind(&args, errors);
         let shape = shape::plan(function, &args, errors);
+
         let transaction = transaction::plan(args.transactional.as_ref(), injected, sig, errors);
         let joins = transaction.as_ref().is_some_and(|transaction| transaction.source.joins());
         let has_commit_if = transaction.as_ref().is_some_and(|transaction| transaction.commit_if.is_some());
@@ -114,6 +119,7 @@ impl<'a> Plan<'a> {
         if let Some(path) = &mut path {
             path.take_warnings(&mut warnings);
         }
+
         let is_joined = |name: &str| {
             transaction.as_ref().is_some_and(|transaction| transaction.source.joins_parameter(name))
         };
@@ -124,6 +130,7 @@ impl<'a> Plan<'a> {
                 None => warnings.extend(unmarked::warnings(sig, is_joined)),
             }
         }
+
         let predicate = args.retry.predicate.map(|(_, path)| path);
         let attempts = args.job.attempts.map(|(_, attempts)| attempts);
         let plan = Self {
@@ -146,6 +153,7 @@ impl<'a> Plan<'a> {
             shape: shape?,
             warnings,
         };
+
         errors.is_empty().then_some(plan)
     }
 }

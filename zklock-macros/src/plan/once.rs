@@ -33,6 +33,7 @@ pub(super) fn plan(
     errors: &mut Errors,
 ) -> Option<Once> {
     let (span, key) = args.once.as_ref()?;
+
     let mut parts = |text: &LitStr, constant: &str| {
         let parts = template::parse_key(text, sig, injected, errors);
         if !parts.iter().any(|part| matches!(part, Part::Value { .. })) && !text.value().contains('{') {
@@ -40,6 +41,7 @@ pub(super) fn plan(
         }
         parts
     };
+
     let at = key.as_ref().map_or(*span, LitStr::span);
     let key = key.as_ref().map(|key| {
         parts(
@@ -49,6 +51,7 @@ pub(super) fn plan(
              once per path",
         )
     });
+
     let same = args.same.as_ref().map(|same| {
         parts(
             same,
@@ -56,6 +59,7 @@ pub(super) fn plan(
              that must not change, as in `same = \"{amount}\"`",
         )
     });
+
     Some(Once {
         template,
         key: key.unwrap_or_default(),

@@ -42,6 +42,7 @@ impl Path {
                     }
                     seen.push(text.value());
                 }
+
                 let element = |(path, repeat): (_, Option<Repeat>)| {
                     (
                         Self::new(path, repeat.as_ref().map(|repeat| &repeat.pat), sig, injected, errors),

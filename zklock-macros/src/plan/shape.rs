@@ -44,11 +44,13 @@ pub(super) fn plan(function: &Function, args: &Args, errors: &mut Errors) -> Opt
         );
         return None;
     }
+
     let Some(body) = &function.body else {
         errors
             .at(&sig.ident, "this method has no body to lock; put `#[zk_lock]` on the method in the `impl`");
         return None;
     };
+
     if let Some(blocking) = args.blocking {
         if sig.asyncness.is_some() || Boxed::recognize(&sig.output, &body.tokens).is_some() {
             errors.on(blocking.span, "`blocking` is for a plain `fn`; remove either `blocking` or `async`");
@@ -66,6 +68,7 @@ pub(super) fn plan(function: &Function, args: &Args, errors: &mut Errors) -> Opt
         }
         return boxed;
     }
+
     match &sig.output {
         ReturnType::Type(_, output) => Some(Shape::Plain { output: output.clone() }),
         ReturnType::Default if args.job.period.is_some() => {

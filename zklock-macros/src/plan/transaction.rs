@@ -92,6 +92,7 @@ pub(super) fn plan<'a>(
              `sqlite` feature of zklock",
         );
     }
+
     match (transactional, &injected.tx) {
         (Some(transactional), Some(param)) => transaction(transactional, param, sig, errors),
         (Some(transactional), None) => {
@@ -122,6 +123,7 @@ fn transaction<'a>(
     errors: &mut Errors,
 ) -> Option<Transaction<'a>> {
     let Transactional { span: _, pool, isolation, unfenced, requires_new, commit_if } = args;
+
     let source = match pool.clone() {
         None => Source::Installed,
         Some(pool @ Expr::Reference(_)) => Source::Reference(pool),
@@ -140,14 +142,17 @@ fn transaction<'a>(
             _ => Source::Pool(pool),
         },
     };
+
     if source.joins() {
         conflicts::joined(args, errors);
     }
+
     let connection = match &param.ty {
         Type::Reference(reference) => (*reference.elem).clone(),
         // `Injected::take` has already reported that the type is not a reference.
         _ => return None,
     };
+
     Some(Transaction {
         param,
         connection,

@@ -14,6 +14,7 @@ pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, S
             .any(|part| matches!(part, Part::Value { name: used, .. } if root(used) == name))
     };
     let is_meant = |value: &str| names.iter().any(|name| name == root(value)) && !is_used(root(value));
+
     segments.iter().find_map(|segment| {
         segment.iter().enumerate().find_map(|(index, part)| {
             let Part::Text(text) = part else { return None };
@@ -21,6 +22,7 @@ pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, S
                 let rest = &text[at + mark.len_utf8()..];
                 let length = rest.find(|c: char| !(c.is_alphanumeric() || matches!(c, '_' | '.')));
                 let (value, after) = rest.split_at(length.unwrap_or(rest.len()));
+
                 let end = match mark {
                     // A colon counts only at the start of a segment. Elsewhere it is an ordinary
                     // separator, as in `/stock:items`.
@@ -30,6 +32,7 @@ pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, S
                     '[' => "]",
                     _ => return None,
                 };
+
                 (after.starts_with(end) && is_meant(value))
                     .then(|| (format!("{mark}{value}{end}"), value.to_owned()))
             })

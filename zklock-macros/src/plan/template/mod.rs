@@ -44,15 +44,19 @@ impl Template {
         errors: &mut Errors,
     ) -> Self {
         let (text, span) = (source.value(), source.span());
+
         let mut names = Vec::new();
         if let Some(item) = item {
             bindings(item, &mut names);
         }
+        // A variable of the `for` shadows a parameter with the same name.
         let visible: Vec<_> = self::names(sig).into_iter().filter(|name| !names.contains(name)).collect();
         let item_names = names.len();
         names.extend(visible);
+
         let mut parser = Parser { what: "path", span, names: &names, injected, errors };
         let segments = parser.segments(&text);
+
         let uses_item = |part: &Part| {
             matches!(part, Part::Value { value, .. }
             if root(&mut value.clone()).is_some_and(|root| names[..item_names].contains(root)))
@@ -63,6 +67,7 @@ impl Template {
                 "this path is the same for every item; use the variable of the `for` in a placeholder",
             );
         }
+
         let warning = foreign_placeholder::find(&segments, &names).map(|(written, meant)| Warning {
             name: "one_lock_for_all_values",
             is_deniable: true,
@@ -73,6 +78,7 @@ impl Template {
                  function"
             ),
         });
+
         let this = Self { span, segments, warning };
         this.check(&text, names.first(), errors);
         this
@@ -95,6 +101,7 @@ impl Template {
     /// checks the remaining rules at run time.
     fn check(&self, text: &str, argument: Option<&Ident>, errors: &mut Errors) {
         let mut report = |message: &str| errors.on(self.span, message);
+
         if !text.starts_with('/') {
             report(&format!("a lock path must start with `/`; write \"/{text}\""));
         }
@@ -107,6 +114,7 @@ impl Template {
                 report("a lock path cannot end with `/`; remove the trailing slash");
             }
         }
+
         let inner = self.segments.split_last().map_or(&[][..], |(_, inner)| inner);
         if inner.iter().any(Vec::is_empty) {
             report("a lock path cannot have an empty segment; remove the extra `/`");
@@ -114,6 +122,7 @@ impl Template {
         for segment in &self.segments {
             check_segment(segment, argument, &mut report);
         }
+
         if let Some([Part::Text(first)]) = self.segments.first().map(Vec::as_slice)
             && first == "zookeeper"
         {
@@ -133,9 +142,11 @@ pub(crate) fn parse_key(
     let span = source.span();
     let names = names(sig);
     let mut parser = Parser { what: "key", span, names: &names, injected, errors };
+
     // `segments` strips one leading slash. Adding one here preserves a slash at the start of the
     // key.
     let segments = parser.segments(&format!("/{}", source.value()));
+
     let mut parts: Vec<Part> = Vec::new();
     for (index, segment) in segments.into_iter().enumerate() {
         let slash = (index > 0).then(|| Part::Text("/".to_owned()));
@@ -146,6 +157,7 @@ pub(crate) fn parse_key(
             }
         }
     }
+
     for pair in parts.windows(2) {
         if let [Part::Value { name: left, .. }, Part::Value { name: right, .. }] = pair {
             errors.on(span, adjacent("key", left, right));
@@ -154,6 +166,7 @@ pub(crate) fn parse_key(
     if parts.iter().any(|part| matches!(part, Part::Text(text) if text.contains('\\'))) {
         errors.on(span, "`\\` is reserved for escaping values; remove it from the template");
     }
+
     parts
 }
 
@@ -175,11 +188,13 @@ fn check_segment(segment: &[Part], argument: Option<&Ident>, report: &mut impl F
     {
         report("the prefix `_c_` is reserved for the entries of a lock's queue; choose another name");
     }
+
     for pair in segment.windows(2) {
         if let [Part::Value { name: left, .. }, Part::Value { name: right, .. }] = pair {
             report(&adjacent("path", left, right));
         }
     }
+
     for part in segment {
         let Part::Text(text) = part else { continue };
         if let Some(reserved) = text.chars().find(|c| matches!(c, '%' | '~')) {
@@ -190,12 +205,14 @@ fn check_segment(segment: &[Part], argument: Option<&Ident>, report: &mut impl F
                 hint.unwrap_or_default()
             ));
         }
+
         if let Some(control) = text.chars().find(|&c| is_forbidden(c)) {
             report(&format!(
                 "a lock path cannot contain {control:?}, because ZooKeeper rejects that \
                  character; remove it"
             ));
         }
+
         for reserved in ["-lock-", "__READ__", "__WRIT__"] {
             if text.contains(reserved) {
                 report(&format!(
@@ -228,6 +245,7 @@ impl Parser<'_> {
     fn segments(&mut self, text: &str) -> Vec<Vec<Part>> {
         let mut segments = vec![Vec::new()];
         let mut literal = String::new();
+
         // Moves the pending literal text into the current segment. This runs before each slash and
         // placeholder, and at the end.
         let flush = |literal: &mut String, segments: &mut Vec<Vec<Part>>| {
@@ -235,10 +253,12 @@ impl Parser<'_> {
                 segment.push(Part::Text(std::mem::take(literal)));
             }
         };
+
         let mut rest = text.strip_prefix('/').unwrap_or(text);
         while let Some(c) = rest.chars().next() {
             let doubled = rest.starts_with("{{") || rest.starts_with("}}");
             rest = &rest[if doubled { 2 } else { c.len_utf8() }..];
+
             match c {
                 '/' => {
                     flush(&mut literal, &mut segments);
@@ -262,6 +282,7 @@ impl Parser<'_> {
                         break;
                     };
                     rest = after;
+
                     flush(&mut literal, &mut segments);
                     match (self.value(name), segments.last_mut()) {
                         (Some(value), Some(segment)) => {
@@ -275,6 +296,7 @@ impl Parser<'_> {
                 c => literal.push(c),
             }
         }
+
         flush(&mut literal, &mut segments);
         segments
     }
@@ -291,6 +313,7 @@ impl Parser<'_> {
             ));
             return None;
         };
+
         let Some(root) = root(&mut value) else {
             self.report(&format!(
                 "`{{{name}}}` is not a supported placeholder; use an argument, one of its \
@@ -298,6 +321,7 @@ impl Parser<'_> {
             ));
             return None;
         };
+
         if self.injected.params().any(|param| param.binds(root)) {
             self.report(&format!(
                 "`{root}` is only available once the lock is held, so the {} cannot use it; \
@@ -306,6 +330,7 @@ impl Parser<'_> {
             ));
             return None;
         }
+
         // A `macro_rules!` macro and its caller can each declare a parameter with this name.
         // Hygiene keeps the two apart, but the placeholder would be ambiguous.
         if self.names.iter().filter(|known| *known == root).count() > 1 {
@@ -314,12 +339,14 @@ impl Parser<'_> {
             ));
             return None;
         }
+
         if let Some(known) = self.names.iter().find(|known| *known == root) {
             // The identifier takes the hygiene of the parameter, because the template and the
             // parameter may come from different macros.
             root.set_span(self.span.resolved_at(known.span()));
             return Some(value);
         }
+
         let known: Vec<String> = self.names.iter().map(ToString::to_string).collect();
         let known: Vec<&str> = known.iter().map(String::as_str).collect();
         let suggestion = match &*known {
@@ -357,6 +384,7 @@ fn names(sig: &Signature) -> Vec<Ident> {
             FnArg::Typed(param) => {
                 let before = names.len();
                 bindings(&param.pat, &mut names);
+
                 // Parameters with `#[cfg]` may be alternatives that share a name. Only one of them
                 // is compiled, so the name is listed once.
                 if param.attrs.iter().any(|attr| attr.path().is_ident("cfg")) {
@@ -366,6 +394,7 @@ fn names(sig: &Signature) -> Vec<Ident> {
             }
         }
     }
+
     names
 }
 

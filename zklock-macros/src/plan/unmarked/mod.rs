@@ -48,10 +48,12 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
         FnArg::Typed(param) => param.attrs.iter().any(|attr| attr.path().is_ident("tx")),
         FnArg::Receiver(_) => false,
     };
+
     let Some(transactional) = &args.transactional else { return };
     if sig.inputs.iter().any(is_marked) {
         return;
     }
+
     let forgotten = sig.inputs.iter_mut().find_map(|input| match input {
         FnArg::Typed(param) => {
             let name = name(param)?;
@@ -63,6 +65,7 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
         }
         FnArg::Receiver(_) => None,
     });
+
     if let Some((name, param)) = forgotten {
         let message = format!(
             "no parameter is marked to receive the transaction; write `#[tx] {name}: ..` \
@@ -102,6 +105,7 @@ fn advice(ty: &Type, option: &str, sig: &Signature) -> Option<(Span, String)> {
             format!("{option}, which needs a feature of zklock unless you use sqlx 0.9"),
         ));
     }
+
     let advice = if CHECKS_ORM && hides_orm_connection(ty, sig) {
         format!(
             "on PostgreSQL, take a `&DatabaseTransaction` and {option}. Otherwise take a `&SeaOrmTx`, which keeps \
@@ -112,6 +116,7 @@ fn advice(ty: &Type, option: &str, sig: &Signature) -> Option<(Span, String)> {
     } else {
         return None;
     };
+
     Some((ty.span(), advice))
 }
 
@@ -120,6 +125,7 @@ fn advice_for_other_library(ty: &Type, option: &str, sig: &Signature) -> Option<
     let referent = if let Type::Reference(reference) = ungrouped(ty) { &reference.elem } else { ty };
     // The lifetime tells the transaction of a database library from an application's own `Transaction`.
     let is_transaction = is_named(referent, "Transaction") && mentions(referent.to_token_stream(), "'");
+
     let advice = if is_named(referent, "AsyncPgConnection") || has_bound(referent, sig, &["AsyncConnection"])
     {
         format!(
@@ -136,6 +142,7 @@ fn advice_for_other_library(ty: &Type, option: &str, sig: &Signature) -> Option<
     } else {
         return None;
     };
+
     Some((ty.span(), advice))
 }
 
@@ -181,18 +188,21 @@ fn has_bound(ty: &Type, sig: &Signature, traits: &[&str]) -> bool {
         let TypeParamBound::Trait(bound) = bound else { return false };
         bound.path.segments.last().is_some_and(|last| traits.iter().any(|name| last.ident == name))
     };
+
     let path = match ungrouped(ty) {
         Type::ImplTrait(opaque) => return opaque.bounds.iter().any(is_listed),
         Type::Paren(inner) => return has_bound(&inner.elem, sig, traits),
         Type::Path(path) => &path.path,
         _ => return false,
     };
+
     let declared = sig.generics.type_params().filter(|param| path.is_ident(&param.ident));
     let clauses = sig.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
     let added = clauses.filter_map(|predicate| match predicate {
         WherePredicate::Type(of) if ungrouped(&of.bounded_ty) == ungrouped(ty) => Some(&of.bounds),
         _ => None,
     });
+
     declared.map(|param| &param.bounds).chain(added).flatten().any(is_listed)
 }
 
