@@ -96,6 +96,7 @@ impl Lazy {
             outage_from: Tick::now() + settings.session_timeout,
             settings,
         });
+
         let lazy = Self(shared.clone());
         background.serve(async move {
             let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -105,26 +106,31 @@ impl Lazy {
                 if shared.progress.borrow().is_closed {
                     return;
                 }
+
                 match connect(shared.progress.receiver_count() == 0).await {
                     Ok(store) => break (store, attempt),
                     Err(error) => shared.record_failure(error, &mut logged),
                 }
                 drop(attempt);
+
                 let awaits_call = shared.progress.borrow().awaits_call;
                 tokio::select! {
                     () = tokio::time::sleep(backoff.next_pause()) => {}
                     () = shared.called.notified(), if awaits_call => {}
                 }
             };
+
             // The call to `close` runs on this thread too. The store therefore cannot be closed
             // between this check and the line that sets `shared.store`.
             if shared.progress.borrow().is_closed {
                 return store.close().await;
             }
+
             shared.store.get_or_init(|| store);
             shared.progress.send_modify(|progress| progress.last_error = None);
             log!(info: "connected to the lock store");
         });
+
         lazy
     }
 
@@ -178,9 +184,11 @@ impl Shared {
             _ = changes.wait_for(|progress| progress.is_closed || self.store.get().is_some()) => {}
             () = self.timers.sleep_until(deadline) => {}
         }
+
         let (progress, waited) = (changes.borrow(), started.elapsed());
         let delayed = |cause| Error::unavailable(self.settings.address.clone(), waited, cause);
         let error = self.settings.last_cause.get().map(delayed).or_else(|| progress.last_error.clone());
+
         match (self.store.get(), error) {
             _ if progress.is_closed => Err(Error::Closed),
             (Some(store), _) => Ok(&**store),

@@ -87,6 +87,7 @@ impl Memory {
             last_waiter: 0,
             closed: false,
         };
+
         let shared = Shared {
             state: Mutex::new(state),
             identity,
@@ -148,6 +149,7 @@ impl Store for Memory {
                 Tried::Waiting(waiting) => waiting,
                 Tried::Busy(holder) => return Err(busy(&request, shared.clock.elapsed(asked), Some(holder))),
             };
+
             tokio::select! {
                 biased;
                 hold = waiting.turn() => hold,
@@ -195,12 +197,14 @@ impl Shared {
         if let Taken::Granted(hold) = self.take(&mut state, path.clone(), request.options, now)? {
             return Ok(Tried::Granted(hold));
         }
+
         let State { queues, last_waiter, .. } = &mut *state;
         // The queue exists, because `take` has just found the lock taken.
         let queue = queues.get_mut(path).ok_or(Error::Closed)?;
         if request.wait_until <= now {
             return Ok(Tried::Busy(queue.describe_holder(&self.identity)));
         }
+
         *last_waiter += 1;
         let id = *last_waiter;
         let (sender, turn) = oneshot::channel();
@@ -220,6 +224,7 @@ impl Shared {
         if state.closed {
             return Err(Error::Closed);
         }
+
         let State { queues, permits, tree, grants, .. } = state;
         if !options.kind.is_fair() {
             tree.start_tracking(|| queues.keys());
@@ -231,15 +236,18 @@ impl Shared {
                 slot.insert(Queue::new(options.kind.is_fair()))
             }
         };
+
         if queue.fair != options.kind.is_fair() {
             return Err(Error::WrongKind { path, found: Kind::mutex(queue.fair).to_string() });
         }
+
         let stored = permits.get(&path).copied();
         if let (Kind::Permit(own), None) = (options.kind, stored)
             && let Some(theirs) = queue.declared_permits().filter(|theirs| *theirs != own)
         {
             return Err(other_permits(&path, theirs));
         }
+
         if !queue.waiters.is_empty() || !queue.admits(options.kind.with_permits(stored)) {
             return Ok(Taken::NotYet(path));
         }
@@ -273,6 +281,7 @@ impl Shared {
         let Entry::Occupied(mut slot) = queues.entry(path.clone()) else { return };
         let queue = slot.get_mut();
         change(queue);
+
         // A waiter may be cancelled just before its grant arrives. Collect such undelivered locks,
         // and drop them only after unlocking the state mutex. The drop releases the lock, which
         // needs that mutex.
@@ -282,10 +291,12 @@ impl Shared {
             waiter.request.granted(&hold);
             untaken.extend(waiter.turn.send(hold).err());
         }
+
         if queue.is_empty() {
             slot.remove();
             tree.remove(path);
         }
+
         drop(state);
         drop(untaken);
     }
@@ -297,6 +308,7 @@ impl Shared {
     fn inspect(&self, path: &LockPath) -> Vec<QueueEntry> {
         let state = self.state.lock();
         let Some(queue) = state.queues.get(path) else { return Vec::new() };
+
         let entry = |is_holder, function: &'static str, since, name: String| QueueEntry {
             is_holder,
             identity: Some(self.identity.as_ref().to_owned()),
@@ -305,6 +317,7 @@ impl Shared {
             name,
             permits: queue.declared_permits().map(|declared| *state.permits.get(path).unwrap_or(&declared)),
         };
+
         let holder = queue
             .holders()
             .map(|h| entry(true, h.function, h.since, format!("token {}", grants::token(h.number))));

@@ -94,17 +94,21 @@ impl AdminServer for MySql {
         // No UTF-8 text contains the byte 0xff, so this bound is above every path with the prefix.
         let above_prefix = [range.prefix.as_bytes(), &[0xff]].concat();
         let end = Hex(end.map_or(&above_prefix, str::as_bytes)).to_string();
+
         let (mut locked, mut unread) = (Vec::new(), Some(range.from.to_owned()));
         for _ in 0..PROBES_PER_PAGE {
             let Some(from) = unread.as_ref().filter(|_| locked.len() <= range.limit) else { break };
+
             let start = format!("path >= {}", Hex(from.as_bytes()));
             let next = format!(
                 "SELECT path FROM zklock_path WHERE {start} AND path < {end} ORDER BY path LIMIT 1 OFFSET {PROBED_ROWS}"
             );
             unread = texts(connection, next).await?.pop();
+
             let stop = unread.as_ref().map_or_else(|| end.clone(), |next| Hex(next.as_bytes()).to_string());
             locked.extend(locked_paths(connection, &format!("{start} AND path < {stop}")).await?);
         }
+
         Ok(Transactions { holders: holders(connection, &locked).await?, without_path: Vec::new(), unread })
     }
 
@@ -205,6 +209,7 @@ impl MySql {
         if !still_holds(connection, path, holder).await? {
             return Ok(false);
         }
+
         let (key, owner) = (Hex(path.as_str().as_bytes()), Hex(holder.owner.as_bytes()));
         let (id, proof) = if holder.number > 0 {
             (holder.number, format!("zklock_path WHERE path = {owner}"))
@@ -213,6 +218,7 @@ impl MySql {
         } else {
             return Ok(false);
         };
+
         // Verify that the transaction is still open and kill it in one message. With two messages,
         // its connection could start another transaction in between. If the transaction is gone,
         // `KILL` gets the id 0, which no connection has.
@@ -223,6 +229,7 @@ impl MySql {
             Err(error) if my::number(&error) == Some(my::UNKNOWN_CONNECTION) => return Ok(false),
             killed => killed?,
         };
+
         while still_holds(connection, path, holder).await? {
             sleep(Duration::from_millis(5)).await;
         }
@@ -300,6 +307,7 @@ async fn holders(
     if paths.is_empty() {
         return Ok(Vec::new());
     }
+
     let labels = label::labels(connection, &Vec::from_iter(paths)).await?;
     let mut labels: HashMap<_, _> = labels.into_iter().map(|label| (label.hash.clone(), label)).collect();
     let (mut found, mut unlabelled) = (Vec::new(), Vec::new());
@@ -312,6 +320,7 @@ async fn holders(
     if unlabelled.is_empty() {
         return Ok(found);
     }
+
     let keys = list(&unlabelled, |text, path| write!(text, "{}", Hex(path.as_str().as_bytes())));
     for path in locked_paths(connection, &format!("path IN ({keys})")).await? {
         let text = format!(
@@ -326,6 +335,7 @@ async fn holders(
             }
             writer => writer?.concat(),
         };
+
         let name = format!("writer:{}", writer.to_lowercase());
         found.push((path.to_string(), LockEntry::new(name, EntryKind::Transaction, 0, writer)));
     }

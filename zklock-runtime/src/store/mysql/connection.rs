@@ -145,6 +145,7 @@ impl MySql {
             let reason = format!("cannot access the lock tables: {error}{advice}");
             return Err(Error::Refused { path: None, reason });
         }
+
         ensemble.map_err(|error| match my::number(&error) {
             // A syntax error or an unknown function means that the server is too old.
             Some(my::SYNTAX_ERROR | my::DOES_NOT_EXIST) => Error::config(format!(
@@ -183,11 +184,13 @@ impl MySql {
         let is_start = connecting.purpose == Purpose::Start;
         let mut may_create = is_start && !connecting.is_idle;
         let mut last_missing = None;
+
         loop {
             let error = match begin_run(connection, may_create).await {
                 Ok(ensemble) => return Ok(Ok(ensemble)),
                 Err(error) => error,
             };
+
             let lacks_table = my::number(&error) == Some(my::UNKNOWN_TABLE);
             let is_missing = lacks_table || matches!(error, sqlx::Error::RowNotFound);
             if is_missing && connecting.is_idle {
@@ -199,6 +202,7 @@ impl MySql {
                     if lacks_table && !is_start { Cause::answered(why) } else { Cause::empty_tables() };
                 return Err(Error::unavailable(self.address(), Duration::ZERO, cause));
             }
+
             if is_missing && !may_create {
                 // The error message names the missing table. The same message twice in a row means
                 // that no restore is making progress, so zklock may create what is missing.
@@ -224,6 +228,7 @@ impl MySql {
         if !self.migrate {
             return Err(missing(""));
         }
+
         let asked = Tick::now();
         // Override the access mode, because the server's default may be read-only.
         let text = format!("{}; SET SESSION TRANSACTION READ WRITE; {sql}", statements::SETTINGS);

@@ -56,6 +56,7 @@ async fn exchange_after(
              ON DUPLICATE KEY UPDATE permits = IF(permits = {from}, {to}, permits); "
         )
     });
+
     // `UNIX_TIMESTAMP(NOW(3))` would be ambiguous in the hour in which daylight saving time ends.
     // `MAX` makes the query return a row even if the job has no record.
     let text = format!(
@@ -64,6 +65,7 @@ async fn exchange_after(
          FROM zklock_permits WHERE path = {key}; ",
         begin_with_timeout(connection.statement_timeout)
     );
+
     let row = connection.run(text).await?.pop().ok_or(sqlx::Error::RowNotFound)?;
     Ok((row.try_get(0)?, row.try_get(1)?))
 }

@@ -85,6 +85,7 @@ pub(super) async fn labels(
     let ranges: Vec<_> =
         prefixes.iter().map(|prefix| format!("path LIKE {}", Hex(prefix.as_bytes()))).collect();
     let rows = format!("path FROM zklock_path WHERE {}", ranges.join(" OR "));
+
     // Only uncommitted label rows belong to current holders. If the user's function runs COMMIT
     // itself, its label can be committed and stay until the next cleanup. The second query finds
     // the committed labels, so that they can be excluded.
@@ -92,6 +93,7 @@ pub(super) async fn labels(
         "{SETTINGS}; SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; SELECT 1, {rows}; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT 0, {rows}"
     );
+
     let mut open: Vec<Label> = Vec::new();
     for row in raw_sql(AssertSqlSafe(text)).fetch_all(connection).await? {
         let Some(label) = Label::parse(row.try_get(1)?) else { continue };

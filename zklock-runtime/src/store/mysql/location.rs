@@ -40,6 +40,7 @@ impl MySql {
     pub(super) async fn connect_to_tables(&self, connecting: Connecting) -> Result<Connection, Error> {
         let (asked, statement_timeout) = (Tick::now(), connecting.request_timeout);
         let unavailable = |error| self.unavailable(asked, error);
+
         let mut login = self.log_in(asked).await?;
         let mut hooked = match self.follow_pool(&mut login).await.map_err(unavailable)? {
             Some(hooked) => hooked,
@@ -53,6 +54,7 @@ impl MySql {
                 Err(error) => self.fall_back_to_pool(&mut login, &error).await.ok_or(error)?,
             },
         };
+
         let _ = login.close().await;
         let ensemble = self.start(&mut hooked, connecting, asked).await?;
         let _ = self.location.set(Location::Hook);
@@ -71,6 +73,7 @@ impl MySql {
             (_, Some(Location::Hook)) => return self.options.connect_like_pool().await,
             (_, None) => {}
         }
+
         match find_tables(login).await? {
             Tables::Found => Ok(None),
             Tables::Inaccessible => self.options.connect_like_pool().await,
@@ -84,6 +87,7 @@ impl MySql {
                 {
                     return Ok(Some(hooked));
                 }
+
                 let _ = hooked.close().await;
                 Ok(None)
             }
@@ -110,6 +114,7 @@ impl MySql {
             let _ = hooked.close().await;
             name
         };
+
         if let Ok(Some(of_pool)) = timeout(WARNING_TIMEOUT, of_pool).await
             && of_pool != database(login).await?
         {

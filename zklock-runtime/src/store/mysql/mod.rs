@@ -128,6 +128,7 @@ impl Server for MySql {
             statements::batch(&mut text, session, ensemble, batch, leaves);
             text
         };
+
         let rows = match connection.run(ask(&batch.leaves)).await {
             Err(error) if my::is_locked(&error) && !batch.leaves.is_empty() => {
                 let unlocked = unlocked(&mut connection.inner, session, &batch.leaves).await?;
@@ -138,6 +139,7 @@ impl Server for MySql {
             }
             rows => rows?,
         };
+
         // Find the paths that a transaction holds directly, without a queue entry. Such a path has
         // a locked row in `zklock_path`, so the plain query returned the row and the `SKIP LOCKED`
         // query did not.
@@ -149,12 +151,15 @@ impl Server for MySql {
                 _ => {}
             }
         }
+
         let joins = batch.joins.iter().map(|join| (&join.path, join.entry));
         let entries = joins.chain(batch.checks.iter().map(|check| (&check.path, check.entry)));
         let taken: Taken<'_> = entries
             .filter(|(path, _)| taken.contains(path.as_str().as_bytes()))
             .map(|(path, entry)| (entry, path))
             .collect();
+
+        // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
         let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
         let mut tokens = Tokens::default();
         for row in &rows {
@@ -168,12 +173,14 @@ impl Server for MySql {
                 _ => {}
             }
         }
+
         if tokens.are_missing && !reply.is_expired {
             // No fencing token could be issued, because the server has restarted or another server
             // has taken over the address. Start a new run of tokens. If the lock store's id has
             // changed too, the session has expired.
             reply.is_expired |= begin_run(&mut connection.inner, false).await? != ensemble;
         }
+
         let tries = kinds::tries(&batch.joins);
         let is_refused = |status: &&Status| match status.turn {
             GrantState::Behind { .. } | GrantState::Blocked | GrantState::BlockedBy(_) => {
@@ -189,6 +196,7 @@ impl Server for MySql {
             // the whole queue, and would wait for other sessions' row locks.
             connection.run(statements::begin() + &statements::leave(session, &behind)).await?;
         }
+
         name_holders(&mut connection.inner, &taken, &mut reply.statuses).await?;
         Ok(reply)
     }
@@ -248,6 +256,7 @@ impl Server for MySql {
 
     async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
         let rows = connection.run(statements::begin() + &statements::inspect(path)).await?;
+
         let mut entries = Vec::new();
         let count = |kind| {
             rows.iter().filter(|row| matches!(row.try_get::<i64, _>(0), Ok(found) if found == kind)).count()
@@ -264,10 +273,12 @@ impl Server for MySql {
             };
             entries.push((Kind::Fair, None, entry));
         }
+
         for row in &rows {
             if row.try_get::<i64, _>(0)? != statements::NOTHING {
                 continue;
             }
+
             let since: i64 = row.try_get(4)?;
             let entry = QueueEntry {
                 permits: None,
@@ -360,6 +371,7 @@ async fn name_holders(
     if taken.is_empty() {
         return Ok(());
     }
+
     let paths: Vec<_> = taken.values().copied().collect::<HashSet<_>>().into_iter().collect();
     let labels = match label::labels(connection, &paths).await {
         // The holder's name is only for error messages. The batch has already been committed, so a
@@ -367,6 +379,7 @@ async fn name_holders(
         Err(sqlx::Error::Database(_)) => return Ok(()),
         labels => labels?,
     };
+
     let labels: HashMap<_, _> = labels.iter().map(|label| (&label.hash, label)).collect();
     for Status { entry, turn, .. } in statuses {
         let Some(label) = taken.get(entry).and_then(|path| labels.get(&label::hash(path))) else { continue };
@@ -386,6 +399,7 @@ fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens)
         // The batch has been committed, so the driver must treat this like a lost reply.
         return Err(io::Error::other("the server interrupted the query for the status of a lock").into());
     }
+
     let entry = row.try_get(1)?;
     let turn = match (row.try_get(3)?, row.try_get::<Option<u64>, _>(5)?) {
         (Some(ahead), _) => {
@@ -396,6 +410,7 @@ fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens)
         }
         (None, _) => GrantState::Blocked,
     };
+
     let turn = kinds::disagreement(batch, entry, row.try_get(6)?).unwrap_or(turn);
     Ok(Status { entry, ticket: row.try_get(2)?, turn })
 }

@@ -148,6 +148,7 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
     let Batch { heartbeat, joins, positions, checks, reconcile, acknowledged, watch, .. } = batch;
     let id = Hex(session.as_bytes());
     let server = format!("zklock_server WHERE only_row = 1 AND ensemble = {}", Hex(&ensemble.to_bytes()));
+
     if let Some(heartbeat) = heartbeat {
         let _ = write!(
             text,
@@ -155,6 +156,7 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
              SELECT {ALIVE} FROM zklock_session JOIN {server} AND id = {id} AND beat = {heartbeat}; "
         );
     }
+
     if !leaves.is_empty() {
         // Lock the rows with NOWAIT first. If another transaction has locked one, this fails
         // immediately, whereas the DELETE would wait.
@@ -165,11 +167,13 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
         );
         text.push_str(&leave(session, leaves));
     }
+
     if let Some(heartbeat) = heartbeat
         && !joins.is_empty()
     {
         join(text, session, *heartbeat, joins);
     }
+
     entries_ahead(text, positions);
     let checked = joins.iter().map(|join| (join.entry, &join.path));
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
@@ -177,12 +181,14 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
         let _ = write!(text, "SELECT {RUN}, run, started FROM {server} AND server = {SERVER}; ");
         text.push_str(&check(session, &checked, &Rule::with_predecessor(batch, PREDECESSOR)));
     }
+
     if let Some(Reconcile { from, until, .. }) = reconcile {
         let _ = write!(
             text,
             "SELECT {ENTRY}, place FROM {ENTRIES} WHERE session = {id} AND place BETWEEN {from} AND {until}; "
         );
     }
+
     if *watch > 0 {
         let _ = write!(
             text,
@@ -248,9 +254,11 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
     let mut buckets: Vec<u16> = joins.iter().map(|join| bucket(&join.path)).collect();
     buckets.sort_unstable();
     buckets.dedup();
+
     let mut paths: Vec<&str> = joins.iter().map(|join| join.path.as_str()).collect();
     paths.sort_unstable();
     paths.dedup();
+
     let count = joins.len();
     let counters = format!(
         "INSERT INTO zklock_ticket (bucket, last) VALUES {} ON DUPLICATE KEY UPDATE last =",
@@ -266,6 +274,7 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
          INSERT INTO zklock_line (path, ticket, session, place, kind, caller) ",
         list(&paths, |text, path| text.write_str(&highest_ticket(path))),
     );
+
     for (index, join) in joins.iter().enumerate() {
         let _ = write!(
             text,

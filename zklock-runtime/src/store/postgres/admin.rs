@@ -79,6 +79,7 @@ impl AdminServer for Postgres {
         if by_key.is_empty() {
             return Ok(found);
         }
+
         // The fence row of a new path is not visible before its transaction commits. The path may
         // still be known from a waiter, or because the operator has given it as the prefix.
         let known = queued.iter().chain([&range.prefix]).filter(|path| range.contains(path));
@@ -88,6 +89,7 @@ impl AdminServer for Postgres {
                 .holders
                 .extend(by_key.remove(&Keys::of(&path).held).map(|holder| (path.to_string(), holder)));
         }
+
         // No path was found for the remaining advisory locks. Some belong to other programs, and
         // some to transactions that have ended since the first query. Query again, and keep only
         // the holders that are still there and have zklock's `application_name`. That name also
@@ -125,6 +127,7 @@ impl AdminServer for Postgres {
              SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}; ",
             Quoted(cursor.unwrap_or(prefix))
         );
+
         let rows = match connection.run(text).await {
             // That table is optional. Fail only if the others are missing too, as in a wrong database.
             Err(error) if pg::is(&error, &[pg::UNKNOWN_TABLE]) => {
@@ -139,6 +142,7 @@ impl AdminServer for Postgres {
         if holder.kind == EntryKind::Transaction {
             return self.terminate(connection, holder).await;
         }
+
         let entry = format!(
             "path = {} AND ticket = {} AND session::text = {}",
             Quoted(holder.path()),
@@ -155,6 +159,7 @@ impl AdminServer for Postgres {
             wake_next(&gone, None, connection.inventory.may_notify),
             statements::check_none_left("zklock_line", &entry)
         );
+
         let rows = connection.run(text).await.map_err(|error| self.convert(error))?;
         Ok(!rows.is_empty())
     }
@@ -195,6 +200,7 @@ impl Postgres {
             holder.number,
             Quoted(&holder.owner)
         );
+
         let delivery = connection.terminate(holder.number, &format!("EXISTS (SELECT {same})")).await;
         match delivery.map_err(|error| self.convert(error))? {
             Delivery::Sent => {}
@@ -210,6 +216,7 @@ impl Postgres {
                 return Err(Error::Refused { path: None, reason: reason.to_owned() });
             }
         }
+
         while !connection
             .run(format!("{BEGIN} SELECT 1 {same}; "))
             .await
@@ -229,6 +236,7 @@ async fn holders(connection: &mut Connection, condition: &str) -> sqlx::Result<V
         "{BEGIN} SELECT key, pid::int8, virtualtransaction, identity, function, \
          (date_part('epoch', since) * 1000000)::int8 FROM ({HOLDERS}) holders WHERE pid IS NOT NULL AND {condition}; "
     );
+
     let read = |row: &PgRow| {
         let (pid, transaction): (i64, String) = (row.try_get(1)?, row.try_get(2)?);
         let name = format!("backend:{pid}:{transaction}");
@@ -240,6 +248,7 @@ async fn holders(connection: &mut Connection, condition: &str) -> sqlx::Result<V
         };
         Ok((row.try_get(0)?, holder))
     };
+
     connection.run(text).await?.iter().map(read).collect()
 }
 
@@ -255,6 +264,7 @@ async fn written_paths(connection: &mut Connection, range: PathRange<'_>) -> sql
         Quoted(range.from),
         Quoted(range.prefix)
     );
+
     match connection.run(text).await {
         Err(error)
             if matches!(code(&error).as_deref(), Some(pg::UNKNOWN_TABLE | pg::INSUFFICIENT_PRIVILEGE)) =>

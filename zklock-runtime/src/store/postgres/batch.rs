@@ -37,6 +37,7 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
     let mut all = Vec::new();
+
     if let Some(heartbeat) = heartbeat {
         // Either statement locks the session's row until COMMIT, if the session is alive. The setting
         // tells `join` the result, because another search for the row would pass all its versions again.
@@ -55,6 +56,7 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
         let values = vec![session.clone(), heartbeat.to_string(), acknowledged.to_string()];
         all.push(Statement { label: "beat", text, values });
     }
+
     if !leaves.is_empty() {
         let gone =
             format!("WITH gone AS (DELETE FROM zklock_line l WHERE {OWN_ROWS} RETURNING path, ticket, kind)");
@@ -64,18 +66,22 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
             array(leaves.iter().copied()),
         ));
     }
+
     if !joins.is_empty() {
         all.extend([serialize_joins(joins), join(&session, joins)]);
     }
+
     if !positions.is_empty() {
         all.push(entries_ahead(positions));
     }
+
     let checked = joins.iter().map(|join| (join.entry, &join.path));
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
     let rule = Rule::of(batch);
     if !checked.is_empty() {
         all.push(without_tries(check(&session, &checked, &rule, connection), kinds::tries(joins)));
     }
+
     let permits = kinds::permits(joins);
     if !permits.is_empty() {
         let text = format!(
@@ -84,12 +90,14 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
         );
         all.push(with("refuse", text, array(permits)));
     }
+
     if let Some(Reconcile { from, until, .. }) = reconcile {
         let text =
             format!("SELECT {ENTRY}, place FROM zklock_line WHERE session = $1 AND place BETWEEN $2 AND $3");
         let values = vec![session.clone(), from.to_string(), until.to_string()];
         all.push(Statement { label: "places", text, values });
     }
+
     if *watch > 0 {
         let text = format!(
             "SELECT {HEARTBEAT}, id::text, beat, lease FROM (\
@@ -98,6 +106,7 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
              ORDER BY s.id < $1, s.id LIMIT $2"
         );
         all.push(with("beats", text, watch.to_string()));
+
         // Row security without a policy makes DELETE do nothing instead of failing.
         let text = format!(
             "SELECT {UNDELETABLE} FROM to_regclass('zklock_line') line WHERE row_security_active(line::oid) \
@@ -106,6 +115,7 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
         );
         all.push(Statement { label: "policy", text, values: Vec::new() });
     }
+
     all
 }
 
@@ -177,6 +187,7 @@ fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, connection: &
     } else {
         "'a transaction'".to_owned()
     };
+
     let text = format!(
         "SELECT {STATUS}, l.place, l.ticket, l.ahead, \
          coalesce(CASE WHEN NOT pg_try_advisory_xact_lock_shared(v.key) THEN {transaction} END, \
@@ -190,6 +201,7 @@ fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, connection: &
          FROM zklock_line l WHERE session = $1 AND place = v.place OFFSET 0) l",
         run = current_run()
     );
+
     let entries = array(checked.iter().map(|(entry, _)| *entry));
     let keys = array(checked.iter().map(|(_, path)| Keys::of(path).held));
     Statement {

@@ -63,6 +63,7 @@ impl Postgres {
             .idle_timeout(None)
             .test_before_acquire(false)
             .connect_lazy_with(self.options.quiet());
+
         // A pool silently retries when the connection is refused. If connecting takes longer than
         // 500 ms, connect directly as well to learn the real error.
         let why = async {
@@ -79,6 +80,7 @@ impl Postgres {
             listener = outlined(PgListener::connect_with(&pool)) => listener?,
             error = why => return Err(error),
         };
+
         listener.ignore_pool_close_event(true);
         listener.eager_reconnect(false);
         let mut connection = Connection {
@@ -169,6 +171,7 @@ impl Connection {
                 prepared => drop(prepared?),
             }
         }
+
         match self.run(self.prepared.execute(text.clone(), statements)).await {
             // The prepared statement does not exist, which means that a pooler switched server
             // connections. The transaction was rolled back, so send it again with the full

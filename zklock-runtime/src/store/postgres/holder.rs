@@ -109,12 +109,14 @@ impl Connection {
         if !self.sees_holders {
             return Ok(());
         }
+
         // First check whether any backend is stuck at all. The full query reads the fence table,
         // which does not exist in every database.
         match self.run(format!("{}{STALLED}; ", statements::begin())).await {
             Ok(stalled) if !stalled.is_empty() => {}
             other => return other.map(drop).or_else(log_rejection),
         }
+
         let dead = format!("SELECT id FROM zklock_session WHERE id = '{session}' AND beat = {heartbeat}");
         let query = format!("WITH stalled AS ({STALLED}), dead AS ({dead}) {EXPIRED_QUEUED}");
         self.terminate_all(&query, "state = 'active'").await.or_else(log_rejection)
@@ -133,6 +135,7 @@ impl Connection {
              FROM ({query}) selected; ",
             statements::begin()
         );
+
         for row in self.run(text).await? {
             let (pid, holder, asked): (i64, &str, i64) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
             let condition = format!(

@@ -155,16 +155,19 @@ impl Postgres {
         if connection.inventory.schema.is_some() && connection.inventory.grants.is_none() {
             return Ok(());
         }
+
         let Some(of_pool) = boxed(self.place_of_pool()).await? else { return Ok(()) };
         if of_pool.settings == Place::read(&connection.run(format!("{BEGIN}{PLACE}")).await?)?.settings {
             return Ok(());
         }
+
         let of_login = std::mem::take(&mut connection.inventory);
         connection.place = of_pool.settings;
         boxed(connection.take_inventory()).await?;
         if !of_login.may_create {
             return Ok(());
         }
+
         if let Some(schema) = &connection.inventory.schema {
             if of_login.schema.is_none() {
                 log!(warn: schema, "the pool's `after_connect` hook selects the schema in which the lock \
@@ -206,6 +209,7 @@ impl Postgres {
                 _ => {}
             }
         }
+
         let reason = match (&connection.inventory.grants, &connection.inventory.without_policy) {
             (Some(grants), _) => format!(
                 "cannot access the lock tables: permission denied; run this as their owner:\n{grants}"
@@ -228,6 +232,7 @@ impl Postgres {
                 "the lock tables are missing{which}{why}; create them once with:\n{TABLES}"
             ))
         };
+
         if !self.migrate {
             return Err(missing(""));
         }
@@ -239,6 +244,7 @@ impl Postgres {
             };
             return Err(self.unavailable(Duration::ZERO, cause));
         }
+
         let mut text = statements::begin();
         statements::create(&mut text, schema.as_deref(), TABLES);
         let is_first = schema.is_none();
@@ -249,6 +255,7 @@ impl Postgres {
             }
             boxed(connection.take_inventory()).await
         };
+
         created.await.map_err(|error| match code(&error).as_deref() {
             Some(pg::INSUFFICIENT_PRIVILEGE | pg::UNKNOWN_SCHEMA) => {
                 missing(&format!(" and this role may not create them ({})", Cause::message_of(&error)))
@@ -266,16 +273,20 @@ impl Postgres {
                 Services that use those tables share neither locks nor `once` keys with this process. If \
                 both write the same data, stop all processes, and give all roles the same `search_path`");
         }
+
         if let Some(extension) = &connection.inventory.cluster_extension {
             warn_about_writers(&self.address(), extension);
         }
+
         if connection.inventory.offers_tls && lacks_tls(&self.options.now()) {
             log!(warn: server = self.address(), "{UNENCRYPTED}");
         }
+
         if !may_expire {
             log!(warn: schema, "this role cannot free the locks of dead processes, so those locks may stay \
                 taken; grant the role DELETE on `zklock_session`");
         }
+
         if connection.place.is_empty()
             && let Ok(Ok(Some(of_pool))) = timeout(WARNING_TIMEOUT, boxed(self.place_of_pool())).await
             && of_pool.schema != *schema

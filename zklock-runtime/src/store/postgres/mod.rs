@@ -127,14 +127,17 @@ impl Server for Postgres {
             }
             _ => self.options.mistake(&self.address(), &error).unwrap_or_else(|| unavailable(error)),
         })?;
+
         if connection.inventory.is_standby {
             return Err(self.unavailable(asked.elapsed(), Cause::read_only("the server is a standby")));
         }
         self.may_be_retired.store(connection.inventory.is_read_only_by_default, Ordering::Relaxed);
+
         // A batch has two statements that can be slow. Give each 40 % of the request's time limit,
         // so that the server aborts the batch before this process stops waiting for it.
         connection.statement_timeout = connecting.request_timeout * 2 / 5;
         self.prepare_tables(&mut connection, connecting).await?;
+
         // Decide whether this connection may generate a missing id for the lock store. The id may
         // be missing only because a dump is still being restored, and a new id would displace the
         // real one. A restore adds primary keys last. A reconnect therefore generates an id only if
@@ -148,6 +151,7 @@ impl Server for Postgres {
             },
             error => unavailable(error),
         })?;
+
         let Some(ensemble) = ensemble else {
             let cause = if connection.inventory.has_index {
                 Cause::empty_tables()
@@ -159,6 +163,7 @@ impl Server for Postgres {
             return Err(self.unavailable(asked.elapsed(), cause));
         };
         connection.ensemble = ensemble;
+
         connection.check_locks().await.map_err(unavailable)?.then_some(()).ok_or_else(|| {
             Error::config(format!(
                 "{} accepts advisory locks but does not enforce them, so two processes could hold the same \
@@ -166,6 +171,7 @@ impl Server for Postgres {
                 self.address()
             ))
         })?;
+
         self.choice.get_or_init(|| connection.choice());
         if connecting.purpose == Purpose::Start {
             self.warn_about_setup(&connection).await;
@@ -187,6 +193,8 @@ impl Server for Postgres {
         connection.listen(session).await?;
         let statements = batch::statements(session, batch, connection);
         let rows = connection.execute(text, &statements).await?;
+
+        // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
         let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
         let mut has_run = true;
         for row in rows {
@@ -213,6 +221,7 @@ impl Server for Postgres {
                 _ => {}
             }
         }
+
         // Fencing tokens start with a run number, which must increase after a server restart.
         // Behind a pooler, a restart does not close this connection, so start a new run here if the
         // old one is no longer valid. If the lock store's id has changed too, report the session as
@@ -220,6 +229,7 @@ impl Server for Postgres {
         if !has_run && connection.begin_run().await? != Some(connection.ensemble) {
             return Ok(Reply { is_expired: true, ..Reply::default() });
         }
+
         if reply.statuses.iter().any(|status| matches!(status.turn, GrantState::BlockedBy(_))) {
             connection.terminate_expired_holders().await?;
         }
@@ -290,6 +300,7 @@ impl Server for Postgres {
 
     async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
         let rows = connection.run(statements::begin() + &statements::inspect(path)).await?;
+
         let mut entries = Vec::new();
         for row in rows {
             let since: Option<i64> = row.try_get(4)?;

@@ -44,6 +44,7 @@ impl Signal {
             has_rights("current_user"),
         );
         raw_sql(AssertSqlSafe(choose_role)).execute(&mut *connection).await?;
+
         let function = match self {
             Self::Cancel => "pg_cancel_backend",
             Self::Terminate | Self::TerminateAlways => "pg_terminate_backend",
@@ -60,6 +61,7 @@ impl Signal {
              FROM pg_stat_get_activity({pid}) activity WHERE {condition}"
         );
         let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+
         let Some(row) = rows.first() else { return Ok(Delivery::NotFound) };
         let (is_sent, is_hidden): (Option<bool>, bool) = (row.try_get(0)?, row.try_get(1)?);
         Ok(match is_sent {

@@ -214,6 +214,7 @@ impl<S: AdminServer> AdminStore for S {
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
         Box::pin(async move {
             let mut connection = self.open().await?;
+
             // Store the note first, because the holder looks for it as soon as its connection closes.
             let is_transaction = holder.kind == EntryKind::Transaction;
             let is_noted = is_transaction && try_to_note(self, &mut connection, holder).await;
@@ -221,10 +222,12 @@ impl<S: AdminServer> AdminStore for S {
                 // The old connection may still be busy with the note.
                 connection = self.open().await?;
             }
+
             let removed = self.remove(&mut connection, holder).await;
             if is_noted && !matches!(removed, Ok(true)) {
                 let _ = S::withdraw_break_note(&mut connection, holder).await;
             }
+
             S::close(connection).await;
             removed
         })
@@ -287,8 +290,10 @@ async fn read_page<S: AdminServer>(
     for (path, holder) in transactions.holders {
         queues.entry(path).or_default().insert(0, (Kind::Fair, holder));
     }
+
     let locks = queues.into_iter().map(|(path, queue)| status(&path, queue)).collect();
     let mut page = LockPage::new(locks, unread.into_iter().chain(transactions.unread).min(), range.limit);
+
     // Some locks were found without their path, so they cannot be sorted or matched with a prefix.
     // Show them only on the first page of an unfiltered list.
     if range.from == "/" {
@@ -323,6 +328,7 @@ async fn read_queues<S: AdminServer>(
         let rows = S::entries_after(connection, &position.0, position.1).await?;
         let Some(last) = rows.last() else { return Ok((queues, None)) };
         position = (last.path.clone(), last.entry.number);
+
         for Row { path, kind, entry } in rows {
             if !path.starts_with(range.prefix) {
                 return Ok((queues, None));

@@ -54,17 +54,20 @@ impl<S: Server> Driver<S> {
         let gap = sent.since(std::mem::replace(&mut self.last_heartbeat, sent));
         // This process has been running for at most this part of the gap.
         let awake = gap.min(std::mem::take(&mut self.shared.lock().awake) + nap);
+
         // Only a gap during which this process was running suggests an outage. If a freeze restarted the
         // timeouts too, processes that run only for moments would never expire a dead holder. G1 holds
         // either way, because a holder's lease ends before its heartbeat is a session timeout old.
         if awake > self.session_timeout / 2 {
             self.liveness.forget();
         }
+
         self.dead = self.liveness.observe(reply.heartbeats.clone(), own, sent, replied).into();
         if !self.dead.is_empty() {
             log!(info: sessions = self.dead.len(), "zklock is expiring the sessions of dead processes and \
                 releasing their locks; no action is needed");
         }
+
         // A process that was frozen may be frozen again as soon as its calls see the reply, so it starts
         // with the removals.
         while awake < gap && !self.dead.is_empty() && replied.elapsed() < nap / 4 {
@@ -91,10 +94,12 @@ impl<S: Server> Driver<S> {
             (None, Some(&(id, _))) => (id, None),
             (None, None) => return Ok(()),
         };
+
         let asked = Tick::now();
         let number = heartbeat.as_ref().map(|dead| dead.number);
         let end = self.server.end_session(connection, id, number);
         let ended = timeout(request_timeout(self.session_timeout), end).await.ok();
+
         // If the session still has queue entries, keep it on the list for another request.
         // Otherwise take it off, even after an error. A later heartbeat check finds a dead session
         // again.
@@ -103,6 +108,7 @@ impl<S: Server> Driver<S> {
             (None, false) => drop(self.abandoned.pop_front()),
             _ => {}
         }
+
         self.last_check = Tick::from_nanos(0);
         self.after_cleanup(ended, asked)
     }

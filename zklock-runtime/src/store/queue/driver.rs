@@ -133,11 +133,13 @@ impl<S: JobServer> Driver<S> {
                         self.shared.on_disconnect(error);
                     }
                 }
+
                 // Close the old connection before reconnecting. On MySQL, a batch that has timed out never
                 // gets its ROLLBACK, so its row locks block the heartbeats until the connection closes.
                 drop(current);
                 current = self.resume(&mut session).await;
             }
+
             // Remove the session, so that other processes get its locks without waiting for the
             // session timeout.
             let close = async {
@@ -146,6 +148,7 @@ impl<S: JobServer> Driver<S> {
                 {
                     return Some(connection);
                 }
+
                 let attempt = connect(&*self.server, connecting(Purpose::Background, session_timeout));
                 let (mut connection, _) = attempt.await.ok()?;
                 let _ = self.close(&mut connection, session.id).await;
@@ -153,11 +156,13 @@ impl<S: JobServer> Driver<S> {
             };
             timeout(CLOSE_TIMEOUT, close).await.ok().flatten()
         };
+
         let last_connection = tokio::select! {
             biased;
             () = watch_lease(&shared, session_timeout) => None,
             connection = drive => connection,
         };
+
         shared.end();
         if let Some(connection) = last_connection {
             S::disconnect(connection).await;
@@ -178,6 +183,7 @@ impl<S: JobServer> Driver<S> {
             if std::mem::take(&mut self.needs_bare_heartbeat) {
                 self.send_bare_heartbeat(session, connection).await?;
             }
+
             let mut was_woken = false;
             let is_idle = self.shared.lock().queues.is_empty();
             let next_heartbeat = self.last_heartbeat
@@ -187,8 +193,10 @@ impl<S: JobServer> Driver<S> {
             let (next_check, awaited) = self.next_check();
             let next_batch_due = self.shared.next_batch_due(self.last_reply + GATHER_DELAY);
             let next_work = next_heartbeat.min(next_page).min(next_check).min(next_batch_due);
+
             self.renewal.start_if_due(&self.server, &self.shared, self.session_timeout, self.connect_timeout);
             let wake_at = next_work.min(self.next_removal()).min(self.renewal.due);
+
             let mut renewed = None;
             tokio::select! {
                 // Check for the server's notifications before the timers and the local work.
@@ -212,6 +220,7 @@ impl<S: JobServer> Driver<S> {
             if self.shared.is_closed() {
                 return Err(End::Closed);
             }
+
             if let Some(connected) = renewed {
                 self.renew(session, connection, connected).await;
                 if session.lease.has_ended() {
@@ -221,6 +230,7 @@ impl<S: JobServer> Driver<S> {
                 }
                 heartbeat_due = true;
             }
+
             let now = Tick::now();
             let checks = self.shared.take_freed() || was_woken || now >= next_check;
             heartbeat_due |= now >= next_heartbeat;
@@ -238,6 +248,7 @@ impl<S: JobServer> Driver<S> {
                     self.send_batch(session, connection, batch, heartbeat_due, was_woken).await?;
                 }
             }
+
             if self.next_removal() <= Tick::now() {
                 self.remove_session(connection).await?;
             }
@@ -295,6 +306,7 @@ impl<S: JobServer> Driver<S> {
             last_poll: self.last_check,
             deadline,
         };
+
         let mut next_check = Tick::NEVER;
         let mut not_before = Tick::NEVER;
         for wait in queues.waits(now) {
@@ -333,6 +345,7 @@ impl<S: JobServer> Driver<S> {
                 && !heartbeat_due
                 && session.counter.is_fresh(self.session_timeout / BUSY_HEARTBEATS, sent);
         }
+
         let reply = self.server.send_batch(connection, session.id, &batch);
         let reply = match timeout(limit, reply).await {
             Ok(Ok(reply)) => reply,
@@ -347,6 +360,7 @@ impl<S: JobServer> Driver<S> {
         if reply.is_expired {
             return Err(End::Expired);
         }
+
         let replied = Tick::now();
         self.last_reply = replied;
         self.reconnect_pause.on_reply();
@@ -354,23 +368,28 @@ impl<S: JobServer> Driver<S> {
             self.retry_delay = RETRY_DELAY;
         }
         self.shared.lock().limits.on_reply(&batch, replied.since(sent) < limit / 2);
+
         if let Some(number) = batch.heartbeat.filter(|_| !batch.skips_write) {
             session.counter.acknowledge(number, sent);
             let confirmed = sent.min(S::confirmed_at(connection));
             session.lease.confirm(confirmed + valid_for(self.session_timeout));
             session.lease.connected(true);
         }
+
         if batch.reconcile.is_some() {
             self.last_page = replied;
         }
         if batch.watch > 0 {
             self.find_dead(connection, session.id, &reply, sent).await?;
         }
+
         // The lock may be blocked by a leftover request whose process no longer has a session.
         // Delete that request now, before the waiting calls see the reply. A short-lived program
         // may exit as soon as it learns that the lock is busy. The cleanup would then never run,
         // and the lock would stay blocked.
         self.remove_orphans(connection, &batch, &reply).await?;
+
+        // A grant that no notification has announced suggests that notifications are being lost.
         if self.shared.on_reply(&batch, reply) && !was_woken {
             self.gets_wakeups = false;
         }
@@ -387,6 +406,7 @@ impl<S: JobServer> Driver<S> {
         if admin_request.reply.is_closed() {
             return Ok(());
         }
+
         let reply = async {
             match &admin_request.command {
                 AdminCommand::Inspect(path) => self.server.inspect(connection, path).await.map(mark_holders),
@@ -408,6 +428,7 @@ impl<S: JobServer> Driver<S> {
             Ok(Err(error)) => convert_error(error, &*self.server),
             Err(_) => self.unavailable(asked),
         };
+
         let _ = admin_request.reply.send(Err(error.clone()));
         Err(End::Broken(error))
     }
@@ -429,6 +450,7 @@ impl<S: JobServer> Driver<S> {
             }
             Err(_) => self.unavailable(asked),
         };
+
         let _ = reply.send(Err(error.clone()));
         Err(End::Broken(error))
     }

@@ -41,6 +41,7 @@ impl Liveness {
         let mut last = std::mem::take(&mut self.seen);
         let mut dead = Vec::new();
         self.overdue = 0;
+
         for heartbeat in heartbeats.into_iter().filter(|heartbeat| heartbeat.session != own) {
             let since = match last.remove(&heartbeat.session) {
                 Some((number, since)) if number == heartbeat.number => since,
@@ -49,6 +50,7 @@ impl Liveness {
                 _ => replied,
             };
             self.seen.insert(heartbeat.session, (heartbeat.number, since));
+
             // Measure only up to the time when this query was sent, which is the earliest moment at
             // which the server can have read the counter. A slow reply then cannot make a live
             // session look dead.
@@ -89,6 +91,7 @@ pub(super) async fn watch_lease(shared: &Shared, session_timeout: Duration) {
         sleep(time).await;
         shared.lock().awake += time;
     };
+
     loop {
         let lease = shared.lease();
         if lease.verdict(Tick::now()).is_none() {
@@ -96,10 +99,14 @@ pub(super) async fn watch_lease(shared: &Shared, session_timeout: Duration) {
             nap(lease.valid_until().remaining()).await;
             continue;
         }
+
         if !has_lapsed {
             shared.revoke(LostReason::Unconfirmed);
         }
         has_lapsed = true;
+
+        // After a whole session timeout, other processes can remove this session's entries themselves,
+        // so releases need not wait for the server any longer.
         if lease.valid_until().elapsed() >= session_timeout.saturating_sub(valid_for(session_timeout)) {
             shared.end_releases();
         }

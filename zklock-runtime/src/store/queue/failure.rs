@@ -29,6 +29,7 @@ impl<S: Server> Driver<S> {
         } else {
             convert_error(error, &*self.server)
         };
+
         let may_pass = is_transient || is_full;
         if !may_pass
             && !is_broken
@@ -46,17 +47,20 @@ impl<S: Server> Driver<S> {
             self.shared.refused(batch, &error);
             return Ok(());
         }
+
         self.on_failure(batch, &error, sent);
         // Reconnect if no new entry can be the cause, because a new connection checks again which
         // privileges and features it has. Paused work has already been through that.
         if !may_pass && (is_broken || batch.joins.is_empty() && !is_retry) {
             return Err(End::Broken(error));
         }
+
         if is_full {
             self.shared.lock().unready_until = Tick::now() + self.session_timeout;
         }
         self.shared.on_no_reply();
         self.needs_bare_heartbeat = may_pass || is_retry;
+
         if may_pass && !is_retry {
             if is_transient || self.retry_delay == RETRY_DELAY {
                 log!(info: %error, "zklock is retrying a request to the lock store after a transient error; \
@@ -75,6 +79,7 @@ impl<S: Server> Driver<S> {
         if !batch.joins.is_empty() {
             state.join_error = Some(error.clone());
         }
+
         let (paths, is_retry) = (state.queues.paths_of(batch), state.limits.retried().is_some());
         let path = paths.first().filter(|_| paths.len() == 1);
         let Some(part) = path.and_then(|path| state.limits.pause(path.clone(), error, pause)) else {
@@ -83,6 +88,7 @@ impl<S: Server> Driver<S> {
         if part == Part::Joins {
             state.on_failed_join(batch, self.session_timeout);
         }
+
         // Stop the callers' wait for a release that has failed even after a pause.
         let is_stuck = is_retry && part == Part::Removals;
         let releases = if is_stuck { state.queues.take_done_of(&batch.leaves) } else { Vec::new() };
@@ -90,6 +96,7 @@ impl<S: Server> Driver<S> {
         for release in releases {
             release.failed(error.clone());
         }
+
         if !is_retry {
             log!(warn: path = path.and_then(Option::as_ref).map(LockPath::as_str), %error,
                 "the requests for one path keep failing, so that lock may be unavailable; zklock retries \

@@ -115,6 +115,7 @@ impl QueueStore {
         let admin = server.clone();
         #[cfg(feature = "sqlx")]
         let asked = server.clone();
+
         // Connect on the background thread, because a connection stops working when the runtime
         // that created it shuts down.
         background.handle().spawn(boxed(async move {
@@ -122,6 +123,7 @@ impl QueueStore {
                 Ok(started) => started,
                 Err(error) => return drop(started.send(Err(error))),
             };
+
             let OwnSession { id, lease: session_lease, ensemble, .. } = &session;
             let shared =
                 Shared::new(settings.identity, server.address(), *id, session_lease.clone(), *ensemble);
@@ -130,14 +132,17 @@ impl QueueStore {
                 // immediately.
                 shared.close();
             }
+
             let (stop_worker, stop) = oneshot::channel();
             let worker = jobs::worker::Worker::new(server.clone(), shared.clone(), lease);
             let worker = tokio::spawn(boxed(worker.run(job_attempts, stop)));
             Driver::new(server, shared, lease, connect_timeout).run(session, connection).await;
+
             drop(stop_worker);
             let _ = worker.await;
             drop(alive);
         }));
+
         let shared = opened.await.unwrap_or(Err(Error::Closed))?;
         Ok(Self {
             shared,
@@ -172,12 +177,14 @@ impl QueueStore {
             let mut waiting = joined.map_or_else(|| shared.wait(request, is_try), Ok)?;
             let outage =
                 || outage_wait.map_or(Tick::NEVER, |wait| (now + wait).max(shared.lock().last_reply + lease));
+
             loop {
                 tokio::select! {
                     biased;
                     hold = waiting.turn() => return hold,
                     () = timers.sleep_until(until.min(outage())) => {}
                 }
+
                 if Tick::now() >= outage() {
                     return Err(shared.unavailable(now.elapsed()));
                 }

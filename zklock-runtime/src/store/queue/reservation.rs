@@ -98,6 +98,7 @@ impl Reservation {
         let Some(candidates) = candidates.filter(|candidates| candidates.contains_key(&self.id)) else {
             return ReservationStep::Queue;
         };
+
         if state.must_queue() {
             return ReservationStep::Queue;
         }
@@ -107,6 +108,7 @@ impl Reservation {
         if self.paths.iter().any(|path| state.queues.is_wanted(path)) {
             return ReservationStep::HoldBack;
         }
+
         let leaving = self.paths.iter().flat_map(|path| state.queues.leaving_from(path)).collect();
         ReservationStep::Attempt {
             expected: Expected { session: state.session, ensemble: state.ensemble, leaving },

@@ -38,6 +38,7 @@ impl OwnSession {
         let asked = Tick::now();
         let silent =
             |_| Error::Unavailable { servers: server.address(), waited: asked.elapsed(), source: None };
+
         let attempt = async {
             let (mut connection, ensemble) =
                 connect(server, Connecting { is_idle, ..connecting(Purpose::Start, session_timeout) })
@@ -48,10 +49,12 @@ impl OwnSession {
         let (mut connection, ensemble, found) = timeout(connect_timeout, attempt).await.map_err(silent)??;
         let time_left = connect_timeout.saturating_sub(asked.elapsed());
         let counter = Counter::new(found.now, Tick::now());
+
         let limit = survey::time_limit(&found, settings);
         let watch = survey::expire_dead(server, &mut connection, found, settings);
         let watched = timeout(limit.saturating_mul(2), watch).await.map_err(silent)?;
         watched.map_err(|error| convert_error(error, server))?;
+
         let open = async {
             let (id, lease) = Self::open(server, &mut connection, identity, session_timeout).await?;
             Ok((Self { id, counter, lease, ensemble }, connection))

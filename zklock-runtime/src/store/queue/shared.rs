@@ -146,6 +146,7 @@ impl Shared {
             is_unfit: false,
             has_freed: false,
         };
+
         Arc::new(Self {
             state: Mutex::new(state),
             deadlines: Deadlines::default(),
@@ -247,6 +248,7 @@ impl Shared {
         if !batch.joins.is_empty() {
             (state.join_error, state.failed_path, state.unready_until) = (None, None, Tick::from_nanos(0));
         }
+
         let State { queues, lease, ensemble, .. } = &mut *state;
         if lease.verdict(now).is_some() {
             // The last acknowledged heartbeat is too old, so other processes may be about to expire
@@ -258,9 +260,12 @@ impl Shared {
                 }
             }
         }
+
         let grant = self.grant(lease, *ensemble, &mut untaken);
         let outcome = queues.on_reply(now, batch, reply, grant);
         drop(state);
+
+        // Dropping an untaken hold locks the state mutex, so it must follow the unlock above.
         let state::Outcome { left, refused, lost, has_turn } = outcome;
         drop((left, untaken));
         for (Waiter { request, turn }, refusal) in refused {
@@ -272,6 +277,7 @@ impl Shared {
             };
             let _ = turn.send(Err(error));
         }
+
         end_holds(&lost, LostReason::NodeGone);
         has_turn
     }

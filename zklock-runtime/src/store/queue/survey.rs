@@ -39,12 +39,14 @@ pub(super) async fn expire_dead<S: Server>(
             dead, and frees their locks if no heartbeat arrives; no action is needed");
         settings.last_cause.set(Some(Cause::watching_sessions()));
     }
+
     let (mut liveness, mut asked, limit) = (Liveness::default(), Tick::now(), time_limit(&survey, settings));
     let stop_removing = asked + limit + limit / 2;
     loop {
         let heartbeats: Vec<_> = survey.sessions.into_iter().map(|session| session.heartbeat).collect();
         let unchanged = heartbeats.iter().filter(|now| suspects.get(&now.session) == Some(now));
         suspects = unchanged.map(|now| (now.session, now.clone())).collect();
+
         for dead in liveness.observe(heartbeats, uuid::Uuid::nil(), asked, Tick::now()) {
             suspects.remove(&dead.session);
             while Tick::now() < stop_removing {
@@ -56,9 +58,11 @@ pub(super) async fn expire_dead<S: Server>(
                 }
             }
         }
+
         if suspects.is_empty() || Tick::now() >= stop_removing {
             return Ok(());
         }
+
         if suspects.values().all(|suspect| suspect.lease > settings.connect_timeout) {
             let Some(path) = &settings.watched_path else {
                 let setting = library_or_command("`connect_timeout`", "--connect-timeout");
@@ -68,12 +72,14 @@ pub(super) async fn expire_dead<S: Server>(
                     set {setting} to at least the {theirs} of those processes");
                 return Ok(());
             };
+
             let is_suspect =
                 |(_, session, _): &Inspected| session.is_some_and(|id| suspects.contains_key(&id));
             if server.inspect(connection, path).await.is_ok_and(|queue| !queue.iter().any(is_suspect)) {
                 return Ok(());
             }
         }
+
         sleep(POLL_INTERVAL).await;
         asked = Tick::now();
         survey = server.survey(connection).await?;

@@ -66,6 +66,7 @@ impl Shared {
             if turn.is_closed() {
                 return None;
             }
+
             let grant = Grant {
                 path: path.clone(),
                 options: request.options,
@@ -76,6 +77,7 @@ impl Shared {
             let entry_id = granted.entry;
             let hold =
                 Hold::new(grant, Box::new(HeldEntry { shared: self.clone(), entry_id, may_pass: true }));
+
             request.granted(&hold);
             let noted = Holder { hold: Arc::downgrade(&hold), function: request.options.function };
             if let Err(Ok(hold)) = turn.send(Ok(hold)) {
@@ -136,11 +138,13 @@ impl Waiting {
     fn give_up(&mut self) -> (Option<Result<Arc<Hold>, Error>>, Error) {
         let Some(mut turn) = self.turn.take() else { return (None, Error::Closed) };
         let (path, waited) = (self.request.path.clone(), self.asked.elapsed());
+
         let mut state = self.shared.lock();
         turn.close();
         if let Ok(received) = turn.try_recv() {
             return (Some(received), Error::Closed);
         }
+
         // Decide whether to report `Busy` or `Unavailable`. A try-lock call (`is_try`) normally gets
         // `Busy` from the server's reply, before its timeout. If such a call reaches this point,
         // the server has not replied.
@@ -157,6 +161,7 @@ impl Waiting {
         } else {
             Error::Busy { path, waited, holder: state.holder(&self.shared.identity, &self.request.path) }
         };
+
         state.queues.give_up(self.id);
         drop(state);
         self.shared.work.notify_one();

@@ -122,6 +122,7 @@ impl Connection {
                 },
                 None => self.node.pushes.recv().await,
             };
+
             match push {
                 Some(PushInfo { kind: PushKind::Message, data }) => {
                     if let [Value::BulkString(to), text] = &data[..]
@@ -146,6 +147,7 @@ impl Connection {
         self.listen(session).await?;
         let mut command = self.keys.script("EVALSHA", &self.batch_digest, session);
         arguments(&mut command);
+
         match command.query_async(&mut self.node.commands).await {
             // The server's script cache was flushed and the batch did not run, so load the script
             // and retry.

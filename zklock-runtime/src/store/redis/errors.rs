@@ -73,9 +73,11 @@ impl Address {
         // The reply to an unknown command repeats the arguments, which may be a password or a script.
         let text = error.to_string();
         let text = text.split(", with args beginning").next().unwrap_or_default();
+
         // If the address stands for several servers, the message must say which one has failed.
         let is_single = matches!(self.topology, Topology::Single(_));
         let located = |text: &str| if is_single { text.to_owned() } else { format!("{server}: {text}") };
+
         if is_refusal(&error) {
             let advice = match error.code() {
                 Some("NOAUTH") => MISSING_PASSWORD,

@@ -143,19 +143,27 @@ impl Server for Redis {
             }
             command.arg(expected);
         });
+
         let (last, reported, entries, heartbeats): ScriptReply = match reply.await? {
             Value::Nil => return Ok(Reply { is_expired: true, ..Reply::default() }),
             Value::Int(last) => (last, Vec::new(), Vec::new(), Vec::new()),
             reply => from_redis_value(reply)?,
         };
+
+        // The script reports no status for a join that it has granted at once. Joins get consecutive
+        // tickets that end with `last`, so counting backwards gives each join its ticket.
         let reported_ids: HashSet<i64> = reported.iter().map(|(entry, ..)| *entry).collect();
         let free =
             joins.iter().rev().zip((0..=last).rev()).filter(|(join, _)| !reported_ids.contains(&join.entry));
         let mut statuses: Vec<_> = free.map(|(join, ticket)| granted(join.entry, ticket)).collect();
         statuses.reverse();
+
         let heartbeats = heartbeats.into_iter().filter_map(|(session, number, lease)| {
             Some(Heartbeat { session: session.parse().ok()?, number, lease: Duration::from_millis(lease) })
         });
+
+        // A positive verdict is the ticket of the entry ahead. A negative verdict is the queue's number
+        // of permits, negated.
         let reported = reported.into_iter().map(|(entry, ticket, verdict, holder)| match verdict {
             0 => granted(entry, ticket),
             1.. => Status { entry, ticket, turn: GrantState::Behind { ahead: verdict, holder } },
@@ -281,6 +289,7 @@ impl Redis {
         let field = |name| info.get::<String>(name).unwrap_or_default();
         let (policy, version) = (field("maxmemory_policy"), field("redis_version"));
         let major: u32 = version.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0);
+
         let reason = if field("redis_mode") == "sentinel" || field("server_mode") == "sentinel" {
             errors::IS_SENTINEL.to_owned()
         } else if field("cluster_enabled") == "1" && !self.address.is_cluster() {
@@ -318,26 +327,31 @@ impl Redis {
             .filter(|_| is_first && !was_promoted)
             .unwrap_or(0)
             .saturating_sub(1);
+
         let run = info.get::<String>("run_id").unwrap_or_default();
         // Detect whether a replica was promoted to primary. A promotion changes the replication id,
         // but not the run id. Attaching the first replica changes the replication id too, so ignore
         // that id on a server that was never promoted.
         let promotion = info.get::<String>("master_replid").filter(|_| was_promoted).unwrap_or_default();
+
         let mut assumed_age = uptime.saturating_mul(1000);
         // A reconnecting process may still hold locks that the server has forgotten. It reports its
         // session timeout, so that other processes wait until those locks have expired.
         let lease = if is_first { Duration::ZERO } else { self.lease }.as_millis().to_string();
+
         // Ask again after each wait, because a holder with a longer session timeout may have
         // reconnected in the meantime.
         loop {
             let settle = ("settle", &run, assumed_age, &lease, &promotion, connection.epoch());
             let settled = connection.run_admin(Uuid::nil(), settle).await;
             let (age, longest): (u64, u64) = settled.map_err(|error| connection.not_connected(error))?;
+
             let left = waiting_period(self.lease.max(Duration::from_millis(longest)))
                 .saturating_sub(Duration::from_millis(age));
             if left.is_zero() {
                 return Ok(());
             }
+
             let reason = format!(
                 "the server was just started, promoted or flushed{} and may have forgotten lock holders; the \
                  server grants no locks for another {left:.1?}, until the leases of those holders have run \
@@ -347,6 +361,7 @@ impl Redis {
             if !is_first || left >= self.connect_until.remaining() {
                 return Err(self.address.unavailable(Cause::answered(reason)));
             }
+
             log!(info: "waiting for {}: {reason}", self.address());
             self.last_cause.set(Some(Cause::answered(reason)));
             let until = Tick::now() + left;
@@ -354,6 +369,7 @@ impl Redis {
                 tokio::time::sleep(until.remaining().min(KEEPALIVE_INTERVAL)).await;
                 connection.ping().await.map_err(|error| connection.not_connected(error))?;
             }
+
             // The script above has stored data on the server. If that data is gone in the next
             // iteration, the server was just flushed, so do not rely on its uptime again.
             assumed_age = 0;

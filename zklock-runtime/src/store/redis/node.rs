@@ -37,6 +37,7 @@ impl Node {
         login: &RedisConnectionInfo,
     ) -> Result<Self, Error> {
         let (stream, peer) = open_stream(address, server).await?;
+
         let (sender, pushes) = mpsc::unbounded_channel();
         // Disable the `redis` crate's timeout, because zklock applies its own time limit to each
         // request.
@@ -48,6 +49,7 @@ impl Node {
             }
             Err(error) => return Err(address.not_connected(server, error)),
         };
+
         let mut driver = JoinSet::new();
         driver.spawn(task);
         Ok(Self { server: server.clone(), peer, commands, pushes, _driver: driver })

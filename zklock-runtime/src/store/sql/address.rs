@@ -16,11 +16,13 @@ pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
         "mysql" | "mariadb" => url.parse().map(crate::store::mysql::connect),
         _ => return None,
     };
+
     if scheme != "sqlite" && has_several_hosts(rest) {
         let reason = "the database address lists several hosts, but zklock connects to only one; write the \
                       primary's host, or a DNS name or a proxy that always leads to the primary";
         return Some(Err(Error::config(reason)));
     }
+
     Some(connect.map_err(|error: sqlx::Error| {
         let reason = match error {
             sqlx::Error::Configuration(cause) if cause.is::<std::str::Utf8Error>() => {

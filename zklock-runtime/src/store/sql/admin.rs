@@ -35,6 +35,7 @@ where
         row.try_get_unchecked(2)?,
         row.try_get_unchecked(3)?,
     );
+
     read.entry.identity = row.try_get_unchecked(4)?;
     read.entry.function = row.try_get_unchecked(5)?;
     read.entry.since = time(row.try_get_unchecked(6)?);

@@ -45,6 +45,7 @@ impl Rule {
         let Some(permits) = kinds.filter(|kind| kind.is_shared()).map(Kind::code).max() else {
             return Self { waits_for: before.to_owned(), disagrees: "NULL".to_owned() };
         };
+
         // To see whether a semaphore is full, the query need not count the whole queue. A request
         // with at least `far` requests ahead of it must wait, because no semaphore in this batch
         // has more permits. `far` is rounded up to a power of two, so that only a few different

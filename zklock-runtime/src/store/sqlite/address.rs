@@ -64,6 +64,7 @@ impl Location {
         let url = data.clone().filename("name").to_url_lossy();
         let has_option = |key: &str, value: &str| url.query_pairs().any(|(k, v)| k == key && v == value);
         let is_in_memory = has_option("mode", "memory");
+
         if name.as_os_str().is_empty()
             || name == Path::new(":memory:")
             || is_in_memory && !has_option("cache", "shared")
@@ -78,12 +79,14 @@ impl Location {
         if is_in_memory {
             return Ok(Self::Memory(with_suffix(name)));
         }
+
         let Some(name) = sqlite_file(data) else {
             return Err(format!(
                 "{} is a URI that may not name a local file; use the path of the database file instead",
                 shown(&name.to_string_lossy())
             ));
         };
+
         let file = canonical(&name).map_err(|error| {
             format!("cannot resolve the path of the database {}: {error}", shown(&name.to_string_lossy()))
         })?;

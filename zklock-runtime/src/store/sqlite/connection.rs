@@ -67,6 +67,7 @@ impl Connection {
             Location::Memory(name) => (data.clone().filename(name), None),
         };
         let is_new = file.is_some_and(|file| !file.exists());
+
         let options = options
             .create_if_missing(may_create)
             .busy_timeout(BUSY_TIMEOUT)
@@ -75,12 +76,14 @@ impl Connection {
             .row_buffer_size(1_000_000)
             .disable_statement_logging();
         let connection = outlined(options.connect()).await?;
+
         if let Some(file) = file.filter(|_| is_new)
             && let Some(Ok(data)) = sqlite_file(data).map(fs::metadata)
             && !data.permissions().readonly()
         {
             copy_access(&data, file)?;
         }
+
         let identity = file.and_then(|file| identity(file));
         Ok(Self {
             inner: Some(connection),
@@ -107,6 +110,7 @@ impl Connection {
         let Some(mut connection) = self.inner.take() else {
             return Err(io::Error::from(io::ErrorKind::NotConnected).into());
         };
+
         loop {
             let ran = text().fetch_all(&mut connection).await;
             if let Err(sqlx::Error::Database(_)) = &ran {
@@ -117,6 +121,7 @@ impl Connection {
                     _ => {}
                 }
             }
+
             match ran {
                 // The busy timeout does not apply between connections to one in-memory database, so
                 // retry here.
@@ -203,9 +208,11 @@ impl Connection {
             // that table.
             last = last_fence(data).await.filter(|(ensemble, _)| ensemble.get_version_num() == OWN_VERSION);
         }
+
         let own = || uuid::Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid();
         let (ensemble, run) = last.unwrap_or_else(|| (own(), 0));
         let run = run.max(highest_run.load(Ordering::Relaxed));
+
         let rows = self.run(|| statements::begin_run(ensemble, run)).await?;
         let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
         highest_run.fetch_max(row.try_get(1)?, Ordering::Relaxed);
@@ -234,6 +241,7 @@ fn copy_access(data: &fs::Metadata, file: &Path) -> io::Result<()> {
 async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
     let options = data.clone().read_only(true).create_if_missing(false);
     let mut connection = outlined(options.connect()).await.ok()?;
+
     let row = query(
         "SELECT ensemble, (SELECT max(token) FROM zklock_fence a WHERE a.ensemble = f.ensemble) \
          FROM zklock_fence f WHERE substr(path, 1, $1) <> $2 AND token <> $3 ORDER BY updated_at DESC LIMIT 1",
@@ -244,6 +252,7 @@ async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
     .fetch_optional(&mut connection)
     .await;
     let _ = connection.close().await;
+
     let row = row.ok()??;
     let ensemble = Uuid::from_slice(row.try_get(0).ok()?).ok()?;
     let token: &[u8] = row.try_get(1).ok()?;

@@ -108,12 +108,14 @@ impl Server for Sqlite {
         {
             return Err(Error::unavailable(self.address(), Duration::ZERO, Cause::empty_tables()));
         }
+
         if let (Location::File(file), Purpose::Start) = (&location, connecting.purpose) {
             sharing::check(file)?;
         }
         if let Location::File(file) = &location {
             check_sqlite_reader(file)?;
         }
+
         let failed = |error: sqlx::Error| match sqlite::primary(&error) {
             Some(sqlite::PERM | sqlite::READONLY | sqlite::CANTOPEN | sqlite::AUTH | sqlite::NOTADB) => {
                 let error = lack_of_descriptors().unwrap_or_else(|| with_advice(&error));
@@ -130,6 +132,7 @@ impl Server for Sqlite {
             }
             connection => connection.map_err(failed)?,
         };
+
         let prepare = async {
             let has_wal = connection.enable_wal().await.map_err(failed)?;
             if !has_wal {
@@ -138,6 +141,8 @@ impl Server for Sqlite {
                      share; put the database on a local disk"
                 )));
             }
+
+            // `TABLES` creates the trigger last, so the trigger shows that the whole script has run.
             let trigger = "SELECT count(*) FROM sqlite_master WHERE name = 'zklock_session_ends'";
             if !self.migrate && connection.count(trigger).await.map_err(failed)? == 0 {
                 return Err(missing(&location));
@@ -147,8 +152,10 @@ impl Server for Sqlite {
             if self.migrate && connection.count(objects).await.map_err(failed)? < 5 {
                 connection.create(TABLES).await.map_err(failed)?;
             }
+
             connection.begin_run(&self.data, &self.highest_run).await.map_err(failed)
         };
+
         match prepare.await {
             Ok(ensemble) => Ok((connection, ensemble)),
             Err(error) => {
@@ -177,6 +184,8 @@ impl Server for Sqlite {
         if !(batch.joins.is_empty() && batch.leaves.is_empty()) {
             connection.changed = Tick::now();
         }
+
+        // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
         let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
         for row in rows {
             match row.try_get::<i64, _>(0)? {

@@ -68,12 +68,14 @@ fn is_mount_point(mounts: &str, path: &str) -> bool {
 /// that are visible in Linux's `/proc`, so it usually misses those in other containers.
 fn other_lock_file(data: &Path, locks: &Path) -> Option<PathBuf> {
     use super::address::identity;
+
     let data = identity(data)?;
     let processes = fs::read_dir("/proc").ok()?.flatten().map(|process| process.path());
     for process in processes {
         for descriptor in fs::read_dir(process.join("fd")).into_iter().flatten().flatten() {
             let Ok(theirs) = fs::read_link(descriptor.path()) else { continue };
             let Some(their_data) = data_file(&theirs) else { continue };
+
             // Resolve the name in the other process's own file system.
             let their_data = process.join("root").join(their_data.strip_prefix("/").unwrap_or(&their_data));
             if identity(&their_data) == Some(data)

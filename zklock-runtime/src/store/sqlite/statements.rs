@@ -100,6 +100,7 @@ pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
     let joins: Vec<_> =
         joins.iter().map(|join| (join.path.as_str(), join.entry, join.function, join.kind.code())).collect();
     let positioned: Vec<i64> = positions.iter().map(|query| query.entry).collect();
+
     let writes = heartbeat.is_some() || !leaves.is_empty();
     let parts = [
         (writes, BEGIN),
@@ -115,6 +116,7 @@ pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
         (writes, COMMIT),
     ];
     let text: String = parts.iter().filter(|(is_asked, _)| *is_asked).map(|(_, text)| *text).collect();
+
     query(AssertSqlSafe(text))
         .bind(session.to_string())
         .bind(*heartbeat)

@@ -93,6 +93,7 @@ impl Seen {
             if self.records_in_use().is_empty() {
                 continue;
             }
+
             let Ok(Some(mut connection)) = timeout(TIME_LIMIT, outlined(server.connect_for_repair())).await
             else {
                 continue;

@@ -42,6 +42,7 @@ impl QueueStore {
                         Err(Error::Unavailable { source, .. }) => last_cause = source,
                         result => return Some(result),
                     }
+
                     if Tick::now() >= request.wait_until {
                         return None;
                     }

@@ -136,6 +136,7 @@ impl<S: JobServer> Worker<S> {
         if result.is_ok() || matches!(route, Route::LockConnection { .. }) {
             self.route = Some((route, reconnects));
         }
+
         let reply = result?;
         self.shared.lock().last_job_reply = Tick::now();
         Ok(reply)

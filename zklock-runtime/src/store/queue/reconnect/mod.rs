@@ -39,6 +39,7 @@ impl<S: Server> Driver<S> {
         let shortest = request_timeout(self.session_timeout);
         let (mut limit, mut purpose) = (shortest, Purpose::Call);
         let mut logged = LoggedFailures::default();
+
         loop {
             let shared = self.shared.clone();
             // End the pause early if a call has started to wait for a lock since the last
@@ -56,6 +57,7 @@ impl<S: Server> Driver<S> {
             if shared.is_closed() {
                 return None;
             }
+
             purpose = if shared.has_callers() { Purpose::Call } else { Purpose::Background };
             let asked = Tick::now();
             let attempt = async {
@@ -95,6 +97,7 @@ impl<S: Server> Driver<S> {
             *current = self.switch_to(session, connection, ensemble).await?;
             Ok(())
         };
+
         match timeout(limit, attempt).await.unwrap_or_else(|_| Err(self.unavailable(asked))) {
             Ok(()) if session.id == id => {}
             Ok(()) => {
@@ -129,6 +132,7 @@ impl<S: Server> Driver<S> {
                 self.abandon(session);
             }
         }
+
         if session.lease.has_ended() {
             let identity = &self.shared.identity;
             let (id, lease) =
@@ -139,6 +143,7 @@ impl<S: Server> Driver<S> {
             self.last_heartbeat = Tick::now();
             self.shared.start_new_session(id, lease, ensemble);
         }
+
         self.renewal.restart(&*self.server);
         self.shared.lock().reconnects += 1;
         // Check the waiting requests at once, because a notification that a lock is free may have
@@ -280,6 +285,7 @@ impl<S: Server> Renewal<S> {
         if self.due > Tick::now() && (unfit.is_none() || unfit == self.requested_for) {
             return;
         }
+
         (self.due, self.requested_for) = (Tick::NEVER, unfit);
         let server = server.clone();
         self.attempt = JoinSet::new();

@@ -54,12 +54,14 @@ impl<W, H, D> QueueState<W, H, D> {
     /// session's entries, to compare them with the local ones.
     pub(crate) fn next_batch(&mut self, limits: &Limits, checks: bool, reconcile: bool) -> Batch {
         let reconcile = (reconcile || self.needs_reconciliation).then(|| self.page());
+
         let is_allowed = |entry_id: &i64| {
             self.entries.get(entry_id).is_none_or(|entry| limits.allows(Part::Joins, Some(&entry.path)))
         };
         let mut new: Vec<i64> =
             self.new.iter().copied().filter(is_allowed).take(limits.size(Part::Joins)).collect();
         let mut batch = Batch { leaves: self.leaves(limits, &mut new), reconcile, ..Batch::default() };
+
         for entry in new {
             self.new.remove(&entry);
             let Some(&Entry { ref path, kind, function, is_try, .. }) = self.entries.get(&entry) else {
@@ -68,12 +70,14 @@ impl<W, H, D> QueueState<W, H, D> {
             batch.joins.push(Join { path: path.clone(), entry, kind, function, is_try });
             self.asked.insert(entry);
         }
+
         self.checked_before.clone_from(&self.last_checked);
         if limits.size(Part::Checks) == 0 {
             // Let the following batches check every path that this process waits for.
             self.to_check = self.behind.len();
             return batch;
         }
+
         for (path, count) in self.paths_to_check(limits, checks || limits.retried().is_some(), &batch.leaves)
         {
             let waiting = self.paths.get(&path).into_iter().flat_map(|local| &local.waiting);
@@ -111,6 +115,7 @@ impl<W, H, D> QueueState<W, H, D> {
         if self.leaving.len() <= size || new.is_empty() {
             return allowed.map(|(entry_id, _)| *entry_id).take(size).collect();
         }
+
         let joined: HashSet<&LockPath> =
             new.iter().filter_map(|entry_id| Some(&self.entries.get(entry_id)?.path)).collect();
         let (mut leaves, mut others) = (Vec::new(), Vec::new());
@@ -118,6 +123,7 @@ impl<W, H, D> QueueState<W, H, D> {
             let is_joined = leaving.path.as_ref().is_some_and(|path| joined.contains(path));
             if is_joined { &mut leaves } else { &mut others }.push(*entry_id);
         }
+
         if leaves.len() > largest {
             new.clear();
         }
@@ -146,6 +152,7 @@ impl<W, H, D> QueueState<W, H, D> {
         if all || leaving.clone().any(|leaving| leaving.path.is_none()) {
             self.to_check = self.behind.len();
         }
+
         let after = self.last_checked.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let in_turn = self.behind.range::<LockPath, _>((after, Bound::Unbounded)).chain(&self.behind);
         let (size, is_allowed) =
@@ -154,6 +161,7 @@ impl<W, H, D> QueueState<W, H, D> {
         let in_turn: Vec<_> = in_turn.take(self.to_check.min(size)).collect();
         self.to_check = if in_turn.len() < size { 0 } else { self.to_check - in_turn.len() };
         self.last_checked = in_turn.last().copied().cloned().or(self.last_checked.take());
+
         let mut paths = mem::take(&mut self.admitting);
         // Also check each path on which this batch releases a lock or cancels a request, because
         // the next waiter may now get the lock.
@@ -195,18 +203,21 @@ impl<W, H, D> QueueState<W, H, D> {
     ) -> Outcome<W, H, D> {
         let left = batch.leaves.iter().filter_map(|entry_id| self.leaving.remove(entry_id)?.done).collect();
         let mut outcome = Outcome { left, refused: Vec::new(), lost: Vec::new(), has_turn: false };
+
         let mut missing = mem::take(&mut self.asked);
         missing.extend(batch.checks.iter().map(|check| check.entry));
         for status in reply.statuses {
             missing.remove(&status.entry);
             self.apply_status(now, status, &mut outcome, &mut grant);
         }
+
         for query in &batch.positions {
             self.apply_position(now, query, reply.ahead.get(&query.entry).map_or(&[], Vec::as_slice));
         }
         if let Some(page) = &batch.reconcile {
             self.compare(page, &reply.entries.into_iter().collect(), &mut missing);
         }
+
         outcome.lost = self.requeue(missing);
         outcome
     }
@@ -227,16 +238,20 @@ impl<W, H, D> QueueState<W, H, D> {
             // of this process passed the lock directly to this entry.
             return;
         }
+
         let path = entry.path.clone();
         let (ahead, holder) = match turn {
             GrantState::Granted(token) => {
                 self.last_change = now;
                 let has_waited = matches!(entry.stage, Stage::Queued { .. });
                 outcome.has_turn |= has_waited;
+                // The requests behind a shared grant may get the lock too, so the next batch checks
+                // more of them.
                 if has_waited && entry.kind.is_shared() {
                     let next = self.admitting.entry(path).or_default();
                     *next = (*next + 4).min(MAX_ADMITTED);
                 }
+
                 if !self.pass_to(
                     entry_id,
                     ticket,

@@ -37,6 +37,7 @@ impl<W, H, D> QueueState<W, H, D> {
     ) -> Option<D> {
         let Some(entry) = self.entries.get(&entry_id) else { return Some(done) };
         let Stage::Held { ticket, grant: last, first, .. } = entry.stage else { return Some(done) };
+
         let next = Granted { handover: last.handover.saturating_add(1), ..last };
         // Decide whether the lock can pass directly to the next waiter in this process. The lock
         // must be exclusive, because only the server knows all holders of a shared lock. The
@@ -50,11 +51,13 @@ impl<W, H, D> QueueState<W, H, D> {
         if may_stay && self.pass_to(entry_id, ticket, next, first, &mut grant) {
             return Some(done);
         }
+
         let Some(entry) = self.remove(entry_id) else { return Some(done) };
         let path = entry.path.clone();
         if !entry.waiters.is_empty() {
             self.add(Entry { stage: Stage::Joining, ..entry });
         }
+
         let is_passed = may_pass && self.pass_on(&path, ticket, next, now, &mut grant);
         let (done, gone) = if is_passed { (None, Some(done)) } else { (Some(done), None) };
         self.leaving.insert(entry_id, Leaving { path: Some(path), done });
@@ -117,6 +120,7 @@ impl<W, H, D> QueueState<W, H, D> {
             if ahead != ticket {
                 return false;
             }
+
             if self.pass_to(entry_id, own, Granted { entry: entry_id, ..next }, now, grant) {
                 return true;
             }

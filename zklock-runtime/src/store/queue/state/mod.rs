@@ -165,6 +165,7 @@ impl<W, H, D> QueueState<W, H, D> {
     ) -> u64 {
         self.last_waiter += 1;
         let id = self.last_waiter;
+
         // All unfair waiters of this process share one entry per path.
         let is_common = |entry: &Entry<W, H>| entry.kind == Kind::Unfair && !entry.is_try;
         if kind == Kind::Unfair
@@ -178,6 +179,7 @@ impl<W, H, D> QueueState<W, H, D> {
             self.waiting.insert(id, entry_id);
             return id;
         }
+
         let waiters = VecDeque::from([(id, waiter)]);
         self.add(Entry { path: path.clone(), kind, is_try, function, waiters, stage: Stage::Joining });
         id
@@ -397,6 +399,7 @@ impl<W, H, D> QueueState<W, H, D> {
     fn remove(&mut self, entry_id: i64) -> Option<Entry<W, H>> {
         let entry = self.entries.remove(&entry_id)?;
         self.new.remove(&entry_id);
+
         if let Some(queue) = self.paths.get_mut(&entry.path) {
             queue.held.remove(&entry_id);
             queue.waiting.remove(&entry_id);
@@ -404,6 +407,9 @@ impl<W, H, D> QueueState<W, H, D> {
             if queue.held.is_empty() && queue.waiting.is_empty() {
                 self.paths.remove(&entry.path);
             }
+
+            // Keep the follower's `ahead` current, because `pass_on` hands over a lock only if that
+            // field has the ticket of the released entry.
             if let Stage::Queued { ticket: gone, ahead: before, .. } = entry.stage
                 && let Some(follower) = follower.and_then(|entry_id| self.entries.get_mut(&entry_id))
                 && let Stage::Queued { ahead, .. } = &mut follower.stage
@@ -412,6 +418,7 @@ impl<W, H, D> QueueState<W, H, D> {
                 *ahead = before;
             }
         }
+
         self.update_behind(&entry.path);
         Some(entry)
     }

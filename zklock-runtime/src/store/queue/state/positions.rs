@@ -79,6 +79,7 @@ impl<W, H, D> QueueState<W, H, D> {
             current = current.after(earlier);
             has_moved = current.reached_at != earlier.reached_at;
         }
+
         if current.is_at_front() && *checked_at < now {
             self.admitting.entry(query.path.clone()).or_insert(1);
         }

@@ -99,10 +99,12 @@ pub(super) fn parse(url: &str) -> Result<Address, String> {
                     server's certificate in the option `ca` or in `SSL_CERT_FILE`"
             .to_owned());
     }
+
     let (rest, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
     if url.contains('#') || query.is_some_and(|query| query.contains('@')) {
         return Err("in a password or an option, write `?` as %3F, `#` as %23 and `@` as %40".to_owned());
     }
+
     let (login, location) = rest.split_at(rest.rfind('@').map_or(0, |at| at + 1));
     if login.contains('/') {
         return Err("in a user name or a password, write `/` as %2F; in a path, write `@` as %40".to_owned());
@@ -112,6 +114,7 @@ pub(super) fn parse(url: &str) -> Result<Address, String> {
                     or `rediss://` for TLS"
             .to_owned());
     }
+
     let options = query.map_or(Ok(Options::default()), |query| parse_options(query, form, has_tls))?;
     let scheme = if has_tls { "rediss" } else { "redis" };
     let (hosts, path) = location.split_once('/').unwrap_or((location, ""));
@@ -137,6 +140,7 @@ pub(super) fn parse(url: &str) -> Result<Address, String> {
         }
         Form::Cluster => (Topology::Cluster(parse_hosts(scheme, hosts, 6379)?), path),
     };
+
     // The `redis` crate decodes the login and the database number. RESP3 lets one connection carry
     // both requests and pub/sub wakeups.
     let server = parse_server(&format!("redis://{login}localhost/{database}"))
@@ -147,6 +151,7 @@ pub(super) fn parse(url: &str) -> Result<Address, String> {
             "zklock uses only database 0 of a cluster; separate services with `?prefix=name`".to_owned()
         );
     }
+
     let namespace = namespace(options.prefix.as_deref(), form)?;
     Ok(Address { topology, login, namespace, tls: tls_options(options)?, has_warned: Arc::default() })
 }
@@ -176,6 +181,7 @@ fn parse_options(query: &str, form: Form, has_tls: bool) -> Result<Options, Stri
                 );
             }
         };
+
         if value.is_empty() || slot.replace(decode(value)?).is_some() {
             return Err(format!("the option `{name}` must be given only once, and must have a value"));
         }
@@ -223,6 +229,7 @@ fn sentinel_topology(
     if master.is_empty() {
         return Err("it names no master; write `redis+sentinel://host1,host2,host3/mymaster`".to_owned());
     }
+
     let mut login = RedisConnectionInfo::default().set_protocol(ProtocolVersion::RESP3);
     if let Some(user) = &options.sentinel_user {
         login = login.set_username(user);
@@ -235,6 +242,7 @@ fn sentinel_topology(
         }
         None => {}
     }
+
     Ok(Topology::Sentinel { sentinels, login, master: decode(master)? })
 }
 

@@ -49,6 +49,7 @@ impl Quorum {
         let poller = |index| Poller { address: address.clone(), index, session_timeout }.run(sender.clone());
         let pollers = (0..address.listed().len()).map(poller).collect();
         drop(sender);
+
         let mut attempts = Attempts::default();
         loop {
             attempts.start(address, &votes.borrow_and_update())?;
@@ -59,6 +60,7 @@ impl Quorum {
                     Err(_) => return Err(Error::Closed),
                 },
             };
+
             attempts.started[index].1 = Some(match opened {
                 Ok((node, primary)) if votes.borrow().confirmed_at(&primary).is_some() => {
                     return Ok((node, Self { primary, votes, session_timeout, _pollers: pollers }));
@@ -132,11 +134,13 @@ impl Attempts {
                 outcomes.push(error.clone());
                 continue;
             }
+
             let (address, named, index) = (address.clone(), primary.clone(), self.started.len());
             self.running.spawn(async move { (index, open(&address, named).await) });
             self.started.push((primary.clone(), None));
             outcomes.push(None);
         }
+
         let error = match outcomes.into_iter().collect::<Option<Vec<Error>>>() {
             Some(errors) if errors.is_empty() => votes.failure(address),
             // One unusable address must not make an outage of the primary look permanent.

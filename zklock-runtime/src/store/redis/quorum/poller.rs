@@ -29,6 +29,7 @@ impl Poller {
         let server = &self.address.listed()[self.index];
         let silent = |_| Err(self.address.not_connected(server, io::Error::other("no answer").into()));
         let mut connection = None;
+
         loop {
             let mut question = pin!(timeout(self.session_timeout, self.ask(&mut connection)));
             // A late server is reported before `Quorum::doubt` resolves and before an attempt to
@@ -39,6 +40,7 @@ impl Poller {
                 votes.send_modify(|votes| votes.on_late(self.index));
                 question.await
             };
+
             votes.send_modify(|votes| votes.on_answer(self.index, answer.unwrap_or_else(silent)));
             sleep((self.session_timeout / 12).min(Duration::from_secs(1))).await;
         }
@@ -53,6 +55,7 @@ impl Poller {
             None if address.is_cluster() => (cluster::open(address, server).await?, None),
             None => (Node::open(address, server, address.listed_login()).await?, None),
         };
+
         let asked = Tick::now();
         let (named, epoch) = match &address.topology {
             Topology::Sentinel { master, .. } => {
@@ -61,11 +64,13 @@ impl Poller {
             }
             _ => (cluster::ask(address, &mut node).await?, None),
         };
+
         let primary = match last {
             Some(last) if last.server == named && last.epoch == epoch => last,
             _ if named == node.server => Primary::of_node(&node).await,
             _ => Primary::resolve(named, epoch).await,
         };
+
         *connection = Some((node, primary.clone()));
         Ok((primary, asked))
     }

@@ -22,6 +22,7 @@ pub(super) async fn ask(
     let sentinel = &node.server.clone();
     let mut question = cmd("SENTINEL");
     question.arg(("GET-MASTER-ADDR-BY-NAME", master));
+
     match question.query_async::<Option<(String, u16)>>(&mut node.commands).await {
         Ok(Some((host, port))) => {
             // A failover between the two questions pairs the old server with the new epoch. That is

@@ -93,6 +93,7 @@ impl Votes {
         let failed = self.voters().filter(|vote| vote.error.is_some()).count();
         let may_succeed = self.list.iter().any(Vote::is_pending) && 2 * failed < self.voters().count().max(1);
         let is_named = self.list.iter().any(|vote| vote.named.is_some());
+
         if !self.is_cluster && 2 * mistakes().count() >= self.list.len() {
             return mistakes().next().cloned();
         }
@@ -102,14 +103,17 @@ impl Votes {
             let rank = |error: &&Error| (has_answered(error) && !is_permanent(error), is_permanent(error));
             return errors().max_by_key(rank).cloned();
         }
+
         if may_succeed {
             return None;
         }
+
         if let Some(error) =
             self.list.iter().find_map(|vote| missing_host(address, &vote.named.as_ref()?.0.server))
         {
             return Some(error);
         }
+
         let answers = self.describe(|_| true).join("; ");
         let reason = format!("no majority of the {} names the same primary ({answers})", self.noun());
         let has_reply = is_named || errors().any(has_answered);
