@@ -13,6 +13,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     if rest == "0" {
         return Ok(Duration::ZERO);
     }
+
     let mut total = Duration::ZERO;
     loop {
         let (number, after) = split(rest, |c| c.is_ascii_digit() || c == '.');
@@ -27,10 +28,12 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
             "" => return Err(format!("{number:.40} has no unit; use ms, s, m, h or d")),
             _ => return Err(format!("{unit:.40} is not a unit of time; use ms, s, m, h or d")),
         };
+
         total = total.saturating_add(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
         if total > LONGEST {
             return Err("the longest supported duration is 3650d".to_owned());
         }
+
         if after.is_empty() {
             return Ok(total);
         }

@@ -80,6 +80,7 @@ impl From<zklock::Error> for Failure {
         {
             return Self::new(error.kind(), format!("{text}; {hint}"));
         }
+
         let may_have_sql = matches!(error, zklock::Error::Config { .. } | zklock::Error::Refused { .. });
         match text.split_once(":\n").filter(|_| may_have_sql) {
             Some((message, sql)) => {

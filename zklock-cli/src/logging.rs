@@ -51,16 +51,19 @@ pub(crate) fn start(verbose: bool) -> io::Result<()> {
             }
         }
     })?;
+
     let sender = LOG.get_or_init(|| sender);
     let format = tracing_subscriber::fmt::layer()
         .without_time()
         .with_target(false)
         .with_writer(move || Writer(sender));
+
     let mut targets =
         Targets::new().with_target("zklock", if verbose { LevelFilter::DEBUG } else { LevelFilter::WARN });
     if io::stderr().is_terminal() {
         targets = targets.with_target(NOTICE, LevelFilter::INFO);
     }
+
     tracing_subscriber::registry().with(format).with(targets).init();
     Ok(())
 }

@@ -41,13 +41,16 @@ fn main() -> ExitCode {
     if let Some(code) = commands::run::helper::run_if_requested() {
         return code;
     }
+
     zklock::__private::typed::use_command_wording();
     let Cli { command, context } =
         Cli::try_parse().unwrap_or_else(|error| usage::safe_to_print(error).exit());
+
     // rustls is built with two providers, and panics unless one is the default. This is the first
     // attempt to install one, so it cannot fail.
     #[allow(deprecated, reason = "it is the provider that sqlx uses")]
     let _ = rustls::crypto::ring::default_provider().install_default();
+
     let general_failure = command.general_failure_code();
     // tokio panics if it cannot start a thread. Rust's exit code for a panic, 101, would
     // look like the exit code of the job.
@@ -56,12 +59,14 @@ fn main() -> ExitCode {
         let location = location.map(|location| format!(" ({location})")).unwrap_or_default();
         output::print_error(&format!("zklock: {}{location}", output::escape(message)));
     }));
+
     let result = panic::catch_unwind(AssertUnwindSafe(|| execute(command, &context))).unwrap_or_else(|_| {
         Err(Failure::new(
             "internal",
             "cannot continue; check the limits on processes and memory (`ulimit -a`)",
         ))
     });
+
     logging::flush();
     result.unwrap_or_else(|failure| {
         context.output.failure(&failure);

@@ -91,15 +91,18 @@ impl Store {
             let mut result = attempt(limit).await;
             let Err(Error::Unavailable { waited, .. }) = &mut result else { return result };
             *waited = started.elapsed();
+
             let left = self.connect_timeout.saturating_sub(*waited);
             if left.is_zero() {
                 return result;
             }
+
             if let Err(error) = result
                 && std::mem::take(&mut is_first)
             {
                 tracing::info!(target: NOTICE, "{error}. zklock keeps trying until --connect-timeout has elapsed");
             }
+
             sleep(RETRY_PAUSE.min(left)).await;
             limit = left.saturating_sub(RETRY_PAUSE).max(SHORTEST_ATTEMPT);
         }

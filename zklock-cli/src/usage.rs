@@ -11,6 +11,7 @@ use crate::output::escape;
 pub(crate) fn safe_to_print(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
         let Some(ContextValue::String(typed)) = error.get(kind) else { continue };
+
         let is_misplaced = match kind {
             // In other errors, this is clap's own text, such as `--zookeeper-auth <USER:PASSWORD>`.
             ContextKind::InvalidArg => error.kind() == ErrorKind::UnknownArgument,
@@ -18,6 +19,7 @@ pub(crate) fn safe_to_print(mut error: clap::Error) -> clap::Error {
         };
         let safe = if is_misplaced { shown_argument(typed) } else { shown(typed) };
         let (safe, advice) = (escape(&safe), advice_for_address(typed));
+
         if safe != *typed || advice.is_some() {
             error.insert(kind, ContextValue::String(safe));
             // clap's own tips can repeat the argument.

@@ -42,14 +42,17 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     let store = context.store.url()?;
     let url = args.database.as_deref().filter(|url| !url.is_empty());
     let database = Database::of_fence_table(url.unwrap_or(store))?;
+
     if !args.yes {
         output::confirm("Processes that use another lock store will no longer be able to commit. Adopt?")?;
     }
+
     let rows = match database.dialect {
         Dialect::Postgres => adopt::<Postgres>(&database, path.as_ref(), context).await,
         Dialect::Mysql => adopt::<MySql>(&database, path.as_ref(), context).await,
         Dialect::Sqlite => adopt::<Sqlite>(&database, path.as_ref(), context).await,
     }?;
+
     let noun = if rows == 1 { "row" } else { "rows" };
     context.output.result(&format!("{rows} {noun} adopted"), &json!({ "adopted": rows }))?;
     Ok(ExitCode::SUCCESS)

@@ -29,6 +29,7 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     let admin = context.store.builder()?.admin()?;
     let lock = show::find(&admin, &args.path).await?;
     let holder = choose(&lock, args.entry.as_deref())?;
+
     let [_, identity, function, _] = table::cells(holder);
     let (path, owner) = (output::escape(&lock.path), output::escape(&format!("{identity} in {function}")));
     if !args.yes {
@@ -37,9 +38,11 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
             show::text(&lock)
         ))?;
     }
+
     if !admin.break_lock(holder).await? {
         return Err(not_held(format!("{owner} no longer holds {path}")));
     }
+
     context
         .output
         .result(&format!("took {path} away from {owner}"), &json!({ "path": lock.path, "broken": holder }))?;

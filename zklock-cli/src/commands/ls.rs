@@ -38,16 +38,19 @@ pub(crate) struct Args {
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
     let admin = context.store.builder()?.admin()?;
     spelling::check_prefix(&args.prefix);
+
     if !args.watch {
         print(&read(&admin, args).await?, context)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     loop {
         let page = read(&admin, args).await;
         if !context.output.json {
             // Clear a terminal, and separate the lists by an empty line anywhere else.
             output::print(if io::stdout().is_terminal() { b"\x1b[H\x1b[2J" } else { b"\n" })?;
         }
+
         match page {
             Ok(page) => print(&page, context)?,
             // Keep watching, because an outage is a common reason to watch.
@@ -56,6 +59,7 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
             }
             Err(error) => return Err(error.into()),
         }
+
         tokio::time::sleep(args.interval).await;
     }
 }
@@ -87,11 +91,13 @@ fn print(page: &LockPage, context: &Context) -> Result<(), Failure> {
             rows.push([lock.path.clone(), kind, identity, function, age, lock.waiting.to_string()]);
         }
     }
+
     context.output.result(&table::format(rows), &json!(page))?;
     for node in page.unreadable.iter().filter(|_| !context.output.json) {
         let node = output::escape(node);
         output::print_error(&format!("zklock: skipped {node}, because the READ permission is missing"));
     }
+
     if let Some(next) = page.next.as_ref().filter(|_| !context.output.json) {
         let next = shell_word(&output::escape(next));
         output::print_error(&format!(

@@ -44,6 +44,7 @@ pub(super) fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failur
         .database
         .or_else(|| context.store.url().ok().and_then(Dialect::of_url))
         .ok_or_else(|| Failure::usage("name the type of the database: postgres, mysql or sqlite"))?;
+
     let tables: &[Tables] = match (args.tables.as_slice(), dialect) {
         ([], Dialect::Sqlite) => &[Tables::Fence, Tables::Once],
         ([], Dialect::Mysql) => &[Tables::Locks, Tables::Fence, Tables::Once],
@@ -53,6 +54,7 @@ pub(super) fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failur
         }
         (tables, _) => tables,
     };
+
     let sql = match dialect {
         Dialect::Postgres => script::<Postgres>(tables),
         Dialect::Mysql => script::<MySql>(tables),

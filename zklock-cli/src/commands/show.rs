@@ -21,6 +21,7 @@ pub(crate) struct Args {
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
     let admin = context.store.builder()?.admin()?;
     let lock = find(&admin, &args.path).await?;
+
     let (mut text, mut json) = (text(&lock), json!(lock));
     match last_run(&admin, &args.path).await {
         Ok(Some((record, outcome))) => {
@@ -33,6 +34,7 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
         // The operator still needs to see the holders.
         Err(error) => tracing::warn!("cannot show the last run of a job on this path: {error}"),
     }
+
     context.output.result(&text, &json)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -63,6 +65,7 @@ pub(super) async fn find(admin: &Admin, name: &str) -> Result<LockStatus, Failur
         spelling::warn_if_different(name);
         return Ok(admin.show(name).await?);
     }
+
     // The first page has all locks whose paths are unknown, however small its limit is.
     let listed = admin.list("/", None, 1).await?.locks.into_iter().find(|lock| lock.path == name);
     listed.ok_or_else(|| {
@@ -81,6 +84,7 @@ pub(super) fn text(lock: &LockStatus) -> String {
     if lock.holders.is_empty() && lock.waiting == 0 {
         return format!("{} is free", escape(&lock.path));
     }
+
     let header = ["STATE", "KIND", "PROCESS", "FUNCTION", "REQUESTED", "ENTRY"].map(str::to_owned);
     let holders = lock.holders.iter().map(|entry| ("holds", entry));
     let rows = holders.chain(lock.waiters.iter().map(|entry| ("waits", entry))).map(|(state, entry)| {
@@ -88,12 +92,14 @@ pub(super) fn text(lock: &LockStatus) -> String {
         [state.to_owned(), kind, identity, function, age, entry.name.clone()]
     });
     let mut text = table::format(std::iter::once(header).chain(rows));
+
     if lock.blocked_by_transaction {
         text = format!(
             "an open transaction blocks {}; the runbook says how to find it\n{text}",
             escape(&lock.path)
         );
     }
+
     match lock.waiting.saturating_sub(lock.waiters.len()) {
         0 => text,
         more => format!("{text}\nwaiters that are not shown: {more}"),

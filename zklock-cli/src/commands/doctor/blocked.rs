@@ -43,9 +43,11 @@ pub(super) async fn check(report: &mut Report, admin: &Admin, database: Option<&
         report.skipped(CHECK, format_args!("the age of the transactions cannot be read: {error}"));
         false
     });
+
     for path in paths {
         let waiters = admin.show(path.as_str()).await.map(|lock| lock.waiters).unwrap_or_default();
         let waited = waiters.iter().filter_map(|waiter| waiter.since?.elapsed().ok()).max();
+
         let message = format!("an open transaction blocks {path}");
         if waited >= Some(LONG) {
             report.add(

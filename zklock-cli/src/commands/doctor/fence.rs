@@ -32,6 +32,7 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
     let own = store.url().ok().and_then(Database::at).filter(|own| own.dialect != Dialect::Sqlite);
     let Some(searched) = database.or(own.as_ref()) else { return };
     super::privileges::check(report, searched).await;
+
     let counts = match count_rows_by_store(searched).await {
         Ok(counts) => counts,
         // A service without transactions has no fence table.
@@ -43,6 +44,7 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
             return report.add(Level::Warning, "foreign-fence", message, advice);
         }
     };
+
     let ids = match store_ids(report, store).await {
         Ok(ids) => ids,
         Err(error) => return report.skipped("foreign-fence", error),
@@ -61,6 +63,7 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
     {
         super::zookeeper::check_restore(report, url, token).await;
     }
+
     match foreign.iter().filter_map(|row| row[1].parse::<u64>().ok()).sum::<u64>() {
         0 => report.add(Level::Ok, "foreign-fence", "no fence row belongs to another lock store", ""),
         rows => {
@@ -90,6 +93,7 @@ async fn count_rows_by_store(database: &Database) -> sqlx::Result<Vec<Vec<String
         let _ = connection.close().await;
         rows
     }
+
     let url = &database.url;
     match database.dialect {
         Dialect::Postgres => {

@@ -47,6 +47,7 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     let admin = context.store.builder()?.admin()?;
     let database =
         args.database.as_deref().filter(|url| !url.is_empty()).map(Database::of_fence_table).transpose()?;
+
     let mut report = Report::default();
     let listed = admin.list("/", None, 1).await;
     let is_reachable = !matches!(listed, Err(zklock::Error::Unavailable { .. }));
@@ -56,9 +57,11 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     {
         report.unreachable(format_args!("the checks did not finish within {TIME_LIMIT:?}"));
     }
+
     if listed.is_ok() && is_zookeeper(store.url()?) {
         zookeeper::check_acls(&mut report, store).await;
     }
+
     let own = Database::at(store.url()?);
     if listed.is_ok()
         && tokio::time::timeout(
@@ -70,6 +73,7 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     {
         report.skipped("blocked-path", "listing all locks took too long");
     }
+
     let has_reported = |check| report.findings.iter().any(|finding| finding.check == check);
     match listed {
         Ok(_) => report.add(Level::Ok, "list", "the locks can be listed", ""),
@@ -86,8 +90,10 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
             report.add(level, "list", format_args!("the locks cannot be listed: {error}"), "");
         }
     }
+
     report.findings.sort_by_key(|finding| finding.level);
     context.output.result(&text(&report), &json!(report))?;
+
     let is_healthy = report.findings.iter().all(|finding| finding.level < Level::Warning);
     Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(code::FAILED) })
 }

@@ -22,15 +22,18 @@ pub(super) async fn check(report: &mut Report, url: &str) {
         Ok(connection) => connection,
         Err(error) => return report.unreachable(error),
     };
+
     // A low `sql_select_limit` of the server would hide findings.
     if let Err(error) = connection.rows("SET SESSION sql_select_limit = 1000000, autocommit = 1").await {
         return report.unreachable(error);
     }
+
     sql::run(report, &mut connection, CHECKS).await;
     if let Err(error) = check_server(report, &mut connection).await {
         report.skipped("version", error);
     }
     check_tables(report, &mut connection).await;
+
     report.store_id = connection.value("SELECT HEX(ensemble) FROM zklock_server").await.ok();
     sql::watch_sessions(report, &mut connection, "HEX(id)").await;
     let _ = connection.close().await;
@@ -47,6 +50,7 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
             "Upgrade the server.",
         );
     }
+
     // A proxy with its own connection ids answers exactly the first of these queries itself.
     let told = connection.value("SELECT CONNECTION_ID()").await?;
     if told != connection.value("SELECT CONNECTION_ID() + 0").await? {
@@ -57,6 +61,7 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
             "zklock cannot end the transaction of a hung holder through it. Connect to the server directly.",
         );
     }
+
     let query = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'wsrep_on' AND Value = 'ON' \
                  OR Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF'";
     if !connection.rows(query).await?.is_empty() {
@@ -82,6 +87,7 @@ async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
             lacking.push((table, access.lacking));
         }
     }
+
     if !missing.is_empty() {
         report.add(
             Level::Warning,
@@ -90,6 +96,7 @@ async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
             CREATE_THEM,
         );
     }
+
     let Some(login) = Login::read(connection).await else {
         return report.skipped("rights", "the user cannot be read");
     };
@@ -98,6 +105,7 @@ async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
         let advice = CHECK_THE_SERVICE.to_owned() + &lacking.iter().map(grant).collect::<String>();
         return report.add(Level::Note, "rights", "this user cannot take locks", &advice);
     }
+
     for lack @ (table, rights) in &lacking {
         let message = format!("this user lacks {} on {table}", rights.join(", "));
         report.add(Level::Warning, "rights", message, &(GRANT_THEM.to_owned() + &grant(lack)));

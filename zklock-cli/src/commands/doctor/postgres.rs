@@ -17,6 +17,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
         Ok(connection) => connection,
         Err(error) => return report.unreachable(Cause::new(error)),
     };
+
     sql::run(report, &mut connection, CHECKS).await;
     match is_pooled(&mut connection, url).await {
         Ok(false) => {}
@@ -29,6 +30,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
         ),
         Err(error) => report.skipped("pooler", Cause::new(error)),
     }
+
     report.store_id = connection.value("SELECT ensemble FROM zklock_server").await.ok();
     sql::watch_sessions(report, &mut connection, "id").await;
     let _ = connection.close().await;

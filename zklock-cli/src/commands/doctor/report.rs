@@ -79,6 +79,7 @@ impl Report {
             Ok(sessions) => sessions,
             Err(error) => return self.skipped("sessions", error),
         };
+
         let (started, count) = (Instant::now(), silent.len());
         while silent.iter().any(|session| started.elapsed() < session.timeout.min(LONGEST_WATCH)) {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -88,6 +89,7 @@ impl Report {
                 Err(error) => return self.skipped("sessions", error),
             }
         }
+
         self.add(Level::Ok, "sessions", format_args!("processes with a session: {count}"), "");
         for Session { identity, timeout, .. } in silent {
             if timeout > LONGEST_WATCH {

@@ -31,6 +31,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
     let mut locks = data.clone().into_os_string();
     locks.push("-locks");
     let locks = PathBuf::from(locks);
+
     check_files(report, &data, &locks);
     check_mistyped_names(report, &data);
     if !locks.exists() {
@@ -51,6 +52,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
         Ok(connection) => connection,
         Err(error) => return report.unreachable(error),
     };
+
     sql::run(report, &mut connection, CHECKS).await;
     report.store_id = connection.value("SELECT ensemble FROM zklock_server").await.ok();
     sql::watch_sessions(report, &mut connection, "id").await;
@@ -119,11 +121,13 @@ fn check_files(report: &mut Report, data: &Path, locks: &Path) {
             );
         }
     }
+
     let Ok(of_data) = fs::metadata(data) else { return };
     if of_data.nlink() > 1 {
         let message = format!("{} has {} hard links", data.display(), of_data.nlink());
         report.add(Level::Warning, "second-tables", message, SHARE_THE_FOLDER);
     }
+
     let access = |file: &fs::Metadata| (file.uid(), file.gid(), file.mode() & 0o666);
     if fs::metadata(locks).is_ok_and(|of_locks| access(&of_locks) != access(&of_data)) {
         report.add(

@@ -12,6 +12,7 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
         Ok(answers) => answers,
         Err(error) => return report.unreachable(error),
     };
+
     let (mut modes, mut timeouts) = (Vec::new(), BTreeSet::new());
     let mut member_settings = None;
     for ((server, state), (_, settings)) in states.into_iter().zip(settings) {
@@ -23,6 +24,7 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
                 continue;
             }
         }
+
         // Most servers do not allow the command `conf`, and then return none of these fields.
         let settings = settings.unwrap_or_default();
         let limits =
@@ -32,6 +34,7 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
             member_settings = Some(settings);
         }
     }
+
     if modes.len() > 1 && modes.iter().any(|mode| mode == "standalone")
         || modes.iter().filter(|mode| *mode == "leader").count() > 1
     {
@@ -42,6 +45,7 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
             "Each ensemble has separate locks. List only the servers of one ensemble.",
         );
     }
+
     if timeouts.len() > 1 {
         report.add(
             Level::Warning,
@@ -51,9 +55,11 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
              on all servers.",
         );
     }
+
     if modes.iter().any(|mode| mode != "standalone") {
         note_election(report, &member_settings.unwrap_or_default());
     }
+
     let Ok(builder) = store.builder() else { return };
     match zookeeper_dry_run(&builder).await {
         Ok(None) => report.add(Level::Ok, "lock", "a lock can be taken", ""),
@@ -113,6 +119,7 @@ fn note_election(report: &mut Report, settings: &str) {
 pub(super) async fn check_restore(report: &mut Report, url: &str, token: &str) {
     let parse = |digits: &str| u64::from_str_radix(digits, 16).ok();
     let Some(written) = token.get(..16).and_then(parse) else { return };
+
     let states = ask_zookeeper(url, "srvr").await.unwrap_or_default();
     match states.iter().filter_map(|(_, state)| parse(field(state.as_ref().ok()?, "Zxid: 0x")?)).max() {
         Some(latest) if latest < written => report.add(

@@ -39,11 +39,13 @@ pub(super) async fn acquire<T>(
         // would release the lock while the child is still being stopped.
         take(lock.timeout(None).wait(wait).function(function)).await
     };
+
     if wait == Some(Duration::ZERO) {
         // A single attempt fails if the store does not reply within a second. That says nothing
         // about the lock, so it must not make a scheduled job skip its turn.
         return store.retry(async |_| attempt().await).await;
     }
+
     let notice = async {
         report_wait(locks, path).await;
         pending().await
@@ -90,6 +92,7 @@ async fn report_wait(locks: &Locks, path: &LockPath) {
     if !tracing::enabled!(target: NOTICE, tracing::Level::INFO) {
         return;
     }
+
     let holders = loop {
         sleep(NOTICE_AFTER).await;
         match locks.admin().show(path.clone()).await {
@@ -99,6 +102,7 @@ async fn report_wait(locks: &Locks, path: &LockPath) {
             Err(error) => return tracing::info!(target: NOTICE, "waiting for lock \"{path}\" ({error})"),
         }
     };
+
     let held_by = holders.first().map_or_else(String::new, |holder| {
         let [_, identity, function, age] = table::cells(holder);
         let others =

@@ -74,9 +74,11 @@ impl Group {
         // an init process that does not reap, as in many containers, the group would never be empty.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(Some(getpid()));
+
         // This process may have inherited children, such as `tee` in `zklock run .. > >(tee log)`.
         let mut spared = Processes::read().groups_of_children(getpid());
         spared.extend(processes::own_group());
+
         let mark = format!("{}:{}", getpid(), UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
         let token = guard.fencing_token();
         let period_start = guard.period_start().and_then(|start| start.duration_since(UNIX_EPOCH).ok());
@@ -88,6 +90,8 @@ impl Group {
             .env(helper::SUPERVISOR, &mark)
             .process_group(0)
             .spawn()?;
+
+        // Build the group first, so that its `Drop` kills the launcher if the watchdog cannot start.
         let mut group = Self {
             id: Pid::from_child(&launcher),
             state: State::Starting,
@@ -203,6 +207,7 @@ impl Group {
                 return event;
             }
         }
+
         if self.state == State::Exited && test_kill_process_group(self.id) == Err(Errno::SRCH) {
             self.state = State::Empty;
         }

@@ -66,10 +66,14 @@ fn launch(parent: Pid, command: &mut Command) -> u8 {
     // signal does not reach the child's own children.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
+
+    // The launcher stops itself until `Group::launch_if_ready` continues it. The supervisor may die
+    // during that pause, so the launcher checks its parent again afterwards.
     let is_supervised = || getppid() == Some(parent);
     if !is_supervised() || kill_process(getpid(), Signal::STOP).is_err() || !is_supervised() {
         return code::RUN_FAILED;
     }
+
     let mut error = command.exec();
     // A script without `#!` is a shell script. glibc's `execvp` knows that, but musl's does not.
     if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
@@ -80,6 +84,7 @@ fn launch(parent: Pid, command: &mut Command) -> u8 {
             .args(command.get_args())
             .exec();
     }
+
     let program = output::escape(&usage::shown_program(command.get_program()));
     output::print_error(&format!("zklock: cannot run {program}: {error}"));
     if error.kind() == io::ErrorKind::NotFound { code::NOT_FOUND } else { code::CANNOT_EXECUTE }

@@ -146,6 +146,7 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     period::check_options(args)?;
     let path = LockPath::try_from(args.path.as_str())?;
     spelling::note_if_different(&args.path);
+
     match connect_and_run(&path, args, &context.store).await? {
         Outcome::Exited(code::NOT_FOUND) => {
             script::warn_about_interpreter(&args.command[0]);
@@ -213,8 +214,10 @@ async fn run_under_lock(
         Ok(guard) => guard,
         Err(error) => return acquire::on_error(error, args),
     };
+
     let granted = Instant::now();
     let outcome = supervisor::run(&guard, args, signals).await?;
+
     if let Some(at_least) = args.at_least
         && signals.stop_request().is_none()
         && !matches!(outcome, Outcome::Interrupted { is_from_lent_terminal: true })

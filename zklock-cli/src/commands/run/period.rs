@@ -43,11 +43,13 @@ pub(super) async fn run_once_per(
 
     let began = Instant::now();
     let result = supervisor::run(run.guard(), args, signals).await;
+
     // Many programs stop early on SIGTERM and still exit with 0, as a script with a `trap` does.
     if let (Ok(Outcome::Exited(0)), Some(signal)) = (&result, signals.stop_request()) {
         tracing::warn!("job \"{path}\" exited with 0 after a signal to stop, so it counts as interrupted");
         return Ok(Outcome::of_signal(signal.as_raw()));
     }
+
     match result {
         // As in the library, a run that zklock has stopped stores no outcome and counts as interrupted.
         Ok(Outcome::Overrun(_) | Outcome::Lost(_)) => drop(run),

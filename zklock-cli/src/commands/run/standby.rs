@@ -48,6 +48,7 @@ pub(super) async fn wait(
     let call = JobCall::new(&locks);
     let start =
         async |lock: Lock| start_job(lock.once_per(period).attempts(args.attempts.unwrap_or(1)), &call).await;
+
     let began = Instant::now();
     let wait = acquire::wait(args).unwrap_or(Duration::MAX);
     let polling_left = || wait.saturating_sub(began.elapsed() + LAST_WAIT);

@@ -91,6 +91,7 @@ pub(super) async fn run(guard: &Guard, args: &Args, signals: &mut Signals) -> Re
     let mut child_changed = listen(SignalKind::child())?;
     let mut terminal_requested = listen(SignalKind::from_raw(terminal::REQUEST.as_raw()))?;
     signals.prevent_suspension().map_err(Failure::io("install a signal handler"))?;
+
     let group = Group::start(&args.command, guard).map_err(Failure::io("start the command"))?;
     let mut supervisor = Supervisor {
         args,
@@ -100,6 +101,7 @@ pub(super) async fn run(guard: &Guard, args: &Args, signals: &mut Signals) -> Re
         deadline: args.timeout.map(|timeout| Instant::now() + timeout),
         outcome: None,
     };
+
     while !supervisor.is_finished() {
         let is_lost = supervisor.is_lost();
         tokio::select! {
@@ -112,6 +114,7 @@ pub(super) async fn run(guard: &Guard, args: &Args, signals: &mut Signals) -> Re
             _ = child_changed.recv() => {}
             () = sleep(POLL) => {}
         }
+
         supervisor.on_group_events(signals.stop_request());
         // The lock is checked after the child's exit has been seen. A child that ended while this
         // process was paused therefore counts as a success only if the lock outlasted the child.
@@ -123,8 +126,10 @@ pub(super) async fn run(guard: &Guard, args: &Args, signals: &mut Signals) -> Re
                 _ => LostReason::Unconfirmed,
             });
         }
+
         supervisor.advance();
     }
+
     supervisor.terminal.take_back();
     Ok(supervisor.outcome.unwrap_or(Outcome::Exited(code::RUN_FAILED)))
 }
@@ -166,6 +171,7 @@ impl Supervisor<'_> {
         let was_interrupted = stop_request == Some(Signal::INT);
         let is_from_lent_terminal = self.terminal.was_lent() && !was_interrupted;
         let interrupted_code = signals::exit_code(Signal::INT.as_raw());
+
         while let Some(event) = self.group.next_event() {
             match event {
                 // Many programs catch SIGINT, and then exit with the code that stands for it.
@@ -298,6 +304,7 @@ impl Supervisor<'_> {
             self.group.spare_daemons();
         }
         self.group.include_descendants();
+
         match self.phase {
             Phase::Killed { .. } | Phase::Unkillable => {}
             // A launcher that inherited an ignored SIGTERM would still start the command.

@@ -28,15 +28,18 @@ pub(super) fn watch(group: Pid, variable: &str) {
     // the kernel sends it SIGHUP, and the children of its processes would then lose their parents.
     known = Processes::read().with_descendants(&known);
     known.insert(group);
+
     // All groups are stopped before any is killed, so that each keeps its children in the tree.
     let mut stopped = Groups::new();
     while !known.is_subset(&stopped) {
         signal_all(&(&known - &stopped), Signal::STOP);
         stopped.extend(&known);
+
         let processes = Processes::read();
         known.extend(processes.groups_with_variable(variable));
         known = processes.with_descendants(&known);
     }
+
     signal_all(&stopped, Signal::KILL);
 }
 
@@ -48,9 +51,11 @@ fn follow_until_closed(group: Pid) -> Groups {
         wait_for_close();
         sender.send(())
     });
+    // A failed spawn drops `sender`, so the loop below would end without waiting.
     if reader.is_err() {
         wait_for_close();
     }
+
     let (mut known, mut pause) = (Groups::from([group]), POLL);
     while closed.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         let started = Instant::now();

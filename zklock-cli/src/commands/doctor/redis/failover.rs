@@ -20,6 +20,7 @@ pub(super) async fn check(report: &mut Report, probe: &mut RedisProbe, primary: 
     if probe.listed.is_empty() {
         return;
     }
+
     let check = if probe.master.is_some() { "sentinels" } else { "nodes" };
     let dissenters = probe.dissenters().await;
     for dissenter in &dissenters {
@@ -38,8 +39,10 @@ pub(super) async fn check(report: &mut Report, probe: &mut RedisProbe, primary: 
             "",
         );
     }
+
     let mut listed = open_listed(probe).await;
     check_duplicates(report, check, probe, &mut listed).await;
+
     let replicas = if let Some(master) = &probe.master {
         check_unlisted_sentinels(report, master, probe.listed.len(), &mut listed).await;
         replicas_behind_sentinels(master, &mut listed, primary).await
@@ -51,11 +54,13 @@ pub(super) async fn check(report: &mut Report, probe: &mut RedisProbe, primary: 
         }
         replicas_in_cluster(&probe.namespace, primary).await
     };
+
     if let Some(master) = &probe.master
         && replicas.as_ref().is_ok_and(|replicas| !replicas.is_empty())
     {
         check_quorum(report, master, probe, &mut listed).await;
     }
+
     match replicas {
         Ok(replicas) => check_replicas(report, probe, replicas).await,
         Err(error) => report.skipped("replicas", error),
@@ -86,6 +91,7 @@ async fn check_duplicates(
         let Ok(id) = in_time(cmd(command).arg("MYID").query_async::<String>(connection)).await else {
             continue;
         };
+
         if let Some(first) = ids.insert(id, *index) {
             report.add(
                 Level::Warning,
@@ -109,6 +115,7 @@ async fn check_unlisted_sentinels(
         let others = state.ok().and_then(|state| field::<usize>(&state, "num-other-sentinels"));
         known = known.max(others.map_or(0, |others| others.saturating_add(1)));
     }
+
     if known > count {
         report.add(
             Level::Warning,
@@ -141,6 +148,7 @@ async fn check_quorum(
     if let Some(error) = failure {
         report.skipped("quorum", error);
     }
+
     if !isolated.is_empty() {
         // One sentinel that reaches the others is enough for a failover.
         let level = if isolated.len() == listed.len() { Level::Warning } else { Level::Note };
@@ -173,6 +181,7 @@ async fn replicas_behind_sentinels(
     if let Some(replicas) = replicas {
         return Ok(replicas);
     }
+
     let info: InfoDict = cmd("INFO").arg("replication").query_async(primary).await?;
     // Each replica has a line such as `slave0:ip=10.0.0.2,port=6379,state=online`.
     let parse = |line: String| {
@@ -190,6 +199,7 @@ async fn replicas_in_cluster(
 ) -> RedisResult<Vec<Server>> {
     let slot: i64 = cmd("CLUSTER").arg(("KEYSLOT", namespace)).query_async(primary).await?;
     let ranges: Vec<Vec<Value>> = cmd("CLUSTER").arg("SLOTS").query_async(primary).await?;
+
     let mut replicas = Vec::new();
     for range in ranges {
         let [Value::Int(first), Value::Int(last), _primary, nodes @ ..] = &range[..] else { continue };
@@ -210,6 +220,7 @@ async fn check_replicas(report: &mut Report, probe: &mut RedisProbe, mut replica
         // A single server gets no note for this either, and scripts may expect every line to be `ok`.
         report.add(Level::Ok, "replicas", "the primary has no replica, so locks stop while it is down", "");
     }
+
     for (host, port) in replicas {
         match in_time(probe.open_replica(&host, port)).await {
             Ok(_) => report.add(Level::Ok, "replicas", format_args!("{host}:{port} can be reached"), ""),

@@ -26,12 +26,14 @@ pub(super) async fn check(report: &mut Report, url: &str) {
         Ok(connected) => connected,
         Err(error) => return report.unreachable(error),
     };
+
     failover::check(report, &mut probe, &mut connection).await;
     let (namespace, database) = (probe.namespace.clone(), probe.database);
     let grant_them = format!(
         "If the service logs in as this user, grant it `~{namespace}* &{namespace}* +@hash +@sortedset +@pubsub \
          +@scripting +@connection +info +time`."
     );
+
     let info = cmd("INFO").query_async::<InfoDict>(&mut connection).await;
     match &info {
         Ok(info) => check_server(report, info),
@@ -42,6 +44,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
     {
         report.skipped("persistence", error);
     }
+
     match cmd("EVAL").arg((LACKING_RIGHTS, 0, &namespace)).query_async::<Vec<String>>(&mut connection).await {
         Ok(lacking) if lacking.is_empty() => {}
         Ok(lacking) => {
@@ -57,6 +60,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
         }
         Err(error) => report.skipped("rights", error),
     }
+
     if let Ok(sessions) = sessions(&mut connection, &namespace).await
         && sessions.windows(2).any(|pair| pair[0].timeout != pair[1].timeout)
     {
@@ -67,6 +71,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
             "After a restart or failover of the server, a lock can have two holders. Use one value everywhere.",
         );
     }
+
     report.watch_sessions(async || sessions(&mut connection, &namespace).await).await;
     if let Err(error) =
         check_databases(report, &mut connection, &namespace, database, info.ok().as_ref()).await
@@ -78,6 +83,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
 fn check_server(report: &mut Report, info: &InfoDict) {
     let field = |name| info.get::<String>(name).unwrap_or_default();
     let number = |name| info.get::<u64>(name).unwrap_or_default();
+
     let version = field("redis_version");
     let name = info
         .get::<String>("valkey_version")
@@ -91,9 +97,11 @@ fn check_server(report: &mut Report, info: &InfoDict) {
             "Upgrade the server.",
         );
     }
+
     if field("role") != "master" {
         report.add(Level::Error, "replica", "the server is a replica", "Use the address of the primary.");
     }
+
     let (policy, limit) = (field("maxmemory_policy"), number("maxmemory"));
     if policy.starts_with("allkeys") {
         report.add(
@@ -103,6 +111,7 @@ fn check_server(report: &mut Report, info: &InfoDict) {
             "With a `maxmemory`, this policy evicts locks while they are held. Set `noeviction` or a `volatile-` policy.",
         );
     }
+
     if limit > 0 && number("used_memory") > limit / 10 * 9 {
         let advice = "No new lock is granted once the memory is full. Delete data, or raise `maxmemory`.";
         report.add(Level::Warning, "memory", "more than 90 % of maxmemory is in use", advice);
@@ -125,6 +134,7 @@ async fn check_persistence(
         let mut scan = cmd("HSCAN");
         scan.arg((format!("{namespace}permits"), cursor, "MATCH", "job:*", "COUNT", 1000));
         let (next, records): (u64, Vec<redis::Value>) = scan.query_async(connection).await?;
+
         if !records.is_empty() {
             report.add(
                 Level::Note,
@@ -133,6 +143,7 @@ async fn check_persistence(
                 "A crash loses the records since the last snapshot, so a job can run twice. Set `appendonly yes`.",
             );
         }
+
         if !records.is_empty() || next == 0 {
             return Ok(());
         }
@@ -155,6 +166,7 @@ async fn check_databases(
         let advice = "Check that the address names the service's server, database number and prefix.";
         report.add(Level::Warning, "tables", format_args!("database {own} has no zklock keys"), advice);
     }
+
     let names = info.into_iter().flat_map(|info| info.keys());
     let mut others: Vec<i64> = names.filter_map(|name| name.strip_prefix("db")?.parse().ok()).collect();
     others.sort_unstable();
