@@ -99,6 +99,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
         let Some(hold) = tx.hold().cloned() else {
             return Box::pin(std::future::ready(Err(Impossible::UsedAfterEnd.into_error())));
         };
+
         Box::pin(async move {
             let savepoint = tx.savepoint();
             let is_joined = tx.is_joined();
@@ -116,6 +117,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                     reason = limits::over(&hold) => return Err(hold.error(reason)),
                 }
             };
+
             match transaction {
                 Ok(transaction) => Ok(Box::new(Nested {
                     transaction: ManuallyDrop::new(transaction),
