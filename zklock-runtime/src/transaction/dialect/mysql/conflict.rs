@@ -62,6 +62,7 @@ pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> 
     }
     result?;
 
+    // An unexpected number of replies may mean that they belong to an earlier, dropped query.
     let statements = text.split(';').count();
     if replies.len() == statements { Ok(()) } else { echo::check(connection).await }
 }
@@ -72,6 +73,7 @@ fn listed_conflict(codes: &[u16]) -> Option<String> {
     if codes.contains(&my::INCOMPLETE_ROLLBACK) {
         return None;
     }
+
     // Only a call with `retry` sets this variable. Other calls keep the errors that release 0.1.6 gave them.
     let mut conditions = vec!["@zklock_autocommit IS NOT NULL".to_owned()];
     let code = match codes.iter().find(|code| [my::DEADLOCK, my::RECORD_CHANGED].contains(code)) {
@@ -84,6 +86,7 @@ fn listed_conflict(codes: &[u16]) -> Option<String> {
         }
         None => return None,
     };
+
     // A handler in a trigger or procedure can pass the error on, and drop the warning about surviving writes.
     // Without `sql_notes`, the list does not show whether such a program has run.
     let is_direct = if codes.contains(&my::IN_STORED_PROGRAM) { "FALSE" } else { "@@sql_notes" };
@@ -123,6 +126,7 @@ pub(super) async fn replace_transaction(
     if MySqlTransactionManager::get_transaction_depth(connection) == 0 {
         return Ok(());
     }
+
     let code = CODES.iter().find(|(other, _)| *other == conflict).map_or(0, |(_, code)| *code);
     let savepoint = savepoint.map(|name| format!("; SAVEPOINT {name}")).unwrap_or_default();
     // At READ COMMITTED, a later read of the fence row is current and takes no lock.
@@ -130,6 +134,7 @@ pub(super) async fn replace_transaction(
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION READ ONLY; \
          SET @zklock_conflict = {code}; SAVEPOINT {AFTER_CONFLICT}{savepoint}"
     );
+
     // Without a confirmed conflict, an open transaction may have writes of the application. This function
     // then rolls back only an earlier replacement, and SET TRANSACTION fails in any other transaction.
     let check =
@@ -161,6 +166,7 @@ pub(super) async fn fail_next_statement(
             "this transaction has lost a SAVEPOINT and must not commit; check the data",
         )
     };
+
     let text =
         format!("SIGNAL SQLSTATE '{state}' SET MYSQL_ERRNO = {code}, MESSAGE_TEXT = 'zklock: {message}'");
     leave_unread(connection, |connection| {

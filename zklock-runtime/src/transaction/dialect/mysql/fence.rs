@@ -66,6 +66,7 @@ impl FenceTable for MySql {
             Err(error) if Self::is_missing_table(&error) || Self::is_forbidden(&error) => return Ok(None),
             rows => rows?,
         };
+
         let Some(row) = rows.first() else { return Ok(None) };
         Ok(Some(match String::from_utf8(row.try_get_unchecked(0)?) {
             // Qualify the table only with an ASCII database name. Any other name would be misread
@@ -110,6 +111,7 @@ impl FenceTable for MySql {
 
     async fn create_rows(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
         let Some(Row { floor, ensemble, server_table, .. }) = rows.first() else { return Ok(()) };
+
         // Find the existing rows first, because an INSERT of an existing row would wait for that
         // row's lock.
         let keys: Vec<_> = rows.iter().map(|row| Hex(row.key.as_bytes()).to_string()).collect();
@@ -120,6 +122,7 @@ impl FenceTable for MySql {
         );
         let found = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
         let found = found.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<HashSet<Vec<u8>>>>()?;
+
         let missing: Vec<_> = rows
             .iter()
             .filter(|row| !found.contains(row.key.as_bytes()))
@@ -128,6 +131,7 @@ impl FenceTable for MySql {
         if missing.is_empty() || is_store_gone(connection, server_table.as_deref(), ensemble).await? {
             return Ok(());
         }
+
         // New rows copy their token from a special floor row. Lock that row during the copy, so
         // that a cleanup of old rows cannot raise its token between the read and the insert.
         let text = format!(
@@ -161,6 +165,7 @@ impl FenceTable for MySql {
     ) -> sqlx::Result<Vec<bool>> {
         let reads: Vec<_> = rows.iter().map(|row| read_twice(row, "FOR UPDATE")).collect();
         let replies = replies(connection, reads.join("; ")).await?;
+
         let mut is_advanced = vec![false; rows.len()];
         let (mut indices, mut current) = (Vec::new(), Vec::new());
         for (index, (row, pair)) in rows.iter().zip(replies.chunks(2)).enumerate() {
@@ -169,6 +174,7 @@ impl FenceTable for MySql {
                 current.push(*row);
             }
         }
+
         if !current.is_empty() {
             let results = Self::advance_rows(connection, None, &current).await?;
             for (index, result) in indices.into_iter().zip(results) {
@@ -274,6 +280,7 @@ impl FenceTable for MySql {
             let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
             rows.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<_>>()?
         };
+
         let mut adopted = 0;
         for keys in keys.chunks(100) {
             let mut text = String::from(
@@ -298,6 +305,7 @@ impl FenceTable for MySql {
                      SET f.ensemble = {ensemble}, f.token = floor.token, f.attempt = X'', f.writer = X'' WHERE {taken}; ",
                 );
             }
+
             text.push_str("COMMIT; SELECT CAST(@zklock_taken AS SIGNED)");
             let taken: i64 = raw_sql(AssertSqlSafe(text)).fetch_one(&mut *connection).await?.try_get(0)?;
             adopted += taken.unsigned_abs();

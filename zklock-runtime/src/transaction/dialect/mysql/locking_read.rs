@@ -15,6 +15,7 @@ pub(super) fn dependencies(text: &str) -> Option<Vec<Dependency>> {
     if text.starts_with(OURS) || text.starts_with(MARKER) {
         return Some(Vec::new());
     }
+
     // In a multi-statement message, each profile entry also contains the statements that follow.
     // Split at the first semicolon only if it cannot be inside a quote or comment.
     let is_plain =
@@ -27,16 +28,19 @@ pub(super) fn dependencies(text: &str) -> Option<Vec<Dependency>> {
     if ["--", "#", "/*"].iter().any(|comment| text.contains(comment)) {
         return None;
     }
+
     let words = text.split_whitespace().map(str::to_ascii_uppercase).collect::<Vec<_>>().join(" ");
     if words == "SELECT LAST_INSERT_ID()" {
         return Some(Vec::new());
     }
+
     let words = words.trim_end_matches(" NOWAIT").trim_end_matches(" SKIP LOCKED");
     let locks =
         [" FOR UPDATE", " FOR SHARE", " LOCK IN SHARE MODE"].iter().any(|clause| words.ends_with(clause));
     if !locks || !words.starts_with("SELECT ") || words.matches("SELECT").count() != 1 {
         return None;
     }
+
     // `sql_mode` decides whether a backslash escapes a quote, so collect the names of both readings.
     let readings = [true, false].into_iter().filter_map(|has_escapes| tokens(text, has_escapes));
     let found: Vec<_> = readings.map(|tokens| names(&tokens)).collect::<Option<_>>()?;
@@ -66,6 +70,7 @@ impl Token {
 fn tokens(text: &str, has_escapes: bool) -> Option<Vec<Token>> {
     let is_in_word = |c: &char| c.is_ascii_alphanumeric() || "_$@".contains(*c) || !c.is_ascii();
     let (mut tokens, mut chars) = (Vec::new(), text.chars().peekable());
+
     while let Some(first) = chars.next() {
         if is_in_word(&first) {
             let rest = std::iter::from_fn(|| chars.next_if(is_in_word));
@@ -92,11 +97,13 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
     let (mut names, mut is_in_from, mut expects_table) = (Vec::new(), false, false);
     // Each open parenthesis has an entry, which says whether it encloses a list of tables.
     let (mut parentheses, mut previous) = (Vec::new(), None::<&Token>);
+
     while let [first, rest @ ..] = tokens {
         // MySQL accepts `TABLE t` as a subquery.
         if first.is("TABLE") {
             return None;
         }
+
         // A number or a user variable can end in a dot, as in `1. FROM`.
         let is_value = matches!(first, Token::Word(word) if word.starts_with('@') || word.bytes().all(|byte| byte.is_ascii_digit()));
         let (schema, name, rest) = match rest {
@@ -105,10 +112,12 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
             }
             _ => (None, first.name(), rest),
         };
+
         let is_function = rest.first() == Some(&Token::Mark('('));
         if let Some(name) = name.filter(|_| expects_table || is_function) {
             names.push(Dependency { schema: schema.cloned(), name: name.clone(), is_function });
         }
+
         let is_any = |keywords: &[&str]| keywords.iter().any(|keyword| first.is(keyword));
         // A keyword starts no clause in `EXTRACT(YEAR FROM t)`, `db.t.order` or `USE INDEX FOR ORDER BY`.
         let starts_from = parentheses.is_empty() && first.is("FROM");
@@ -116,6 +125,7 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
             && is_any(&["WHERE", "GROUP", "HAVING", "ORDER"])
             && !previous.is_some_and(|previous| previous.is("FOR") || *previous == Token::Mark('.'));
         is_in_from = starts_from || is_in_from && !ends_from;
+
         expects_table = match first {
             Token::Mark('(') => {
                 parentheses.push(expects_table);
@@ -128,6 +138,7 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
             Token::Mark(',') => parentheses.last().copied().unwrap_or(is_in_from),
             _ => starts_from || is_in_from && is_any(&["JOIN", "STRAIGHT_JOIN", "OJ"]),
         };
+
         (previous, tokens) = (Some(first), rest);
     }
     Some(names)
@@ -149,6 +160,7 @@ pub(super) async fn may_use_snapshot(
             literal(name),
         )
     };
+
     for some in dependencies.chunks(50) {
         let text = some.iter().map(search).collect::<Vec<_>>().join(" UNION ALL ") + " LIMIT 1";
         if !raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?.is_empty() {

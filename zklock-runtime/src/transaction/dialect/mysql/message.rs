@@ -95,6 +95,7 @@ impl VersionCondition {
             let index = self.current.load(Ordering::Relaxed);
             replies.clear();
             let text = text.replace(self.comments[0], self.comments[index]);
+
             match collect(connection, identity, text, replies).await {
                 Err(error)
                     if my::number(&error) == Some(my::UNKNOWN_VARIABLE)

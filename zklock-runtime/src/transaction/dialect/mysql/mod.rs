@@ -356,6 +356,7 @@ async fn identify(
 ) -> sqlx::Result<u64> {
     let since = Tick::now();
     let mut matched = 0;
+
     let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
     while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
         match reply? {

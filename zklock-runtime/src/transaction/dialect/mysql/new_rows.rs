@@ -51,6 +51,7 @@ pub(super) async fn create_ahead(
         }
         raw_sql("SET @zklock_failed_in = NULL").execute(&mut *connection).await?;
     }
+
     // A transaction that locks no gaps can insert its rows without blocking another path, although it then
     // delays the sweep. It must not insert the floor row, for which every other new path would wait.
     let is_needed = locks_gaps || !rows.iter().all(|row| state.knows_floor(row));
@@ -61,10 +62,12 @@ pub(super) async fn create_ahead(
             Box::pin(async move { commit_missing(second, &job.0, &job.1, locks_gaps).await })
         })
     };
+
     let mut created = create(if is_needed { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp }).await;
     if created.is_none() && !is_needed {
         created = state.second_connections.try_briefly(remaining, create(IfPoolIsFull::Connect)).await;
     }
+
     if created.is_none() && locks_gaps {
         let text = format!("SET @zklock_failed_in = {}", Hex(transaction_id(connection).await?.as_bytes()));
         raw_sql(AssertSqlSafe(text)).execute(connection).await?;
@@ -147,16 +150,19 @@ async fn commit_missing(
         let Some(found) = existing_keys(connection, location, keys.collect()).await? else {
             return Ok(Creation::Impossible);
         };
+
         let missing: Vec<_> = rows.iter().filter(|row| !found.contains(row.key.as_bytes())).collect();
         if missing.is_empty() {
             continue;
         }
+
         if is_store_gone(connection, server_table.as_deref(), ensemble).await? {
             return Err(store_is_gone());
         }
         if !found.contains(floor.as_bytes()) {
             MySql::create_floor(connection, table, floor, ensemble).await?;
         }
+
         let text = insert(&missing, may_be_blocked);
         let inserted: u64 = replies(connection, text).await?.iter().map(|reply| reply.matched).sum();
         if inserted != missing.len() as u64 {
@@ -171,6 +177,7 @@ async fn commit_missing(
 fn insert(rows: &[&Row], may_be_blocked: bool) -> String {
     let select =
         |row: &&Row| format!("SELECT {} AS path, {} AS token", Hex(row.key.as_bytes()), Hex(&row.token));
+
     // A new row starts with the token of the store's floor row. A holder whose token is not
     // higher must leave no row behind. After the locks have moved to another store, that row
     // would shut out the new store's holders.
@@ -183,6 +190,7 @@ fn insert(rows: &[&Row], may_be_blocked: bool) -> String {
         rows.iter().map(select).collect::<Vec<_>>().join(" UNION ALL "),
         Hex(rows[0].floor.as_bytes()),
     );
+
     if !may_be_blocked {
         return format!("START TRANSACTION; {NO_SNAPSHOT_CHECK}{insert}; {COMMIT}");
     }
@@ -213,6 +221,7 @@ async fn existing_keys(
         keys.len(),
     );
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+
     let mut values = rows.iter().map(|row| row.try_get_unchecked::<Vec<u8>, _>(0));
     if values.next().transpose()?.as_deref() != Some(location) {
         return Ok(None);

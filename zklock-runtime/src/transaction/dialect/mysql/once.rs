@@ -63,6 +63,7 @@ impl Records for MySql {
         once: &Once,
     ) -> sqlx::Result<Claimed> {
         bind(connection, once, "").await?;
+
         // Query the connection id, which is needed to kill the transaction later. If `identity` is
         // `None`, the transaction belongs to the caller and is never killed. Skip the query then,
         // because the check for stale reads would count it as a read by the user's function.
@@ -75,6 +76,7 @@ impl Records for MySql {
             // `ROW_COUNT()` inside the INSERT could give a different value on a replica.
             let _ = write!(text, "{}; SET @zklock_raised = ROW_COUNT(); ", super::update(row));
         }
+
         // If the call has joined its caller's transaction, set a savepoint. `store_result` later
         // uses it to check that the transaction has not ended. A transaction that zklock began
         // already has a savepoint for this purpose.
@@ -85,6 +87,7 @@ impl Records for MySql {
         } else {
             identify(connection, identity, text + &insert).await.map(drop)
         };
+
         match inserted {
             Ok(()) => Ok(Claimed::First),
             Err(error) if my::number(&error) == Some(my::DUPLICATE_KEY) => Ok(Claimed::Repeat),
@@ -175,6 +178,7 @@ impl Records for MySql {
              LIMIT {BATCH} FOR UPDATE SKIP LOCKED",
         );
         let old = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
+
         // One variable holds all keys, so that a batch needs only one more round trip.
         let (mut text, mut keys) = (String::new(), Vec::new());
         for row in &old {
@@ -190,6 +194,7 @@ impl Records for MySql {
             );
             keys.extend(key);
         }
+
         if !old.is_empty() {
             set_variables(connection, [&keys, &[], &[]]).await?;
         }
@@ -304,6 +309,7 @@ async fn store_after(
         echo::release_checked(connection, first).await?;
         return Ok(store_large(connection, once, answer).await);
     }
+
     bind(connection, once, answer).await?;
     // Send the rest in one message. The server stops at the first error, so the write is skipped
     // if an earlier statement fails. The record already exists, but an upsert is faster here than
@@ -312,6 +318,7 @@ async fn store_after(
     let insert = insert(once, false);
     let text =
         format!("{text}; {insert} ON DUPLICATE KEY UPDATE answer = CONVERT(@zklock_result USING utf8mb4)");
+
     let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(&mut *connection);
     let mut succeeded = 0;
     while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
@@ -323,6 +330,7 @@ async fn store_after(
     }
     drop(replies);
 
+    // Too few replies may mean that they belong to an earlier, dropped query.
     if succeeded <= first.len() {
         echo::check(connection).await?;
     }
@@ -344,6 +352,7 @@ async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str
         );
         return Err(sqlx::Error::Configuration(reason.into()));
     }
+
     // The inner cast keeps the server from reading the bytes in the connection's character set.
     let stored = query(
         "UPDATE zklock_once SET answer = CONVERT(CAST(? AS BINARY) USING utf8mb4) \

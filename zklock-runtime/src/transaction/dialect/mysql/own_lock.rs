@@ -49,6 +49,7 @@ impl OwnLock for MySql {
         let since = Tick::now();
         let creation: String = targets.iter().filter(|target| target.is_new).map(create_rows).collect();
         let start = format!("{}; {}{creation}", set_limits(limits), enter_gates(attempt));
+
         let mut rows = match lock(connection, &start, attempt).await {
             Err(error)
                 if my::number(&error) == Some(my::MAX_EXECUTION_TIME_EXCEEDED) && !attempt.wait.is_zero() =>
@@ -60,6 +61,7 @@ impl OwnLock for MySql {
             }
             rows => rows?,
         };
+
         if let [status] = &rows[..]
             && status.try_get::<i64, _>("lacks_row")? == 1
         {
@@ -68,15 +70,18 @@ impl OwnLock for MySql {
             let creation: String = targets.iter().map(create_rows).collect();
             rows = lock(connection, &format!("ROLLBACK; {creation}"), attempt).await?;
         }
+
         let Some((status, fences)) = rows.split_first() else { return Ok(TakeOutcome::Unsupported) };
         if fences.len() != targets.len() {
             return Ok(TakeOutcome::Busy);
         }
+
         let Some(token) = token(status.try_get("run")?, status.try_get("started")?, status.try_get("id")?)?
         else {
             return Ok(TakeOutcome::Refused);
         };
         let token = token.fencing(expected.ensemble, 0);
+
         let mut updates = String::new();
         for (target, fence) in targets.iter().zip(fences) {
             let row = Row { token: token.to_bytes(), ..target.row.clone() };
@@ -85,6 +90,7 @@ impl OwnLock for MySql {
             }
             updates.extend(["; ", &update(&row)]);
         }
+
         let origin = ServerInfo::read(status, since)?;
         *attempt.identity.origin.lock() = Some(origin.clone());
         let is_claimed = write(connection, attempt, status, &origin, &updates).await?;
@@ -105,9 +111,11 @@ fn enter_gates(attempt: &Attempt<'_, MySql>) -> String {
         format!("'zklock:{:.48}'", crate::hex::encode(&hash.finalize()))
     };
     let names: Vec<_> = attempt.targets.iter().map(name).collect();
+
     let release: Vec<_> = names.iter().map(|name| format!("RELEASE_LOCK({name})")).collect();
     *attempt.identity.release_gates.lock() =
         format!(", @zklock_gate = CONCAT_WS(',', {})", release.join(", "));
+
     // MySQL rounds the time limit of `GET_LOCK` to seconds, so a hint limits the whole statement there.
     // The hint is a little longer than the waits, because newer versions of MariaDB obey it too.
     let (seconds, hint) = match attempt.wait.as_millis() {
@@ -117,6 +125,7 @@ fn enter_gates(attempt: &Attempt<'_, MySql>) -> String {
             format!("/*+ MAX_EXECUTION_TIME({}) */ ", millis * names.len() as u128 + 5),
         ),
     };
+
     let enter: Vec<_> = names.iter().map(|name| format!("GET_LOCK({name}, {seconds})")).collect();
     format!("SELECT {hint}CONCAT_WS(',', {}) INTO @zklock_gate; ", enter.join(", "))
 }
@@ -143,19 +152,23 @@ async fn write(
     };
     let labels: Vec<_> = targets.iter().map(label).collect();
     let mut labelling = insert_labels(&labels, status.try_get_unchecked("may_label")?);
+
     if let Some(once) = once {
         once::bind(connection, once, "").await?;
     }
     let claim = once.map(|once| format!("; {}", once::insert(once, false))).unwrap_or_default();
+
     let text = format!("SAVEPOINT {GUARD}{updates}{claim}");
     let mut begun = begin(connection, format!("{labelling}{text}")).await;
     if !labelling.is_empty() && begun.as_ref().is_err_and(is_label_refused) {
         labelling.clear();
         begun = begin(connection, format!("SET @zklock_may_label = 0; {text}")).await;
     }
+
     if !labelling.is_empty() {
         *identity.delete_label.lock() = Some(delete_labels(&labels, origin.database.as_deref()));
     }
+
     match begun {
         // A duplicate key means that the idempotency key already has a record. The transaction is still
         // open, but sqlx does not know that, because its `begin` failed. Call `begin` again with a
@@ -236,6 +249,7 @@ async fn lock(
         let paths = targets.iter().map(|target| Hex(target.path.as_str().as_bytes()));
         paths.enumerate().map(|(nth, path)| part(nth, path)).collect::<Vec<_>>().join(separator)
     };
+
     // The second COMMIT below is needed with `autocommit = 0`, where the first SELECT implicitly
     // begins a transaction. Without that COMMIT, MySQL would carry READ COMMITTED over to the
     // user's transaction.

@@ -27,17 +27,20 @@ pub(super) async fn share_quietly(
     let replies = message::replies(connection, text).await?;
     let [_, errors, status] = &replies[..] else { return Err(sqlx::Error::RowNotFound) };
     let status = status.rows.first().ok_or(sqlx::Error::RowNotFound)?;
+
     // If `max_error_count = 0` hides an error, `@@error_count` still shows it, and the call fails below.
     let (error_count, has_finished): (u64, bool) =
         (status.try_get_unchecked(0)?, status.try_get_unchecked(1)?);
     if error_count == 0 {
         return Ok(has_finished);
     }
+
     let error = errors.rows.first().ok_or(sqlx::Error::RowNotFound)?;
     let (code, message): (u16, Vec<u8>) = (error.try_get_unchecked(1)?, error.try_get_unchecked(2)?);
     if code == my::STATEMENT_TIMEOUT {
         return Ok(false);
     }
+
     // Any other error must reach the caller, because a deadlock has ended its transaction.
     let state = if code == my::DEADLOCK { "40001" } else { "HY000" };
     let raise = format!(

@@ -50,9 +50,11 @@ impl RowLocks for MySql {
         if !raw_sql(AssertSqlSafe(read)).fetch_all(&mut *connection).await?.is_empty() {
             return Self::are_free(connection, rows, BRIEF_WAIT).await;
         }
+
         for rows in rows.chunks(ROWS_PER_MESSAGE) {
             let try_row = |row: &&Row| lock(NO_SNAPSHOT_CHECK, row, None, Mode::Exclusive, "1") + " NOWAIT";
             let text = rows.iter().map(try_row).collect::<Vec<_>>().join("; ");
+
             let mut pauses = 0..BRIEF_WAIT.as_millis() / 10;
             while let Err(error) = message::send(connection, &text, &mut Vec::new()).await {
                 if !my::is_locked(&error) {
@@ -162,6 +164,7 @@ async fn are_free_at(connection: &mut MySqlConnection, location: &[u8], rows: &[
             "SELECT {LOCATION} LIMIT 1; {}; {COMMIT}",
             rows.iter().map(try_row).collect::<Vec<_>>().join("; ")
         );
+
         let found = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
             Err(sqlx::Error::Database(_)) => return raw_sql(COMMIT).execute(connection).await.map(|_| false),
             found => found?,
@@ -203,10 +206,12 @@ async fn lock_all(
         } else {
             (rows.len().min(ROWS_PER_MESSAGE), limit)
         };
+
         let locked = lock_some(connection, identity, &rows[..count], limit, mode).await?;
         if is_confirming && locked == 0 {
             return Ok(false);
         }
+
         is_confirming = locked < count;
         rows = &rows[locked..];
     }
@@ -223,6 +228,7 @@ async fn lock_some(
 ) -> sqlx::Result<usize> {
     let limit = limit.map(|limit| limit.max(SHORTEST_LIMIT));
     let prefix = limit.map_or(NO_SNAPSHOT_CHECK.to_owned(), no_snapshot_check_within);
+
     if mode == Mode::QuietlyShared {
         for (locked, row) in rows.iter().enumerate() {
             match share_quietly(connection, &prefix, row).await {
@@ -233,19 +239,24 @@ async fn lock_some(
         }
         return Ok(rows.len());
     }
+
     let statements = rows.iter().flat_map(|row| {
         let insert = (mode == Mode::Insert).then(|| insert(&prefix, row, limit));
         insert.into_iter().chain([lock(&prefix, row, limit, mode, IS_PLACEHOLDER)])
     });
     let text = statements.collect::<Vec<_>>().join("; ");
+
     let mut replies = Vec::new();
     match message::send_and_identify(connection, identity, &text, &mut replies).await {
         Err(error) if limit.is_some() && MySql::is_wait_over(&error) => {}
         sent => sent?,
     }
+
     if mode != Mode::Insert {
         return Ok(replies.len());
     }
+
+    // Each row has two replies, one for its INSERT and one for its locking read.
     let mut placeholders = Vec::new();
     for (&row, [_insert, read]) in rows.iter().zip(replies.as_chunks().0) {
         if read.rows.first().map_or(Ok(false), |found| found.try_get_unchecked(0))? {

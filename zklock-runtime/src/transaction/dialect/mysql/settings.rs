@@ -56,11 +56,13 @@ pub(super) fn set_limits(limits: Limits) -> String {
          @zklock_idle_read = @@idle_readonly_transaction_timeout */\
          /*!50708 , @zklock_statement = @@max_execution_time */",
     );
+
     // Writing to a `String` cannot fail.
     let _ = match limits.isolation {
         Some(isolation) => write!(text, ", @zklock_isolation = '{}'", isolation.sql()),
         None => write!(text, ", @zklock_isolation = {SESSION_LEVEL}"),
     };
+
     if let (Some(millis), Some(last)) = (limits.millis(), limits.last_millis()) {
         // MySQL, unlike MariaDB, has no timeout for idle transactions and none that covers every
         // statement. The closest settings are `wait_timeout` and `max_execution_time`. The values
@@ -68,12 +70,14 @@ pub(super) fn set_limits(limits: Limits) -> String {
         let [seconds, last] = [millis, last].map(|millis| millis.div_ceil(1000).min(31_536_000));
         let millis = millis.min(31_536_000_000);
         let statement = format!("{}.{:03}", millis / 1000, millis % 1000);
+
         // Keep a lower limit that an operator has set. Zero means no limit, except for
         // `innodb_lock_wait_timeout`. The cast is needed because MySQL accepts only integer-typed
         // values.
         let lower = |name: &str, ours: u64| {
             format!("{name} = CAST(IF(@@{name} > 0 AND @@{name} < {ours}, @@{name}, {ours}) AS UNSIGNED)")
         };
+
         // MariaDB ignores `idle_transaction_timeout` if its limit for idle writing or reading
         // transactions is set. Those two stay at zero if they are not set.
         let _ = write!(
@@ -94,5 +98,6 @@ pub(super) fn set_limits(limits: Limits) -> String {
             lower("max_execution_time", millis.min(u32::MAX.into())),
         );
     }
+
     text
 }

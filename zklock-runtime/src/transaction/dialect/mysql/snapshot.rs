@@ -99,6 +99,7 @@ fn update_free_rows(rows: &[Row]) -> String {
     let select = |(row, key): (&Row, &String)| {
         format!("SELECT {key} AS path, {} AS token, {} AS attempt", Hex(&row.token), Hex(&row.attempt))
     };
+
     format!(
         "{NO_SNAPSHOT_CHECK}UPDATE (SELECT path FROM zklock_fence FORCE INDEX (PRIMARY) WHERE path IN ({}) \
          LIMIT {} FOR UPDATE SKIP LOCKED) free \
@@ -174,6 +175,7 @@ async fn visibility(
         }
         None => None,
     };
+
     // An earlier call in this transaction may have updated this fence row. Both reads then see that
     // update, even if the snapshot is outdated. To cover this case, a call that finds an outdated
     // snapshot adds its path to the session variable `@zklock_behind`. Check that variable too.
@@ -181,11 +183,14 @@ async fn visibility(
     if is_shown && !may_be_behind {
         return Ok(Visibility::Current);
     }
+
+    // The variable outlives a transaction, so ignore a value that an earlier transaction has set.
     let counters = counters(connection).await?;
     let noted = noted.filter(|noted| noted.starts_with(&counters.transaction));
     if is_shown && noted.is_none() {
         return Ok(Visibility::Current);
     }
+
     let noted = format!("{} {key}", noted.as_ref().unwrap_or(&counters.transaction));
     let text = format!("SET @zklock_behind = {}", Hex(noted.as_bytes()));
     raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
@@ -252,10 +257,12 @@ async fn count_reads(
     if selects == since.selects {
         return Ok((since, Reads::default()));
     }
+
     let statements = statements(connection, limit).await?;
     let recent = statements.iter().filter(|(number, _)| *number > since.last);
     let locking: Vec<_> = recent.filter_map(|(_, text)| locking_read::dependencies(text)).collect();
     let has_plain_read = selects.saturating_sub(since.selects) > locking.len() as u64;
+
     let last = statements.last().map_or(since.last, |(number, _)| *number);
     Ok((
         ReadCounters { selects, last },

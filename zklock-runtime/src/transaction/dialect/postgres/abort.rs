@@ -29,10 +29,12 @@ impl Abort for Postgres {
     async fn stop(options: &Options<Self>, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
         let mut connection = connect(options).await?;
         let is_found = signal(&mut connection, Signal::Terminate, identity.key).await?;
+
         // Wait for the transaction to end, by requesting the advisory lock that it holds until then.
         // Request the lock in shared mode. Other connections that abort the transaction look for the
         // exclusive holder, and would otherwise terminate this connection.
         query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key).execute(&mut connection).await?;
+
         let origin = identity.origin.lock().clone();
         if let (true, Some(ServerInfo { xid: Some(xid), .. })) = (is_found, &origin) {
             // The transaction was still open when it was terminated, so the user's function had not
@@ -41,6 +43,7 @@ impl Abort for Postgres {
             let is_undone = status(&mut connection, *xid).await?.as_deref() == Some("aborted");
             identity.undone.store(is_undone, Ordering::Relaxed);
         }
+
         let confirmed = match origin {
             Some(ServerInfo { server, .. }) if !is_found => server == started(&mut connection).await?,
             // There are two cases here. Either the transaction was found and has now ended, or its
@@ -48,6 +51,7 @@ impl Abort for Postgres {
             // so wrote nothing.
             _ => true,
         };
+
         leave(connection).await;
         Ok(confirmed)
     }
@@ -68,6 +72,7 @@ impl Abort for Postgres {
     ) -> sqlx::Result<Option<CommitOutcome>> {
         let Some(origin) = identity.origin.lock().clone() else { return Ok(None) };
         let mut connection = connect(options).await?;
+
         let mut outcome = None;
         let is_original = origin.server == started(&mut connection).await?;
         if let Some(xid) = origin.xid.filter(|_| is_original) {
@@ -78,6 +83,7 @@ impl Abort for Postgres {
                 Err(error) if pg::is(&error, &[pg::LOCK_NOT_AVAILABLE]) => return Ok(None),
                 outcome => outcome.map(drop)?,
             }
+
             outcome = match status(&mut connection, xid).await?.as_deref() {
                 Some("committed") if predates(&mut connection, LAST_CRASH, identity).await? => {
                     Some(CommitOutcome::Committed)
@@ -135,9 +141,11 @@ pub(super) async fn started(connection: &mut PgConnection) -> sqlx::Result<i64> 
 pub(super) async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     const LIMITS: &str = "; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 5000; \
                           SET LOCAL idle_in_transaction_session_timeout = 60000";
+
     // Disable named prepared statements, because a pooler may use a different backend for each
     // transaction.
     let mut connection = outlined(options.clone().statement_cache_capacity(0).connect()).await?;
+
     let has_transaction_timeout = connection.server_version_num() >= Some(17_00_00);
     let more = if has_transaction_timeout { "; SET LOCAL transaction_timeout = 0" } else { "" };
     let begin = |access| AssertSqlSafe(format!("BEGIN ISOLATION LEVEL READ COMMITTED{access}{LIMITS}{more}"));

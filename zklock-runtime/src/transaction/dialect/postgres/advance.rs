@@ -44,6 +44,7 @@ pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
         lock_key("$1", "$2"),
         identity.map(|identity| identity.limits.lock().columns(["$7", "$8"])).unwrap_or_default()
     );
+
     if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {
         // Sequential scans were disabled after BEGIN, so that this UPDATE uses the index. Enable
         // them again for the queries of the user's function.

@@ -131,6 +131,7 @@ impl FenceTable for Postgres {
     ) -> sqlx::Result<Vec<bool>> {
         let keys = keys_of(rows.iter().copied());
         let mut text = format!("SELECT -1, pg_advisory_xact_lock(key) {keys} WHERE {IS_SPLIT};");
+
         // Each row has its own statement. A single UPDATE would lock the rows in the order of its
         // plan, and could deadlock with a transaction that locks them in the order of the paths.
         for (index, row) in rows.iter().enumerate() {
@@ -147,9 +148,11 @@ impl FenceTable for Postgres {
                 Bytes(&row.ensemble),
             );
         }
+
         if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {
             text = format!("SET LOCAL enable_seqscan = off; {text} SET LOCAL enable_seqscan TO DEFAULT");
         }
+
         let returned = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
         let advanced = returned.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<Vec<i32>>>()?;
         Ok((0..).take(rows.len()).map(|index| advanced.contains(&index)).collect())
@@ -221,6 +224,7 @@ impl FenceTable for Postgres {
                 lock(&Text(key).to_string())
             ),
         };
+
         let text = format!(
             "SELECT {wait} FROM zklock_fence WHERE path LIKE '{FLOOR}%' AND ensemble <> {}",
             Bytes(ensemble)
@@ -235,6 +239,7 @@ impl FenceTable for Postgres {
         key: Option<&str>,
     ) -> sqlx::Result<u64> {
         raw_sql("BEGIN").execute(&mut *connection).await?;
+
         let adopted = query(
             "WITH floor AS (SELECT token FROM zklock_fence WHERE path = $1 FOR SHARE), \
              taken AS (SELECT f.path, f.ensemble, f.token FROM zklock_fence f \
@@ -254,6 +259,7 @@ impl FenceTable for Postgres {
         .bind(key)
         .execute(&mut *connection)
         .await?;
+
         raw_sql("COMMIT").execute(connection).await?;
         Ok(adopted.rows_affected())
     }
@@ -267,6 +273,7 @@ async fn insert(
     server_table: Option<&str>,
 ) -> sqlx::Result<bool> {
     let Some(first) = rows.first() else { return Ok(false) };
+
     // Outside a transaction, lock the floor row during the copy, so that a sweep cannot raise its
     // token between the read and the insert. Inside a transaction, that lock would block sweeps until
     // the commit, so the token is checked after the insert instead (see `floor.rs`).
@@ -274,6 +281,7 @@ async fn insert(
     let text = insert_text(first, rows, server_table, if is_in_transaction { "" } else { "FOR SHARE" });
     let inserted = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
     let Some(one) = inserted.first() else { return Ok(false) };
+
     if is_in_transaction {
         let floor = Floor::read(connection, first, None).await?.ok_or(sqlx::Error::RowNotFound)?;
         if floor.token != from_hex(one.try_get(1)?) {

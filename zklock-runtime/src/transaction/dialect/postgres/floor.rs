@@ -32,6 +32,7 @@ impl Floor {
             Some(address) => format!("ctid = {}::tid AND path || '' = {key}", Text(address)),
             None => format!("path = {key}"),
         };
+
         // The advisory lock makes `adopt_fence` wait for the new row, as in `begin.sql`. The rollback
         // undoes the row lock and the setting.
         let text = format!(
@@ -41,7 +42,9 @@ impl Floor {
              ROLLBACK TO SAVEPOINT zklock_floor; RELEASE SAVEPOINT zklock_floor",
             Text(table),
         );
+
         let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+        // The first row is the result of the advisory lock's SELECT.
         let Some(found) = rows.get(1) else { return Ok(None) };
         Ok(Some(Self { address: found.try_get(0)?, token: from_hex(found.try_get(1)?) }))
     }

@@ -80,6 +80,7 @@ pub(super) async fn find(
     if !(migrate && may_create) {
         return Ok(version);
     }
+
     // The statements of one message form one transaction. The advisory lock makes concurrent
     // processes take turns, because they would otherwise conflict in the system catalog.
     let create = format!(
@@ -107,6 +108,7 @@ async fn probe(connection: &mut PgConnection, fence_table: &str) -> sqlx::Result
              WHERE proname = '{name}' AND pronamespace = c.relnamespace)"
         )
     };
+
     let text = format!(
         "SELECT {}, {}, {} AND NOT ({IS_SPLIT}), has_schema_privilege(c.relnamespace, 'CREATE') \
          FROM pg_class c WHERE c.oid = to_regclass({})",
@@ -115,8 +117,10 @@ async fn probe(connection: &mut PgConnection, fence_table: &str) -> sqlx::Result
         may_call(FIRST_NAME),
         Text(fence_table)
     );
+
     let found = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
     let Some(found) = found.first() else { return Ok((None, false)) };
+
     let current: Option<bool> = found.try_get(0)?;
     let version = match (current, found.try_get(1)?, found.try_get(2)?) {
         (Some(true), _, _) => Some(Version::Current),
@@ -145,10 +149,12 @@ pub(super) async fn call(
 ) -> sqlx::Result<Reply> {
     let reply = |called| Reply { called, lock: None };
     let refused = |lock| Reply { called: Called::Ran(Claimed::Refused), lock };
+
     let (values, token) = match send(connection, identity, arguments, lock).await {
         Err(error) if is_missing(&error) => return Ok(reply(Called::Missing)),
         sent => sent?,
     };
+
     let values: Vec<_> = values.iter().map(String::as_str).collect();
     let ["ready", _, _, isolation, started, database, xid, table, role, ..] = values[..] else {
         return Ok(match values[..] {
@@ -160,6 +166,7 @@ pub(super) async fn call(
             _ => reply(Called::Elsewhere),
         });
     };
+
     identity.record_isolation(isolation);
     // The first version of the function does not report whether there are several sets of tables.
     identity.lock_order.lock().record(isolation, values.get(9) == Some(&"true"));
@@ -170,6 +177,7 @@ pub(super) async fn call(
         table: Some(Oid(parse(table)?)),
         role: (role != "none").then(|| role.to_owned()),
     });
+
     let claimed = match arguments.once {
         Some((table, once)) => Postgres::claim(connection, None, None, table, once).await?,
         None => Claimed::First,
@@ -179,6 +187,7 @@ pub(super) async fn call(
         // write to the table.
         raw_sql("SET LOCAL enable_seqscan = off").execute(connection).await?;
     }
+
     let is_claimed = arguments.once.is_some() && claimed == Claimed::First;
     Ok(Reply {
         called: Called::Ran(claimed),
@@ -197,12 +206,15 @@ async fn send(
     let text = message(identity, &limits, arguments, lock, None);
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
     let mut values = result(&rows)?;
+
     let (Some(lock), [outcome, run, number, ..]) = (lock, &values[..]) else { return Ok((values, None)) };
     let token = token(parse(run)?, parse(number)?)?.fencing(lock.expected.ensemble, 0);
+
     let is_early = outcome == "early";
     if is_early && lock.gives_way_until.is_some_and(|until| Tick::now() < until) {
         return Ok((values, None));
     }
+
     if is_early || arguments.version != Version::Current {
         let text = message(identity, &limits, arguments, Some(lock), Some(token));
         values = result(&start_time::begin_again(connection, lock, &holder_label(lock), &text).await?)?;
@@ -231,6 +243,7 @@ fn message(
     let Arguments { version, row, .. } = arguments;
     let or_null = |limit: &str| if limit.is_empty() { "NULL".to_owned() } else { Literal(limit).to_string() };
     let [statement, idle] = limits.values.each_ref().map(|limit| or_null(limit));
+
     // The first version takes single values where the current one takes arrays.
     let array = |items: String| if version == Version::First { items } else { format!("ARRAY[{items}]") };
     let each = |lock: &Attempt<'_, Postgres>, item: fn(&Target<'_>) -> String| {
@@ -240,6 +253,7 @@ fn message(
         Some(lock) => each(lock, |target| Literal(&target.row.key).to_string()),
         None => array(Literal(&row.key).to_string()),
     };
+
     let mut text = String::with_capacity(768);
     // Writing to a `String` cannot fail.
     let _ = write!(
@@ -254,6 +268,7 @@ fn message(
         Hex(&row.writer),
         lock.is_some() || row.server_table.is_some(),
     );
+
     let lock = lock.filter(|_| granted.is_none());
     let _ = match lock {
         Some(lock @ &Attempt { expected, .. }) => write!(
@@ -267,6 +282,7 @@ fn message(
         ),
         None => text.write_str("NULL, NULL, NULL, NULL, NULL"),
     };
+
     if version != Version::First {
         let _ = match lock {
             Some(lock) => write!(text, ", '{}'", lock.wait.as_millis()),
@@ -274,9 +290,11 @@ fn message(
         };
     }
     text.push_str(") AS result");
+
     if lock.is_none() {
         return format!("SELECT {text}; SAVEPOINT {GUARD}");
     }
+
     // With `lock_keys`, the function has no limit of its own for a locked fence row, and its advisory lock
     // stops all grants while it waits there. So lower `lock_timeout` before the call. The function keeps that
     // lower value, so the last column sets the value that the function would have chosen.

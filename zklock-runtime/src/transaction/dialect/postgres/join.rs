@@ -35,6 +35,7 @@ pub(super) async fn advance(
         "CASE WHEN {IS_SPLIT} THEN pg_advisory_xact_lock({}) IS NOT NULL ELSE true END",
         lock_key("$1", "$2")
     );
+
     // The server evaluates the condition on the isolation level before it searches the table.
     let update = format!(
         "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND path = $1 AND {MAY_FOLLOW} AND {schemas} \
@@ -43,6 +44,7 @@ pub(super) async fn advance(
     if bound(update, row).fetch_optional(&mut *connection).await?.is_some() {
         return Ok(true);
     }
+
     // The upsert would hide the reason for a rejection from a role that may not insert.
     if !may_insert
         && !query_scalar::<_, bool>(AssertSqlSafe(format!("SELECT {IS_SERIALIZABLE}")))
@@ -51,6 +53,7 @@ pub(super) async fn advance(
     {
         return Ok(false);
     }
+
     // An updated row inherits the row lock of the upsert, so only a new row has no `xmax`.
     let upsert = format!(
         "INSERT INTO {table} (path, ensemble, token, attempt, writer) SELECT $1, $2, $3, $4, $5 WHERE {schemas} \
@@ -61,12 +64,14 @@ pub(super) async fn advance(
     if !is_new {
         return Ok(true);
     }
+
     let last_seen = hints.floor_address.lock().clone();
     if let Some(address) = last_seen
         && is_above_floor(connection, row, &address).await?
     {
         return Ok(true);
     }
+
     let is_serializable: bool = written.try_get(1)?;
     if let Some(pool) = pool.filter(|_| is_serializable)
         && let Some(address) = locate_floor(pool, row, remaining, hints).await
@@ -74,6 +79,7 @@ pub(super) async fn advance(
     {
         return Ok(true);
     }
+
     search_for_floor(connection, row, hints).await
 }
 

@@ -190,6 +190,7 @@ impl Driver for Postgres {
 
     async fn begin(connection: &mut PgConnection, identity: &Identity, limits: Limits) -> sqlx::Result<()> {
         *identity.origin.lock() = None;
+
         let hints = &identity.pool_state.postgres;
         let is_serializable = limits.isolation.map_or_else(
             || hints.default_may_be_serializable(),
@@ -198,6 +199,7 @@ impl Driver for Postgres {
         let by_index = limits.fenced && is_serializable;
         identity.by_index.store(by_index, Ordering::Relaxed);
         *identity.limits.lock() = PendingLimits::new(limits, connection);
+
         let checked = can_check_client(connection, identity);
         match begin(connection, identity, limits, checked).await {
             Err(error) if checked && pg::is(&error, &[pg::INVALID_PARAMETER_VALUE]) => {
@@ -297,10 +299,12 @@ impl Driver for Postgres {
         if depth == 0 {
             return roll_back_all::<Self>(connection).await;
         }
+
         // Queue the rollbacks, and let `run_checked` send them. It also verifies that no reply is
         // left unread on the connection, which the connection's next user would mistake for its
         // own.
         unwind::<Self>(connection, 0);
+
         let mut tries = depth + 2;
         loop {
             match run_checked(connection, "").await {
@@ -439,6 +443,7 @@ async fn begin(
     if let Some(isolation) = limits.isolation {
         let _ = write!(text, " ISOLATION LEVEL {}", isolation.sql());
     }
+
     if identity.by_index.load(Ordering::Relaxed) && !limits.calls_function {
         text.push_str("; SET LOCAL enable_seqscan = off");
     }
@@ -448,10 +453,12 @@ async fn begin(
     if !limits.fenced {
         let _ = write!(text, "; SELECT pg_advisory_xact_lock({})", identity.key);
     }
+
     let mut text = schemas::with_locks_first(text, identity);
     if !limits.calls_function {
         let _ = write!(text, "; SAVEPOINT {GUARD}");
     }
+
     PgTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
 }
 

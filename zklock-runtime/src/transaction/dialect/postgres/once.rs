@@ -55,9 +55,11 @@ impl Records for Postgres {
                 query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {OUTCOME}", insert(table, 0, ""))))
             }
         };
+
         let Some(claimed) = bind(claim, once).fetch_optional(&mut *connection).await? else {
             return Ok(Claimed::Refused);
         };
+
         match (identity, row) {
             (Some(identity), Some(_)) => advance::record(identity, &claimed)?,
             (Some(identity), None) => advance::record_identity(identity, &claimed)?,
@@ -106,6 +108,7 @@ impl Records for Postgres {
             Err(error) if pg::is(&error, &[pg::IN_FAILED_TRANSACTION]) => return Ok(()),
             rows => rows?,
         };
+
         match &rows[..] {
             [row] if row.try_column("body_role").is_ok() => {
                 if row.try_get(1)? {
@@ -127,6 +130,7 @@ impl Records for Postgres {
         pending_result: &PendingResult,
     ) -> sqlx::Result<sqlx::Result<()>> {
         let PendingResult { once, table, answer } = pending_result;
+
         // As in `release_guard`, the column's name shows that the reply belongs to this request. Reading
         // the role in the same message saves a round trip.
         let text = format!(
@@ -141,6 +145,7 @@ impl Records for Postgres {
             }
             rows => rows?,
         };
+
         match &rows[..] {
             [row] if row.try_column("zklock_role").is_ok() => {
                 identity.record_synchronous_commit(row.try_get(1)?);
@@ -226,6 +231,7 @@ async fn update(
         parameters.push(answer);
         "$3::text"
     };
+
     let text = format!(
         "UPDATE {table} SET answer = {value} WHERE template = $1::text AND once_key = $2::text \
          AND (answer IS NULL OR answer = '{UNFINISHED}') AND {FRESH_PLAN} RETURNING ''::text AS value"

@@ -61,6 +61,7 @@ impl RowLocks for Postgres {
         remaining: Option<Duration>,
     ) -> sqlx::Result<bool> {
         let Some(table) = table_id(connection, &rows[0]).await? else { return Ok(false) };
+
         let job = Arc::new((table, rows.to_vec()));
         let are_free = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
             let job = job.clone();
@@ -70,6 +71,7 @@ impl RowLocks for Postgres {
                     && wait(second, &rows, Duration::ZERO, Waiter::Reader).await? == RowState::Free)
             })
         });
+
         Ok(state.second_connections.try_briefly(remaining, are_free).await == Some(true))
     }
 
@@ -144,9 +146,11 @@ pub(super) async fn wait(
     // If this message is a transaction of its own, that transaction keeps no change, and need not wait for the disk.
     const NO_FLUSH: &str =
         ", CASE WHEN now() = statement_timestamp() THEN set_config('synchronous_commit', 'off', true) END";
+
     let Some(first) = rows.first() else { return Ok(RowState::Free) };
     let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
     let is_reader = waiter == Waiter::Reader;
+
     // In a transaction of its own, a reader's check needs no snapshot, whatever the pool's default is.
     let level = if is_reader && !connection.is_in_transaction() {
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "
@@ -154,6 +158,7 @@ pub(super) async fn wait(
         ""
     };
     let skip = if is_reader { concat!(include_str!("skip_missing_rows.sql"), "; ") } else { "" };
+
     let text = format!(
         "{level}SELECT set_config('zklock.fence_table', {}, true), set_config('zklock.row_wait', '{}', true), \
          set_config('zklock.fence_keys', ARRAY[{}]::text, true) IS NULL{}; \
@@ -164,6 +169,7 @@ pub(super) async fn wait(
         if connection.is_in_transaction() { "" } else { NO_FLUSH },
         include_str!("row_wait.sql"),
     );
+
     let replies = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
     Ok(match replies.last().ok_or(sqlx::Error::RowNotFound)?.try_get(0)? {
         "free" => RowState::Free,

@@ -104,6 +104,7 @@ pub(super) async fn find_tables(
     } else {
         raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?
     };
+
     Ok(Found {
         database: row.try_get("database")?,
         search_path: row.try_get("search_path")?,

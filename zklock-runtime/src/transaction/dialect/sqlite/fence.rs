@@ -131,6 +131,7 @@ impl FenceTable for Sqlite {
         key: Option<&str>,
     ) -> sqlx::Result<u64> {
         raw_sql("BEGIN IMMEDIATE").execute(&mut *connection).await?;
+
         let length = i64::try_from(FLOOR.len()).unwrap_or(0);
         query(
             "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
@@ -144,6 +145,7 @@ impl FenceTable for Sqlite {
         .bind(key)
         .execute(&mut *connection)
         .await?;
+
         let adopted = query(
             "UPDATE zklock_fence SET ensemble = $2, token = (SELECT token FROM zklock_fence WHERE path = $1), \
              attempt = x'', writer = x'' \
@@ -156,6 +158,7 @@ impl FenceTable for Sqlite {
         .bind(key)
         .execute(&mut *connection)
         .await?;
+
         raw_sql("COMMIT").execute(connection).await?;
         Ok(adopted.rows_affected())
     }

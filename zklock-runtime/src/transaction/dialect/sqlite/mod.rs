@@ -96,20 +96,24 @@ impl Driver for Sqlite {
         reset_ignored_rollback(connection);
         let own: i64 = query_scalar("PRAGMA busy_timeout").fetch_one(&mut *connection).await?;
         *identity.time_limit.lock() = Some(own);
+
         {
             let (stopped, may_run) = (identity.stopped.clone(), identity.may_run.clone());
             let mut handle = connection.lock_handle().await?;
             handle.set_progress_handler(STEPS, move || !stopped.load(Ordering::Relaxed) && may_run());
         }
+
         let millis =
             limits.millis().unwrap_or_else(|| own.unsigned_abs()).min(i32::MAX.unsigned_abs().into());
         let wait = limits.row_wait.and_then(|limit| u64::try_from(limit.as_millis()).ok()).unwrap_or(millis);
+
         // SQLite cannot be interrupted while it waits for its write lock. Wait in steps of 100 ms,
         // and check after each step that the distributed lock is still held.
         let text = format!(
             "PRAGMA busy_timeout = {}; BEGIN IMMEDIATE; PRAGMA busy_timeout = {millis}; SAVEPOINT {GUARD}",
             wait.min(100),
         );
+
         let mut waited = 100;
         loop {
             let text = AssertSqlSafe(text.clone()).into_sql_str();

@@ -62,6 +62,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
                 " + $6) ON CONFLICT DO NOTHING"
             )),
         };
+
         let written = claim
             .bind(&once.template)
             .bind(&once.key)
@@ -71,6 +72,8 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
             .bind(once.keep.map(|keep| i64::try_from(keep.as_millis()).unwrap_or(i64::MAX / 2)))
             .execute(connection)
             .await?;
+
+        // In a fenced call, the count includes the fence row if that row has accepted the token.
         Ok(match written.rows_affected().checked_sub(row.is_some().into()) {
             None => Claimed::Refused,
             Some(0) => Claimed::Repeat,

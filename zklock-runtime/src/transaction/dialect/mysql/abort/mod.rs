@@ -52,6 +52,7 @@ impl Abort for MySql {
     async fn stop(options: &Options<Self>, identity: &Identity, row: Option<&Row>) -> sqlx::Result<bool> {
         let mut connection = connect(options).await?;
         let origin = identity.origin.lock().clone();
+
         let mut confirmed = false;
         let mut reached = Reach::Rows;
         if let Some(origin) = &origin {
@@ -62,6 +63,7 @@ impl Abort for MySql {
                     Err(error) if my::number(&error) != Some(my::UNKNOWN_CONNECTION) => return Err(error),
                     _ => {}
                 }
+
                 // Wait until the killed connection leaves the process list. It stays listed until its
                 // rollback has finished, which can be well after KILL returns. `reach` has confirmed
                 // that this is the right server, so a connection that is not listed has ended.
@@ -73,6 +75,7 @@ impl Abort for MySql {
                 };
             }
         }
+
         if let (Some(row), false, Reach::Connection | Reach::Rows) = (row, confirmed, reached) {
             // KILL could not confirm that the transaction has ended, so wait for its fence row instead.
             // The transaction keeps that row locked until it ends, so getting the row lock proves that
@@ -80,6 +83,7 @@ impl Abort for MySql {
             let database = origin.and_then(|origin| origin.database);
             confirmed = locked(&mut connection, row, database.as_deref()).await?.is_some();
         }
+
         let _ = connection.close().await;
         Ok(confirmed)
     }
@@ -96,8 +100,10 @@ impl Abort for MySql {
     ) -> sqlx::Result<Option<CommitOutcome>> {
         let Some(origin) = identity.origin.lock().clone() else { return Ok(None) };
         let mut connection = connect(options).await?;
+
         let stored = locked(&mut connection, row, origin.database.as_deref()).await?;
         let reached = reach(&mut connection, &origin).await?;
+
         // If the fence row was not found, for example because this is another database, the locking
         // read did not wait for the transaction. The outcome then stays unknown.
         let mut outcome = stored.map(|stored| row.commit_outcome(&stored));
@@ -119,6 +125,7 @@ impl Abort for MySql {
         } else if outcome.is_some() && Self::has_nontransactional_tables(&mut connection).await? {
             outcome = Some(CommitOutcome::MaybePartial);
         }
+
         let _ = connection.close().await;
         Ok(outcome.filter(|&outcome| outcome == CommitOutcome::Committed || reached != Reach::Nothing))
     }
@@ -166,6 +173,7 @@ async fn reach(connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::R
     if own.server != origin.server {
         return Ok(Reach::Nothing);
     }
+
     // Check for a proxy that has its own connection ids. Such a proxy answers a plain `SELECT
     // CONNECTION_ID()` itself, but forwards the longer query above to the server, so the two ids
     // differ.
@@ -173,14 +181,17 @@ async fn reach(connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::R
     if told.try_get::<u64, _>(0)? != own.connection {
         return Ok(Reach::Rows);
     }
+
     if own.started() == origin.started() && own.short_id > origin.short_id {
         return Ok(Reach::Connection);
     }
+
     // Find out whether the server has restarted since the transaction began. `UUID_SHORT()`
     // suggests so, because its upper bits encode the server's start time. But those bits also
     // change when its counter overflows, so check the uptime.
     let row = raw_sql("SHOW GLOBAL STATUS LIKE 'Uptime'").fetch_one(connection).await?;
     let seconds = row.try_get::<String, _>(1)?.parse().unwrap_or(0);
+
     // The server has not restarted if it has been up since the transaction's first query. Require
     // one extra second, because `Uptime` can be up to one second too high.
     let is_same = Duration::from_secs(seconds) >= origin.since.elapsed() + Duration::from_secs(1);

@@ -95,6 +95,7 @@ impl Arguments<'_> {
         } else {
             format!("SELECT {CALL} AS value")
         };
+
         let reply = tx.query(&text, &parameters).await.inspect_err(|error| {
             if matches!(error.sqlstate(), None | Some(pg::UNKNOWN_FUNCTION))
                 && error.to_string().contains(NAME)
@@ -102,12 +103,14 @@ impl Arguments<'_> {
                 context.has_missed_function.store(true, Ordering::Relaxed);
             }
         })?;
+
         let reply = reply.unwrap_or_default();
         let (facts, reply) = if needs_facts {
             Facts::split(&reply).ok_or_else(unexpected_reply)?
         } else {
             (Facts::default(), &*reply)
         };
+
         let outcome = self.outcome(reply, context).ok_or_else(unexpected_reply)?;
         if let Outcome::Ready { is_local, .. } = outcome {
             facts.warn(self, is_local, context);
@@ -123,6 +126,7 @@ impl Arguments<'_> {
         let idle_limit =
             options.timeout.map(|limit| limit.saturating_add(self.grace).saturating_add(IDLE_MARGIN));
         let session_id = session.as_ref().map(|expected| expected.session);
+
         [
             array(targets.iter().map(|target| target.path.as_str())),
             array(targets.iter().map(|target| fence_row::key(&target.fence_key))),

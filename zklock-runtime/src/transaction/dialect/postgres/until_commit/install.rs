@@ -40,6 +40,7 @@ pub(crate) async fn install(
     if !databases.pool_states().migrates() {
         return Ok(InstallOutcome::Refused("automatic table creation is turned off".to_owned()));
     }
+
     let separately = outside::within_time_limit(async {
         let mut own = outside::begin(databases, survey).await?;
         let installed = create(&mut *own, ensemble, needs_once).await.ok()?;
@@ -64,6 +65,7 @@ async fn create(
 ) -> Result<InstallOutcome, SqlError> {
     let mut objects = vec![[TABLE, companions::FENCE_TABLE], [NAME, DEFINITION]];
     objects.extend(needs_once.then_some([ONCE_TABLE, companions::ONCE_TABLE]));
+
     let pass_arguments = format!(
         "SELECT left(set_config('zklock.install', json_build_object('schema', found.new, \
          'objects', $1::text::json, 'store', $2::text)::text, true), 0) AS value FROM ({}) found",
@@ -71,6 +73,7 @@ async fn create(
     );
     let store = Uuid::from_bytes(ensemble.to_bytes()).simple().to_string();
     tx.query(&pass_arguments, &[&serde_json::json!(objects).to_string(), &store]).await?;
+
     tx.query(include_str!("install.sql"), &[]).await?;
     let result = tx.query("SELECT current_setting($1::text) AS value", &["zklock.install"]).await?;
     Ok(match result.as_deref().ok_or_else(unexpected_reply)? {

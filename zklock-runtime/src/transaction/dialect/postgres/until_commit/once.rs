@@ -49,9 +49,11 @@ pub(crate) async fn claim(
     if let Some(pool) = once.keep.and_then(|_| outside::pool_for_sweeps(databases)) {
         databases.pool_states().of(&pool).sweep_once_records(&pool, &table);
     }
+
     let Once { template, key, function, path, .. } = once;
     let parameters = serde_json::json!(once.parameters).to_string();
     let keep = once.keep.map(|keep| keep.as_micros().to_string()).unwrap_or_default();
+
     for _ in 0..CLAIM_TRIES {
         if let Some(claimed) =
             tx.query(INSERT, &[template, key, function, &parameters, path, UNFINISHED, &keep]).await?
@@ -60,10 +62,12 @@ pub(crate) async fn claim(
             *once.role.lock() = role;
             return Ok((qualified.into(), None));
         }
+
         if let Some(record) = tx.query(&read(), &[template, key]).await? {
             return Ok((table, Some(decode(&record)?)));
         }
     }
+
     let reason = "the record of the `once` key exists in `zklock_once`, but cannot be read; check the table's \
                   row security";
     Err(SqlError::new(Some(pg::INSUFFICIENT_PRIVILEGE.to_owned()), reason))
@@ -98,6 +102,7 @@ pub(crate) async fn look_up(
          WHERE template = $1::text AND once_key = $2::text AND (expires_at <= now()) IS NOT TRUE \
          AND answer IS DISTINCT FROM '{UNFINISHED}' AND {FRESH_PLAN}"
     );
+
     tx.query("SAVEPOINT zklock_look_up", &[]).await?;
     // A migration may have locked the table. The rollback also restores the caller's `lock_timeout`.
     let found = match tx.query("SET LOCAL lock_timeout = '250ms'", &[]).await {
