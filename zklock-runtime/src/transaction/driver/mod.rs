@@ -508,6 +508,7 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
     // A cancelled statement may still have an error pending, which arrives in place of the
     // rollback's reply. Allow extra attempts for that.
     let mut tries = depth + 2;
+
     loop {
         // If sqlx believes that no transaction is open, its `rollback` sends nothing. Its count can
         // be wrong, so send a plain ROLLBACK in that case.
@@ -515,6 +516,7 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
             0 => DB::plain_rollback(connection).await,
             _ => DB::TransactionManager::rollback(connection).await,
         };
+
         match rolled_back {
             Ok(()) if DB::TransactionManager::get_transaction_depth(connection) == 0 => return Ok(()),
             Err(error @ sqlx::Error::Database(_)) if tries == 0 => return Err(error),
