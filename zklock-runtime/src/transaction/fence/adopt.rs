@@ -28,6 +28,7 @@ pub(crate) async fn adopt<DB: Database>(
     let connection = &mut borrowed.connection;
     let (floor, ensemble) = (fence_row::floor(ensemble), ensemble.to_bytes());
     let key = fence_key.map(fence_row::key);
+
     DB::create_floor(connection, TABLE, &floor, &ensemble).await?;
     if let Some(own) = DB::read_row(connection, TABLE, &floor).await? {
         // The locks may be moving back to a store that was used before. Its fence rows may then
@@ -38,11 +39,13 @@ pub(crate) async fn adopt<DB: Database>(
             DB::update_fence(connection, REOPEN, [&own.attempt, &ensemble, &CLOSED]).await?;
         }
     }
+
     DB::wait_for_new_rows(connection, &ensemble, key.as_deref()).await?;
     // The order of the next two steps matters. `adopt` records the highest token of each previous
     // lock store in that store's floor row. `CLOSE` then saves a copy of that token, which is
     // needed if the locks ever move back to that store.
     let mut adopted = DB::adopt(connection, &floor, &ensemble, key.as_deref()).await?;
+
     if key.is_none() {
         DB::update_fence(connection, CLOSE, [&CLOSED, &ensemble, &CLOSED]).await?;
         // Adopt again, because processes that use other lock stores may have created more rows
@@ -50,6 +53,7 @@ pub(crate) async fn adopt<DB: Database>(
         DB::wait_for_new_rows(connection, &ensemble, None).await?;
         adopted += DB::adopt(connection, &floor, &ensemble, None).await?;
     }
+
     DB::check_adopted(connection, &ensemble, key.as_deref()).await?;
     borrowed.give_back(Ok(adopted)).await
 }

@@ -38,16 +38,19 @@ impl PoolState {
         if let Function::Present { version, .. } = self.tables.function() {
             return Ok(Some(version));
         }
+
         // The function needs the fence table and its floor row, whose token new rows start with. Do
         // not create the path's own row. The caller may not have the lock yet, and would wait for a
         // holder that has inserted that row.
         self.forget_row(row);
         outlined(self.prepare_row::<DB>(connection, &Row { key: row.floor.clone(), ..row.clone() })).await?;
+
         let version = match DB::find_function(connection, &row.table, self.common.migrates).await {
             Ok(version) => version,
             Err(sqlx::Error::Database(_)) => None,
             Err(error) => return Err(NotReady::Failed(error)),
         };
+
         let present = |version| Function::Present { version, has_snapshot: false };
         self.tables.set_function(version.map_or_else(absent, present));
         Ok(version)

@@ -31,10 +31,12 @@ impl PoolState {
                 .prepare_row::<DB>(connection, &Row { key: first.floor.clone(), ..(*first).clone() })
                 .await;
         }
+
         rows.retain(|row| !self.knows_row(row));
         let new: Vec<_> = rows.iter().map(|&row| self.with_server_table(row)).collect();
         let within = CreateIn::NoTransaction { migrate: self.common.migrates };
         create_all::<DB>(connection, &Vec::from_iter(&new), within).await?;
+
         for row in rows {
             self.remember_row(row);
         }
@@ -49,6 +51,7 @@ async fn create_all<DB: Database>(
     within: CreateIn,
 ) -> Result<(), NotReady> {
     let Some((first, others)) = rows.split_first() else { return Ok(()) };
+
     // Create the first row on its own. That also creates the fence table and its floor row (the
     // minimum token for new rows) if they are missing, which the bulk statement does not do.
     create::<DB>(connection, first, within).await?;
@@ -62,6 +65,7 @@ async fn create_all<DB: Database>(
             Err(error) => return Err(NotReady::Failed(error)),
         }
     }
+
     for row in others {
         create::<DB>(connection, row, within).await?;
     }
@@ -99,6 +103,7 @@ pub(crate) async fn advance_all<DB: Database>(
         }
         return Ok(None);
     }
+
     for (number, message) in rows.chunks(ROWS_PER_MESSAGE).enumerate() {
         let advanced = DB::advance_rows(connection, Some(identity), message).await?;
         if let Some(index) = (0..message.len()).find(|&index| advanced.get(index) != Some(&true)) {
@@ -124,11 +129,13 @@ pub(crate) async fn advance_all_joined<DB: Database>(
         if !DB::LOCKS_GAPS {
             create_in_bulk::<DB>(connection, rows).await?;
         }
+
         for message in rows.chunks(ROWS_PER_MESSAGE) {
             let mut results = DB::advance_current_rows(connection, message).await?;
             results.resize(message.len(), false);
             advanced.extend(results);
         }
     }
+
     Ok((0..rows.len()).filter(|&index| advanced.get(index) != Some(&true)).collect())
 }

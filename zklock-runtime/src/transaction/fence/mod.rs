@@ -163,6 +163,7 @@ pub(crate) async fn create<DB: Database>(
     // processes that create or delete these concurrently.
     let mut tries = 8;
     let mut server_table = row.server_table.as_deref();
+
     loop {
         tries -= 1;
         let error = match attempt::<DB>(connection, row, server_table, within).await {
@@ -186,6 +187,7 @@ pub(crate) async fn create<DB: Database>(
             }
             Err(error) => return Err(NotReady::Failed(error)),
         };
+
         if tries == 0 || !matches!(error, sqlx::Error::Database(_) | sqlx::Error::RowNotFound) {
             return Err(NotReady::Failed(error));
         }
@@ -204,6 +206,7 @@ async fn attempt<DB: Database>(
     if DB::read_row(connection, &row.table, &row.key).await?.is_some() {
         return Ok(true);
     }
+
     // Do not check `server_table` before an insert that runs inside the caller's transaction. At
     // SERIALIZABLE, MySQL would keep the row of `zklock_server` locked until that transaction ends.
     // No process could connect to the lock store during that time.
@@ -212,12 +215,14 @@ async fn attempt<DB: Database>(
     {
         return Ok(true);
     }
+
     if let Some(table) = server_table
         && !DB::has_ensemble(connection, table, &row.ensemble).await?
     {
         let why = "the lock tables were emptied or replaced after the lock was granted";
         return Err(sqlx::Error::Io(std::io::Error::other(why)));
     }
+
     // The insert may have done nothing because the floor row, which supplies the initial token, is
     // missing. Create only the floor row now, and let the caller retry. A concurrent cleanup of old
     // rows must be able to see the floor row in order to raise its token.

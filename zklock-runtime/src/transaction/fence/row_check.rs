@@ -87,11 +87,13 @@ pub(crate) async fn check<DB: Database>(
     } else {
         DB::are_free(connection, &rows, limit).await
     };
+
     let are_free = match checked {
         // The next attempt of a fenced call creates a missing table, or reports the error.
         Err(error @ sqlx::Error::Database(_)) if !is_shared || DB::is_forbidden(&error) => true,
         are_free => are_free?,
     };
+
     end_implicit_transaction::<DB>(connection).await.map(|()| are_free)
 }
 

@@ -57,6 +57,7 @@ impl PoolState {
         if !self.claim_fence_sweep(Tick::now()) {
             return None;
         }
+
         let (pool, table, in_use) = (pool.clone(), self.tables.names().fence, locks.in_use());
         let ensemble = locks.ensemble(Tick::now() + FIRST);
         let sweep = async move {
@@ -64,6 +65,7 @@ impl PoolState {
             let Some(ensemble) = ensemble.await.ok().filter(|ensemble| *ensemble != Ensemble::MEMORY) else {
                 return;
             };
+
             match sweep(&pool, &table, ensemble, in_use).await {
                 Ok(rows) => log!(debug: rows, "unused rows were deleted from \
                     `zklock_fence`"),
@@ -75,6 +77,7 @@ impl PoolState {
                 }
             }
         };
+
         let runtime = tokio::runtime::Handle::try_current().ok()?;
         Some(runtime.spawn(boxed(async { tokio::time::timeout(EVERY, sweep).await.unwrap_or_default() })))
     }
@@ -136,10 +139,12 @@ async fn delete_old<DB: Database>(
     let old = Old { table, floor: floor(ensemble), ensemble: ensemble.to_bytes(), age };
     let mut after = String::new();
     let Some(mut rows) = next_old_rows(pool, &old, &mut after, pause).await? else { return Ok(0) };
+
     let Some(InUse { paths, tokens_from, .. }) = in_use.await.filter(|in_use| in_use.ensemble == ensemble)
     else {
         return Ok(0);
     };
+
     let mut needed: Vec<_> = paths.iter().map(|path| Row::named(path, ensemble, table.clone())).collect();
     let kept: HashSet<_> = needed.iter().map(|row| row.key.clone()).collect();
     let may_go = |(key, token): &(String, Vec<u8>)| {
@@ -150,12 +155,14 @@ async fn delete_old<DB: Database>(
             && *token != CLOSED
             && tokens_from.is_none_or(|lowest| token[..] < lowest.to_bytes()[..])
     };
+
     let mut deleted = 0;
     loop {
         let (keys, tokens): (Vec<_>, Vec<_>) = rows.into_iter().filter(may_go).unzip();
         if let Some(highest) = tokens.iter().max() {
             deleted += delete_with_retries(pool, &old, &mut needed, &keys, highest).await?;
         }
+
         tokio::time::sleep(pause).await;
         let Some(next) = next_old_rows(pool, &old, &mut after, pause).await? else { return Ok(deleted) };
         rows = next;
@@ -173,8 +180,10 @@ async fn next_old_rows<DB: Database>(
         let mut borrowed = Borrowed::for_a_batch(pool).await?;
         let page = within_time_limit(DB::old_rows(&mut borrowed.connection, old, after)).await;
         let page = borrowed.give_back(page).await?;
+
         let Some((last, _)) = page.last() else { return Ok(None) };
         after.clone_from(last);
+
         let rows: Vec<_> = page.into_iter().filter_map(|(key, token)| Some((key, token?))).collect();
         if !rows.is_empty() {
             return Ok(Some(rows));
@@ -210,6 +219,8 @@ async fn delete_with_retries<DB: Database>(
         let (mut borrowed, before) = (Borrowed::for_a_batch(pool).await?, needed.len());
         let deleted =
             within_time_limit(delete::<DB>(&mut borrowed.connection, old, needed, keys, highest)).await;
+
+        // A try that has shortened `needed` has made progress, so the count starts again.
         tries = if needed.len() < before { 1 } else { tries + 1 };
         match borrowed.give_back(deleted).await {
             Err(error) if tries < TRIES && has_met_a_lock::<DB>(&error) => {}
@@ -239,6 +250,7 @@ async fn delete<DB: Database>(
     if DB::read_row(connection, old.table, &old.floor).await?.is_none() {
         DB::create_floor(connection, old.table, &old.floor, &old.ensemble).await?;
     }
+
     // The deletion raises the minimum token with which new rows start. Create the rows of all currently
     // locked paths first. Otherwise a holder that has not begun a transaction yet could get a row with a
     // higher token than its own, and be rejected.
@@ -248,6 +260,7 @@ async fn delete<DB: Database>(
         }
         needed.pop();
     }
+
     DB::delete_rows(connection, old, keys, highest).await
 }
 
