@@ -75,6 +75,7 @@ pub(crate) async fn replace_lost_transaction<DB: Database>(
     {
         return None;
     }
+
     if conflict.is_confirmed() {
         DB::replace_transaction(connection, conflict, Some(savepoint)).await.ok()?;
         if after_conflict == AfterConflict::Fail {

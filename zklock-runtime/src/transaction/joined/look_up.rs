@@ -31,6 +31,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     if InFlight::is_around(connection_id::<DB>(connection), &once) {
         return Ok(None);
     }
+
     let (pool, is_ours) = match owner {
         OuterOwner::Ours(pool) => (Some(pool), true),
         OuterOwner::Manual(pool) => (pool, false),
@@ -45,6 +46,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
         if !is_ours && !has_snapshot && !reads_latest_data(connection).await? {
             return Ok(None);
         }
+
         let table =
             pool.filter(|_| is_ours).map_or(ONCE_TABLE.into(), |pool| states.of(&pool).tables.names().once);
         return look_up(connection, &table, &once).await;

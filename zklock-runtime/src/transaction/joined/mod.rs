@@ -118,6 +118,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
             // transaction depth is too high until then. Wait for that before reading the depth.
             DB::settle(connection).await.map_err(|error| failed(hold, error))?;
         }
+
         let outer_depth = DB::TransactionManager::get_transaction_depth(connection);
         if outer_depth == 0 {
             return Err(failed(
@@ -157,6 +158,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 if !may_create {
                     return Err(not_ready::<DB>(&self.hold, NotReady::NoTable(Table::Once, None)));
                 }
+
                 self.return_to_savepoint().await?;
                 // If this call had just created the fence table, the rollback above removed it.
                 // Create it again before creating `zklock_once`. A missing fence table would cause
@@ -167,6 +169,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
                     // The fence table may exist although this role may not create it.
                     self.return_to_savepoint().await?;
                 }
+
                 // This transaction may be on any database, so zklock cannot know whether the table is new.
                 if self.create_table(Table::Once, records).await? && !self.is_test_transaction() {
                     log!(warn: path = %self.hold.path(), table = &**records, "the table `zklock_once` was \
@@ -191,9 +194,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
     async fn advance(&mut self, table: Arc<str>) -> Result<(), Error> {
         let hold = self.hold.clone();
         let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
+
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
         let mut stale_since = boxed(self.advance_one(first, table.clone())).await?.then_some(first);
+
         let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
         let rows: Vec<_> = rows.iter().collect();
         let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;
@@ -203,6 +208,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 stale_since = Some(part);
             }
         }
+
         if let Some(part) = stale_since.filter(|_| hold.parts().len() > 1) {
             // The transaction's snapshot is outdated for this path. To detect reads from it, zklock
             // compares the connection's read counters before and after the user's function. Call
@@ -218,6 +224,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     async fn advance_one(&mut self, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
         let mut row =
             Row { server_table: self.server_table.clone(), ..Row::new(hold, Uuid::new_v4(), table) };
+
         // Update the fence row before running any SELECT. A SELECT could make the transaction take
         // its snapshot now. The user's function would then not see what the previous holder commits
         // while this update waits for the row lock.
@@ -252,9 +259,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 }
                 Err(error) => return Err(self.to_error(error)),
             }
+
             let stored = fence::unused::read_or_delete::<DB>(&mut self.connection, &row).await;
             let stored = stored.map_err(|error| self.to_error(error))?;
             refused(hold, &row, stored.as_ref(), tries > 2)?;
+
             if let Some(stored) = &stored {
                 row.use_id_of(stored);
             } else {

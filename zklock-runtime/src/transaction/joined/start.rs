@@ -111,6 +111,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             names = names => names.map_err(|error| failed(hold, error))?,
             reason = limits::over(hold) => return Err(hold.error(reason)),
         };
+
         joined.may_insert = names.may_insert;
         // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
         // transaction that the application began may be on a different database.
@@ -128,6 +129,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             has_rows: false,
             unfenced_rows: UnfencedRows::default(),
         };
+
         if DB::LOCKS_GAPS && !spec.unfenced {
             start.has_rows = tokio::select! {
                 biased;
@@ -158,6 +160,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if !self.spec.unfenced {
             return Ok(());
         }
+
         tokio::select! {
             biased;
             identified = DB::identify(&mut joined.connection, &kill_switch.identity) => {
@@ -184,10 +187,12 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     pub(crate) async fn are_rows_free(&mut self, wait: RowWait) -> Result<bool, Error> {
         let (hold, rows) = (self.joined.hold.clone(), self.rows());
         let time_left = TimeLeft::now(&hold);
+
         let check = async {
             if self.spec.unfenced {
                 return self.check(&rows, wait.limit).await;
             }
+
             if let [row] = &rows[..]
                 && self.names.may_insert
             {
@@ -199,11 +204,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             }
             Ok(self.is_advanced || self.lock_rows(&rows, wait.limit).await?)
         };
+
         let are_free = tokio::select! {
             biased;
             are_free = check => are_free?,
             reason = limits::over(&hold) => return Err(hold.error(reason)),
         };
+
         if are_free {
             time_left.restore(&hold)?;
         }
@@ -409,6 +416,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         let Self { joined, spec, once, names, is_advanced, .. } = self;
         let Names { fence: table, once: records, .. } = names;
         let mut may_create = DB::TRANSACTIONAL_DDL && joined.state.common.migrates;
+
         loop {
             // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
             if !spec.unfenced && !mem::take(is_advanced) {
@@ -417,6 +425,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
                     reason = limits::over(hold) => return Err(hold.error(reason)),
                 }
             }
+
             let Some(once) = &once else { return Ok(()) };
             let time_left = TimeLeft::now(hold);
             let is_claimed = tokio::select! {
@@ -462,6 +471,7 @@ pub(crate) async fn create_ahead<DB: Database>(
 ) -> sqlx::Result<bool> {
     rows.retain(|row| !state.knows_row(row));
     let Some(first) = rows.first() else { return Ok(true) };
+
     let creation = DB::create_ahead(connection, pool, state, rows.clone(), remaining).await?;
     // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
     if creation != Creation::Failed {

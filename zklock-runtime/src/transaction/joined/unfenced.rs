@@ -68,6 +68,7 @@ impl UnfencedRows {
             self.existing = Some(self.rows.clone());
             return Ok(true);
         }
+
         let rows = self.existing.insert(self.find(joined).await?);
         DB::await_writers(&mut joined.connection, &Vec::from_iter(&*rows), limit).await
     }
@@ -80,10 +81,12 @@ impl UnfencedRows {
         if !self.compares {
             return self.await_writers_unless_done(joined).await;
         }
+
         let rows = match self.existing.take() {
             Some(rows) => rows,
             None => self.find(joined).await.map_err(|error| joined.to_error(error))?,
         };
+
         match DB::compare_snapshot(&mut joined.connection, &Vec::from_iter(&rows)).await {
             Ok(Visibility::Current) => {}
             Ok(Visibility::Stale(reads)) => joined.stale_since = Some(reads),
@@ -105,6 +108,7 @@ impl UnfencedRows {
         {
             return Ok(());
         }
+
         loop {
             match self.await_writers(joined, Duration::from_mins(1)).await {
                 Ok(true) => return Ok(()),
