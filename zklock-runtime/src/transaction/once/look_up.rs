@@ -41,6 +41,7 @@ pub(crate) async fn finished_record<DB: Database>(
     if !state.shortage.overload.admits_lookup(&pool) {
         return None;
     }
+
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
     let task = Handle::try_current().ok()?.spawn(boxed(async move {
@@ -52,6 +53,7 @@ pub(crate) async fn finished_record<DB: Database>(
             .await
             .ok()?;
         let is_slow = asked.elapsed() > CONNECTION_TIMEOUT.min(pool.options().get_acquire_timeout()) / 2;
+
         let read = async {
             let names =
                 state.tables.locate::<DB>(&mut *connection, Needs { fence: false, once: true }).await?;
@@ -61,6 +63,7 @@ pub(crate) async fn finished_record<DB: Database>(
             state.shortage.overload.record_lookup(record.is_some(), is_slow);
             return record;
         }
+
         // The query failed or timed out, so close the connection in case a transaction is still
         // open on it. SQLite is exempt: it opens no transaction here, and closing could destroy an
         // in-memory database.
@@ -69,6 +72,7 @@ pub(crate) async fn finished_record<DB: Database>(
         }
         None
     }));
+
     timeout(time_limit, task).await.ok()?.ok()?.filter(is_finished::<DB>)
 }
 

@@ -116,6 +116,7 @@ pub(crate) async fn finish_claim<DB: Database>(
         };
         return Ok(Some(Claim { once: once.clone(), table: table.clone(), state }));
     }
+
     Err(not_written())
 }
 
