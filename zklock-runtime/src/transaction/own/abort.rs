@@ -92,9 +92,11 @@ impl<DB: Database> Running<DB> {
             let (writer, hold) = (Uuid::new_v4(), hold.clone());
             (writer, DB::identity(writer, Arc::new(move || hold.loss().is_none()), state))
         });
+
         let mut rows = fence
             .into_iter()
             .flat_map(|table| hold.parts().iter().map(move |part| Row::new(part, writer, table.clone())));
+
         Arc::new(Self {
             path: hold.path().clone(),
             background: background.clone(),
@@ -252,6 +254,7 @@ impl<DB: Database> Running<DB> {
                         Ok(Err(_)) | Err(_) => true,
                     };
                     running.end.lock().is_server_gone |= is_gone && !DB::IN_PROCESS;
+
                     match stopped {
                         Ok(Ok(true)) => Ok(()),
                         Ok(Ok(false)) => Err(Cause::new(
@@ -272,6 +275,7 @@ impl<DB: Database> Running<DB> {
                 // The call ended its transaction before the abort finished.
                 () = running.ended() => Ok(()),
             };
+
             outcome.inspect_err(|source| {
                 if !std::mem::replace(&mut running.end.lock().is_reported, true) {
                     log!(warn: path = %running.path, %source,

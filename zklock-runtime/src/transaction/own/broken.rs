@@ -36,6 +36,7 @@ pub(crate) async fn break_error<DB: Database>(
     if !is_uncommitted || !was_broken(&running, admin).await {
         return None;
     }
+
     let rolled_back = match error {
         Some(error) => error.is_rolled_back(),
         // On MySQL, the transaction may have ended silently just before the break, and writes to

@@ -47,13 +47,16 @@ pub(crate) async fn reconnected(hold: &Arc<Hold>, background: &Background) -> Re
     if let Some(error) = loss(&needed) {
         return Err(error);
     }
+
     log!(warn: path = %hold.path(),
         "disconnected from the lock store; COMMIT waits until the connection is back or the lock is lost");
+
     while needed.iter().any(|hold| hold.is_disconnected()) {
         // Wake up no later than the earliest timeout of these locks. The database ends the
         // transaction by itself soon after that time.
         let limit = earliest(&needed);
         background.sleep_until(limit.min(background.clock().now() + RECONNECT_POLL_INTERVAL)).await;
+
         let loss = needed.iter().find_map(|hold| Some((hold, hold.loss()?)));
         if let Some((hold, reason)) = loss {
             // The user's function finished in time. If the lock timed out during this wait, the
@@ -89,6 +92,7 @@ pub(crate) async fn commit_and_spawn<DB: Database>(
 ) -> Result<(), Error> {
     session.work = Arc::downgrade(&tracked);
     let (hold, runtime) = (session.hold().clone(), session.handle().clone());
+
     let response = RunToCompletion::new(runtime, |reply| async move {
         let committed = commit(session).await;
         match &committed {
@@ -99,6 +103,7 @@ pub(crate) async fn commit_and_spawn<DB: Database>(
         }
         let _ = reply.send(committed);
     });
+
     response.await.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
 }
 
@@ -116,6 +121,7 @@ async fn run<DB: Database>(mut session: Box<OwnTransaction<DB>>, reply: oneshot:
     // This future completes when one of the locks is lost or times out. It limits both the check
     // before COMMIT and the COMMIT itself.
     let mut lapse = pin!(lapse(&needed));
+
     let error = match check(&mut session, &needed, lapse.as_mut()).await {
         Ok(()) => match send_commit(&mut session, lapse).await {
             Ok(()) => {
@@ -138,6 +144,7 @@ async fn run<DB: Database>(mut session: Box<OwnTransaction<DB>>, reply: oneshot:
             return;
         }
     };
+
     let is_undone = rollback::roll_back(session).await;
     let _ = reply.send(Err(after_rollback(&hold, error, is_undone)));
 }
@@ -150,9 +157,11 @@ async fn send_commit<DB: Database>(
     let (hold, grace) = (session.hold().clone(), session.grace());
     let work = session.work.upgrade();
     let connection = session.connection().map_err(Failed::Known)?;
+
     if let Some(work) = &work {
         work.owe(Commit::Sent);
     }
+
     tokio::select! {
         biased;
         response = DB::TransactionManager::commit(connection) => match response {
@@ -263,6 +272,7 @@ async fn check<DB: Database>(
     let (hold, running) = (session.hold().clone(), session.running().clone());
     let pending_result = session.claim.as_mut().and_then(Claim::pending_result);
     let connection = session.connection().map_err(Failed::Known)?;
+
     let released =
         release::<DB>(connection, &running.identity, &hold, remaining(needs), pending_result.as_ref());
     let checked = tokio::select! {
@@ -270,6 +280,7 @@ async fn check<DB: Database>(
         checked = released => checked,
         () = lapse => Err(Failed::Cut(TOO_LATE.into())),
     };
+
     match checked {
         Ok(_) => session.enter(Phase::Certain),
         // The transaction ended early, so some writes may have been committed. Return this error
@@ -277,6 +288,7 @@ async fn check<DB: Database>(
         Err(Failed::Known(error @ Error::TransactionEnded { .. })) => return Err(Failed::Known(error)),
         Err(_) => {}
     }
+
     // As the last step before COMMIT, check against the clock that all locks are still valid. The
     // process may have been paused for any length of time, and must not commit with an expired
     // lock.
@@ -318,6 +330,7 @@ async fn release<DB: Database>(
         // wrote to non-transactional tables.
         return Err(Failed::Known(not_committed(hold, IgnoredFailure::Depth)));
     }
+
     let stored = loop {
         let released = match pending_result {
             Some(pending_result) => {
@@ -330,6 +343,7 @@ async fn release<DB: Database>(
             Err(error) if is_stale_reply::<DB>(&error, GUARD) => continue,
             Err(error) => error,
         };
+
         // A cancellation can arrive just after the server has released the savepoint. A missing
         // savepoint therefore counts against the body only if the release cannot have run. SQLite
         // reports no error after a release.
@@ -348,6 +362,7 @@ async fn release<DB: Database>(
             SavepointState::Gone | SavepointState::Unknown => Err(Failed::Cut(error.into())),
         };
     };
+
     // sqlx has now run all queued rollbacks, so its count of nested transactions is accurate.
     // Exactly one transaction must be open. With more, sqlx's `commit` would only release a
     // savepoint, and with none it would do nothing. Both cases would look like success.

@@ -74,6 +74,7 @@ impl Drop for TrackedWork {
         let Some((path, commit)) = entries.owed.remove(&self.id) else { return };
         entries.has_lost_work = true;
         drop(entries);
+
         let message = match commit {
             Commit::Sent => {
                 "a transaction may have been committed, but its `after_commit` work was dropped, because \

@@ -53,6 +53,7 @@ fn fence_rows<DB: Database>(running: &Running<DB>) -> Vec<Row> {
 /// The queries run on zklock's background thread, because the caller's runtime may be shutting down.
 async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) -> Option<CommitOutcome> {
     rows.first()?;
+
     let task_running = running.clone();
     let task = running.background().handle().spawn(boxed(async move {
         let options = task_running.options();
@@ -76,6 +77,7 @@ async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) ->
         }
         outcome
     }));
+
     let outcome = task.await.ok().flatten();
     if matches!(outcome, Some(CommitOutcome::Committed | CommitOutcome::MaybePartial)) {
         // `mark_partial` forbids repeating the call, which matters only if the call fails. In that

@@ -37,6 +37,7 @@ pub(crate) async fn probe_savepoint<DB: Database>(
         None | Some(sqlx::Error::Database(_)) => {}
         Some(_) => return SavepointState::Unknown,
     }
+
     loop {
         return match DB::probe(connection, savepoint).await {
             Ok(()) => SavepointState::Intact,

@@ -181,12 +181,14 @@ impl<DB: Database> Drop for OwnTransaction<DB> {
             drop(self.connection.take().map(PoolConnection::detach));
         }
         self.cut();
+
         let Some(attached) = self.attached.take() else { return };
         attached.commit_is_over();
         if !matches!(self.phase, Phase::Open | Phase::Certain) {
             self.running.end();
             return;
         }
+
         let (running, hold) = (self.running.clone(), self.hold.clone());
         self.running.background().handle().spawn(boxed(async move {
             let until = tokio::time::Instant::now() + ABORT_RETRY_PERIOD;
@@ -200,6 +202,7 @@ impl<DB: Database> Drop for OwnTransaction<DB> {
                 }
                 tokio::time::sleep(backoff.next_pause()).await;
             }
+
             running.end();
             drop(attached);
         }));

@@ -106,12 +106,14 @@ impl<DB: Database> Begin<DB> {
                 return self.start_and_reply(session, &names, Some(is_claimed), wrap, reply).await;
             }
         };
+
         let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
         let names = tokio::select! {
             biased;
             names = self.state.tables.locate::<DB>(&mut *connection, needs) => names.map_err(|error| self.to_error(error)),
             reason = limits::over(&self.hold) => Err(self.hold.error(reason)),
         };
+
         match names {
             Ok(names) => {
                 self.start_and_reply(self.session(connection, &names, None), &names, None, wrap, reply).await;
@@ -150,6 +152,7 @@ impl<DB: Database> Begin<DB> {
                 None => self.start(&mut session, &names.once).await,
             }
         };
+
         let begun = tokio::select! {
             biased;
             begun = start => begun,
@@ -162,6 +165,7 @@ impl<DB: Database> Begin<DB> {
                 return;
             }
         };
+
         match begun {
             Ok(()) => {
                 debug_assert!(session.phase == Phase::Open && session.claim.is_some() == self.once.is_some());
@@ -171,6 +175,7 @@ impl<DB: Database> Begin<DB> {
                 if let Some(claim) = session.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
                     self.state.sweep_once_records(&self.pool, &claim.table);
                 }
+
                 let _ = reply.send(Ok(wrap(session)));
             }
             Err(error) => {
@@ -180,6 +185,7 @@ impl<DB: Database> Begin<DB> {
                 {
                     session.running().discard_connection();
                 }
+
                 rollback::clean_up(session).await;
                 let _ = reply.send(Err(error));
             }
@@ -196,6 +202,7 @@ impl<DB: Database> Begin<DB> {
     ) -> Result<(), Error> {
         session.enter(Phase::Open);
         self.hold.check().map_err(|reason| self.hold.error(reason))?;
+
         let Some(once) = &self.once else { return Ok(()) };
         let connection = session.connection()?;
         let claim = if is_claimed {

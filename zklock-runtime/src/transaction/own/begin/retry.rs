@@ -45,17 +45,21 @@ impl<DB: Database> Begin<DB> {
         if DB::ONE_WRITER {
             self.take_writers_turn(session).await?;
         }
+
         let mut retries = Retries::new(self.setting(&running));
         // Read this flag before claiming the `once` key, because a concurrent call may be creating
         // the table for the first time.
         let had_once_table = self.once.is_some() && self.state.had_once_table();
+
         loop {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
             session.enter(Phase::Busy);
+
             let function =
                 self.prepare(session, &running, retries.may_call_function(), &mut row_wait).await?;
             time_left.restore(&self.hold)?;
+
             let limits_set = Tick::now();
             let limits = self.limits(function.is_some(), row_wait, &time_left);
             let began = DB::begin(session.connection()?, &running.identity, limits).await;
@@ -73,6 +77,7 @@ impl<DB: Database> Begin<DB> {
             if let Ok(Started::NoFunction(called)) = started {
                 self.state.record_call(called);
             }
+
             let remedy = match retries.decide(self.outcome(started, session, limits, limits_set.elapsed())) {
                 Decision::Run => return Ok(()),
                 Decision::RestoreTimeAndRun => return Ok(time_left.restore(&self.hold)?),
@@ -80,6 +85,7 @@ impl<DB: Database> Begin<DB> {
                 Decision::Fail(error) => return Err(self.to_error(error).into()),
                 Decision::Retry(remedy) => remedy,
             };
+
             self.undo(session).await?;
             match remedy {
                 Remedy::Nothing => {}
@@ -164,6 +170,7 @@ impl<DB: Database> Begin<DB> {
     ) -> Result<(), Error> {
         let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
         let stored = stored.map_err(|error| failed(&self.hold, error))?;
+
         if !is_last_try && stored.as_ref().is_some_and(|stored| unused::is_foreign(row, stored)) {
             // Check all paths at once, because the number of retries is limited.
             for row in session.running().clone().rows() {
@@ -173,11 +180,13 @@ impl<DB: Database> Begin<DB> {
             }
             return Ok(());
         }
+
         if is_last_try && stored.as_ref().is_none_or(|stored| row.may_follow(stored)) {
             let checked = DB::check_row_security(session.connection()?, &row.table).await;
             checked.map_err(|error| failed(&self.hold, error))?;
         }
         refused(hold, row, stored.as_ref(), is_last_try)?;
+
         if stored.as_ref().is_some_and(|stored| row.has_alias_of(stored)) {
             // The row has the lock store's second id (`Row::alias`). Read the ids of all paths at
             // once, because the number of retries is limited.
@@ -191,6 +200,7 @@ impl<DB: Database> Begin<DB> {
             // If an id changes a second time, the retries run out and the call fails.
             let _ = session.running().rows_with_stored_ids.set(rows);
         }
+
         if stored.is_none() {
             // Either the database function could not create the fence row, or the periodic cleanup
             // has deleted it. The rows of this call's other paths may be gone too, so remove all of

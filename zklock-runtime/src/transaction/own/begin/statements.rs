@@ -51,21 +51,25 @@ impl<DB: Database> Begin<DB> {
         let Some(row) = &running.row else {
             return self.prepare_unfenced(session, running, row_wait).await.map(|()| None);
         };
+
         let connection = session.connection()?;
         let searched = self.state.search_for_lock_tables::<DB>(connection, row.ensemble).await;
         searched.map_err(|error| self.to_error(error))?;
+
         // A lock store in a database checks its own server when it connects.
         if self.state.common.store.get() != Some(&TypeId::of::<DB>())
             && !self.state.has_checked_cluster.swap(true, Ordering::Relaxed)
         {
             DB::warn_about_cluster(connection).await;
         }
+
         let not_ready = |error| not_ready::<DB>(&self.hold, error);
         let function = if may_call {
             self.state.function::<DB>(connection, row).await.map_err(not_ready)?
         } else {
             None
         };
+
         // The function creates the row of the first path, unless the isolation level forbids that.
         let creates_row = function.is_some() && !self.state.has_snapshot(self.spec.isolation);
         // `Limits::row_wait` limits the wait without a round trip, but only for the current version
@@ -74,6 +78,7 @@ impl<DB: Database> Begin<DB> {
         let is_covered = self.hold.parts().len() == 1
             && function == DB::HAS_FUNCTION.then_some(Version::Current)
             && (creates_row || self.state.knows_row(row));
+
         if let Some(wait) = row_wait.take_if(|wait| !DB::ONE_WRITER && (wait.was_locked || !is_covered)) {
             match DB::are_free(connection, &running.rows().collect::<Vec<_>>(), wait.limit).await {
                 // The later statements deal with a missing table, or report the error.
@@ -88,6 +93,7 @@ impl<DB: Database> Begin<DB> {
                 Err(error) => return Err(self.to_error(error).into()),
             }
         }
+
         let rows = running.rows().skip(usize::from(creates_row)).collect();
         self.state.prepare_rows::<DB>(connection, rows).await.map_err(not_ready)?;
         Ok(function)
@@ -107,6 +113,7 @@ impl<DB: Database> Begin<DB> {
         let mut rows = self.hold.parts().iter().zip(running.rows());
         let first = rows.next();
         let row = first.map(|(_, row)| row);
+
         let is_advanced = if let Some((row, version)) = row.zip(function) {
             let row = &self.state.with_server_table(row);
             let once = self.once.as_deref().map(|once| (&**records, once));
@@ -118,6 +125,7 @@ impl<DB: Database> Begin<DB> {
                     }
                     called => called,
                 };
+
             match (called, &self.once) {
                 (Called::Ran(claimed), None) => claimed != Claimed::Refused,
                 (Called::Ran(claimed), Some(once)) => {
@@ -135,10 +143,12 @@ impl<DB: Database> Begin<DB> {
             DB::identify(connection, identity).await?;
             true
         };
+
         if !is_advanced {
             // Only a fence row can reject the transaction, so `first` is always `Some` here.
             return first.map(|(hold, row)| Started::Refused(hold, row)).ok_or(sqlx::Error::RowNotFound);
         }
+
         let (holds, rows): (Vec<_>, Vec<_>) = rows.unzip();
         let refused = fence::advance_all::<DB>(connection, identity, &rows).await?;
         Ok(refused.map_or(Started::Ready, |index| Started::Refused(holds[index], rows[index])))

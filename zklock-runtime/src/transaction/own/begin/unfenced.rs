@@ -27,6 +27,7 @@ impl<DB: Database> Begin<DB> {
     ) -> Result<(), NotBegun> {
         let connection = session.connection()?;
         self.create_fence_table(connection, running).await.map_err(|error| self.to_error(error))?;
+
         if let Some(wait) = row_wait.take_if(|_| !DB::ONE_WRITER)
             && self.hold.kind().is_shared()
         {
@@ -51,6 +52,7 @@ impl<DB: Database> Begin<DB> {
         if DB::TRANSACTIONAL_DDL || !self.state.common.migrates || has_tried.load(Ordering::Relaxed) {
             return Ok(());
         }
+
         if DB::read_row(connection, TABLE, "").await.is_err_and(|error| DB::is_missing_table(&error)) {
             // A privileged account could even write to a replica.
             DB::identify(connection, &running.identity).await?;
@@ -61,6 +63,7 @@ impl<DB: Database> Begin<DB> {
                 return Err(error);
             }
         }
+
         has_tried.store(true, Ordering::Relaxed);
         Ok(())
     }

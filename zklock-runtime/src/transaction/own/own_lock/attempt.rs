@@ -127,6 +127,7 @@ impl<DB: OwnLock> Contest<DB> {
     ) -> Result<Arc<Hold>, Missed> {
         let Self { state, reservation, options, .. } = self;
         let connection = self.connection().await.ok_or(Missed::Failed)?;
+
         let (id, writer) = (Uuid::new_v4(), Uuid::new_v4());
         // Only SQLite uses the `may_run` callback, and SQLite has no transaction locks.
         let identity = DB::identity(writer, Arc::new(|| true), state);
@@ -137,19 +138,23 @@ impl<DB: OwnLock> Contest<DB> {
         );
         let Begun { connection, identity, is_claimed, round_trip, .. } =
             open.begun.as_mut().ok_or(Missed::Failed)?;
+
         let needs = Needs { fence: true, once: self.once.is_some() };
         let names = state.tables.locate::<DB>(&mut **connection, needs).await.map_err(|_| Missed::Failed)?;
+
         let target = |path| {
             let row = Row::named(LockPath::as_str(path), expected.ensemble, names.fence.clone());
             let row = Row { attempt: id.into_bytes(), writer: writer.into_bytes(), ..row };
             Target { path, is_new: !state.knows_row(&row), row }
         };
         let targets: Vec<_> = reservation.paths.iter().map(target).collect();
+
         let Some(version) = self.prepare(connection, &targets, expected).await? else {
             // No transaction is open, so return the connection to the pool.
             open.begun = None;
             return Err(Missed::Failed);
         };
+
         let attempt = Attempt {
             targets: &targets,
             expected,
@@ -164,6 +169,7 @@ impl<DB: OwnLock> Contest<DB> {
             process: reservation.identity(),
             function: options.function,
         };
+
         let sent = Tick::now();
         let token = match DB::take(connection, &attempt).await {
             Ok(TakeOutcome::Taken { token, is_claimed: has_claimed }) => {
@@ -174,6 +180,7 @@ impl<DB: OwnLock> Contest<DB> {
             }
             outcome => return Err(self.on_miss(outcome, expected, open).await),
         };
+
         // The database holds these locks for as long as the transaction is open. They therefore need
         // no heartbeats, and the call can commit even if zklock's connection to the lock store is down.
         let grant = |target: &Target<'_>| {
@@ -210,6 +217,7 @@ impl<DB: OwnLock> Contest<DB> {
         if !may_idle.map_err(|_| Missed::Failed)? {
             return Ok(None);
         }
+
         // Before creating a fence row, confirm that this database still contains the lock store
         // that this process knows. Emptying the tables gives the store a new id (ensemble), and a
         // fence row with the old id would reject every later holder of the path.
@@ -221,12 +229,14 @@ impl<DB: OwnLock> Contest<DB> {
                 return Err(Missed::Failed);
             }
         }
+
         let version = if DB::HAS_FUNCTION {
             state.function::<DB>(connection, row).await
         } else {
             state.prepare_floor::<DB>(connection, row).await.map(|()| Some(Version::Current))
         };
         let version = version.map_err(|_| Missed::Failed)?;
+        // The first version of the function accepts only one path.
         Ok(version.filter(|version| *version != Version::First || targets.len() == 1))
     }
 
@@ -278,12 +288,14 @@ impl<DB: OwnLock> Contest<DB> {
                 {
                     self.reservation.mark_unsupported(expected);
                 }
+
                 log!(debug: %error, "could not acquire the lock inside the \
                     transaction; waiting in the queue instead");
                 open.close().await;
                 return Missed::Failed;
             }
         }
+
         open.roll_back().await;
         match outcome {
             Ok(TakeOutcome::Busy) => Missed::Busy,

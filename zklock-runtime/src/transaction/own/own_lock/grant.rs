@@ -44,6 +44,7 @@ impl<DB: OwnLock> Open<DB> {
         sent: Tick,
     ) -> Option<Arc<Hold>> {
         debug_assert!(self.begun.is_some() && grants.len() == reservation.paths.iter().count());
+
         let part = |grant| {
             let open = Self {
                 begun: self.begun.take(),
@@ -53,12 +54,15 @@ impl<DB: OwnLock> Open<DB> {
             Hold::new(grant, Box::new(TransactionLock { open, reservation: reservation.clone() }))
         };
         let parts: Vec<_> = grants.into_iter().map(part).collect();
+
         // Check the age after `Hold::new` has started the `timeout`. In the opposite order, a pause
         // between the two steps could go unnoticed.
         if reservation.register(&parts, expected) && sent.elapsed() < MAX_GRANT_AGE {
             reservation.step_aside();
             return Some(Hold::several(&parts));
         }
+
+        // The transaction has moved into the first part, so take it back for the rollback.
         self.begun = parts[0].take_transaction();
         self.roll_back().await;
         None

@@ -109,6 +109,7 @@ impl Wanted {
         let (pool, runtime) = (databases.pool::<DB>()?, Handle::try_current().ok()?);
         let background = databases.background.clone()?;
         let state = databases.pool_states().of(&pool);
+
         if state.lacks_function() || paths.iter().count() > MAX_PATHS {
             return None;
         }
@@ -134,6 +135,7 @@ impl Wanted {
         let brief = if options.kind == Kind::Unfair { UNFAIR_WAIT } else { FAIR_WAIT }.min(wait / 2);
         let until = if waiters.is_some() { now + brief } else { now };
         let may_give_way = options.timeout.is_some_and(|timeout| wait > timeout.max(USUAL_TIMEOUT));
+
         let contest = Contest {
             pool,
             state,
@@ -147,6 +149,7 @@ impl Wanted {
             runtime,
             background: background.clone(),
         };
+
         Some(Box::pin(async move {
             // An attempt runs to its end even if the caller is dropped. Otherwise each cancelled call
             // would cost a connection, and leave a waiting backend behind on the server.
@@ -223,18 +226,21 @@ impl<DB: OwnLock> Contest<DB> {
                     }
                 }
             };
+
             if must_hold_back && !has_held_back && Tick::now() < until {
                 if !self.reservation.may_hold_back() {
                     return None;
                 }
                 (until, has_held_back) = (until.min(Tick::now() + MAX_HOLD_BACK), true);
             }
+
             if Tick::now() < until && !reply.is_closed() {
                 tokio::select! {
                     () = self.reservation.changed() => {}
                     () = sleep(backoff.next_pause().min(until.remaining())) => {}
                 }
             }
+
             if reply.is_closed() {
                 return None;
             }
@@ -242,6 +248,7 @@ impl<DB: OwnLock> Contest<DB> {
                 break;
             }
         }
+
         if has_held_back {
             self.reservation.on_failed_hold_back();
         }
