@@ -55,15 +55,18 @@ impl Shortage {
         let missed = match self.overload.acquire(pool, timeout.unwrap_or(Duration::MAX), lock_ended).await {
             Ok(connection) if asked.elapsed() < NEGLIGIBLE_WAIT => return Ok(connection),
             Ok(connection) => {
+                // The wait for the connection does not count against the lock's `timeout`.
                 let Err(reason) = hold.restart(timeout) else { return Ok(connection) };
                 loss = Some(reason);
                 Missed { error: None, had_to_queue: !has_room(pool) }
             }
             Err(missed) => missed,
         };
+
         if let Some(reason) = loss.filter(|reason| *reason != LostReason::Overrun) {
             return Err(hold.error(reason));
         }
+
         let waited = asked.elapsed();
         let source = match missed.error {
             Some(error @ sqlx::Error::PoolTimedOut) => {
@@ -85,12 +88,14 @@ impl Shortage {
         if DB::IN_PROCESS {
             return Ok(());
         }
+
         let outcome = {
             let (mut latest, now) = (self.probe.lock(), Tick::now());
             latest.take_if(|probe| probe.until <= now);
             let new = || Probe { outcome: Arc::default(), until: now + PROBE_LIFETIME };
             latest.get_or_insert_with(new).outcome.clone()
         };
+
         let connect = || async {
             let silent = || {
                 io::Error::new(

@@ -16,6 +16,7 @@ pub(crate) async fn create_table<DB: Database>(
         Table::Fence => (TABLE, DB::FENCE_TABLE),
         Table::Once => (ONCE_TABLE, DB::ONCE_TABLE),
     };
+
     // The pattern matches the table in `CREATE TABLE` and `CREATE INDEX`, but not the name of the index.
     let mut text = definition.replace(&format!(" {unqualified} ("), &format!(" {name} ("));
     // On PostgreSQL, `CREATE INDEX` waits for every open writer even if the index exists, and blocks all later
@@ -23,6 +24,7 @@ pub(crate) async fn create_table<DB: Database>(
     if matches!(table, Table::Once) && DB::TRANSACTIONAL_DDL && !DB::IN_PROCESS {
         text = text.replace("CREATE TABLE IF NOT EXISTS", "CREATE TABLE");
     }
+
     match DB::execute_ddl(connection, text).await {
         Ok(()) => Ok(Created::Yes),
         Err(error) if DB::is_forbidden(&error) => Err(NotReady::NoTable(table, Some(error))),

@@ -55,8 +55,10 @@ impl LockTables {
         if self.server_table(ensemble).is_some() {
             return Ok(true);
         }
+
         let table = DB::find_ensemble(connection, &ensemble).await?.map(Arc::from);
         let is_local = table.is_some();
+
         let mut results = self.0.lock();
         if let Some((_, known)) = results.iter_mut().find(|(searched, _)| *searched == ensemble) {
             // Never replace a positive result with a negative one. A concurrent search may have

@@ -69,6 +69,7 @@ impl Overload {
         let timed_out = pin!(sleep(acquire_timeout));
         let mut request = Request::new(pool);
         let (had_to_queue, mut turn_taken) = (request.had_to_queue, None);
+
         let connection = async {
             if request.wait_for_turn().await {
                 if self.is_too_late(self.setup_time(pool), asked.elapsed(), limit.min(acquire_timeout)) {
@@ -79,12 +80,14 @@ impl Overload {
             }
             request.connection().await
         };
+
         let result = tokio::select! {
             biased;
             connection = connection => connection.map_err(Some),
             () = timed_out => Err(Some(sqlx::Error::PoolTimedOut)),
             () = give_up => Err(None),
         };
+
         if let Some((turn_taken, setup_time)) = turn_taken {
             setup_time.record(turn_taken.elapsed());
         }

@@ -67,6 +67,7 @@ impl<T> Future for RunToCompletion<T> {
                 this.work = Some(work);
             }
         }
+
         if this.work.is_some() {
             // Use `try_recv`, which registers no waker. The pending work has already registered
             // this task's waker. If the channel had it too, sending the reply would wake this
@@ -78,6 +79,7 @@ impl<T> Future for RunToCompletion<T> {
                 Err(TryRecvError::Closed) => return Poll::Ready(None),
             }
         }
+
         Pin::new(&mut this.reply).poll(context).map(Result::ok)
     }
 }

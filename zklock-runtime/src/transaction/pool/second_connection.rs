@@ -75,12 +75,14 @@ pub(crate) async fn run<DB: Driver, T>(
     let limit = remaining.map_or(TIMEOUT, |left| TIMEOUT.min(left / 4));
     let run = async {
         let _permit = QUERIES.acquire().await.ok()?;
+
         // Never wait for a full pool, whose connections may all be waiting for the caller's lock.
         if let Some(idle) = pool.try_acquire()
             && let Ok(value) = run_on(idle, &work).await
         {
             return value;
         }
+
         if pool.size() < pool.options().get_max_connections()
             && let Ok(Ok(pooled)) =
                 tokio::time::timeout(POOL_TIMEOUT.min(limit / 2), pool::acquire(pool)).await
@@ -88,17 +90,21 @@ pub(crate) async fn run<DB: Driver, T>(
         {
             return value;
         }
+
         if if_full == IfPoolIsFull::GiveUp {
             return None;
         }
+
         if let Some(spare) = Spare::of(pool) {
             return run_on(outlined(spare.pool.acquire()).await.ok()?, &work).await.ok()?;
         }
+
         let mut fresh = outlined(pool.connect_options().connect()).await.ok()?;
         let result = work(&mut fresh).await;
         let _ = fresh.close().await;
         result.ok()
     };
+
     tokio::time::timeout(limit, run).await.ok()?
 }
 

@@ -104,6 +104,7 @@ impl Tables {
             Ok(None) => None,
             Err(search_path) => Some(search_path),
         };
+
         let found = DB::find_tables(connection, search_path.as_deref()).await?;
         // If no schema on the search path exists, there is no location worth caching.
         if let Some(found) = found.filter(|found| found.new.is_some()) {
@@ -117,6 +118,7 @@ impl Tables {
             }
             self.remember(found);
         }
+
         Ok(self.names())
     }
 

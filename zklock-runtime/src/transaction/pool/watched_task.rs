@@ -20,6 +20,7 @@ const LIFETIME: Duration = Duration::from_secs(2);
 pub(crate) fn spawn_watched(runtime: &Handle, background: &Handle, work: BoxFuture<'static, ()>) {
     let slot = Arc::new(Mutex::new(Some(work)));
     let watched = Arc::downgrade(&slot);
+
     let mut task = runtime.spawn(boxed(poll_fn(move |context| {
         // The work leaves its slot during a poll, so that the background thread never waits for that poll.
         let Some(mut work) = slot.lock().take() else { return Poll::Ready(()) };
@@ -29,6 +30,7 @@ pub(crate) fn spawn_watched(runtime: &Handle, background: &Handle, work: BoxFutu
         }
         poll
     })));
+
     background.spawn(boxed(async move {
         if tokio::time::timeout(LIFETIME, &mut task).await.is_err() {
             // If a poll is running, the slot is empty, and the abort drops the work right after that poll.
