@@ -54,6 +54,7 @@ impl<DB: Database> Detector<'_, DB> {
         mut holds: Vec<(Arc<Hold>, Certainty)>,
     ) -> Result<(), Error> {
         let Some((first, _)) = holds.first() else { return Ok(()) };
+
         let is_recorded = async {
             let connection = tx.connection()?;
             let locks: Vec<_> = holds.iter().map(|(hold, _)| hold).collect();
@@ -64,11 +65,13 @@ impl<DB: Database> Detector<'_, DB> {
         if is_recorded.await.map_err(|error| after_the_body(first, error))? {
             holds.retain(|(hold, _)| self.is_fenced(hold));
         }
+
         for (hold, certainty) in holds {
             // If the server itself refuses lost updates, a wrong guess would cause more errors than it prevents.
             if certainty == Certainty::Guessed && !DB::OVERWRITES_NEWER_ROWS {
                 continue;
             }
+
             let after_the_body = |error| after_the_body(&hold, error);
             let connection = tx.connection().map_err(after_the_body)?;
             let visibility = if self.is_fenced(&hold) {
@@ -78,6 +81,7 @@ impl<DB: Database> Detector<'_, DB> {
             } else {
                 self.record_or_read(connection, &hold).await.map_err(|error| error.into_error(&hold))?
             };
+
             if let Visibility::Stale(since) = visibility {
                 self.outer.inner_locks.stale_since.get_or_init(|| since);
                 // This check also turns off the profiling that the comparison has turned on.
@@ -94,11 +98,13 @@ impl<DB: Database> Detector<'_, DB> {
         // A joined call that has failed has also released its lock.
         let if_held = |hold: &Weak<Hold>| hold.upgrade().filter(|hold| hold.check().is_ok());
         let holds: Vec<_> = self.outer.inner_locks.deferred.lock().locks.iter().map(if_held).collect();
+
         let is_recorded = async {
             let locks: Vec<_> = holds.iter().flatten().collect();
             if outlined(self.record_all(connection, &locks)).await? {
                 return Ok(true);
             }
+
             // The count must precede zklock's own SELECTs in the next steps.
             self.note_reads(connection, owner).await?;
             outlined(self.create_rows(connection, &locks)).await?;
@@ -107,6 +113,7 @@ impl<DB: Database> Detector<'_, DB> {
         if is_recorded.await.map_err(|error| after_the_body(owner, error))? {
             return Ok(());
         }
+
         let deferred = std::mem::take(&mut *self.outer.inner_locks.deferred.lock());
         for (index, hold) in holds.into_iter().enumerate() {
             let Some(hold) = hold else { continue };
@@ -132,12 +139,14 @@ impl<DB: Database> Detector<'_, DB> {
         } else {
             self.record_holder(connection, hold).await.map(|_| Visibility::Current)
         };
+
         let error = match visibility {
             Ok(Visibility::Current) => return Ok(()),
             Ok(Visibility::Stale(_)) => stale_read(hold).into(),
             Err(CheckError::OpenWriter) => CheckError::OpenWriter,
             Err(error) => return Err(error),
         };
+
         if has_plain_read || while_held(hold, DB::may_use_snapshot(connection, dependencies)).await? {
             return Err(error);
         }

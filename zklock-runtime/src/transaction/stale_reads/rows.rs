@@ -44,6 +44,7 @@ impl<DB: Database> Detector<'_, DB> {
         if !self.may_record(hold, &state) {
             return Ok(None);
         }
+
         let error = match self.write_later_rows(connection, hold).await {
             Ok(visibility) => {
                 drop(state.sweep_if_due(outer.pool(), self.store));
@@ -52,6 +53,7 @@ impl<DB: Database> Detector<'_, DB> {
             Err(CheckError::OpenWriter) => return Err(CheckError::OpenWriter),
             Err(CheckError::Other(error)) => error,
         };
+
         let is_caused_by = |test: fn(&sqlx::Error) -> bool| matches!(&error, Error::Database { source, .. } if source.inner().downcast_ref().is_some_and(test));
         if matches!(error, Error::Config { .. }) || is_caused_by(DB::is_forbidden) {
             state.is_fence_forbidden.store(true, Ordering::Relaxed);
@@ -60,6 +62,7 @@ impl<DB: Database> Detector<'_, DB> {
                 COMMITTED, or give the process access to that table and restart it");
             return Ok(None);
         }
+
         if matches!(error, Error::ForeignFence { .. })
             && !state.has_reported_foreign_row.swap(true, Ordering::Relaxed)
         {
@@ -67,6 +70,7 @@ impl<DB: Database> Detector<'_, DB> {
                 the lock's holders may read from outdated snapshots without an error; if the locks have moved \
                 to this store, run `zklock adopt`");
         }
+
         let is_refused = matches!(error, Error::Fenced { .. } | Error::ForeignFence { .. });
         if is_refused || is_caused_by(DB::is_conflict) || is_caused_by(is_outage) {
             Ok(None)
