@@ -69,10 +69,12 @@ impl Once {
         // the actual path, such as `/orders/7`, in place of the template.
         let template =
             spec.template.filter(|_| !spec.key.is_empty()).map_or_else(|| paths.name(), str::to_owned);
+
         let key = fill(spec.key, key)?;
         if let Some((argument, key)) = key.blank {
             return Err(blank(key, argument));
         }
+
         let same = (!spec.same.is_empty()).then(|| fill(spec.same, same)).transpose()?.map(|same| same.text);
         Ok(Self::assemble(
             paths,
@@ -199,6 +201,7 @@ fn fill(parts: &[Part], values: &[&dyn Display]) -> Result<Filled, Error> {
             .iter()
             .any(|part| matches!(part, Part::Text(text) if text.contains(c)))
     };
+
     let mut filled = Filled { text: String::new(), blank: None };
     let mut values = values.iter();
     for part in parts {
@@ -209,6 +212,7 @@ fn fill(parts: &[Part], values: &[&dyn Display]) -> Result<Filled, Error> {
             }
             Part::Value(name) => name,
         };
+
         let mut value = String::new();
         if let Some(next) = values.next()
             && let Err(reason) = collect::append(&mut value, next)
@@ -218,6 +222,7 @@ fn fill(parts: &[Part], values: &[&dyn Display]) -> Result<Filled, Error> {
         if value.trim().is_empty() && filled.blank.is_none() {
             filled.blank = Some((name, value.clone()));
         }
+
         if first == last {
             filled.text.push_str(&value);
             continue;

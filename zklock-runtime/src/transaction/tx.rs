@@ -134,6 +134,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         let Inner::Own(Some(session)) = &mut *self.inner else { return Ok(()) };
         let (running, hold) = (session.running().clone(), session.hold().clone());
         let connection = session.connection()?;
+
         let prepare = async {
             let to_error = |error| failed(&hold, error);
             if checks_tables && DB::has_nontransactional_tables(connection).await.map_err(to_error)? {
@@ -143,6 +144,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
             }
             DB::suspend_autocommit(connection, &running.identity).await.map_err(to_error)
         };
+
         tokio::select! {
             biased;
             prepared = prepare => prepared,
