@@ -115,6 +115,7 @@ impl OnceCall {
         E: From<Error>,
     {
         set_replayed(false);
+
         let Self { lock, name, function, key, same, keep } = self;
         let mut once =
             Once::named(lock.paths.as_ref().map_err(Clone::clone)?, &name, &key, same.as_deref(), keep)?;
@@ -125,6 +126,7 @@ impl OnceCall {
             }
             once.rename(&function);
         }
+
         closure::run(lock.transaction_request()?, source, Some((Arc::new(once), answers())), body).await
     }
 }

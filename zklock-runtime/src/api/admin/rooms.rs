@@ -25,6 +25,7 @@ pub(super) async fn list(store: &dyn AdminStore, range: PathRange<'_>) -> Result
     let mut page = in_time(store, store.list(range)).await?;
     let mut listing = Listing::new(std::mem::take(&mut page.locks), range);
     let last = listing.0.keys().rfind(|path| path.starts_with('/')).cloned();
+
     // A room sorts after its lock, and may have no lock in the store. Keep both on one page.
     if let Some(next) = &mut page.next
         && let Some(awaited) = room::awaited_path(next)
@@ -32,6 +33,7 @@ pub(super) async fn list(store: &dyn AdminStore, range: PathRange<'_>) -> Result
     {
         *next = awaited.to_owned();
     }
+
     if let Some((last, path)) =
         last.and_then(|last| Some((listing.0.get_mut(&last)?, LockPath::new(&last).ok()?)))
         && last.rooms.iter().all(|room| room.path != last.status.path)
@@ -40,6 +42,9 @@ pub(super) async fn list(store: &dyn AdminStore, range: PathRange<'_>) -> Result
     {
         last.rooms = read_rooms(store, &path).await;
     }
+
+    // A blocked call holds the path for a moment at a time, so only a holder that outlasts these pauses is
+    // listed.
     for pause in PAUSES {
         if listing.0.values().any(Lock::is_in_doubt) {
             tokio::time::sleep(pause).await;
@@ -51,6 +56,7 @@ pub(super) async fn list(store: &dyn AdminStore, range: PathRange<'_>) -> Result
             }
         }
     }
+
     page.locks = listing.0.into_values().map(Lock::merge).collect();
     Ok(page)
 }
@@ -108,6 +114,7 @@ impl Listing {
         let (rooms, locks): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_room);
         let mut locks: BTreeMap<_, _> =
             locks.into_iter().map(|status| (status.path.clone(), Lock::new(status))).collect();
+
         for room in rooms {
             let awaited = if room::may_be_cut(&room.path) {
                 // Unless the lock is in the store, its path is unknown, and the room is listed under its own name.
@@ -125,6 +132,7 @@ impl Listing {
                 locks.entry(path).or_insert(empty).rooms.push(room);
             }
         }
+
         Self(locks)
     }
 }
@@ -160,6 +168,7 @@ impl Lock {
             // The calls in the lock's own queue are in a room too, or are about to enter one.
             (status.waiting, status.waiters) = (0, Vec::new());
         }
+
         // While a holder runs its body, the first call of a room is usually in the lock's own queue too.
         let listed = usize::from(status.waiting > 0);
         for room in rooms {
@@ -168,6 +177,7 @@ impl Lock {
             status.waiters.extend(entries.map(|entry| LockEntry { held_path: None, ..entry }));
         }
         status.waiters.truncate(LockStatus::MAX_WAITERS);
+
         if room::awaited_path(&status.path).is_some() {
             for name in status
                 .holders
@@ -178,6 +188,7 @@ impl Lock {
                 *name = name.trim_start_matches(room::NO_ROOM).to_owned();
             }
         }
+
         status
     }
 }

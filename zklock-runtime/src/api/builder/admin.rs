@@ -43,6 +43,7 @@ impl LocksBuilder {
         if self.url.starts_with("zk://") {
             return Ok(Some(Arc::new(ZooKeeperAdmin(self.zookeeper_config()?))));
         }
+
         #[cfg(feature = "redis")]
         if redis::is_address(&self.url) {
             let store = redis::at_address(
@@ -54,10 +55,12 @@ impl LocksBuilder {
             );
             return Ok(Some(store.map_err(|reason| Error::Config { reason })?.admin()));
         }
+
         #[cfg(feature = "sqlx")]
         if let Some(database) = &self.database {
             return Ok(Some(database().admin()));
         }
+
         #[cfg(feature = "sqlx")]
         if let Some(database) = sql::at_address(&self.url) {
             // If the password is in the wrong part of the URL, fail without connecting. The errors
@@ -68,6 +71,7 @@ impl LocksBuilder {
             }
             return Ok(Some(database?.admin()));
         }
+
         Ok(None)
     }
 }

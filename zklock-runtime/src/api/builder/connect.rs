@@ -95,8 +95,12 @@ impl LocksBuilder {
         if self.url == "memory:" {
             return self.open_memory();
         }
+
         self.check_test_options()?;
+        // Building an attempt checks the address and the options without connecting, so the caller gets
+        // those errors now.
         drop(self.attempt()?);
+
         let (parts, &ServerOptions { session_timeout, outage_wait, .. }) = (self.take_parts(), &self.server);
         let settings = LazySettings {
             address: if self.url.is_empty() { "the database".to_owned() } else { without_secrets(&self.url) },
@@ -106,6 +110,7 @@ impl LocksBuilder {
             outage_wait,
             last_cause: self.server.last_cause.clone(),
         };
+
         let background = start_background()?;
         let thread = background.clone();
         let lazy = Lazy::start(&background, settings, move |is_idle| match self.attempt() {
@@ -170,12 +175,14 @@ impl LocksBuilder {
         if let Some(database) = sql::at_address(&self.url) {
             return self.database_attempt(database);
         }
+
         #[cfg(feature = "zookeeper")]
         let suggestion = Address::meant_by(&self.url)
             .filter(|_| !has_ambiguous_login(&self.url))
             .map_or_else(supported_urls, |url| format!("{url:?}"));
         #[cfg(not(feature = "zookeeper"))]
         let suggestion = supported_urls();
+
         let advice = address::advice(&self.url).unwrap_or_else(|| format!("write {suggestion}"));
         let reason = format!("{:?} is not a supported lock store URL; {advice}", without_secrets(&self.url));
         Err(Error::Config { reason })
@@ -200,10 +207,12 @@ impl LocksBuilder {
             };
             Error::config(format!("{:?} is not a ZooKeeper address: {reason}", without_secrets(&self.url)))
         })?;
+
         if address.has_option_in_chroot() {
             warnings::warn_once(OPTION_IN_CHROOT);
         }
         warnings::check_zookeeper(&self.url, &server.auth);
+
         let config = Config {
             address,
             session_timeout,

@@ -87,6 +87,7 @@ impl Locks {
             Box::pin(async { work.await.map_err(|error| with_sources(&*error)) })
         });
         let function = type_name::<W>().trim_end_matches("::{{closure}}");
+
         async move {
             let result = async move { lead(locks, path?, function, work).await }.await;
             if let Err(error) = &result {
@@ -250,16 +251,19 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
                 guard => guard?,
             },
         };
+
         has_led = true;
         log!(info: %path, token = %guard.fencing_token(), "this process is now the leader");
         let leadership = Leadership::report(&locks, &path, function);
         let done = run_term(guard, &mut work).await;
         drop(leadership);
+
         // Reset the backoff if more than `MAX_BACKOFF` has passed since this process last joined
         // the election. Time as the leader and time in the queue both count.
         if locks.clock().elapsed(asked) > MAX_BACKOFF {
             backoff = BACKOFF;
         }
+
         match done {
             Ok(Ok(())) => {
                 backoff = BACKOFF;
@@ -291,12 +295,14 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };
+
         if matches!(error, Error::Closed) || !has_led && is_mistake_in_program(&error) {
             return Err(error);
         }
         if logged.replace(error.kind()) != Some(error.kind()) {
             log!(warn: %path, %error, "could not join the leader election; zklock retries automatically");
         }
+
         // A short pause is enough while the lock store is unreachable. The store's client limits
         // its own attempts to reconnect, so these retries cause no extra traffic.
         let is_outage = matches!(error, Error::Unavailable { .. });

@@ -38,10 +38,12 @@ pub(super) async fn reply_to_watchdog(locks: &Locks, hold: &Arc<Hold>) -> Infall
                 () = watchdog.run(&pings) => {}
             }
         });
+
         while let Some(reply) = received.recv().await {
             let _ = reply.send(());
         }
     }
+
     pending().await
 }
 
@@ -55,6 +57,7 @@ impl Watchdog {
     async fn run(&self, pings: &mpsc::Sender<oneshot::Sender<()>>) {
         let limit = self.stall.limit.unwrap_or(Duration::MAX);
         let log_after = self.stall.log_after.min(limit);
+
         loop {
             sleep(log_after / 4).await;
             let (ping, mut reply) = oneshot::channel();
@@ -64,6 +67,7 @@ impl Watchdog {
             if timeout(log_after, &mut reply).await.is_ok() {
                 continue;
             }
+
             if log_after < limit {
                 self.log(
                     log_after,
@@ -74,6 +78,7 @@ impl Watchdog {
                     continue;
                 }
             }
+
             self.log(
                 limit,
                 "zklock ends this term so that another instance can lead; check the work for \

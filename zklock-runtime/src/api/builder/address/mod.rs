@@ -43,6 +43,7 @@ pub(super) fn normalize(url: &str) -> String {
     if !SCHEMES.contains(&&*scheme) && !is_redis_form(&scheme) {
         return url.to_owned();
     }
+
     #[cfg(feature = "sqlite")]
     if trimmed != url && is_existing_sqlite_file(url) {
         crate::observe::log!(warn: "the file name in {url:?} ends with a blank or a line break, so this \
@@ -50,6 +51,7 @@ pub(super) fn normalize(url: &str) -> String {
             then correct the address");
         return url.to_owned();
     }
+
     let url = format!("{scheme}:{rest}");
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     let url = sql::adapt(url);
@@ -93,6 +95,7 @@ pub(super) fn misplaced_password(url: &str) -> Option<&'static str> {
     if scheme.starts_with("sqlite") {
         return None;
     }
+
     let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let (path, query) = tail.split_once('?').unwrap_or((tail, ""));
     let options = || query.split('&').map(|option| option.split_once('=').unwrap_or((option, "")));
@@ -101,12 +104,14 @@ pub(super) fn misplaced_password(url: &str) -> Option<&'static str> {
             "it has an `@` after its host; in a password, write `/` as %2F, `?` as %3F and `#` as %23",
         );
     }
+
     if authority
         .rsplit_once(['@', '＠'])
         .is_some_and(|(login, _)| login.contains('：') && !login.contains(':'))
     {
         return Some("its login has a full-width colon; write `:` before the password");
     }
+
     let host = authority.rsplit('@').next().unwrap_or_default();
     let mut values = options().filter(|(key, _)| *key != "password").map(|(_, value)| value);
     (has_password_option(host) || has_password_option(path) || values.any(has_password_option))
@@ -120,6 +125,7 @@ pub(super) fn advice(url: &str) -> Option<String> {
     let (scheme, rest) = lower.split_once(':').unwrap_or(("", &lower));
     let is_file = [".db", ".sqlite", ".sqlite3"].iter().any(|extension| lower.ends_with(extension))
         || ["./", "../"].iter().any(|start| url.starts_with(start));
+
     Some(if url.is_empty() {
         "it is empty; check the variable or the setting that supplies the URL".to_owned()
     } else if may_be_base64(url) {

@@ -14,6 +14,7 @@ pub(in crate::api::builder) fn check_postgres(url: Option<&str>) {
         Some(url) => !overrides(url, name),
         None => env::var_os(name).is_some_and(|value| !value.is_empty()),
     };
+
     if applies("PGSSLMODE") {
         check_parsed::<sqlx::postgres::PgSslMode>(
             "PGSSLMODE",
@@ -26,15 +27,18 @@ pub(in crate::api::builder) fn check_postgres(url: Option<&str>) {
     if applies("PGHOSTADDR") {
         check_parsed::<std::net::IpAddr>("PGHOSTADDR", "another server may be used; write an IP address");
     }
+
     for name in ["PGHOST", "PGDATABASE", "PGUSER", "PGPASSFILE"] {
         if applies(name) {
             check(name, Slip::in_name);
         }
     }
+
     // These variables may contain the lines of a PEM file instead of its name.
     for name in ["PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY"] {
         check(name, |value| Slip::in_name(value).filter(|_| !value.trim_start().starts_with("-----BEGIN")));
     }
+
     check("PGOPTIONS", |value| Slip::in_name(value.trim_ascii()));
     if applies("PGPASSWORD") {
         check("PGPASSWORD", Slip::in_secret);
@@ -50,6 +54,7 @@ fn overrides(url: &str, variable: &str) -> bool {
     let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let has = |start: &str| query.split('&').any(|option| option.starts_with(start));
+
     match variable {
         "PGSSLMODE" => has("sslmode=") || has("ssl-mode="),
         "PGPORT" => {

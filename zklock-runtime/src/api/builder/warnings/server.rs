@@ -13,10 +13,12 @@ pub(super) fn find_mistake(url: &str) -> Option<String> {
     if scheme != "zk" && rest.contains('#') {
         return Some("a `#` ends it early; remove a comment, or write the `#` as %23".to_owned());
     }
+
     let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = location.split_once('/').unwrap_or((location, ""));
     let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
+
     let is_redis = scheme.starts_with("redis") || scheme.starts_with("valkey");
     if is_redis && password.is_empty() && !matches!(user, "" | "default") {
         return Some(
@@ -24,6 +26,7 @@ pub(super) fn find_mistake(url: &str) -> Option<String> {
                 .to_owned(),
         );
     }
+
     [("its user name", user), ("its host or port", hosts), ("its path", path)]
         .into_iter()
         .find_map(|(part, text)| Some(format!("{part} has {}", Slip::in_name(text)?)))
