@@ -52,10 +52,12 @@ impl Background {
     pub(crate) fn start() -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel::<()>();
         let (alive, running) = watch::channel(());
+
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (timers, task) = Timers::new(Clock::System);
         handle.spawn(boxed(task));
+
         let mut runtime = UnstartedRuntime(Some(runtime));
         thread::Builder::new().name("zklock".into()).spawn(move || {
             if let Some(runtime) = runtime.0.take() {
@@ -67,6 +69,7 @@ impl Background {
             }
             drop(alive);
         })?;
+
         Ok(Self { handle, timers, stop: Mutex::new(Some(stop)), running })
     }
 

@@ -64,10 +64,12 @@ impl Timers {
             {
                 due.push(first.remove());
             }
+
             let next = table.queue.first_key_value().map_or(Tick::NEVER, |((at, _), _)| *at);
             table.wake_at = Some(next);
             next
         };
+
         // Wake the timers only after the mutex is unlocked. A waker may drop a `Sleep`, and that
         // drop locks the same mutex.
         wake(due);
@@ -125,11 +127,13 @@ impl Future for Sleep {
         if self.at == Tick::NEVER {
             return Poll::Pending;
         }
+
         let timers = self.timers.clone();
         let mut table = timers.table.lock();
         if table.is_over || self.at <= timers.clock.now() {
             return Poll::Ready(());
         }
+
         let id = *self.id.get_or_insert_with(|| {
             table.last += 1;
             table.last
@@ -139,6 +143,8 @@ impl Future for Sleep {
         if is_earlier {
             table.wake_at = Some(self.at);
         }
+
+        // Unlock the mutex first. Dropping the old waker may drop a `Sleep`, which locks the same mutex.
         drop(table);
         drop(replaced);
         if is_earlier {
