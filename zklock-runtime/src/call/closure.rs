@@ -40,6 +40,7 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
         );
         return Err(Error::config(reason).into());
     }
+
     let via = route::via(&locks, kind, SPEC, &source, once.as_ref());
     let mut refusal = Refusal::default();
     let acquired = acquire_in::<DB>(request, via, source.outer_connection());
@@ -51,12 +52,14 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
         }
         (Err(error), ..) => return Err(error.into()),
     };
+
     let begun = engine().begin(&mut call, SPEC, source.origin(), once, false);
     let mut tx = match (begun.await, &answers) {
         (Ok(tx), _) => tx,
         (Err(error), Some(answers)) => return abandon::<_, DB>(call, error, answers).await?,
         (Err(error), None) => return Err(end(call, error).await.into()),
     };
+
     let stored = answers.as_ref().and_then(|answers| earlier(&call, &mut tx, answers));
     let verdict = if let Some(stored) = stored {
         stored
@@ -68,5 +71,6 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
             None => verdict,
         }
     };
+
     finish(call, tx, verdict).await?
 }

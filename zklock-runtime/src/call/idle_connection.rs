@@ -22,6 +22,7 @@ pub(crate) fn watch_requests(moment: Moment) -> Option<BoxFuture<()>> {
     if watched.is_empty() {
         return None;
     }
+
     let hold = frame.own_lock()?.0.clone();
     Some(Box::pin(async move {
         for (id, outer) in watched {

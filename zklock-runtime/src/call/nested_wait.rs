@@ -40,6 +40,7 @@ pub(crate) fn wait_until(wait: Wait, asked: Tick, path: &LockPath, frame: Option
             outer.is_out_of_order |= path < hold.path();
         });
     }
+
     let until = wait.limit.map_or(Tick::NEVER, |limit| asked + limit);
     match outer {
         // A call with a `wait` of zero makes a single attempt, so there is nothing to shorten.

@@ -138,6 +138,7 @@ impl Retry {
         // `Database` comes from the last steps before the body, which follow `start_body`.
         let body = self.body.take().filter(|_| !matches!(error, Error::Database { .. }));
         self.spend_wait(body.as_ref().map_or_else(|| self.request.locks.clock().now(), |body| body.started));
+
         if error.has_unknown_outcome() {
             self.unknown = Some(error.clone());
             self.unknown_since.get_or_insert(self.asked);
@@ -146,6 +147,7 @@ impl Retry {
             log!(warn: path = %self.request.paths.first(), %error, "a repeat has failed, so the outcome of \
                 an earlier attempt is still unknown");
         }
+
         let may_repeat = match body {
             // Waiting for a connection counts as waiting too, so an exhausted pool cannot multiply `wait`.
             None => !self.request.is_try(),
@@ -159,6 +161,7 @@ impl Retry {
                 false
             }
         };
+
         // `wait` already covers a busy lock and an outage. A deadlock lasts until the caller releases its own
         // locks, and an overrun has used up the time that the caller was willing to spend. Repeating a refused
         // call would keep it in memory, which `max_calls` must prevent.
@@ -173,6 +176,7 @@ impl Retry {
         if !may_repeat || is_final || !error.is_retryable() {
             return None;
         }
+
         // A failed call has already waited for the release of its lock.
         self.pause(error.to_string(), None)
     }
@@ -209,10 +213,12 @@ impl Retry {
             return None;
         }
         self.repeats += 1;
+
         let LockRequest { locks, paths, options, .. } = self.request.clone();
         let (retry, limit, function) = (self.repeats, self.limit, options.function);
         let (until, is_unknown) =
             (locks.clock().now() + jitter(self.pauses.next_pause()), self.unknown.is_some());
+
         Some(Box::pin(async move {
             let paused = async {
                 if let Some(hold) = releasing {
@@ -225,6 +231,7 @@ impl Retry {
                 () = locks.stopping() => return false,
                 () = paused => {}
             }
+
             let path = paths.first();
             if is_unknown {
                 log!(warn: %path, function, retry, limit, cause, "retrying a call, one of whose attempts may \

@@ -28,12 +28,14 @@ pub(crate) async fn acquire_all(
     asked: Tick,
 ) -> Result<Arc<Hold>, Error> {
     check_timeout(paths.first(), options)?;
+
     // Compute one deadline for all paths. The wait is shortened if the call locks paths out of
     // sorted order, which risks a deadlock. Only the first path needs to be compared with those of
     // the enclosing calls, because `paths` is sorted.
     let limit = Wait { limit: options.wait, is_default: wait_is_default };
     let until = nested_wait::wait_until(limit, asked, paths.first(), chain::current().as_deref());
     let busy = |path, holder| Error::Busy { path, waited: locks.clock().now().since(asked), holder };
+
     loop {
         let via = mem::replace(&mut via, Via::Queue);
         let acquired =
@@ -43,6 +45,7 @@ pub(crate) async fn acquire_all(
                     error => error,
                 },
             )?;
+
         match acquired {
             Ok(hold) => return Ok(hold),
             // A lock that this call had already acquired was lost while it waited for a later path.
@@ -95,12 +98,14 @@ async fn acquire_in_order(
         wait: (until != Tick::NEVER).then(|| until.since(asked)),
         ..options
     };
+
     let ask = |request| via.ask(locks, request, Some((paths, options)));
     let first = acquire_one(locks, paths.first().clone(), options_for(paths.first()), ask, asked).await?;
     if first.parts().len() > 1 {
         // The call's transaction has locked all paths at once.
         return Ok(Ok(first));
     }
+
     let mut acquired = Acquired { locks, holds: vec![first] };
     for path in paths.iter().skip(1) {
         let next = acquire_one(
@@ -111,6 +116,7 @@ async fn acquire_in_order(
             asked,
         );
         let all = Hold::several(&acquired.holds);
+
         // Run the next request as if it were nested inside the locks acquired so far. Deadlock
         // detection then knows that this call holds those locks while it waits.
         let next = Frame::body(locks.clone(), all.clone()).run(next);
@@ -121,6 +127,7 @@ async fn acquire_in_order(
         };
         acquired.holds.push(hold);
     }
+
     Ok(acquired.combine(options))
 }
 

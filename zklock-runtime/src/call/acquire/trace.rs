@@ -53,6 +53,7 @@ impl Trace {
                 if !is_try && let Error::Busy { waited, .. } = &mut error {
                     *waited = locks.clock().elapsed(asked);
                 }
+
                 span.refused(locks.clock(), asked, &error);
                 #[cfg(feature = "sqlx")]
                 crate::observe::Refusal::keep(span);

@@ -44,6 +44,7 @@ pub(super) async fn granted_or_entered(
         let Some(frame) = chain::current() else { return grant.await };
         let kept = frame.kept_locks(locks.id(), &path);
         let parts = frame.transaction_owners().chain(&kept).map(|hold| Box::pin(hold.change())).collect();
+
         // Skip a lock whose original `Guard` is still in use. That guard is not recorded as the
         // lock's user if only a joined call under the guard has written in the transaction. This call
         // has queued behind the guard, and must still wait for its release.
@@ -51,6 +52,7 @@ pub(super) async fn granted_or_entered(
         if let Some(entered) = try_enter(&locks, returned, options) {
             return entered;
         }
+
         let change = Change::Any { parts };
         tokio::select! {
             biased;

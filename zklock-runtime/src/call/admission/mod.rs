@@ -135,6 +135,7 @@ impl Admission {
         let mut steps = Steps::new(self, first, route);
         // On SQLite, the first attempt is already a long wait for any other writer.
         let (mut is_waiter, mut knows_lock_timeout) = (route.caller() == Caller::Sqlite, false);
+
         loop {
             if let Step::ReadWriter { may_connect } = steps.current() {
                 steps.advance(Event::WriterRead(route.last_writer(may_connect).await?));
@@ -145,6 +146,7 @@ impl Admission {
                 boxed(wait_or_watch(&mut steps, route)).await?;
                 continue;
             };
+
             let attempted = match steps.grant() {
                 Some(hold) => match route.attempt(&hold, steps.row_wait(wait)).await {
                     // `Locks::close` has ended a grant that this waiting call happened to have.
@@ -156,6 +158,7 @@ impl Admission {
                 },
                 None => Attempted::Blocked,
             };
+
             match attempted {
                 Attempted::Admitted => return steps.admit(),
                 Attempted::Blocked => {
@@ -168,6 +171,7 @@ impl Admission {
                         knows_lock_timeout = true;
                         steps.limit_extension(limit);
                     }
+
                     steps.blocker = Some(OPEN_TRANSACTION);
                     steps.on_block();
                 }
@@ -195,6 +199,7 @@ async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<()
     if matches!(steps.current(), Step::Watch) && Tick::now() < next_watch && !steps.remaining().is_zero() {
         return watch(steps, route, FIRST_WAIT).await;
     }
+
     let next_unlock = steps.next_unlock;
     let must_unlock = tokio::select! {
         biased;
@@ -202,15 +207,18 @@ async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<()
         performed = steps.perform() => return performed,
         () = locks.background().sleep_until(next_unlock), if next_unlock != Tick::NEVER => true,
     };
+
     // All timers of a closed `Locks` are due at once, so the call could loop forever.
     if locks.is_closed() {
         return Err(Error::Closed);
     }
+
     if must_unlock {
         route.unlock_row().await?;
         steps.plan_unlock();
         return Ok(());
     }
+
     let Some(limit) = steps.start_watch().await else { return Ok(()) };
     // A long watch only serves to detect a deadlock, and delays the rollback of a call that is cancelled.
     // A short one only finds a stalled head, so calls outside the room spare the server that work.
@@ -242,6 +250,7 @@ async fn watch(steps: &mut Steps, route: &mut dyn Attempts, limit: Duration) -> 
             },
         }
     };
+
     steps.on_watched(is_free);
     Ok(())
 }

@@ -67,6 +67,7 @@ impl Steps {
             visit.excuse(&mut rooms, now);
         }
         drop(rooms);
+
         let mut steps = Self {
             admission,
             caller,
@@ -80,6 +81,7 @@ impl Steps {
             blocker: None,
             next_unlock: Tick::NEVER,
         };
+
         match first {
             FirstGrant::Granted(hold) => steps.on_grant(hold),
             FirstGrant::Pending(granting) => steps.claim = Claim::Requested(granting),
@@ -133,6 +135,7 @@ impl Steps {
     pub(super) async fn perform(&mut self) -> Result<(), Error> {
         let (locks, end) = (self.locks().clone(), self.end());
         let now = locks.clock().now();
+
         let event = match self.step {
             Step::Ask => return self.ask().await,
             Step::Attempt(wait) => {
@@ -169,11 +172,13 @@ impl Steps {
                         () = locks.background().sleep_until(until.min(end)) => {}
                     }
                 };
+
                 let Admission { request, deadline, .. } = &self.admission;
                 wait_elsewhere(request, deadline.asked, self.has_connection, woken).await?;
                 Event::Woke
             }
         };
+
         self.advance(event);
         Ok(())
     }
@@ -183,12 +188,14 @@ impl Steps {
             if let Claim::Requested(granting) = &mut self.claim {
                 break granting;
             }
+
             let wait = (self.end() != Tick::NEVER).then(|| self.remaining());
             if wait == Some(Duration::ZERO) {
                 return Err(self.busy());
             }
             self.claim = Claim::Requested(self.request_again(wait));
         };
+
         let granted = poll_fn(|context| {
             let granted = granting.as_mut().poll(context);
             // When transactions are short again, a head leaves the room before it has the fence rows. The
@@ -197,6 +204,7 @@ impl Steps {
             granted
         });
         let granted = granted.await;
+
         self.claim = Claim::None;
         self.on_grant(granted?);
         Ok(())
@@ -206,9 +214,11 @@ impl Steps {
         let (request, asked) = (self.admission.request.clone(), self.admission.deadline.asked);
         let has_connection = self.has_connection;
         let blocker = self.blocker.filter(|_| wait.is_some_and(|wait| wait < LONGEST_BLOCKED_GRANT));
+
         Box::pin(async move {
             let granting = request.repeat(wait);
             let granted = if has_connection { with_connection(granting).await } else { granting.await };
+
             let busy = |path, holder| Error::Busy {
                 path,
                 waited: request.locks.clock().elapsed(asked),

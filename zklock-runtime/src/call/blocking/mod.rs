@@ -117,6 +117,7 @@ impl BlockingCall {
 impl Drop for BlockingCall {
     fn drop(&mut self) {
         let (Some(locks), Some(hold)) = (&self.locks, &self.hold) else { return };
+
         if let Some(limit) = inner_limit(self.removal_time) {
             executor::poll_here(locks.wait_for_release_within(hold, limit));
             if !hold.is_gone() {
@@ -128,6 +129,7 @@ impl Drop for BlockingCall {
             }
             return;
         }
+
         let (inner, until) = (UNCONFIRMED.try_with(RefCell::take), locks.clock().now() + self.removal_time);
         // Ids rise, so a lock with a lower id was left by an earlier call, whose outermost call was async.
         let inner = inner.iter().flatten().filter_map(Weak::upgrade).filter(|inner| inner.id() > hold.id());

@@ -70,6 +70,7 @@ impl Frame {
         if releases_on_return.load(Ordering::Relaxed) {
             return;
         }
+
         self.with_transaction_on(connection, |owner, open| {
             if let Some(borrower) = open.borrowers.iter_mut().rfind(|each| Arc::ptr_eq(&each.hold, hold)) {
                 if borrower.certainty < certainty {
@@ -78,12 +79,14 @@ impl Frame {
                 }
                 return;
             }
+
             // The call's own guard is dropped when the call returns. Re-enter the lock to get a
             // second guard, which the transaction owns.
             let options =
                 LockOptions { kind: hold.kind(), timeout: None, wait: None, function: hold.function() };
             let kept = Hold::nested(hold, options);
             hold.take_turn();
+
             open.keep(owner, Guard::new(kept.clone(), locks.clone(), Span::none()), certainty);
             open.borrowers.push(Borrower {
                 hold: hold.clone(),

@@ -20,6 +20,7 @@ const PERIODS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::fro
 pub(super) fn check(request: &LockRequest, period: Duration, attempts: u32) -> Result<Rules, Error> {
     let (path, kind, frame) = (request.paths.first(), request.options.kind, chain::current());
     check_timeout(path, request.options)?;
+
     let problem = if !PERIODS.contains(&period) {
         &format!("has a period of {period:?}; choose one between 1 second and 366 days")
     } else if !(1..=Record::MAX_ATTEMPTS).contains(&attempts) {
@@ -40,5 +41,6 @@ pub(super) fn check(request: &LockRequest, period: Duration, attempts: u32) -> R
     } else {
         return Ok(Rules { period: millis(period), attempts });
     };
+
     Err(Error::config(format!("job \"{path}\" {problem}")))
 }

@@ -92,6 +92,7 @@ impl JobRun {
                 log!(warn: function, %path, %reason, "this job finished after its lock had ended, so another \
                     run may have overlapped it; increase `timeout` if the job needs more time");
             }
+
             let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Failed };
             if let Err(error) = self.store(outcome).await {
                 log!(warn: function, %path, %outcome, error, "the outcome of this job could not be stored, so \
@@ -101,6 +102,7 @@ impl JobRun {
                 let last_success = Some(self.record.start_time());
                 locks.notify(&Event::JobChecked { call: &self.info, last_success });
             }
+
             observe::outcome(self.guard().span(), "released");
             drop(self);
             locks.wait_for_release(&hold).await;
@@ -114,6 +116,7 @@ impl JobRun {
         let change = Change { from: self.record.encode(), to: Record { outcome, ..self.record }.encode() };
         let began = locks.clock().now();
         let mut has_warned = false;
+
         loop {
             let at_least = locks.clock().now() + OUTCOME_TIME;
             let wait_until =

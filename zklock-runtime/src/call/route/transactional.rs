@@ -61,6 +61,7 @@ pub(crate) fn via<'a, DB: Database>(
 ) -> Via {
     let databases = locks.databases();
     let Some(pool) = source.own_pool(databases.pool()) else { return Via::Join };
+
     let takes_lock = databases.offers_transaction_locks(locks.store(), &pool)
         && databases.test_transaction(&pool).is_none()
         && matches!(kind, Kind::Fair | Kind::Unfair)
@@ -71,6 +72,7 @@ pub(crate) fn via<'a, DB: Database>(
         // A transaction lock needs a pooled connection, so a nested call could wait for the
         // connection that an enclosing call is using.
         && chain::current().is_none_or(|frame| frame.enclosing_holds().is_empty());
+
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     if takes_lock {
         return Via::Transaction { once: once.cloned(), isolation: spec.isolation };

@@ -179,6 +179,7 @@ impl<'a> Supervisor<'a> {
     fn poll(&mut self, context: &mut Context<'_>, body: PollOrDrop<'_>) -> Option<Interrupted> {
         let guard = self.guard.0;
         let (_entered, hold) = (guard.span().enter(), guard.hold());
+
         // If the lock was granted during the current poll, the body's first poll skips the deadline
         // check, which saves reading the clock.
         let is_fresh = self.changed.is_none()
@@ -192,13 +193,16 @@ impl<'a> Supervisor<'a> {
         if self.frame.is_none() {
             return Some(Interrupted { reason: LostReason::Released, has_run: true });
         }
+
         let has_finished = {
             let _entered = Entered::for_poll(&mut self.frame);
             let panic_log = PanicLog(hold);
             let has_finished = body(Some(context));
+            // `PanicLog` logs when it is dropped, which must happen only if the body panics.
             std::mem::forget(panic_log);
             has_finished
         };
+
         if has_finished {
             self.frame = None;
         } else if hold.poll_ended(&mut self.changed, context).is_ready()

@@ -41,9 +41,11 @@ impl<'t, DB: SeaOrmDatabase> State<'t, DB> {
             // Prefer the rollback of the outer savepoint, which also undoes the inner one.
             *self = Self { rollback: self.rollback.take().or(returned.rollback), ..returned };
         }
+
         if self.is_releasing {
             return Err(Unusable::ReleaseUnknown);
         }
+
         let connection = self.connection.as_deref_mut().ok_or(Unusable::SavepointOpen)?;
         if let Some(savepoint) = &self.rollback {
             match probe_savepoint_with_retries::<DB>(connection, savepoint).await {

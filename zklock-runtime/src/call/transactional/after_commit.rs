@@ -79,6 +79,7 @@ pub(crate) async fn register<DB: Database>(connection: &mut DB::Connection, work
     // On SQLite, the depth is too high until a dropped savepoint has been rolled back. If the
     // connection has failed, the commit reports that.
     let _ = DB::settle(connection).await;
+
     let (connection, depth) = position::<DB>(connection);
     let list = WorkList::find(connection).ok_or_else(|| {
         Error::config(
@@ -92,6 +93,7 @@ pub(crate) async fn register<DB: Database>(connection: &mut DB::Connection, work
              cannot follow its rollback; register the work in the `transactional` body, after that savepoint has ended",
         ));
     }
+
     list.state.lock().work.push(work);
     Ok(())
 }
@@ -105,6 +107,7 @@ pub(super) fn commit<'a, DB: Database>(
 ) -> BoxFuture<'a, Result<(), Error>> {
     let Some(list) = call.frame.work_list() else { return tx.commit() };
     let WorkState { work, is_uncertain, .. } = mem::take(&mut *list.state.lock());
+
     if is_uncertain {
         let hold = call.guard.hold().clone();
         let reason = "a joined call that used `after_commit` was interrupted while it released its savepoint, \
@@ -113,17 +116,20 @@ pub(super) fn commit<'a, DB: Database>(
             Err(after_rollback(&hold, not_committed(&hold, reason), tx.rollback().await))
         });
     }
+
     if work.is_empty() {
         return tx.commit();
     }
     if let Some(outer) = list.outer.clone() {
         return Box::pin(release(tx, work, outer));
     }
+
     let (path, locks) = (call.guard.path().clone(), call.guard.locks());
     let tracked = locks.work_ledger().track(path.clone(), locks.delay_shutdown());
     let kept = open.into_iter().flat_map(|open| &open.joined);
     let holds: Vec<_> = kept.chain([&call.guard]).map(Guard::hold).cloned().collect();
     let (background, limit) = (locks.background().clone(), locks.grace().saturating_mul(2));
+
     Box::pin(tx.commit_and_spawn(tracked, async move {
         let released = async {
             for hold in holds {
@@ -135,6 +141,7 @@ pub(super) fn commit<'a, DB: Database>(
             () = released => {}
             () = background.sleep_until(background.clock().now() + limit) => {}
         }
+
         for work in work {
             if let Some(error) = run(work).await {
                 log!(warn: %path, error, "a transaction was committed, but its `after_commit` work failed");

@@ -26,11 +26,13 @@ pub(crate) async fn begin<'a, DB: Database>(
     // BEGIN waits for the database, and the lock may time out during that wait. Record this, so
     // that the lock is checked again before the user's function starts.
     call.frame.clear_just_granted();
+
     let locks = call.guard.locks();
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     if let Some(database) = locks.store().takes() {
         locks.databases().pool_states().set_store(database);
     }
+
     match Route::choose(locks, origin)? {
         Route::Own(pool) => {
             let begun = begin_own(call, spec, &pool, once.as_ref()).await;

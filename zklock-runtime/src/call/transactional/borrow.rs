@@ -51,11 +51,13 @@ pub(super) async fn borrow<DB: Database>(
     let Some((outer, mut admission)) = outer.and_then(|outer| Some((outer, call.admission.take()?))) else {
         return watch_snapshot::<DB>(connection, &call.frame).await;
     };
+
     // Only a `transactional` call may wait beyond its `wait` (G13).
     admission.deadline.extension = Some(Duration::ZERO);
     let (locks, first) = (call.guard.locks().clone(), call.guard.hold().clone());
     let detector = detector(&outer, &locks);
     let mut start = boxed(detector.start_reader(connection, &first)).await?;
+
     let attempts = &mut JoinAttempts { call, start: &mut start };
     if let Err(error) = admission.run(FirstGrant::Granted(first), attempts).await {
         start.give_up(&error).await;

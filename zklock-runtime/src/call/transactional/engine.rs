@@ -104,6 +104,7 @@ pub fn note<'f, R, DB: Database>(
         Ok(verdict) => verdict,
         Err(error) => return Step::Failed(error).without_value(),
     };
+
     let step = match tx.claim() {
         Some(claim) if verdict.end == End::Commit => {
             match once::serialized(&claim.once, answers, &verdict.value) {

@@ -29,10 +29,12 @@ pub(super) async fn watch_snapshot<DB: Database>(
     let (Some(outer), Some((hold, locks))) = (frame.transaction_on::<DB>(id), frame.own_lock()) else {
         return Ok(());
     };
+
     // A shared lock waits for a writer's open transaction at every isolation level.
     if !outer.may_read_stale_data() && (DB::ONE_WRITER || !hold.kind().is_shared()) {
         return Ok(());
     }
+
     frame.borrow_transaction(id, Certainty::Known);
     if let Some(Some(kept)) =
         frame.with_borrower(id, |own| (own.snapshot != SnapshotCheck::Settled).then(|| own.kept.clone()))
@@ -70,6 +72,7 @@ pub(super) async fn check_inner_locks<DB: Database>(
 /// a mutex, so a semaphore counts as one unless its store answers in time.
 async fn raised_semaphores(call: &Call, open: &OpenTransaction) -> HashSet<u64> {
     const LONGEST: Duration = Duration::from_secs(5);
+
     let (mut asked, mut raised) = (HashSet::new(), HashSet::new());
     let ask = async {
         for guard in &open.joined {
@@ -84,6 +87,7 @@ async fn raised_semaphores(call: &Call, open: &OpenTransaction) -> HashSet<u64> 
             }
         }
     };
+
     let limit = call.guard.hold().remaining().map_or(LONGEST, |left| LONGEST.min(left / 4));
     let _ = tokio::time::timeout(limit, ask).await;
     raised

@@ -43,6 +43,7 @@ pub(super) async fn join<'a, DB: Database>(
         OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
         OuterOwner::Manual(None) | OuterOwner::Test => None,
     };
+
     let states = call.guard.locks().databases().pool_states();
     let running =
         call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer)).filter(|_| spec.unfenced);
@@ -90,6 +91,7 @@ pub(super) async fn join<'a, DB: Database>(
     if let Some(pool) = &pool {
         let state = call.guard.locks().databases().pool_states().of(pool);
         if !spec.unfenced {
+            // The sweep is a task of its own, and keeps running when its handle is dropped.
             drop(state.sweep_if_due(pool, call.guard.locks().store()));
         }
         if let Some(claim) = tx.claim().filter(|claim| claim.once.keep.is_some()) {
@@ -175,6 +177,7 @@ pub(super) async fn begin_in_test<'a, DB: Database>(
     once: Option<Arc<Once>>,
 ) -> Result<Tx<'a, DB>, Error> {
     let (hold, states) = (call.guard.hold(), call.guard.locks().databases().pool_states());
+
     let around = call.frame.find_transaction(|_, open| {
         std::ptr::addr_eq(Arc::as_ptr(&open.running), Arc::as_ptr(&test_transaction)).then_some(open.function)
     });
@@ -186,6 +189,7 @@ pub(super) async fn begin_in_test<'a, DB: Database>(
         };
         return Err(Error::NestedTransaction { path: hold.path().clone(), outer, reason });
     }
+
     let outer = test_transaction.borrow(hold).await.map_err(before_the_body)?;
     let connection = transaction::connection_id::<DB>(&outer);
     let tx =

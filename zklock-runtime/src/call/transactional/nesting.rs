@@ -14,11 +14,13 @@ use crate::{
 pub(super) fn check_nesting<DB: Database>(call: &Call, spec: TxSpec, pool: &Pool<DB>) -> Result<(), Error> {
     let hold = call.guard.hold();
     let options = pool.connect_options();
+
     let refused = call.frame.find_transaction(|outer, open| {
         let around = open.running.downcast_ref::<Running<DB>>()?;
         if !around.has_address(&options) {
             return None;
         }
+
         let reason = if !spec.requires_new {
             UNSEEN
         } else if DB::ONE_WRITER {
@@ -70,6 +72,7 @@ pub(super) fn check_joining<DB: Database>(
             call.guard.hold().function()
         )));
     }
+
     if !spec.unfenced {
         return Ok(());
     }
@@ -91,6 +94,7 @@ pub(super) fn explain_exhausted_pool<DB: Database>(call: &Call, pool: &Pool<DB>,
         let around = open.running.downcast_ref::<Running<DB>>()?;
         (transaction::pool_id(around.pool()) == transaction::pool_id(pool)).then_some(open.function)
     });
+
     match (outer, &error) {
         (Some(outer), Error::Database { source, .. })
             if error.is_retryable() && !transaction::pool::has_room(pool) =>

@@ -65,6 +65,7 @@ pub fn earlier<R, DB: Database>(
             return Some(Err(Impossible::ClaimExaminedTwice.into_error()));
         }
     };
+
     let value = stored_result(&claim.once, &record, answers, DB::COMMITS_BY_DDL);
     Some(value.map(|value| Verdict { value, end: End::Repeat }))
 }
@@ -100,6 +101,7 @@ pub(super) async fn find_record<DB: Database>(
             outer
         }
     };
+
     look_up_beside::<DB>(&locks, outer, false, once).await
 }
 
@@ -191,6 +193,7 @@ fn stored_result<R>(
 ) -> Result<R, Error> {
     let (path, key) = (&once.first_path, once.shown_key());
     let reused = |reason| Error::KeyReused { path: path.clone(), key: key.to_owned(), reason };
+
     if record.function != once.function {
         return Err(reused(format!(
             "the key belongs to `{}`, and this is `{}` (if the function was renamed, set its `name` to \
@@ -207,12 +210,14 @@ fn stored_result<R>(
     {
         return Err(reused("the first call had other parameters".to_owned()));
     }
+
     if !once.has_path(&record.path) {
         log!(warn: path = %once.path, first = record.path, key = once.key, function = once.function,
             "this call's `once` key was first used under another path. The call is skipped and returns the \
              stored result of the first call; if the two calls are different requests, add the value that \
              distinguishes them to the key");
     }
+
     if record.answer.as_deref().map_or(commits_by_ddl, |answer| answer == UNFINISHED) {
         return Err(Error::TransactionEnded {
             path: path.clone(),
@@ -222,6 +227,7 @@ fn stored_result<R>(
             )),
         });
     }
+
     (answers.replay)(record).map_err(|error| {
         Error::config(format!(
             "the stored result for the `once` key {key:?} of lock \"{path}\" cannot be read as the \
@@ -251,6 +257,7 @@ pub(super) async fn store_result<DB: Database>(
     let claim = tx.claim().ok_or(Impossible::NoClaim.into_error())?;
     let (once, table) = (claim.once.clone(), claim.table.clone());
     claim.state = State::Over;
+
     let must_store = answer != NOTHING || DB::COMMITS_BY_DDL;
     if must_store && DB::STORES_AFTER_CHECK && is_own {
         claim.state = State::Ends(answer);

@@ -38,6 +38,7 @@ pub(super) async fn begin_own<'a, DB: Database>(
     once: Option<&Arc<Once>>,
 ) -> Result<Tx<'a, DB>, Error> {
     check_nesting(call, spec, pool)?;
+
     let (locks, first) = (call.guard.locks().clone(), FirstGrant::Granted(call.guard.hold().clone()));
     let admission = call.take_admission::<DB>().ok_or(Impossible::NoAdmission.into_error())?;
     let mut attempts =
@@ -45,12 +46,16 @@ pub(super) async fn begin_own<'a, DB: Database>(
     admission.run(first, &mut attempts).await?;
     let mut tx = attempts.tx.take().ok_or(Impossible::AdmittedWithoutAttempt.into_error())?;
     drop(attempts);
+
+    // `check_nesting` has compared only addresses, and two addresses can lead to the same database.
     if let Some(nested) = nesting_error(call, spec, &tx) {
         tx.rollback().await;
         return Err(nested);
     }
+
     if let (Some(running), Some(connection)) = (tx.running().cloned(), tx.connection_id()) {
         if running.row.is_some() {
+            // The sweep is a task of its own, and keeps running when its handle is dropped.
             drop(locks.databases().pool_states().of(pool).sweep_if_due(pool, locks.store()));
             // An enclosing transaction that has the same lock must not take this commit for another holder's.
             call.frame.find_transaction(|_, open| {
@@ -59,9 +64,11 @@ pub(super) async fn begin_own<'a, DB: Database>(
                 None::<()>
             });
         }
+
         call.frame.each_hold(|hold| running.inner_locks.note_earlier_lock(hold));
         call.frame.set_transaction(running, connection);
     }
+
     Ok(tx)
 }
 
@@ -97,6 +104,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
     fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted> {
         Box::pin(async move {
             self.call.continue_with(hold);
+
             let (call, pool, locks) = (&*self.call, self.pool, self.call.guard.locks());
             let state = locks.databases().pool_states().of(pool);
             let connected = if let Some((connection, _permit)) = self.kept.take() {
@@ -110,6 +118,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                     () = starved_by_waiters(call, pool), if !self.is_try => return Ok(Attempted::NoConnection),
                 }
             };
+
             let begin = Begin {
                 pool: pool.clone(),
                 hold: hold.clone(),
@@ -163,6 +172,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                         transaction::failed(call.guard.hold(), error),
                     ))
                 })?;
+
             // Keep the connection while asking for the lock again, so that the next grant does not
             // find the pool exhausted too. Only half of the pool may be kept in this way, because
             // those calls would otherwise starve the next holders in turn.
@@ -180,11 +190,13 @@ async fn starved_by_waiters<DB: Database>(call: &Call, pool: &Pool<DB>) {
     let (waiters, mut crowded_checks) = (call.guard.locks().wait_graph(), 0);
     // Under overload, thousands of calls wait here, and their checks alone would keep a processor busy.
     waiters.wait_for_waiter_with_connection().await;
+
     loop {
         sleep(CHECK_INTERVAL).await;
         if transaction::pool::has_room(pool) {
             continue;
         }
+
         crowded_checks += u32::from(2 * waiters.waiters_with_connections() > pool.size() as usize);
         // A re-entered lock belongs to an enclosing call, so this call cannot give it up.
         let mut granted = call.guard.hold().parts().iter().filter(|part| !part.is_nested());

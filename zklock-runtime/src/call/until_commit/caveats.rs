@@ -23,14 +23,17 @@ pub(super) async fn warn(
         Backend::Sqlite(connection) => connection_id::<sqlx::Sqlite>(connection),
         _ => return,
     };
+
     // An enclosing call that has begun the transaction keeps the lock, and enforces its own `timeout`.
     if call.frame.with_transaction_on(connection, |_, _| ()).is_some() {
         return;
     }
+
     call.guard.locks().mixed_use().on_fence_only(call.guard.hold(), template);
     if call.guard.hold().kind() == Kind::Write {
         caveats.warn(Caveat::ReadersAdmitted, path);
     }
+
     if !has_timeout || !caveats.is_open(Caveat::TimeoutCannotFree) {
         return;
     }

@@ -85,6 +85,7 @@ pub(super) async fn claim<DB: Database>(
         }
         _ => return Err(crate::call::transactional::once::nested(once)),
     };
+
     tx.commit().await?;
     Ok((table, earlier))
 }

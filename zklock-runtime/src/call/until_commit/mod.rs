@@ -61,14 +61,17 @@ pub(crate) fn lock(
             )));
         }
         chain::check_reentry(&request.locks, &request.paths)?;
+
         // This comes first, so that it also covers a call that fails to get its lock.
         if let Some(frame) = chain::current() {
             request.paths.iter().for_each(|path| frame.note_fenced_call(path));
         }
+
         let turn = match tx.shared_id() {
             Some(transaction) => Some(take_turn(&request, transaction).await?),
             None => None,
         };
+
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
         let has_timeout = !request.written.timeout_is_default && request.options.timeout.is_some();
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
@@ -88,6 +91,7 @@ pub(crate) fn lock(
             }
             UntilCommitRoute::Unsupported(database) => Err(unsupported_database(path, database)),
         }?;
+
         call.record_holder();
         call.frame.set_turn(turn);
         call.frame.mark_as_transactional();

@@ -68,6 +68,7 @@ pub(crate) async fn claim<R>(
     let failed = |error: SqlError| error.before_the_body(&once.first_path);
     let savepoint = Savepoint::of(call);
     savepoint.set(tx).await.map_err(failed)?;
+
     let (key, record) = match insert(call, tx, &once).await {
         Ok((key, None)) => {
             after_commit::refuse(call);
@@ -80,6 +81,7 @@ pub(crate) async fn claim<R>(
             return Err(error);
         }
     };
+
     savepoint.release(tx).await.map_err(failed)?;
     let value = replayed(&once, &record, answers, key.is_mysql)?;
     observe::outcome(call.guard.span(), "repeated");
@@ -148,6 +150,7 @@ pub(crate) async fn replay_without_lock<R>(
         }
         None => None,
     };
+
     // The attempt to lock has already run a query on PostgreSQL.
     let record = match tx.connection() {
         #[cfg(feature = "postgres")]
@@ -168,6 +171,7 @@ pub(crate) async fn replay_without_lock<R>(
             .map_err(|error| error.before_the_body(&once.first_path)),
         _ => Ok(None),
     };
+
     Some(record.transpose()?.and_then(|record| replayed(once, &record, answers, false)))
 }
 
@@ -290,6 +294,7 @@ impl ClaimedKey {
             }
             error => failed(SqlError::from_sqlx(error)),
         };
+
         match tx.connection() {
             #[cfg(feature = "mysql")]
             Backend::MySql(connection) => {
@@ -312,6 +317,7 @@ impl ClaimedKey {
             }
             _ => return Err(Impossible::LockOnUnsupportedDatabase.into_error()),
         }
+
         savepoint.release(tx).await.map_err(failed)
     }
 }

@@ -100,11 +100,13 @@ impl Locking<'_> {
         check_open(locks)?;
         check_timeout(paths.first(), *options)?;
         check_transaction(self.tx, paths.first()).await?;
+
         let starts_directly =
             !locks.databases().until_commit().needs_survey() && self.purpose != Purpose::BodyWithKey;
         if starts_directly && let Some(parts) = self.take_directly(paths).await? {
             return Ok(Hold::several(&parts));
         }
+
         let survey = self.survey().await?;
         let (mut listed, mut missing) = (Vec::new(), Vec::new());
         for path in paths.iter() {
@@ -114,6 +116,7 @@ impl Locking<'_> {
                 None => missing.push(Ok(path.clone())),
             }
         }
+
         let mut parts = Vec::new();
         if !missing.is_empty() {
             let missing = Paths::new(missing)?;
@@ -124,12 +127,14 @@ impl Locking<'_> {
                 is_out_of_order: *missing.first().as_str() < *survey.highest,
             };
             self.until = outer.shorten(self.until, written.wait_is_default, self.asked);
+
             let has_tried = starts_directly && listed.is_empty();
             parts = match if has_tried { None } else { self.take_directly(&missing).await? } {
                 Some(parts) => parts,
                 None => self.queue(&missing, &survey).await?,
             };
         }
+
         parts.extend(listed.into_iter().map(|(path, entry)| self.hold(path, entry)));
         parts.sort_by(|one, other| one.path().cmp(other.path()));
         Ok(Hold::several(&parts))
@@ -144,9 +149,11 @@ impl Locking<'_> {
         if needs_once {
             locks.databases().until_commit().watch_once_table(&survey, paths.first());
         }
+
         if survey.is_installed {
             return Ok(survey);
         }
+
         let ensemble = locks.store().ensemble(until).await?;
         loop {
             let installed = install(self.tx, locks.databases(), &survey, ensemble, needs_once).await;
@@ -175,9 +182,11 @@ impl Locking<'_> {
         if !route::may_lock_directly(self.request, paths) {
             return Ok(None);
         }
+
         let (context, count) = (locks.databases().until_commit(), paths.iter().count());
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
         let (until, mut backoff) = (self.asked + BRIEF_WAIT.min(self.until.since(self.asked) / 2), HOLD_BACK);
+
         while let Some(session) = self.session(paths) {
             let (ensemble, attempt) = (session.ensemble, Uuid::new_v4());
             let target =
@@ -198,6 +207,7 @@ impl Locking<'_> {
                 timeout_is_default: self.request.written.timeout_is_default,
                 grace: locks.grace(),
             };
+
             match arguments.call(self.tx, context).await.map_err(|error| self.failed(error))? {
                 Outcome::Ready { token: Some(token), .. } => {
                     let entry = Entry { token, attempt, is_transaction_lock: true };
@@ -209,6 +219,7 @@ impl Locking<'_> {
                 _ => break,
             }
         }
+
         Ok(None)
     }
 
@@ -224,13 +235,16 @@ impl Locking<'_> {
         let request =
             LockRequest { locks: locks.clone(), paths: paths.clone(), options: padded, written: *written };
         let admission = Admission::new(request.clone(), deadline);
+
         let first = FirstGrant::Pending(Box::pin(async move {
             let granting = acquire_all(&request.locks, &request.paths, padded, false, Via::Queue, asked);
             room::first_grant(&request, as_running_call(with_connection(granting))).await
         }));
+
         let mut attempts = TakeOvers { locking: self, paths, survey, blocked: None };
         let (path, named) = match admission.run(first, &mut attempts).await {
             Ok(hold) => {
+                // If the restart fails, dropping `granted` releases the locks.
                 let mut granted = Acquired { locks, holds: hold.parts().to_vec() };
                 hold.restart(options.timeout).map_err(|reason| hold.error(reason).with_rolled_back(true))?;
                 return Ok(std::mem::take(&mut granted.holds));
@@ -238,6 +252,7 @@ impl Locking<'_> {
             Err(Error::Busy { path, holder, .. }) => (path, holder),
             Err(error) => return Err(error),
         };
+
         let has_name = named.as_deref().is_some_and(|name| name != OPEN_TRANSACTION);
         let path = attempts.blocked.filter(|_| !has_name).unwrap_or(path);
         // Trust the holder that the store names only if the locks are in this database. Any other store does
@@ -245,6 +260,7 @@ impl Locking<'_> {
         if has_name && locks.databases().until_commit().has_home() {
             return Err(self.busy(path, named));
         }
+
         let writer =
             holder(self.tx, &locks.store().fence_key(&path)).await.map_err(|error| self.failed(error))?;
         Err(self.busy(path, writer.or(named)))
@@ -261,6 +277,7 @@ impl Locking<'_> {
     ) -> Result<Option<LockPath>, Error> {
         let LockRequest { locks, options, .. } = self.request;
         let ids: Vec<_> = hold.parts().iter().map(|part| self.id(part.path())).collect();
+
         // The transaction lists at most `MOST_HELD` paths in its setting `zklock.held`. If these paths do not
         // all fit, they fill that list up, so that the transaction takes no more advisory locks. A waiter
         // could otherwise queue behind such a lock while it keeps the grant of an earlier path, which this
@@ -278,6 +295,7 @@ impl Locking<'_> {
             }
             all
         };
+
         let ensemble = hold.token().ensemble();
         // Without a session, the database function takes no advisory lock on the paths, as if the
         // locks were stored elsewhere.
@@ -288,6 +306,7 @@ impl Locking<'_> {
         if may_lock {
             hold.parts().iter().for_each(|part| part.forbid_handover());
         }
+
         let known_floor = outside::floor(locks.databases(), survey, ensemble).await;
         let arguments = Arguments {
             targets: hold.parts().iter().map(|part| target(part)).collect(),
@@ -303,6 +322,7 @@ impl Locking<'_> {
             timeout_is_default: self.request.written.timeout_is_default,
             grace: locks.grace(),
         };
+
         match arguments
             .call(self.tx, locks.databases().until_commit())
             .await
