@@ -189,15 +189,18 @@ impl Cause {
         if self.reply.is_some() {
             return self.reply;
         }
+
         #[cfg(feature = "sqlx")]
         if let Some(error @ sqlx::Error::Database(_)) = self.error.downcast_ref() {
             let is_read_only = pg::is(error, &[pg::READ_ONLY_TRANSACTION]) || my::is_read_only(error);
             return Some(if is_read_only { Reply::ReadOnly } else { Reply::Other });
         }
+
         #[cfg(feature = "redis")]
         if let Some(code) = self.error.downcast_ref().and_then(redis::RedisError::code) {
             return Some(if code == "READONLY" { Reply::ReadOnly } else { Reply::Other });
         }
+
         match self.error.downcast_ref()? {
             Error::Unavailable { source, .. } => source.as_ref()?.reply(),
             Error::Backend { source, .. } => source.reply().or(Some(Reply::Other)),

@@ -44,6 +44,7 @@ const CHROOT_ADVICE: &str = if cfg!(feature = "zookeeper") {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.describe(f)?;
+
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         if let Self::Database { source, .. } = self
             && matches!(source.inner().downcast_ref(), Some(sqlx::Error::Tls(_)))
@@ -51,11 +52,13 @@ impl fmt::Display for Error {
         {
             write!(f, "; {TLS_ADVICE}")?;
         }
+
         if let Self::Database { source, .. } = self
             && let Some(fault) = source.client_fault()
         {
             write!(f, "; {}", fault.advice())?;
         }
+
         if self.path().is_some_and(|path| Mark::Guessed.is_on(path)) {
             f.write_str(GUESS_ADVICE)?;
         }
@@ -193,6 +196,7 @@ fn busy(f: &mut fmt::Formatter<'_>, path: &LockPath, waited: Duration, holder: O
     if let Some(holder) = holder {
         write!(f, " (held by {})", excerpt(holder))?;
     }
+
     if Mark::Period.is_on(path) {
         let option = library_or_command("`at_least`", "--at-least");
         return write!(
@@ -202,6 +206,7 @@ fn busy(f: &mut fmt::Formatter<'_>, path: &LockPath, waited: Duration, holder: O
              until its session expires"
         );
     }
+
     let advice = library_or_command("allow the call to wait longer", "wait longer with --wait");
     write!(f, "; try again later, or {advice}")
 }
@@ -250,6 +255,7 @@ fn lost(
         )?,
         _ => write!(f, "lock \"{path}\" was lost ({reason}){}", consequence(rolled_back))?,
     }
+
     write!(f, "; {advice}")
 }
 
@@ -266,6 +272,7 @@ fn not_committed(
         "was not committed"
     };
     write!(f, "the transaction under lock \"{path}\" {outcome}: {source}{}; ", source.role_hint())?;
+
     if !rolled_back && !source.is_idempotent {
         f.write_str(
             "some writes may have been committed (the rollback was not confirmed, a nested call had its own \
@@ -283,6 +290,7 @@ fn ended(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause, advice: &s
              ({source}); do not continue in that transaction, but run it again from its start"
         );
     }
+
     if source.hides_state {
         return write!(
             f,
@@ -290,6 +298,7 @@ fn ended(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause, advice: &s
              zklock could not confirm that all of its writes were rolled back, so {advice}"
         );
     }
+
     write!(
         f,
         "the transaction under lock \"{path}\" ended before zklock could commit it ({source}); some writes \
@@ -377,6 +386,7 @@ fn unavailable(
         };
         return write!(f, "{servers} responded, but cannot grant locks ({source}); {advice}");
     }
+
     write!(f, "no answer from {servers}")?;
     if !is_immediate(waited) {
         write!(f, " within {waited:.1?}")?;
@@ -384,6 +394,7 @@ fn unavailable(
     if let Some(source) = source {
         write!(f, " ({source})")?;
     }
+
     write!(
         f,
         "; {}",

@@ -31,6 +31,7 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
     if let Some(visited) = visited {
         return visited.is_retryable;
     }
+
     #[cfg(feature = "sqlx")]
     if let Some(reply) = error.downcast_ref::<Box<dyn sqlx::error::DatabaseError>>() {
         return is_conflict(&**reply);
@@ -48,6 +49,7 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
     if let Some(code) = error.downcast_ref().and_then(super::diesel::sqlstate) {
         return is_postgres_conflict(&code);
     }
+
     #[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
     if source.is_none() {
         return super::diesel::hidden_sqlstate(error).is_some_and(is_postgres_conflict);
@@ -110,18 +112,21 @@ fn is_conflict(reply: &dyn sqlx::error::DatabaseError) -> bool {
     if let Some(reply) = reply.try_downcast_ref::<sqlx::postgres::PgDatabaseError>() {
         return is_postgres_conflict(reply.code());
     }
+
     #[cfg(feature = "mysql")]
     if let Some(reply) = reply.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
         use super::code::my;
         // 3572 is the failure of `NOWAIT`.
         return matches!(reply.number(), my::DEADLOCK | my::RECORD_CHANGED | my::LOCK_WAIT_TIMEOUT | 3572);
     }
+
     #[cfg(feature = "sqlite")]
     if reply.try_downcast_ref::<sqlx::sqlite::SqliteError>().is_some() {
         use super::code::sqlite;
         let extended = reply.code().and_then(|code| code.parse::<u32>().ok());
         return extended.is_some_and(|code| matches!(code & 0xff, sqlite::BUSY | sqlite::LOCKED));
     }
+
     false
 }
 
