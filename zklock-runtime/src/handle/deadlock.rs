@@ -186,6 +186,7 @@ impl Graph {
         if enclosing.is_empty() {
             return None;
         }
+
         // Each route has the locks of the call that waits for its last path.
         let mut routes = vec![(vec![path.clone()], enclosing, false)];
         let mut seen = Vec::new();
@@ -198,6 +199,7 @@ impl Graph {
             if let Some(held) = obstacle(enclosing) {
                 return Some((route, is_guessed || held.is_guessed));
             }
+
             // One holder can wait for several paths at once, for example with `join!`, so the
             // search follows every path that the holder waits for.
             for next in self.waiting.values() {
@@ -210,6 +212,7 @@ impl Graph {
                 }
             }
         }
+
         None
     }
 }

@@ -50,11 +50,13 @@ impl Locks {
         if self.reporter().is_none() {
             return;
         }
+
         self.report_health();
         if self.store().health().is_ready() && self.store().lease().is_none() {
             // The memory store has no session, so its state cannot change.
             return;
         }
+
         // A strong reference would keep the session open after the user has dropped the `Locks`.
         let (weak, mut last) = (Arc::downgrade(&self.0), self.store().lease());
         self.background().serve(async move {

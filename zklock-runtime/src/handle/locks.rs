@@ -128,14 +128,17 @@ impl Locks {
         // The counter is process-wide, because one call chain can have the locks of several `Locks`,
         // and tells them apart by this id.
         static IDS: AtomicU64 = AtomicU64::new(1);
+
         let reaper = Reaper::start(&background, parts.grace);
         store.overseen_by(reaper.clone());
+
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         let parts = {
             let mut parts = parts;
             parts.databases.background = Some(background.handle().clone());
             parts
         };
+
         let locks = Self(Arc::new(Inner {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             process: (!parts.is_in_memory).then(std::process::id),
@@ -164,6 +167,7 @@ impl Locks {
             #[cfg(feature = "sqlx")]
             mixed_use: MixedUse::default(),
         }));
+
         locks.start_reporting();
         locks
     }
@@ -256,9 +260,11 @@ impl Locks {
         inner.closed.store(true, Ordering::Release);
         self.stop();
         inner.closing.notify_waiters();
+
         inner.reaper.close();
         // The reaper is closed first, so that no waiter of this process can use a path that this frees.
         inner.minimum_periods.end_all();
+
         // A grant can reach the reaper while an earlier `close` is stopping the background thread. Nothing
         // removes that grant from the reaper afterwards.
         tokio::select! {
@@ -266,12 +272,14 @@ impl Locks {
             () = inner.reaper.empty() => {}
             () = inner.background.ended() => {}
         }
+
         let (periods, store) = (inner.minimum_periods.clone(), inner.store.clone());
         inner.background.stop_after(async move {
             periods.released().await;
             store.close().await;
         });
         inner.background.ended().await;
+
         #[cfg(feature = "sqlx")]
         inner.work_ledger.warn_of_unfinished_work();
     }

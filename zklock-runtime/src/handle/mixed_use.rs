@@ -77,6 +77,7 @@ impl MixedUse {
                 return;
             }
         }
+
         let is_rival =
             |other: &&Function| other.is_plain != function.is_plain && other.is_at_risk.get() == Some(&true);
         for other in self.functions().filter(is_rival) {

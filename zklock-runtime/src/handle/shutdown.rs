@@ -50,15 +50,18 @@ impl Locks {
         self.stop();
         // A call that waits for the end of a minimum period would otherwise delay the shutdown.
         self.0.minimum_periods.end_all();
+
         let mut remaining = self.running_calls();
         while remaining > 0 && !self.is_closed() && self.clock().now() < deadline {
             self.background().sleep_until(deadline.min(self.clock().now() + POLL_INTERVAL)).await;
             remaining = self.running_calls();
         }
+
         if remaining > 0 && !self.is_closed() {
             log!(warn: remaining, ?limit, "some calls did not finish within the limit for the shutdown, so \
                 they are stopped; allow a longer shutdown if such calls must finish");
         }
+
         self.close().await;
         #[cfg(feature = "sqlx")]
         if self.work_ledger().has_lost_work() {

@@ -259,6 +259,7 @@ impl Visit {
         if is_first && !self.caller.is_own() {
             self.probe_by = now + STANDSTILL;
         }
+
         let was_locked = !is_first || rooms.get(self.key, now).is_some();
         match self.position {
             Position::Excused if is_first => {
@@ -275,6 +276,7 @@ impl Visit {
                 if self.must_probe(now) || is_first && expects_owner && !self.caller.is_own() {
                     return Some(self.attempt(Stage::Probing, PROBE));
                 }
+
                 self.stage = Stage::Deciding;
                 None
             }
@@ -314,6 +316,7 @@ impl Visit {
         if self.stage == Stage::Waiting {
             return self.wait(rooms, now, true);
         }
+
         let room = rooms.touch(self.key, now);
         Some(match (self.stage, &room.head) {
             _ if self.position == Position::Head => self.retry(now),
@@ -341,6 +344,7 @@ impl Visit {
     fn wait(&mut self, rooms: &mut WaitingRooms, now: Tick, has_read_head: bool) -> Option<Step> {
         let interval = CHECK_INTERVAL.min(self.standstill_limit(rooms, now));
         let room = rooms.touch(self.key, now);
+
         if self.position == Position::Head {
             if room.is_draining && !self.has_passed_on {
                 self.resign(room, now);
@@ -348,15 +352,18 @@ impl Visit {
             }
             return Some(self.ask(now));
         }
+
         if self.must_probe(now) {
             return Some(self.ask(now));
         }
+
         let is_in_doubt = !self.has_probed || self.suspect.is_some();
         let max_age = if is_in_doubt { HEAD_START } else { interval };
         if !has_read_head && now.since(room.seen) >= max_age {
             let is_being_read = !room.has_local_head() && now.since(room.asked) < HEAD_START;
             return is_being_read.then_some(Step::Pause(now + HEAD_START));
         }
+
         let is_suspect = self.suspect.is_some() && self.suspect == room.head;
         if is_suspect
             || !self.has_probed && (self.is_behind_blocked_head(room) || room.standstill() >= HEAD_START)
@@ -366,6 +373,7 @@ impl Visit {
             }
             return Some(self.ask(now));
         }
+
         self.suspect = None;
         Some(if self.has_probed { Step::Pause(self.last_probe.min(now + interval)) } else { self.pause(now) })
     }

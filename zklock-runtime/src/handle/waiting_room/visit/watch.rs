@@ -117,17 +117,21 @@ impl Visit {
         if self.is_head() && self.stage == Stage::Watching {
             return Some(self.on_head_watched(rooms.touch(self.key, now), is_free, now));
         }
+
         if is_free != Some(true) || self.position != Position::Queued {
             return None;
         }
+
         if self.caller == Caller::OpenOnInnoDb {
             // The watch has locked the row, so the call tries the row under its next grant.
             (self.has_probed, self.probe_by) = (false, now);
             return Some(self.ask(now));
         }
+
         if !is_list && !self.is_stuck(rooms, now) {
             return None;
         }
+
         let room = rooms.touch(self.key, now);
         (room.next_row_check, room.is_head_blocked) = (now, false);
         self.suspect.clone_from(&room.head);
