@@ -40,6 +40,7 @@ impl MinimumPeriods {
             let mut slot = part.slot.lock();
             // The memory store supplies the overseer through its entry, which the wrapper hides.
             slot.overseer = slot.overseer().cloned();
+
             // A path that the call has only re-entered has no queue entry, and gets no period.
             let Some(entry) = slot.entry.take() else { continue };
             let lost = slot.work().lost_in_period.insert(Arc::default()).clone();

@@ -50,6 +50,7 @@ impl Hold {
                 self.path()
             )));
         }
+
         let deadline = self.clock().now() + after;
         for part in self.parts() {
             if let Some(outer) = part.parents().iter().find(|outer| outer.deadline() < deadline) {
@@ -63,6 +64,7 @@ impl Hold {
                 )));
             }
         }
+
         self.mark_timeout_as_written();
         self.parts()
             .iter()

@@ -14,10 +14,12 @@ impl Hold {
             let reason = format!("cannot downgrade lock \"{}\" to a read lock: {reason}", self.path());
             return Err(Error::Config { reason });
         }
+
         self.kind.store(Kind::Read.pack(), Ordering::SeqCst);
         for part in self.parts() {
             part.kind.store(Kind::Read.pack(), Ordering::SeqCst);
             part.notify();
+
             let stored = match &mut part.slot.lock().entry {
                 Some(entry) => entry.downgrade(Arc::downgrade(part)),
                 None => break,
@@ -27,6 +29,7 @@ impl Hold {
                 reason = self.ended() => return Err(self.error(reason)),
             }
         }
+
         self.check().map_err(|reason| self.error(reason))
     }
 

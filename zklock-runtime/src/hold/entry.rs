@@ -100,6 +100,7 @@ impl Hold {
         if self.life.update(Life::release) {
             self.notify();
         }
+
         let (taken, waits) = {
             let mut slot = self.slot.lock();
             match &mut slot.work {
@@ -110,6 +111,7 @@ impl Hold {
                 _ => (Some(slot.take()), None),
             }
         };
+
         if taken.is_none() {
             self.follow_outer_deadline();
         }
@@ -119,6 +121,7 @@ impl Hold {
         if let Some(taken) = taken {
             self.leave_queue(taken);
         }
+
         self.list_parts().iter().for_each(Self::release);
     }
 

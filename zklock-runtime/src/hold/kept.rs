@@ -50,6 +50,7 @@ impl Hold {
         else {
             return;
         };
+
         for hold in std::iter::once(inner).chain(inner.outer()) {
             let mut slot = hold.slot.lock();
             if let Some(open) = slot.work().transactions.iter_mut().find(|open| open.id == id) {
@@ -60,15 +61,18 @@ impl Hold {
                 }
                 continue;
             }
+
             let keeper = Some(Keeper { hold: Arc::downgrade(self), certainty });
             slot.work().transactions.push(AttachedTransaction { id, stop: stop.clone(), keeper });
             drop(slot);
             self.slot.lock().work().joined.push((id, hold.clone()));
         }
+
         for hold in std::iter::once(inner).chain(inner.list_parts()) {
             hold.life.update(|life| life.is_given_away = true);
             hold.follow_outer_deadline();
         }
+
         // Wake the concurrent calls of this transaction that wait for the same path.
         self.notify();
     }

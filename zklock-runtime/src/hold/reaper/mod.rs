@@ -106,9 +106,11 @@ impl Reaper {
             }
             table.is_closed
         };
+
         if is_closed {
             hold.end(LostReason::Closed);
         }
+
         // The lock may have been lost before it was connected to this reaper, in which case we
         // missed the event. Start the grace period now.
         if let State::Ended(_) = hold.state() {
@@ -184,6 +186,7 @@ impl Reaper {
             // it.
             due.extend(entry.hold().map(|hold| Due { hold, phase: entry.phase(), is_claimed }));
         }
+
         // Insert the overdue locks into the table again with their next time limit. The table must
         // list every lock until the lock is released.
         for Due { hold, phase, .. } in &due {
@@ -197,6 +200,7 @@ impl Reaper {
             };
             table.put(hold, Entry::Claimed(next, hold.clone()), now + after);
         }
+
         let next = table.queue.first_key_value().map_or(Tick::NEVER, |((at, _), _)| *at);
         table.wake_at = Some(next);
         (due, next)
@@ -208,6 +212,7 @@ impl Reaper {
             // The lock was released after `take_due` found it overdue, so there is nothing to do.
             return;
         }
+
         match due.phase {
             // No code has run under this lock, and none can start now that the lock has ended.
             Phase::Deadline if !due.is_claimed && matches!(hold.state(), State::Ended(_)) => hold.release(),
@@ -233,6 +238,7 @@ impl Reaper {
                 if let Some(reason) = hold.loss() {
                     hold.end(reason);
                 }
+
                 // The holder has released this lock, but an outer call's transaction still keeps it
                 // in the store. Start the grace period once that transaction has ended or the lock
                 // has timed out. Also start it on shutdown, which must not wait for a transaction
@@ -255,6 +261,7 @@ impl Reaper {
         if let Some(reason) = hold.loss() {
             hold.stop_keepers(reason);
         }
+
         let transaction = hold.transaction();
         let has_body = hold.has_body();
         let what = if hold.is_blocking() {
@@ -281,6 +288,7 @@ impl Reaper {
         log!(error: function = hold.function(), path = %hold.path(), token = %hold.token(),
             held = ?hold.held_for(),
             "{what}");
+
         match transaction {
             None => force_release(hold),
             Some(transaction) => {
