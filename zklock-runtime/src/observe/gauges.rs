@@ -32,12 +32,15 @@ impl Gauges {
     pub(super) fn shared(counter: &'static str) -> Arc<Self> {
         // The table is process-wide, like the global recorder whose series all observers add to.
         static SHARED: Mutex<Weak<Gauges>> = Mutex::new(Weak::new());
+
         let mut shared = SHARED.lock();
         if let Some(gauges) = shared.upgrade() {
             return gauges;
         }
+
         let gauges = Arc::new(Self::default());
         *shared = Arc::downgrade(&gauges);
+
         let weak = shared.clone();
         let refresh = move || {
             while weak.upgrade().inspect(|gauges| gauges.refresh()).is_some() {
@@ -49,6 +52,7 @@ impl Gauges {
             log!(warn: %error, "cannot start the thread that refreshes the gauges, so an exporter may drop \
                 those that rarely change");
         }
+
         gauges
     }
 

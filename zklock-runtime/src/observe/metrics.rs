@@ -68,6 +68,7 @@ impl MetricsObserver {
             JOB_SUCCESS,
             "The start of the last successful run that this process has seen, or 0."
         );
+
         // Publish the counter with a value of zero now. Prometheus detects an increase only between
         // two samples, so it would otherwise miss the first lost session.
         counter!(SESSIONS_LOST).increment(0);
@@ -86,6 +87,7 @@ impl Observer for MetricsObserver {
         let add = |name, labels: &[_], amount: i32| {
             self.gauges.update(name, labels, |value| value + f64::from(amount));
         };
+
         match *event {
             Event::Requested { call } => add(WAITING, &labels(call), 1),
             Event::Granted { call, waited } => {
@@ -106,6 +108,7 @@ impl Observer for MetricsObserver {
                         histogram!(WAIT, &labels).record(waited);
                     }
                 }
+
                 let [function, template] = labels;
                 counter!(CALLS, &[function, template, ("outcome", outcome)]).increment(1);
             }
