@@ -26,6 +26,7 @@ pub enum Part {
 pub(crate) fn fill(template: &[&[Part]], values: &[&dyn Display]) -> Result<LockPath, Error> {
     let mut path = Encoder { text: scratch::take(), ..Encoder::default() };
     let mut values = values.iter();
+
     for parts in template {
         path.begin_segment();
         for part in *parts {
@@ -41,6 +42,7 @@ pub(crate) fn fill(template: &[&[Part]], values: &[&dyn Display]) -> Result<Lock
         }
         path.end_segment();
     }
+
     let filled = LockPath::filled(&path.text);
     scratch::give_back(path.text);
     filled
@@ -105,6 +107,7 @@ impl Encoder {
         let start = text.len();
         let written = collect::append(text, value);
         let raw = &text[start..];
+
         let reason = if let Err(reason) = &written {
             reason
         } else if raw.is_empty() {
@@ -120,6 +123,7 @@ impl Encoder {
                 let raw = text.split_off(start);
                 write_value(text, &raw, is_separator);
             }
+
             let value = start..text.len();
             match self.value {
                 None => self.value = Some(value),
@@ -127,6 +131,7 @@ impl Encoder {
             }
             return Ok(());
         };
+
         Err(Error::InvalidPath {
             path: raw.to_owned(),
             argument: Some(argument()),
@@ -139,16 +144,19 @@ impl Encoder {
             // The segment has only literal text, which the macro has already validated.
             return;
         }
+
         let is_first = self.segment == 1;
         let segment = &self.text[self.segment..];
         if segment == "." || segment == ".." {
             let dots = self.segment..self.text.len();
+            // Go backwards, because each escape shifts the offsets after it.
             for at in dots.rev() {
                 if self.is_from_value(at) {
                     self.escape(at);
                 }
             }
         }
+
         while let Some(reserved) = find_reserved(&self.text[self.segment..], is_first) {
             let reserved = reserved.start + self.segment..reserved.end + self.segment;
             let Some(at) = reserved.clone().find(|at| self.is_from_value(*at)) else {
@@ -201,6 +209,7 @@ const KEPT_OF_LONG_VALUE: usize = 48;
 fn write_value(path: &mut String, raw: &str, is_separator: impl Fn(char) -> bool) {
     let start = path.len();
     let mut cut = start;
+
     for c in raw.chars() {
         if is_kept(c) && !is_separator(c) {
             path.push(c);
@@ -215,6 +224,7 @@ fn write_value(path: &mut String, raw: &str, is_separator: impl Fn(char) -> bool
         if path.len() - start <= KEPT_OF_LONG_VALUE {
             cut = path.len();
         }
+
         if path.len() - start > MAX_VALUE {
             path.truncate(cut);
             let _ = write!(path, "~{}", crate::hex::encode(&Sha256::digest(raw)));

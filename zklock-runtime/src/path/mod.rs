@@ -283,6 +283,7 @@ fn find_violation(path: &str) -> Option<String> {
     if inner.ends_with('/') {
         return Some("it ends with `/`".to_owned());
     }
+
     let is_plain = path.bytes().all(|byte| matches!(byte, b' '..=b'z' | b'|' | b'~'));
     if !is_plain && let Some(c) = path.chars().find(|&c| is_brace(c) || is_refused(c)) {
         if is_brace(c) {
@@ -293,10 +294,12 @@ fn find_violation(path: &str) -> Option<String> {
             );
             return Some(format!("it contains `{c}`, {advice}"));
         }
+
         let advice =
             library_or_command("use `LockPath::from_segments`, which escapes such characters", "remove it");
         return Some(format!("the character {c:?} is not allowed; {advice}"));
     }
+
     // Splitting on an array of characters is faster here than splitting on `'/'`, whose searcher
     // takes longer to set up than a short segment takes to scan.
     for (index, segment) in inner.split(['/']).enumerate() {
@@ -322,6 +325,7 @@ fn find_violation(path: &str) -> Option<String> {
             });
         }
     }
+
     if path.len() > MAX_PATH {
         return Some(format!("it is {} bytes long, but the limit is {MAX_PATH}", path.len()));
     }
