@@ -81,6 +81,7 @@ impl Argument {
         if CONNECTIONS.iter().any(|known| name.contains(known())) {
             return true;
         }
+
         // A body only borrows its connection, so a type that contains the connection has a lifetime.
         // The names of closures, `async` blocks and trait objects do not show their lifetimes.
         let has = |part| name.contains(part);
@@ -90,6 +91,7 @@ impl Argument {
         let has_mutable_box = has("Box<dyn ") && (!is_shared || has_cell);
         let may_borrow =
             has_mutable_box || ["'_", "{{closure}}", "&mut dyn ", "core::pin::Pin<"].into_iter().any(has);
+
         // Iterators, maps and sets usually borrow plain data, and a `SeaOrmTx` reports its own use.
         let outermost =
             name.trim_start_matches("&mut ").trim_start_matches('&').split('<').next().unwrap_or(name);
@@ -100,6 +102,7 @@ impl Argument {
             Some(("zklock_runtime", rest)) => rest.ends_with("::SeaOrmTx"),
             _ => false,
         };
+
         // The standard library's locks are `UnwindSafe`, so they would pass as read-only.
         may_borrow && !is_exempt && (has_cell || !self.is_read_only)
     }

@@ -247,11 +247,13 @@ impl Future for Enter<'_> {
                 if let Some(template) = spec.template {
                     request.locks.mixed_use().on_plain_request(spec.function, template);
                 }
+
                 #[cfg(feature = "sqlx")]
                 if transactional::borrow::may_wait_for_writers(&request, is_kept) {
                     self.0 = Entering::Repeatable(Box::pin(transactional::acquire(request, Via::Join)));
                     return self.poll(context);
                 }
+
                 match request.start(Via::Queue) {
                     Acquiring::Ready(result) => {
                         return Poll::Ready(result.map(|guard| Call::new(guard, true)));
@@ -270,6 +272,7 @@ impl Future for Enter<'_> {
             }
             Entering::Done => panic!("future polled after completion"),
         };
+
         let result = waits.as_mut().poll(context);
         if result.is_pending() {
             self.0 = Entering::Waiting(waits);
