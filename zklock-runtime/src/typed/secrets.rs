@@ -9,12 +9,14 @@ pub fn shown(text: &str) -> String {
     let is_path = looks_like_path(text);
     let has_login =
         !is_path && text.rsplit_once(['@', '＠']).is_some_and(|(before, _)| before.contains([':', '：']));
+
     // In a path, a word such as `bypass` is not the name of a password.
     let is_word =
         |key: &str| key.strip_suffix("pass").is_some_and(|start| start.ends_with(char::is_alphabetic));
     let is_plain_path = is_path && !text.contains(['?', '&', ';', ' ']);
     let has_password =
         text.rsplit('=').skip(1).filter(|key| !(is_plain_path && is_word(key))).any(is_password_key);
+
     // These are the three ways in which base64 can encode `://`.
     let is_encoded_address =
         may_be_base64(text) && ["Oi8v", "ovL", "6Ly"].iter().any(|part| text.contains(part));
@@ -83,6 +85,7 @@ pub fn without_secrets(url: &str) -> String {
         None if has_ambiguous_login(rest) => return format!("{scheme}.."),
         None => rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("..@", rest)),
     };
+
     let mut is_ipv6 = false;
     for (at, c) in rest.char_indices() {
         let (shown, after) = rest.split_at(at + c.len_utf8());
@@ -99,6 +102,7 @@ pub fn without_secrets(url: &str) -> String {
             return excerpt(&format!("{scheme}{start}{shown}.."));
         }
     }
+
     excerpt(&format!("{scheme}{start}{rest}"))
 }
 
