@@ -51,11 +51,14 @@ fn collect(text: &mut String, write: &dyn Fn(&mut Sink<'_>) -> Result<(), String
     if length <= LONGEST_UNMEASURED {
         return written;
     }
+
     if length > LONGEST {
         // The caller's error quotes the start of the value.
         text.truncate(text.floor_char_boundary(start + 64));
         return Err(TOO_LONG.to_owned());
     }
+
+    // The first pass has only measured this long text, so a second pass must store it.
     text.truncate(start);
     written?;
     text.try_reserve(length).map_err(|_| format!("its text of {length} bytes does not fit into memory"))?;
