@@ -71,14 +71,14 @@ use crate::{
 /// | `path = "/orders/{id}"` | Names the lock. Calls with the same [path](../zklock/manual/reference/attribute/index.html#paths) exclude each other. | |
 /// | `wait = "2s"` | Limits the wait for the lock. `"0s"` tries once, and `"none"` waits forever. A `transactional` call [can wait longer](../zklock/manual/concepts/promises/index.html) (G13). | 30 s |
 /// | `timeout = "5s"` | Limits how long the lock is held before the body is stopped. `"none"` removes the limit. | 5 s |
-/// | `once_per = "5m"` | Runs a [scheduled job](../zklock/manual/guides/jobs/index.html) once in each period, whichever instances call it. It needs an explicit `timeout`, and `wait` defaults to the period plus one `timeout` for each attempt. It takes one fair mutex, and refuses the options for transactions. | |
+/// | `once_per = "5m"` | Runs a [scheduled job](../zklock/manual/guides/jobs/index.html) once in each period, however many instances call it. It needs an explicit `timeout`, and `wait` defaults to the period plus one `timeout` for each attempt. It takes one fair mutex, and cannot be combined with the options for transactions. | |
 /// | `attempts = 3` | With `once_per`, limits how often the job starts in one period, from 1 to 99. It may be a `u32` expression. | 1 |
-/// | `at_least = "30s"` | [Keeps the lock taken](../zklock/manual/reference/at_least/index.html) this long from the grant, even beyond `timeout`. Re-entering prolongs nothing. `transactional` and `until_commit` refuse it. | |
+/// | `at_least = "30s"` | [Keeps the lock taken](../zklock/manual/reference/at_least/index.html) this long from the grant, even beyond `timeout`. A call that re-enters the lock does not extend that time. `transactional` and `until_commit` refuse it. | |
 /// | `blocking`, `blocking(reentrant)` | Locks a [plain `fn`](../zklock/manual/guides/blocking/index.html), which zklock cannot stop. It needs an explicit `timeout`, and refuses `transactional` and `retry`. | an `async fn` |
 /// | `transactional` | Runs the body in a [transaction](../zklock/manual/reference/attribute/index.html#transactions). | |
 /// | `retry = 3` | With `transactional`, [runs the function again](../zklock/manual/guides/retries/index.html) after a conflict, up to this many times. It may be a `u32` expression. | one attempt |
 /// | `retry_if = function` | With `retry`, decides which errors of the body are worth another attempt. | `zklock::is_retryable` |
-/// | `until_commit`, `until_commit = false` | Says whether [an enclosing `transactional` call keeps the lock](../zklock/manual/guides/nested_locks/index.html#how-long-an-inner-lock-is-held) until it ends. | a guess |
+/// | `until_commit`, `until_commit = false` | Says whether [an enclosing `transactional` call keeps the lock](../zklock/manual/guides/nested_locks/index.html#how-long-an-inner-lock-is-held) until it ends. | guessed from the arguments' types |
 /// | `until_commit = tx` | Gives the lock to [the caller's transaction](../zklock/manual/guides/other_libraries/index.html), which is an argument or a field of one. [Plain locks may not wait for it](../zklock/manual/guides/other_libraries/index.html#plain-locks-on-the-same-path). | |
 /// | `once = "{user} {key}"`, `once` | Commits the body at most once per [idempotency key](../zklock/manual/guides/once/index.html), or per path. | |
 /// | `same = "{amount}"` | With `once`, lists values that a repeat must share with the first call. | |
@@ -93,8 +93,8 @@ use crate::{
 ///
 /// Durations have the units `ms`, `s`, `m`, `h` and `d`, as in `"0.5s"`, `"1m 30s"` or, without quotes,
 /// `5s`. `ttl` and `once_per` also accept an expression of type `Duration`. So do `timeout`, `wait`,
-/// `at_least` and `keep`, which also take an `Option<Duration>`, where `None` means no limit or
-/// minimum. Each call evaluates its path first and then these expressions, which may use the function's
+/// `at_least` and `keep`, which also take an `Option<Duration>`, where `None` turns the limit or
+/// the minimum time off. Each call evaluates its path first and then these expressions, which may use the function's
 /// arguments.
 ///
 /// # Examples
@@ -241,7 +241,8 @@ use crate::{
 ///
 /// A call gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html#two-forms-of-lock-in-a-database)
 /// only for a mutex on up to 16 paths, and not inside another lock. Another pool, an `isolation` other
-/// than `"read committed"`, `unfenced` and `requires_new` all select the queue. So does a computed pool,
+/// than `"read committed"`, `unfenced` and `requires_new` all make the call wait in the
+/// store's queue instead. So does a computed pool,
 /// such as `pool = self.shard(id)` or `self.pool()`, which is evaluated under the lock.
 ///
 /// # Further details
