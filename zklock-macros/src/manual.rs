@@ -58,8 +58,9 @@ fn rewrite_link(page: &str, label: &str, target: &str) -> String {
         }
     }
 
+    let is_page = Path::new(file).extension().is_some_and(|extension| extension == "md");
     match path[..] {
-        ["docs", section, name] if section != "internals" => {
+        ["docs", section, name] if is_page && section != "internals" => {
             let module = name.trim_end_matches(".md").replace('-', "_");
             format!("[{label}](crate::manual::{section}::{module}{anchor})")
         }
@@ -80,6 +81,7 @@ mod tests {
             ("[a](#b) [c](https://docs.rs)", "[a](#b) [c](https://docs.rs)"),
             ("[a](../internals/formats.md#b)", "a (`docs/internals/formats.md` in the repository)"),
             ("[examples/a.rs](../../examples/a.rs)", "`examples/a.rs` in the repository"),
+            ("[a](../operating/alerts.yml)", "a (`docs/operating/alerts.yml` in the repository)"),
             ("a\n![b](../c.png)", "a\nb (`docs/c.png` in the repository)"),
             ("```rust\nf[0](x)\n```", "```rust\nf[0](x)\n```"),
         ] {
