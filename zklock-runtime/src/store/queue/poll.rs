@@ -1,7 +1,7 @@
 //! Decides how often a process asks the server whether its waiting requests have been granted.
 //!
 //! Only the next waiter of a queue polls quickly. The others pause for a part of the time until their
-//! turn, so that a handover costs the server about the same however many processes wait. A wrong estimate
+//! turn, so that many waiting processes do not overload the server. A wrong estimate
 //! only delays a grant. Nothing here does I/O or reads a clock.
 
 #[cfg(test)]
