@@ -71,7 +71,9 @@ fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
 /// Returns the edit distance between two words. Swapping two adjacent characters counts as one
 /// edit.
 fn distance(from: &str, to: &str) -> usize {
-    let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
+    let from: Vec<char> = from.chars().collect();
+    let to: Vec<char> = to.chars().collect();
+
     let mut before: Vec<usize> = Vec::new();
     let mut last: Vec<usize> = (0..=to.len()).collect();
     for (i, &a) in from.iter().enumerate() {

@@ -44,7 +44,8 @@ impl Expansion<'_> {
             None => {}
         }
 
-        let (guess, output) = (self.guess(), self.plan.shape.output().0);
+        let guess = self.guess();
+        let output = self.plan.shape.output().0;
         // These return types cannot be written in an expression.
         if ["impl", "!"].into_iter().any(|word| mentions(output.to_token_stream(), word)) {
             return block(guess);
@@ -106,7 +107,8 @@ impl Expansion<'_> {
             return rest;
         }
 
-        let (error, err) = (local("error"), quote!(#rt::core::result::Result::Err));
+        let error = local("error");
+        let err = quote!(#rt::core::result::Result::Err);
         let wait = self.waits_for_writers().then(
             || quote!(if let #err(#error) = #rt::wait_for_writers(&mut #call).await { #err(#error) } else),
         );

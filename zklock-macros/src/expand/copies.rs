@@ -24,11 +24,14 @@ use crate::{
 impl Expansion<'_> {
     /// Returns the statements that declare the copies, and the `body` that uses those copies.
     pub(super) fn copy_arguments(&self, source: &Source, body: &TokenStream) -> (TokenStream, TokenStream) {
-        let (mut copies, mut body) = (TokenStream::new(), body.clone());
+        let mut copies = TokenStream::new();
+        let mut body = body.clone();
         for input in &self.sig.inputs {
             match input {
                 FnArg::Receiver(receiver) => {
-                    if let Some(copy) = self.copy_receiver(receiver).filter(|_| uses(body.clone(), "self")) {
+                    if let Some(copy) = self.copy_receiver(receiver)
+                        && uses(body.clone(), "self")
+                    {
                         copies.extend(copy);
                         body = rename_self(body);
                     }
@@ -67,7 +70,7 @@ impl Expansion<'_> {
         bindings.visit_pat_mut(&mut (*param.pat).clone());
 
         let copy = |PatIdent { by_ref, mutability, ident, .. }| {
-            let mutability: Option<_> = mutability.filter(|_| by_ref.is_none());
+            let mutability: Option<_> = if by_ref.is_none() { mutability } else { None };
             // A mutable borrow keeps the compiler from calling the `mut` of the parameter unused.
             let borrowed = quote_spanned!(for_errors(ident.span())=> &#mutability #ident);
             let value = if is_borrowed {

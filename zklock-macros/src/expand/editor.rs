@@ -22,7 +22,9 @@ pub(crate) fn hints(written: TokenStream, args: &Args) -> TokenStream {
     if !is_host() {
         return TokenStream::new();
     }
-    let (options, path) = (imports(written, OPTIONS), args.path.as_ref().map(path));
+
+    let options = imports(written, OPTIONS);
+    let path = args.path.as_ref().map(path);
     let key = args.once.once.as_ref().and_then(|(_, key)| key.as_ref());
     let keys = key.into_iter().chain(&args.once.same).map(template);
     quote!(#options if false { #path #(#keys)* })

@@ -18,7 +18,8 @@ impl Expansion<'_> {
     ) -> TokenStream {
         let rt = &self.rt;
         let [enter, run, error, out] = ["enter", "run", "error", "out"].map(local);
-        let (result, option) = (quote!(#rt::core::result::Result), quote!(#rt::core::option::Option));
+        let result = quote!(#rt::core::result::Result);
+        let option = quote!(#rt::core::option::Option);
 
         let period = match &job.period {
             Period::Literal(length) => self.duration(*length),
@@ -45,7 +46,8 @@ impl Expansion<'_> {
     pub(super) fn run_job(&self, body: &TokenStream) -> TokenStream {
         let rt = &self.rt;
         let [run, call, out] = ["run", "call", "out"].map(local);
-        let (lend_guard, output) = (self.lend_guard(), self.run(body));
+        let lend_guard = self.lend_guard();
+        let output = self.run(body);
         let is_success = self.at_output(&quote!(#rt::JobResult::is_success));
         let leave = self.wait(&quote!(#run.leave(#out, #is_success)));
         quote! {

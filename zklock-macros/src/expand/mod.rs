@@ -90,7 +90,8 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body, hints: &
         }
         Shape::Boxed(boxed) => {
             let Boxed { before, pin, inner, .. } = &**boxed;
-            let (attrs, stmts) = (&inner.attrs, &inner.block.stmts);
+            let attrs = &inner.attrs;
+            let stmts = &inner.block.stmts;
             let locked = expansion.locked(inner.block.brace_token, &quote!(#(#stmts)*));
             quote!(#(#before)* #pin(#(#attrs)* async move { #hints #locked }))
         }
@@ -143,7 +144,8 @@ impl Expansion<'_> {
 
         let key = self.path(&plan.path);
         let is_list = matches!(plan.path, Path::List(_));
-        let (warnings, descriptions) = (self.warnings(), self.describe_values());
+        let warnings = self.warnings();
+        let descriptions = self.describe_values();
 
         let (bind_locks, given_locks) = match &plan.locks {
             // The type annotation triggers deref coercion, so the user may pass a `Locks`, a

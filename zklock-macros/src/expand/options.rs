@@ -33,7 +33,8 @@ impl Expansion<'_> {
     }
 
     fn list(&self, paths: &[(Path, Option<Repeat>)]) -> TokenStream {
-        let (rt, list) = (&self.rt, local("list"));
+        let rt = &self.rt;
+        let list = local("list");
         let pushes = paths.iter().map(|(path, repeat)| {
             let path = self.path(path);
             let Some(Repeat { pat, items }) = repeat else { return quote!(#list.push(#path);) };
@@ -60,8 +61,10 @@ impl Expansion<'_> {
         };
 
         let template = option(template.as_ref().map(|template| quote!(#template)));
-        let (key_values, same_values) = (values(key, *span), self.compared(same, *span));
-        let (key, same) = (self.parts(key), self.parts(same));
+        let key_values = values(key, *span);
+        let same_values = self.compared(same, *span);
+        let key = self.parts(key);
+        let same = self.parts(same);
 
         let binding = local("once");
         let (once, path) = match self.plan.path {
@@ -76,7 +79,8 @@ impl Expansion<'_> {
         });
         let keep = option(if let Limit::Some(keep) = keep { Some(self.duration(*keep)) } else { None });
 
-        let (answers, codec) = (local("answers"), self.codec());
+        let answers = local("answers");
+        let codec = self.codec();
         let or_equal = self.or_equal(&answers);
 
         quote! {
@@ -107,7 +111,10 @@ impl Expansion<'_> {
     /// Generates the statement that lets `answers` use the `PartialEq` of the result, if it has one. A
     /// return type with `impl` cannot be named, so it gets no such statement.
     fn or_equal(&self, answers: &Ident) -> Option<TokenStream> {
-        let (rt, (output, _), returns) = (&self.rt, self.plan.shape.output(), local("returns"));
+        let rt = &self.rt;
+        let (output, _) = self.plan.shape.output();
+        let returns = local("returns");
+
         (!mentions(output.to_token_stream(), "impl")).then(|| {
             quote! {
                 let #answers = {
@@ -136,11 +143,14 @@ impl Expansion<'_> {
     /// Generates the functions that store and replay the return value. An error about a missing
     /// `Replay` implementation points at the return type.
     fn codec(&self) -> TokenStream {
-        let (rt, (output, _)) = (&self.rt, self.plan.shape.output());
+        let rt = &self.rt;
+        let (output, _) = self.plan.shape.output();
         let commit_if = self.plan.transaction.as_ref().and_then(|transaction| transaction.commit_if.as_ref());
-        let Some(commit_if) = commit_if.filter(|_| !mentions(output.to_token_stream(), "impl")) else {
-            return self.at_output(&quote!(#rt::answers()));
+        let commit_if = match commit_if {
+            Some(commit_if) if !mentions(output.to_token_stream(), "impl") => commit_if,
+            _ => return self.at_output(&quote!(#rt::answers())),
         };
+
         // `commit_if` may commit an `Err`, so the type of the error selects a method that stores the
         // error too, if there is one. Otherwise the deprecated method of `ZklockStoresOk` makes the
         // compiler warn. The macro sees only the predicate's name, and a warning about a harmless
@@ -162,7 +172,9 @@ impl Expansion<'_> {
     /// scope.
     pub(super) fn spec(&self) -> (TokenStream, TokenStream) {
         let Self { plan, name, rt, .. } = self;
-        let (fair, timeout, wait) = (plan.fair, self.limit(&plan.timeout), self.limit(&plan.wait));
+        let fair = plan.fair;
+        let timeout = self.limit(&plan.timeout);
+        let wait = self.limit(&plan.wait);
         let template = if let Some(template) = template(&plan.path) {
             quote!(#rt::core::option::Option::Some(#template))
         } else {
@@ -205,14 +217,16 @@ impl Expansion<'_> {
     /// Generates the two statements of `at_least`. The first evaluates the period before the lock is
     /// requested, and the second starts the period once the lock is granted.
     pub(super) fn at_least(&self) -> Option<(TokenStream, TokenStream)> {
-        let (rt, value) = (&self.rt, self.limit(self.plan.at_least.as_ref()?));
+        let rt = &self.rt;
+        let value = self.limit(self.plan.at_least.as_ref()?);
         let [period, call] = ["period", "call"].map(local);
         Some((quote!(let #period = #value;), quote!(#rt::keep_at_least(&#call, #period);)))
     }
 
     /// Wraps `enter`, the future that acquires the lock, if the function has `at_least`.
     pub(super) fn with_period(&self, enter: TokenStream) -> TokenStream {
-        let (rt, period) = (&self.rt, local("period"));
+        let rt = &self.rt;
+        let period = local("period");
         if self.plan.at_least.is_some() { quote!(#rt::enter_with_period(#enter, #period)) } else { enter }
     }
 

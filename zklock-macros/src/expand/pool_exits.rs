@@ -25,7 +25,8 @@ impl Expansion<'_> {
         let (Source::Pool(pool) | Source::Reference(pool)) = &plan.transaction.as_ref()?.source else {
             return None;
         };
-        let (mut pool, mut exits) = (pool.clone(), Exits { rt, is_found: false });
+        let mut pool = pool.clone();
+        let mut exits = Exits { rt, is_found: false };
         exits.visit_expr_mut(&mut pool);
         exits.is_found.then_some(pool)
     }
@@ -45,7 +46,8 @@ impl Exits<'_> {
     /// Generates an expression that yields `operand`, unless a `?` after it would hide an unknown outcome.
     fn checked(&mut self, operand: &TokenStream) -> TokenStream {
         self.is_found = true;
-        let (rt, label) = (self.rt, loop_label());
+        let rt = self.rt;
+        let label = loop_label();
         let [attempts, value, error] = ["attempts", "value", "error"].map(local);
         quote! {
             match #rt::retry::check_exit((#operand,), &mut #attempts) {

@@ -27,7 +27,9 @@ impl Expansion<'_> {
         let Self { plan, rt, .. } = self;
         let [attempts, kind, locks, via, once, source, out, pause] =
             ["attempts", "kind", "locks", "via", "once", "source", "out", "pause"].map(local);
-        let (connection, written_limit, limit) = (&transaction.connection, &retry.limit, local("limit"));
+        let connection = &transaction.connection;
+        let written_limit = &retry.limit;
+        let limit = local("limit");
 
         let (bind_source, next_source, enter) = if let Source::Generic(name) = &transaction.source {
             let convert = respan(&quote!(#rt::retry::any_source::<#connection, _>(#name)), name.span());
@@ -44,8 +46,10 @@ impl Expansion<'_> {
             plan.once.as_ref().map(|_| quote!(let #once = #rt::core::clone::Clone::clone(&#once);));
 
         let given_locks = quote!(#locks.as_ref());
-        let (bind_kind, bind_via) = (self.bind_kind(), self.bind_via(transaction, &given_locks));
-        let (attempt, cause) = (self.attempt(enter, &given_locks, held), self.retryable_cause(retry));
+        let bind_kind = self.bind_kind();
+        let bind_via = self.bind_via(transaction, &given_locks);
+        let attempt = self.attempt(enter, &given_locks, held);
+        let cause = self.retryable_cause(retry);
         let label = self.checked_pool().map(|_| loop_label()).map(|label| quote!(#label:));
 
         quote! {
@@ -71,7 +75,8 @@ impl Expansion<'_> {
 
     /// Generates the closure that describes the body's error if that error is retryable.
     fn retryable_cause(&self, retry: &Retry) -> TokenStream {
-        let (rt, out) = (&self.rt, local("out"));
+        let rt = &self.rt;
+        let out = local("out");
         // An error about the types points at `retry_if`, or else at the return type.
         let span = retry.predicate.as_ref().map_or_else(|| self.plan.shape.output().1, Spanned::span);
         let error = local_at("error", span);

@@ -29,10 +29,12 @@ impl Expansion<'_> {
         locks: &TokenStream,
     ) -> (TokenStream, TokenStream) {
         let Some(option) = self.plan.blocking else { return (TokenStream::new(), self.wait(enter)) };
-        let (rt, blocking) = (&self.rt, local("blocking"));
+        let rt = &self.rt;
+        let blocking = local("blocking");
         let has_transaction = matches!(self.plan.until_commit, Some(UntilCommit::Given(_)));
         let new = if has_transaction { quote!(in_transaction) } else { quote!(new) };
         let reentry = if option.is_reentrant { quote!(Allowed) } else { quote!(Refused) };
+
         let entered = if self.plan.job.is_some() {
             quote!(#blocking.enter_job(#enter))
         } else {
@@ -60,7 +62,8 @@ impl Expansion<'_> {
 
     /// Generates the expression that runs a [`deferred`](Self::deferred) `body` under the lock.
     pub(super) fn run(&self, body: &TokenStream) -> TokenStream {
-        let (rt, call) = (&self.rt, local("call"));
+        let rt = &self.rt;
+        let call = local("call");
         if self.plan.blocking.is_some() {
             quote!(#rt::blocking::run(&#call, #body))
         } else {

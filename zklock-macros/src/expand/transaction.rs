@@ -27,7 +27,8 @@ impl Expansion<'_> {
         let (ok, err) = (quote!(#core::result::Result::Ok), quote!(#core::result::Result::Err));
 
         let Transaction { param, connection, source, commit_if, .. } = transaction;
-        let (spec, lend_guard) = (self.transaction_spec(transaction), self.lend_guard());
+        let spec = self.transaction_spec(transaction);
+        let lend_guard = self.lend_guard();
         let (source, pool) = self.source(source);
 
         // Wrapping the function in a closure makes the compiler report a mismatched signature only
@@ -59,8 +60,8 @@ impl Expansion<'_> {
         let binds = quote!(#bind_tx #binds);
 
         let (open, body) = if self.plan.retry.is_some() {
-            let (attempts, (copies, body)) =
-                (local("attempts"), self.copy_arguments(&transaction.source, body));
+            let attempts = local("attempts");
+            let (copies, body) = self.copy_arguments(&transaction.source, body);
             let body = self.body(brace, &binds, &body);
             (quote!(#attempts.open::<#connection>(&#call, &mut #tx).await), quote!({ #copies #body }))
         } else {
@@ -115,7 +116,8 @@ impl Expansion<'_> {
 
     /// Generates the constant with the options of `transactional(..)`.
     fn transaction_spec(&self, transaction: &Transaction<'_>) -> TokenStream {
-        let (rt, Transaction { isolation, unfenced, requires_new, .. }) = (&self.rt, transaction);
+        let rt = &self.rt;
+        let Transaction { isolation, unfenced, requires_new, .. } = transaction;
         let core = quote!(#rt::core);
         let isolation = if let Some(isolation) = isolation {
             let level = Ident::new(isolation.level, Span::call_site());
@@ -130,7 +132,8 @@ impl Expansion<'_> {
 
     /// Generates the statement that evaluates the kind of the lock.
     pub(super) fn bind_kind(&self) -> TokenStream {
-        let (kind, given_kind) = (local("kind"), self.kind());
+        let kind = local("kind");
+        let given_kind = self.kind();
         quote!(let #kind = #given_kind;)
     }
 
@@ -146,7 +149,8 @@ impl Expansion<'_> {
         };
 
         let chosen = if transaction.source.is_known_before_lock() {
-            let (spec, connection) = (self.transaction_spec(transaction), &transaction.connection);
+            let spec = self.transaction_spec(transaction);
+            let connection = &transaction.connection;
             let (source, pool) = self.source(&transaction.source);
             let span = pool.unwrap_or_else(|| connection.span());
             let source = respan(&quote!(&#source), span);

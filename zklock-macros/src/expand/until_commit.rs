@@ -18,7 +18,8 @@ impl Expansion<'_> {
     pub(super) fn enter_given(&self, given: &Given, arguments: &TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;
         let kind = self.kind();
-        let (tx, has_key) = (self.borrow(given), plan.once.is_some());
+        let tx = self.borrow(given);
+        let has_key = plan.once.is_some();
         quote!(#rt::until_commit::enter(#kind, #arguments, #tx, #has_key))
     }
 
@@ -33,9 +34,11 @@ impl Expansion<'_> {
         let rt = &self.rt;
         let [call, once, answers, key, out, error] =
             ["call", "once", "answers", "key", "out", "error"].map(local);
-        let (result, flow) = (quote!(#rt::core::result::Result), quote!(#rt::core::ops::ControlFlow));
+        let result = quote!(#rt::core::result::Result);
+        let flow = quote!(#rt::core::ops::ControlFlow);
 
-        let (tx, lend_guard) = (self.borrow(given), self.lend_guard());
+        let tx = self.borrow(given);
+        let lend_guard = self.lend_guard();
         let commits = self.at_output(&quote!(#rt::Commits::commits));
 
         // The transaction is needed after the body, so the body must not take its argument away.
@@ -48,7 +51,8 @@ impl Expansion<'_> {
             Passing::ExclusiveSelf | Passing::Owned => (None, TokenStream::new()),
         };
 
-        let (hint, mut block) = (self.return_type_hint(), TokenStream::new());
+        let hint = self.return_type_hint();
+        let mut block = TokenStream::new();
         let body =
             if let Passing::ExclusiveSelf = given.passing { reborrow_self(body) } else { body.clone() };
         brace.surround(&mut block, |tokens| tokens.extend(body));
@@ -104,9 +108,14 @@ impl Expansion<'_> {
         // another meaning.
         let is_nameable =
             !["impl", "!", "_", "&"].into_iter().any(|word| mentions(output.to_token_stream(), word));
-        let Some(name) = lent.filter(|_| is_nameable) else { return body.clone() };
+        let name = match lent {
+            Some(name) if is_nameable => name,
+            _ => return body.clone(),
+        };
 
-        let (hint, tx, mut block) = (self.return_type_hint(), self.borrow(given), TokenStream::new());
+        let hint = self.return_type_hint();
+        let tx = self.borrow(given);
+        let mut block = TokenStream::new();
         brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
         let block = covered_block(brace, &quote!(#hint _ = &#name; #[allow(unused_braces)] #block));
 

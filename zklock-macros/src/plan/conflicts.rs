@@ -90,7 +90,9 @@ pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
         )
     } else if let Some(UntilCommitArg::Enclosing) = args.until_commit {
         (blocking.span, "a `blocking` function must name its transaction; write `until_commit = conn`")
-    } else if let Some(span) = args.once.span().filter(|_| !has_transaction(args)) {
+    } else if let Some(span) = args.once.span()
+        && !has_transaction(args)
+    {
         (
             span,
             "`once` needs a transaction, because it commits the key together with the body's writes; add \

@@ -43,7 +43,8 @@ impl Template {
         injected: &Injected,
         errors: &mut Errors,
     ) -> Self {
-        let (text, span) = (source.value(), source.span());
+        let text = source.value();
+        let span = source.span();
 
         let mut names = Vec::new();
         if let Some(item) = item {
@@ -198,7 +199,7 @@ fn check_segment(segment: &[Part], argument: Option<&Ident>, report: &mut impl F
     for part in segment {
         let Part::Text(text) = part else { continue };
         if let Some(reserved) = text.chars().find(|c| matches!(c, '%' | '~')) {
-            let hint = argument.filter(|_| reserved == '%');
+            let hint = if reserved == '%' { argument } else { None };
             let hint = hint.map(|name| format!(", or insert an argument with `{{{name}}}`"));
             report(&format!(
                 "`{reserved}` is reserved for escaped and shortened values; remove it from the path{}",
@@ -249,7 +250,9 @@ impl Parser<'_> {
         // Moves the pending literal text into the current segment. This runs before each slash and
         // placeholder, and at the end.
         let flush = |literal: &mut String, segments: &mut Vec<Vec<Part>>| {
-            if let (false, Some(segment)) = (literal.is_empty(), segments.last_mut()) {
+            if !literal.is_empty()
+                && let Some(segment) = segments.last_mut()
+            {
                 segment.push(Part::Text(std::mem::take(literal)));
             }
         };
