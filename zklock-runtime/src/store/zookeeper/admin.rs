@@ -128,7 +128,8 @@ impl ZooKeeperAdmin {
             .map_err(|error| Error::config(format!("cannot start a thread: {error}")))?;
 
         let connection = boxed(connect::connect_for_request(config, &io.tasks)).await?;
-        let (client, handle) = (zk::Client::clone(&connection), connection.handle.clone());
+        let client = zk::Client::clone(&connection);
+        let handle = connection.handle.clone();
         drop(connection);
 
         let result = match boxed(Tree::enter(config, client)).await {
@@ -189,7 +190,8 @@ impl<'a> Tree<'a> {
     /// found.
     async fn list(&self, range: PathRange<'_>) -> Result<LockPage, Error> {
         let mut pending = BTreeSet::from([parent(range.prefix).to_owned()]);
-        let (mut found, mut visits) = (BTreeMap::<String, Queue>::new(), 0);
+        let mut found = BTreeMap::<String, Queue>::new();
+        let mut visits = 0;
         let mut unreadable = Vec::new();
 
         while let Some(lowest) = pending.first() {
@@ -362,7 +364,8 @@ impl<'a> Tree<'a> {
                 let Some((data, stat)) = reply.filter(|(_, stat)| is_same(stat)) else { continue };
 
                 let tag = Tag::read(&data);
-                (entry.identity, entry.function) = (tag.identity, tag.function);
+                entry.identity = tag.identity;
+                entry.function = tag.function;
                 let created = u64::try_from(stat.ctime).ok().map(Duration::from_millis);
                 entry.since = created.and_then(|created| UNIX_EPOCH.checked_add(created));
             }
@@ -409,12 +412,14 @@ impl<'a> Tree<'a> {
     /// name that we expect it to get. If any node has been created in the parent since we read it,
     /// the sibling gets a different name and the whole request fails.
     async fn break_unfair(&self, holder: &LockEntry) -> Result<bool, Error> {
-        let (path, directory) = (holder.path(), parent(holder.path()));
+        let path = holder.path();
+        let directory = parent(holder.path());
         let probe = join(directory, "_c_break");
 
         for _ in 0..MAX_TRIES {
             // The server answers in order, so it reads the count before it reads the node.
-            let (above, node) = (self.client.check_stat(directory), self.client.check_stat(path));
+            let above = self.client.check_stat(directory);
+            let node = self.client.check_stat(path);
             let above = self.answer(directory, "READ", above.await)?.flatten();
             let node = self.answer(path, "READ", node.await)?.flatten();
             let (Some(above), Some(_)) = (above, node.filter(|node| node.czxid == holder.number)) else {

@@ -115,7 +115,8 @@ async fn write_record(root: &zk::Client, config: &Config, node: &str) -> Result<
 /// not inherit their ACLs. A tree that is too large to search, or that has an unreadable node that may
 /// have children, counts as permitting them.
 async fn may_work_further_down(root: &zk::Client, config: &Config, acl: &NodeAcl) -> Result<bool, Error> {
-    let (mut parents, mut tried) = (VecDeque::from([config.address.chroot().to_owned()]), 0);
+    let mut parents = VecDeque::from([config.address.chroot().to_owned()]);
+    let mut tried = 0;
     while let Some(parent) = parents.pop_front() {
         let children = match root.list_children(if parent.is_empty() { "/" } else { &parent }).await {
             Err(zk::Error::NoAuth) if may_have_children(root, &parent).await => return Ok(true),

@@ -32,7 +32,8 @@ pub(crate) async fn queue_of(
 pub(crate) async fn holder_of(session: &Arc<Session>, path: &LockPath) -> Holder {
     let (mut answer, teller) = session.read_limiter.holder(path.text());
     if let Some(teller) = teller {
-        let (asking, path) = (session.clone(), path.clone());
+        let asking = session.clone();
+        let path = path.clone();
         // Run the query in its own task. A request cannot be recalled when this caller gives up, so
         // the task lets later callers share its reply instead of sending a second request.
         session.tasks.spawn(async move {
@@ -118,7 +119,8 @@ pub(crate) async fn read(
             .map_err(failed)?;
 
         for (contender, answer) in contenders.iter().zip(answers) {
-            let (name, kind) = (contender.telling_name(), contender.kind);
+            let name = contender.telling_name();
+            let kind = contender.kind;
             match answer {
                 Some(Some((data, stat))) => {
                     entries.push((stat.czxid, kind, entry(name, false, &data, &stat)));

@@ -117,7 +117,8 @@ async fn read(
             let sent = Tick::now();
             let mut writer = client.new_multi_writer();
             probe::add(&mut writer, session, path)?;
-            let (probed, found) = (writer.commit(), client.get_data(node));
+            let probed = writer.commit();
+            let found = client.get_data(node);
 
             let now = probe::read(&probed.await?)?.mtime;
             let (stored, version) = match found.await {

@@ -64,7 +64,8 @@ impl Sessions {
         wait_until: Tick,
     ) -> Result<Self, Error> {
         let first = ZooKeeper::connect(background.clone(), config.clone(), wait_until).await?;
-        let (opened, turn) = (Mutex::new(Some(Vec::new())), tokio::sync::Mutex::default());
+        let opened = Mutex::new(Some(Vec::new()));
+        let turn = tokio::sync::Mutex::default();
         let job_requests = Arc::new(job::Requests::new());
         Ok(Self { first, more: Arc::new(More { background, config, opened, turn }), job_requests })
     }

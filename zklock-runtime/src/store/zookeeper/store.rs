@@ -105,9 +105,11 @@ impl ZooKeeper {
         T: Send + 'static,
         F: Future<Output = Result<T, AttemptError>> + Send,
     {
-        let (common, path) = (self.common.clone(), path.clone());
+        let common = self.common.clone();
+        let path = path.clone();
         Box::pin(async move {
-            let (background, started) = (common.background.clone(), Tick::now());
+            let background = common.background.clone();
+            let started = Tick::now();
             on_background(&background, move |gone| async move {
                 tokio::select! {
                     done = common.on_any_session(|session| task(session, path.clone())) => done,
@@ -120,13 +122,15 @@ impl ZooKeeper {
     }
 
     pub(super) fn resume(&self, request: Request, id: Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        let (tasks, resume) = (self.common.tasks.clone(), resume(self.common.clone(), request, id));
+        let tasks = self.common.tasks.clone();
+        let resume = resume(self.common.clone(), request, id);
         Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::Closed)) })
     }
 
     #[cfg(feature = "sqlx")]
     pub(super) fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<Ensemble, Error>> {
-        let (common, started) = (self.common.clone(), Tick::now());
+        let common = self.common.clone();
+        let started = Tick::now();
         Box::pin(async move {
             tokio::select! {
                 session = super::call::common::live(&common.current, None) => Ok(session?.id_node.ensemble),
@@ -163,7 +167,8 @@ impl ZooKeeper {
         const SETTLING: Duration = Duration::from_secs(5);
 
         if self.common.recipe.has_persistent_nodes() {
-            let (common, closing) = (self.common.clone(), self.closing.clone());
+            let common = self.common.clone();
+            let closing = self.closing.clone();
             self.common.tasks.spawn(async move {
                 let _ = tokio::time::timeout(SETTLING, common.recipe.settled()).await;
                 closing.send_replace(true);

@@ -99,7 +99,7 @@ async fn of_chroot(root: &zk::Client, config: &Config) -> Result<Vec<zk::Acl>, E
 /// Returns the user of `entry` if the server has replaced its digest with `x`. No login matches a
 /// copy of such an entry.
 fn masked_user(entry: &zk::Acl) -> Option<&str> {
-    entry.id().strip_suffix(":x").filter(|_| entry.scheme() == "digest")
+    if entry.scheme() == "digest" { entry.id().strip_suffix(":x") } else { None }
 }
 
 /// Returns whether a client without a login can change or delete anything through these entries.

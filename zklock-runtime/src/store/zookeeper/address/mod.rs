@@ -83,7 +83,8 @@ impl Address {
     /// never includes options, so there is none for a `url` that asks for TLS, SASL or an ACL.
     pub(crate) fn meant_by(url: &str) -> Option<String> {
         let has_options = has_option(url) || url.contains("?acl=");
-        Self::corrected(url).filter(|_| url.contains([':', '/']) && !has_options)
+        let corrected = Self::corrected(url);
+        if url.contains([':', '/']) && !has_options { corrected } else { None }
     }
 
     /// Returns the valid address that `url` was most likely meant to be, if there is one.

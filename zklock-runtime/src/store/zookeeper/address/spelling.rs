@@ -23,7 +23,8 @@ pub(super) fn guess(url: &str) -> Option<String> {
     let text = text.split(['?', '#']).next()?.replace('\\', "/");
     let text = if repeats_its_path(&text) { text.replace(' ', ",") } else { text };
 
-    let (mut servers, mut path) = (Vec::new(), String::new());
+    let mut servers = Vec::new();
+    let mut path = String::new();
     for part in text.split([',', ';']).map(str::trim).filter(|part| !part.is_empty()) {
         let part = part.strip_prefix(SCHEME).unwrap_or(part);
         let (server, below) = part.find('/').map_or((part, ""), |slash| part.split_at(slash));

@@ -264,7 +264,9 @@ async fn send(session: &Arc<Session>, writes: Vec<PendingWrite>) {
     match answer.unwrap_or(Err((None, zk::Error::SessionExpired))) {
         Ok(written) => {
             session.wrote(sent);
-            writes.into_iter().zip(written).for_each(|(pending, written)| pending.answer(Ok(written)));
+            for (pending, written) in writes.into_iter().zip(written) {
+                pending.answer(Ok(written));
+            }
         }
         Err((op, error)) => fail(session, writes, &plan, op, &error),
     }

@@ -43,7 +43,8 @@ impl State {
     /// Takes the writes of the next batch. Each new node adds `acl_size` bytes to the request.
     pub(super) fn take(&mut self, acl_size: usize) -> Next {
         let mut next = Next::default();
-        let (mut bytes, mut taken) = (0, 0);
+        let mut bytes = 0;
+        let mut taken = 0;
         while let Some(pending) = self.waiting.front() {
             if !pending.is_wanted() {
                 next.unwanted.extend(self.waiting.pop_front());

@@ -52,7 +52,8 @@ impl Call {
 
     pub(crate) fn new(common: Arc<Common>, request: Request) -> (Arc<Self>, oneshot::Receiver<Reply>) {
         let (reply, answer) = ReplySlot::new();
-        let (started, progress) = (Tick::now(), Progress::start());
+        let started = Tick::now();
+        let progress = Progress::start();
         let call = Self { common, request, reply, started, progress };
         (Arc::new(call), answer)
     }

@@ -54,7 +54,8 @@ impl Watched {
             return Ok(true);
         }
 
-        let (session, node) = (attempt.session, format!("{}/{name}", attempt.node()));
+        let session = attempt.session;
+        let node = format!("{}/{name}", attempt.node());
         let event = match session.watch_budget.others.try_take(session.length_from_root(&node)) {
             Some(permit) => watch(session, &node, priority, permit).await?.map_err(|error| {
                 AttemptError::from(refused(Some(attempt.path()), "READ", &attempt.full(&node), error))
@@ -136,7 +137,8 @@ impl Own {
             }
         }
 
-        let (path, czxid) = (&*node.path(), node.czxid);
+        let path = &*node.path();
+        let czxid = node.czxid;
         let looked = session.ask(|client| async move {
             // Our current server may lag behind the one that sent the event.
             client.sync(path).await?;

@@ -38,7 +38,9 @@ pub(super) async fn connect(
     connector: &zk::Connector,
 ) -> Result<Connection, Error> {
     let accepted = race::first_to_accept(config, None, HEAD_START, |server| {
-        let (config, tasks, connector) = (config.clone(), tasks.clone(), connector.clone());
+        let config = config.clone();
+        let tasks = tasks.clone();
+        let connector = connector.clone();
         async move { attempt(&config, &tasks, connector, server).await }
     });
     Ok(accepted.await?.start(tasks))
@@ -89,7 +91,8 @@ pub(super) async fn attempt(
 ) -> Result<Accepted, Error> {
     // The client library uses plain text for a server without this prefix, even with TLS options.
     let prefix = if config.address.security.tls.is_some() { "tcp+tls://" } else { "" };
-    let (endpoint, asked) = (format!("{prefix}{server}"), Tick::now());
+    let endpoint = format!("{prefix}{server}");
+    let asked = Tick::now();
     let connected = tasks.connect(async move { connector.connect(&endpoint).await }).await;
 
     // `None` means that the client library panicked.
@@ -141,7 +144,8 @@ pub(super) async fn may_be_login_race(config: &Config, servers: &[String], error
 
 /// Explains `AuthFailed`, which a server also sends if it requires a login and received none.
 fn rejected_login(config: &Config) -> String {
-    let (auth, part) = (auth_name(), library_or_command("scheme", "user"));
+    let auth = auth_name();
+    let part = library_or_command("scheme", "user");
     match (config.address.security.sasl.is_some(), !config.auth.is_empty()) {
         (true, false) => "ZooKeeper rejected the SASL login; check sasl_user and sasl_password".to_owned(),
         (true, true) => format!(

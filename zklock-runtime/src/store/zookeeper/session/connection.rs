@@ -91,7 +91,8 @@ impl Accepted {
     pub(super) fn start(self, tasks: &Tasks) -> Connection {
         let Self { client, mut task, server, asked } = self;
         let (sender, open) = watch::channel(());
-        let (abort, states) = (Arc::new(Notify::new()), client.state_watcher());
+        let abort = Arc::new(Notify::new());
+        let states = client.state_watcher();
         let handle = ConnectionHandle { server, asked, open, abort: abort.clone(), states: states.clone() };
 
         tasks.detach(async move {

@@ -121,7 +121,8 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
 /// Opens a session on `server`. With a login, a healthy server can fail an attempt. Such an attempt is
 /// repeated for a short time, because locks are granted while a skipped server is still unchecked.
 async fn connect_to(session: &Session, server: &str) -> Option<Connection> {
-    let (servers, started) = ([server.to_owned()], Tick::now());
+    let servers = [server.to_owned()];
+    let started = Tick::now();
     loop {
         let connector = connect::connector(&session.config).await.ok()?;
         let error =

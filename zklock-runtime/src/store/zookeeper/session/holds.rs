@@ -73,7 +73,9 @@ impl Session {
         // or is found by the lookup.
         node.mark_gone();
         let hold = self.nodes.lock().live.get(&node.key()).and_then(Live::hold);
-        if let Some(hold) = hold.filter(|hold| hold.end(LostReason::NodeGone)) {
+        if let Some(hold) = hold
+            && hold.end(LostReason::NodeGone)
+        {
             log!(warn: path = %hold.path(), "another client deleted the node of a held lock, so this process \
                 has lost the lock; check who broke the lock");
         }

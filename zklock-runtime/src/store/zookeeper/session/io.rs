@@ -4,6 +4,7 @@ use std::{
     future::poll_fn,
     io,
     sync::{Arc, Weak},
+    task::{Poll, ready},
     thread,
 };
 
@@ -95,7 +96,9 @@ impl Tasks {
         let mut task = Box::pin(task);
         let spawning = poll_fn(move |context| {
             let _scope = spawns_core::enter(&spawner);
-            task.as_mut().poll(context).map(|output| (output, spawner.task.lock().take()))
+            let output = ready!(task.as_mut().poll(context));
+            let connection_task = spawner.task.lock().take();
+            Poll::Ready((output, connection_task))
         });
         self.run(spawning).await
     }

@@ -140,7 +140,8 @@ impl Session {
     pub(crate) async fn open(config: &Arc<Config>, tasks: &Tasks) -> Result<Arc<Self>, Error> {
         let connector = connect::connector(config).await?;
         let client = boxed(connect::connect(config, tasks, &connector)).await?;
-        let (asked, root) = (client.handle.asked, zk::Client::clone(&client));
+        let asked = client.handle.asked;
+        let root = zk::Client::clone(&client);
 
         let acl = NodeAcl::choose(&root, config).await?;
         let client = enter_chroot(config, &acl, client).await?;

@@ -45,7 +45,8 @@ where
                 continue;
             }
 
-            let (name, connecting) = (server.clone(), attempt(server.clone()));
+            let name = server.clone();
+            let connecting = attempt(server.clone());
             race.attempts.spawn(boxed(async move { (name, connecting.await) }));
 
             let failure = race.run_until(|race| !race.running.contains(server));

@@ -33,7 +33,8 @@ const PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// applied every earlier transaction. No other request may use the connection before that write.
 pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Heartbeat)> {
     let mut suspect = session.connection_handle().server;
-    let (mut head_start, mut backoff) = (first_head_start(&session), BACKOFF);
+    let mut head_start = first_head_start(&session);
+    let mut backoff = BACKOFF;
 
     loop {
         let connection = resume(&session, &suspect, head_start, cause_recorder(&session)).await?;

@@ -57,7 +57,9 @@ impl Resolver {
         if address.security.tls.is_none() {
             self.refresh(&names).await;
         }
-        let (latest, mut servers) = (self.latest.lock(), BTreeSet::new());
+
+        let latest = self.latest.lock();
+        let mut servers = BTreeSet::new();
         for name in names.split(',') {
             match latest.get(name) {
                 Some(found) => servers.extend(found.iter().map(ToString::to_string)),

@@ -41,7 +41,9 @@ async fn resolve(server: &str) -> io::Result<Vec<SocketAddr>> {
 pub(super) async fn exchange(server: &str, request: &[u8], enough: usize) -> io::Result<Vec<u8>> {
     let socket = open(server).await?;
     socket.write_with(|mut stream| stream.write(request)).await?;
-    let (mut answer, mut buffer) = (Vec::new(), vec![0; 4096]);
+
+    let mut answer = Vec::new();
+    let mut buffer = vec![0; 4096];
     while answer.len() < enough {
         match socket.read_with(|mut stream| stream.read(&mut buffer)).await? {
             0 => break,

@@ -364,12 +364,14 @@ impl<'a> Monitor<'a> {
 
         // Poll the nodes round-robin. This is approximate, because their order can change between
         // sweeps.
-        let (next, all) = (self.poll_cursor % others.len(), others.len());
+        let next = self.poll_cursor % others.len();
+        let all = others.len();
         others.rotate_left(next);
         others.truncate(POLLS_PER_SWEEP);
         self.poll_cursor = (next + others.len()) % all;
 
-        let (session, polling) = (self.session.clone(), Arc::new(()));
+        let session = self.session.clone();
+        let polling = Arc::new(());
         self.polling = Arc::downgrade(&polling);
         self.session.tasks.spawn(async move {
             // Poll one node at a time, to use little memory.

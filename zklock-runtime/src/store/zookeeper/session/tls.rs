@@ -70,7 +70,8 @@ impl Tls {
             return Ok(Self { options, config: builder.with_no_client_auth().into(), files });
         };
 
-        let (certificate, key) = (Pem::read("tls_cert", certificate)?, Pem::read("tls_key", key)?);
+        let certificate = Pem::read("tls_cert", certificate)?;
+        let key = Pem::read("tls_key", key)?;
         let chain = certificate.certificates()?;
         // Do not pass on a parser's error, because it can quote a part of the key.
         let no_key = || key.unusable("it contains no unencrypted private key in PEM format");

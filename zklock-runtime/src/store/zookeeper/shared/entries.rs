@@ -81,7 +81,9 @@ fn read_marker(name: &str) -> Option<Entry> {
         // share the lock with no other caller.
         (kind.unwrap_or(Kind::Write), sequence)
     };
-    let (uuid, sequence) = (Uuid::try_parse(uuid).ok()?, sequence.parse().ok()?);
+
+    let uuid = Uuid::try_parse(uuid).ok()?;
+    let sequence = sequence.parse().ok()?;
     Some(Entry { uuid, kind, sequence, name: name.into(), marker: Some(name.into()) })
 }
 

@@ -74,11 +74,13 @@ struct State {
 
 impl Own {
     async fn create(session: Arc<Session>, call: Arc<Call>) -> Result<Arc<Self>, AttemptError> {
-        let (uuid, path) = (crate::store::attempt::attempt(), &call.request.path);
+        let uuid = crate::store::attempt::attempt();
+        let path = &call.request.path;
         let longest =
             format!("{path}/{}{}", entries::marker_prefix(uuid, call.request.options.kind), i32::MIN);
         let _reserved =
             (Reserved::of(&session, path.as_str(), true)?, Reserved::of(&session, &longest, false)?);
+
         let pair = outlined(Pair::create(&Attempt { session: &session, call: &call }, uuid, b"")).await?;
         let lock = noted(&session, &pair.lock, pair.czxid);
         let state = Mutex::new(State { marker: noted(&session, &pair.marker, pair.czxid), done: None });
@@ -138,10 +140,14 @@ impl Contender for Arc<Own> {
     }
 
     fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {
-        let (session, expired) = (self.session.clone(), self.lost(LostReason::SessionExpired));
+        let session = self.session.clone();
+        let expired = self.lost(LostReason::SessionExpired);
+
         // Use a weak reference, so that a downgrade future that is never polled does not delay the
         // release.
-        let (own, released) = (Arc::downgrade(self), self.lost(LostReason::Released));
+        let own = Arc::downgrade(self);
+        let released = self.lost(LostReason::Released);
+
         Box::pin(async move {
             run_to_completion(&session, own.upgrade().ok_or(released)?.replace_marker()).await.map_err(
                 |setback| match setback {
@@ -156,8 +162,11 @@ impl Contender for Arc<Own> {
 impl Drop for Own {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        let (nodes, done) = ([self.lock.clone(), state.marker.clone()], state.done.take());
-        let (session, mut pair) = (self.session.clone(), self.pair.clone());
+        let nodes = [self.lock.clone(), state.marker.clone()];
+        let done = state.done.take();
+
+        let session = self.session.clone();
+        let mut pair = self.pair.clone();
         // A downgrade may have replaced the marker since the pair was created.
         pair.marker = state.marker.path().to_string();
 

@@ -45,7 +45,8 @@ impl Pair {
     /// Creates both nodes, with `data` in the marker. This is not cancel-safe. The nodes may exist
     /// even if it returns `SessionOver`.
     pub(crate) async fn create(attempt: &Attempt<'_>, uuid: Uuid, data: &[u8]) -> Result<Self, AttemptError> {
-        let (session, path) = (attempt.session, attempt.path());
+        let session = attempt.session;
+        let path = attempt.path();
         let mut with_directory = false;
         let mut backoff = REQUEST_BACKOFF;
 
@@ -55,7 +56,8 @@ impl Pair {
                 return Err(Error::Closed.into());
             }
 
-            let (client, sent) = (session.connected_client().await?, Tick::now());
+            let client = session.connected_client().await?;
+            let sent = Tick::now();
             let created = session.answer(Self::send(attempt, &client, uuid, data, with_directory)).await;
             drop(client);
 
@@ -95,7 +97,8 @@ impl Pair {
         data: &[u8],
         with_directory: bool,
     ) -> Result<Self, zk::Error> {
-        let (path, kind) = (attempt.path(), attempt.call.request.options.kind);
+        let path = attempt.path();
+        let kind = attempt.call.request.options.kind;
         let acls = attempt.session.acl.acls();
         let options = match kind {
             Kind::Ttl(millis) => zk::CreateMode::PersistentSequential
@@ -120,7 +123,8 @@ impl Pair {
             Some(zk::MultiWriteResult::Create { path, .. }) => Ok(path),
             _ => Err(zk::Error::RuntimeInconsistent),
         };
-        let (lock, marker) = (created()?, created()?);
+        let lock = created()?;
+        let marker = created()?;
         Ok(Self { path: path.clone(), uuid, lock, marker, czxid, made_directory: with_directory })
     }
 

@@ -44,7 +44,8 @@ pub(crate) async fn contend(attempt: &Attempt<'_>, millis: u32) -> Result<Option
 }
 
 async fn create(session: Arc<Session>, call: Arc<Call>, periods: Periods) -> Result<TtlLock, AttemptError> {
-    let (common, uuid) = (call.common.clone(), crate::store::attempt::attempt());
+    let common = call.common.clone();
+    let uuid = crate::store::attempt::attempt();
     let open = common.recipe.persistent.subscribe();
     let record = Record { owner: uuid.to_string(), ..Record::default() };
     let expires = Tick::now() + without_slack(periods.ttl, periods.ttl);

@@ -37,7 +37,10 @@ const POLL: Duration = Duration::from_millis(250);
 /// By default, releasing the returned lock leaves it on the server, where it can be resumed again.
 /// This makes the future cancel-safe, because a cancelled caller does not delete the lock.
 pub(crate) async fn resume(common: Arc<Common>, request: Request, uuid: Uuid) -> Result<Arc<Hold>, Error> {
-    let (common, request, started) = (&common, &request, Tick::now());
+    let common = &common;
+    let request = &request;
+    let started = Tick::now();
+
     loop {
         let tried = common
             .on_any_session(|session| async move { attempt_resume(common, &session, request, uuid).await });
@@ -72,7 +75,8 @@ async fn attempt_resume(
     request: &Request,
     uuid: Uuid,
 ) -> Result<Tried, AttemptError> {
-    let (path, options) = (&request.path, request.options);
+    let path = &request.path;
+    let options = request.options;
     let (Kind::Ttl(millis), Some(pair)) = (options.kind, Pair::find(session, path, uuid).await?) else {
         return Ok(Tried::Gone);
     };
@@ -84,7 +88,8 @@ async fn attempt_resume(
         return Ok(Tried::Gone);
     }
 
-    let (periods, asked) = (Periods::of(millis), Tick::now());
+    let periods = Periods::of(millis);
+    let asked = Tick::now();
     let Some(Seen { record: Some(last), stat, age }) = Seen::of(session, path, &pair.marker).await? else {
         return Ok(Tried::Gone);
     };

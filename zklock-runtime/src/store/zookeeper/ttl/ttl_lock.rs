@@ -41,15 +41,16 @@ pub(super) struct Ending {
 
 impl Drop for TtlLock {
     fn drop(&mut self) {
-        let (mut nodes, Ending { detach, done, pending }) =
-            (self.nodes.clone(), std::mem::take(&mut self.ending));
+        let mut nodes = self.nodes.clone();
+        let Ending { detach, done, pending } = std::mem::take(&mut self.ending);
         let common = &self.nodes.common;
         let pending = pending.unwrap_or_else(|| common.recipe.deletes.subscribe());
         let patience = common.config.session_timeout;
 
         common.tasks.spawn(async move {
             let servers = nodes.common.config.address.servers();
-            let (path, expires) = (nodes.pair.path.clone(), nodes.expires);
+            let path = nodes.pair.path.clone();
+            let expires = nodes.expires;
             let ended = timeout(nodes.periods.ttl, nodes.end(detach));
             tokio::pin!(ended);
 
@@ -65,8 +66,13 @@ impl Drop for TtlLock {
                 (Ok(Ok(Err(error))), Some(done)) if !detach => done.failed(error),
                 (Ok(_), _) => {}
                 (Err(_), done) => {
-                    if let Some(done) = done.filter(|_| !detach) {
-                        done.failed(Error::unavailable(servers, patience, Cause::new(UNCONFIRMED_RELEASE)));
+                    match done {
+                        Some(done) if !detach => {
+                            let cause = Cause::new(UNCONFIRMED_RELEASE);
+                            done.failed(Error::unavailable(servers, patience, cause));
+                        }
+                        // Dropping `done` lets the caller return before the wait below.
+                        _ => drop(done),
                     }
                     let _ = ended.await;
                 }

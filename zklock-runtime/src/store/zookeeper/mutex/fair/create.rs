@@ -196,15 +196,22 @@ impl NewNode {
         // This session's callers for one directory share an in-memory queue, ordered by sequence
         // number. The node can join that queue only if we know the directory's creation zxid and
         // the node's number has not overflowed.
-        let queue =
-            self.directory.filter(|_| is_in_order(sequence)).map(|directory| presence.queue(directory));
+        let queue = match self.directory {
+            Some(directory) if is_in_order(sequence) => Some(presence.queue(directory)),
+            _ => None,
+        };
 
         // Sequence numbers in one directory only increase. If the new node's number did not, the
         // directory may have been recreated. Old and new numbers cannot be compared, so give the
         // node its own in-memory queue.
-        let is_known = queue.as_ref().is_none_or(|queue| queue.takes(sequence));
-        let alone = || Arc::new(FairQueue::of(self.directory.filter(|_| is_known)));
-        let queue = queue.filter(|_| is_known).unwrap_or_else(alone);
+        let queue = match queue {
+            Some(queue) if queue.takes(sequence) => queue,
+            Some(stale) => {
+                drop(stale);
+                Arc::new(FairQueue::of(None))
+            }
+            None => Arc::new(FairQueue::of(self.directory)),
+        };
 
         let membership = Membership::Fair { presence, queue: queue.clone(), sequence };
         let own = OwnNode::new(session, node, membership);

@@ -73,7 +73,8 @@ fn enter(attempt: &Attempt<'_>, contender: CreatedNode) -> Waiter {
 /// Waits until the lock is granted. Returns `false` if our node was deleted first.
 async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, AttemptError> {
     let Waiter { handle, node, sequence, since } = waiter;
-    let (node, sequence) = (&**node, *sequence);
+    let node = &**node;
+    let sequence = *sequence;
 
     let gone = watches::gone(attempt.session, node, *since);
     let over = attempt.session.ended();

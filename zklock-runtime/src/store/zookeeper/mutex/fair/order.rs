@@ -145,10 +145,12 @@ impl<W: Waits> Order<W> {
         if is_first {
             self.finish_up_to(previous);
         }
-        let before = Some(previous)
-            .filter(|_| is_in_order(sequence) && self.done < Some(sequence))
-            .and_then(|previous| self.ours(previous))
-            .map_or(Before::Unknown, Before::Ours);
+
+        let before = if is_in_order(sequence) && self.done < Some(sequence) {
+            self.ours(previous).map_or(Before::Unknown, Before::Ours)
+        } else {
+            Before::Unknown
+        };
         self.insert(sequence, before, who);
     }
 

@@ -318,7 +318,8 @@ fn ask(
     // for this one's.
     let uuid = crate::store::attempt::attempt();
     let reserved = Reserved::of(session, attempt.node(), false)?;
-    let (session, path) = (session.clone(), attempt.node().clone());
+    let session = session.clone();
+    let path = attempt.node().clone();
     let create = Pending { session, queue, path, uuid, whom, result, _reserved: reserved };
 
     let write = Write::Unfair { path: create.path.clone(), tag: attempt.tag(uuid), unlike: contention.last };

@@ -113,7 +113,8 @@ impl LocalQueue {
                 state.enter(ticket, waiter);
             }
 
-            let (left, held) = (state.node.replace((own, None)), state.held.take());
+            let left = state.node.replace((own, None));
+            let held = state.held.take();
             // The server let us create a new node at this path, so the node that one of our calls
             // holds must have been deleted. Mark the old node as gone under the mutex, before its
             // holder can pass it to another waiter.
