@@ -63,17 +63,21 @@ async fn compare(session: &Arc<Session>, minority_wait: Duration) -> Result<(), 
         let passed = session.config.known.servers(session.id_node.ensemble, |known| known.len());
         let limit = if passed > asked.len() { minority_wait } else { Duration::MAX };
         let Ok(Some(answer)) = timeout(limit, asked.join_next()).await else { return Ok(()) };
-        let Ok((Some(is_ours), server)) = answer else { continue };
+        let Ok((verdict, server)) = answer else { continue };
 
-        if !is_ours {
-            return Err(Error::config(format!(
-                "server {server} is not in the same ensemble as the other servers in {}, so two processes \
-                 could hold the same lock; list the servers of one ensemble only",
-                session.config.address.servers()
-            )));
+        match verdict {
+            Verdict::Passed => {
+                session.config.known.servers(session.id_node.ensemble, |known| known.push(server));
+            }
+            Verdict::OtherEnsemble => {
+                return Err(Error::config(format!(
+                    "server {server} is not in the same ensemble as the other servers in {}, so two processes \
+                     could hold the same lock; list the servers of one ensemble only",
+                    session.config.address.servers()
+                )));
+            }
+            Verdict::Inconclusive => {}
         }
-
-        session.config.known.servers(session.id_node.ensemble, |known| known.push(server));
     }
 }
 
@@ -90,31 +94,41 @@ async fn unknown(session: &Session) -> Vec<String> {
     servers
 }
 
-/// Returns `true` if `server` has our ensemble id or refuses to show its id. Returns `None` if the
-/// check is inconclusive for now.
-async fn check_server(session: &Session, server: &str) -> Option<bool> {
+/// The result of checking one server.
+enum Verdict {
+    /// The server has our ensemble id, or refuses to show its id.
+    Passed,
+    /// The server has another id or none, although our own server has ours.
+    OtherEnsemble,
+    /// The check proved nothing, so the server must be asked again later.
+    Inconclusive,
+}
+
+/// Compares the ensemble id of `server` with ours.
+async fn check_server(session: &Session, server: &str) -> Verdict {
     let id_node = &session.id_node;
-    let theirs = connect_to(session, server).await?;
+    let Some(theirs) = connect_to(session, server).await else { return Verdict::Inconclusive };
     match id(&theirs, &id_node.node).await {
-        Ok(id) if id == Some(id_node.ensemble) => return Some(true),
+        Ok(id) if id == Some(id_node.ensemble) => return Verdict::Passed,
         Ok(_) | Err(zk::Error::NoNode) => {}
-        Err(error) if is_lasting_refusal(&error) => return Some(true),
-        Err(_) => return None,
+        Err(error) if is_lasting_refusal(&error) => return Verdict::Passed,
+        Err(_) => return Verdict::Inconclusive,
     }
 
     // This server has a different ensemble id than ours, or none. That does not prove a second
     // ensemble yet, because someone may have deleted the node that stores the id. Recreate that
     // node through our own session, and then read the id from both servers again.
-    let ours = zk::Client::clone(&*session.client().ok()?).chroot("/").ok()?;
+    let ours = session.client().ok().and_then(|client| zk::Client::clone(&client).chroot("/").ok());
+    let Some(ours) = ours else { return Verdict::Inconclusive };
     // Ignore errors, because the read below shows whether our id node exists.
     let _ = ensemble::restore(&ours, &session.config, &session.acl, id_node).await;
 
     let id_there = id(&theirs, &id_node.node).await;
     let stands = id(&ours, &id_node.node).await == Ok(Some(id_node.ensemble));
     match id_there {
-        Ok(id) if id == Some(id_node.ensemble) => Some(true),
-        Ok(_) | Err(zk::Error::NoNode) => stands.then_some(false),
-        Err(_) => None,
+        Ok(id) if id == Some(id_node.ensemble) => Verdict::Passed,
+        Ok(_) | Err(zk::Error::NoNode) if stands => Verdict::OtherEnsemble,
+        _ => Verdict::Inconclusive,
     }
 }
 
