@@ -82,15 +82,16 @@ impl From<zklock::Error> for Failure {
         }
 
         let may_have_sql = matches!(error, zklock::Error::Config { .. } | zklock::Error::Refused { .. });
-        match text.split_once(":\n").filter(|_| may_have_sql) {
-            Some((message, sql)) => {
-                // A client runs pasted SQL only when it sees the final semicolon.
-                let is_complete =
-                    sql.lines().last().is_some_and(|last| last.ends_with(';') || last.starts_with("--"));
-                let sql = Some(if is_complete { sql.to_owned() } else { format!("{sql};") });
-                Self { sql, ..Self::new(error.kind(), format!("{message}:")) }
-            }
-            None => Self::new(error.kind(), text),
+        if let Some((message, sql)) = text.split_once(":\n")
+            && may_have_sql
+        {
+            // A client runs pasted SQL only when it sees the final semicolon.
+            let is_complete =
+                sql.lines().last().is_some_and(|last| last.ends_with(';') || last.starts_with("--"));
+            let sql = Some(if is_complete { sql.to_owned() } else { format!("{sql};") });
+            Self { sql, ..Self::new(error.kind(), format!("{message}:")) }
+        } else {
+            Self::new(error.kind(), text)
         }
     }
 }

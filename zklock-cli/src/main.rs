@@ -55,8 +55,8 @@ fn main() -> ExitCode {
     // tokio panics if it cannot start a thread. Rust's exit code for a panic, 101, would
     // look like the exit code of the job.
     panic::set_hook(Box::new(|panic| {
-        let (message, location) = (panic.payload_as_str().unwrap_or_default(), panic.location());
-        let location = location.map(|location| format!(" ({location})")).unwrap_or_default();
+        let message = panic.payload_as_str().unwrap_or_default();
+        let location = panic.location().map(|location| format!(" ({location})")).unwrap_or_default();
         output::print_error(&format!("zklock: {}{location}", output::escape(message)));
     }));
 

@@ -57,8 +57,12 @@ pub(crate) fn note_if_different(path: &str) {
 }
 
 fn difference(path: &str) -> Option<String> {
+    let hint = hint(path)?;
     // The error for an invalid path includes the hint.
-    let hint = hint(path).filter(|_| LockPath::new(path.trim_end_matches('/')).is_ok())?;
+    if LockPath::new(path.trim_end_matches('/')).is_err() {
+        return None;
+    }
+
     let slip = Slip::in_name(path).map(|slip| format!(" has {slip}, and")).unwrap_or_default();
     Some(format!("the path {path:?}{slip} is used as it was typed; {hint}, which is another lock"))
 }

@@ -86,7 +86,10 @@ impl Store {
         &self,
         attempt: impl AsyncFn(Duration) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let (started, mut limit, mut is_first) = (Instant::now(), self.connect_timeout, true);
+        let started = Instant::now();
+        let mut limit = self.connect_timeout;
+        let mut is_first = true;
+
         loop {
             let mut result = attempt(limit).await;
             let Err(Error::Unavailable { waited, .. }) = &mut result else { return result };

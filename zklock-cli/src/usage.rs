@@ -18,7 +18,8 @@ pub(crate) fn safe_to_print(mut error: clap::Error) -> clap::Error {
             _ => error.kind() != ErrorKind::ValueValidation,
         };
         let safe = if is_misplaced { shown_argument(typed) } else { shown(typed) };
-        let (safe, advice) = (escape(&safe), advice_for_address(typed));
+        let safe = escape(&safe);
+        let advice = advice_for_address(typed);
 
         if safe != *typed || advice.is_some() {
             error.insert(kind, ContextValue::String(safe));

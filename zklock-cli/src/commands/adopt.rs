@@ -33,12 +33,11 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
-    let path = args
-        .path
-        .as_deref()
-        .inspect(|path| spelling::warn_if_different(path))
-        .map(LockPath::try_from)
-        .transpose()?;
+    if let Some(path) = &args.path {
+        spelling::warn_if_different(path);
+    }
+
+    let path = args.path.as_deref().map(LockPath::try_from).transpose()?;
     let store = context.store.url()?;
     let url = args.database.as_deref().filter(|url| !url.is_empty());
     let database = Database::of_fence_table(url.unwrap_or(store))?;

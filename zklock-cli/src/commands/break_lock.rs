@@ -31,7 +31,8 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     let holder = choose(&lock, args.entry.as_deref())?;
 
     let [_, identity, function, _] = table::cells(holder);
-    let (path, owner) = (output::escape(&lock.path), output::escape(&format!("{identity} in {function}")));
+    let path = output::escape(&lock.path);
+    let owner = output::escape(&format!("{identity} in {function}"));
     if !args.yes {
         output::confirm(&format!(
             "{}\nThe holder may keep running beside the next one. Take {path} away from {owner}?",

@@ -93,12 +93,16 @@ fn print(page: &LockPage, context: &Context) -> Result<(), Failure> {
     }
 
     context.output.result(&table::format(rows), &json!(page))?;
-    for node in page.unreadable.iter().filter(|_| !context.output.json) {
+    if context.output.json {
+        return Ok(());
+    }
+
+    for node in &page.unreadable {
         let node = output::escape(node);
         output::print_error(&format!("zklock: skipped {node}, because the READ permission is missing"));
     }
 
-    if let Some(next) = page.next.as_ref().filter(|_| !context.output.json) {
+    if let Some(next) = &page.next {
         let next = shell_word(&output::escape(next));
         output::print_error(&format!(
             "zklock: more locks may follow; add --all, or continue with --from {next}"

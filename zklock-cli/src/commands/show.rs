@@ -22,10 +22,12 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     let admin = context.store.builder()?.admin()?;
     let lock = find(&admin, &args.path).await?;
 
-    let (mut text, mut json) = (text(&lock), json!(lock));
+    let mut text = text(&lock);
+    let mut json = json!(lock);
     match last_run(&admin, &args.path).await {
         Ok(Some((record, outcome))) => {
-            let (age, attempt) = (table::age(record.started), record.attempt);
+            let age = table::age(record.started);
+            let attempt = record.attempt;
             text = format!("{text}\nlast run: started {age} ago, attempt {attempt}, {outcome}");
             json["job"] = json!(record);
             json["job"]["outcome"] = json!(outcome);

@@ -65,7 +65,8 @@ pub(super) async fn check(report: &mut Report, admin: &Admin, database: Option<&
 }
 
 async fn blocked_paths(admin: &Admin) -> Result<Vec<String>, zklock::Error> {
-    let (mut paths, mut from) = (Vec::new(), None);
+    let mut paths = Vec::new();
+    let mut from = None;
     loop {
         let page = admin.list("/", from.as_deref(), usize::MAX).await?;
         paths.extend(page.locks.into_iter().filter(|lock| lock.blocked_by_transaction).map(|lock| lock.path));

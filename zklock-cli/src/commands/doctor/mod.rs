@@ -51,7 +51,9 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     let mut report = Report::default();
     let listed = admin.list("/", None, 1).await;
     let is_reachable = !matches!(listed, Err(zklock::Error::Unavailable { .. }));
-    let (store, database) = (&context.store, database.as_ref());
+
+    let store = &context.store;
+    let database = database.as_ref();
     if is_reachable
         && tokio::time::timeout(TIME_LIMIT, check(&mut report, store.url()?, store, database)).await.is_err()
     {

@@ -77,7 +77,8 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
 
 /// Finds missing tables and rights.
 async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
-    let (mut missing, mut lacking) = (Vec::new(), Vec::new());
+    let mut missing = Vec::new();
+    let mut lacking = Vec::new();
     for (table, column) in TABLES {
         let access = Access::test(connection, table, column).await;
         if access.is_missing {

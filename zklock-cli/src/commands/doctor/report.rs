@@ -80,7 +80,8 @@ impl Report {
             Err(error) => return self.skipped("sessions", error),
         };
 
-        let (started, count) = (Instant::now(), silent.len());
+        let started = Instant::now();
+        let count = silent.len();
         while silent.iter().any(|session| started.elapsed() < session.timeout.min(LONGEST_WATCH)) {
             tokio::time::sleep(Duration::from_millis(100)).await;
             match read().await {

@@ -13,7 +13,8 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
         Err(error) => return report.unreachable(error),
     };
 
-    let (mut modes, mut timeouts) = (Vec::new(), BTreeSet::new());
+    let mut modes = Vec::new();
+    let mut timeouts = BTreeSet::new();
     let mut member_settings = None;
     for ((server, state), (_, settings)) in states.into_iter().zip(settings) {
         match state {

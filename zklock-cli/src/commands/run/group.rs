@@ -169,7 +169,9 @@ impl Group {
         if !matches!(self.state, State::Empty | State::Gone) {
             send(self.id);
         }
-        self.other_groups().into_iter().for_each(send);
+        for group in self.other_groups() {
+            send(group);
+        }
     }
 
     /// Returns the groups of the included descendants.

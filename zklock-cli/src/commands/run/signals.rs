@@ -69,7 +69,10 @@ impl Signals {
     /// nohup(1), both for this process and for the child.
     fn listen(&self, signal: Signal) -> io::Result<Option<unix::Signal>> {
         let is_ignored = self.ignored & (1 << (signal.as_raw() - 1)) != 0;
-        (!is_ignored).then(|| unix::signal(SignalKind::from_raw(signal.as_raw()))).transpose()
+        if is_ignored {
+            return Ok(None);
+        }
+        unix::signal(SignalKind::from_raw(signal.as_raw())).map(Some)
     }
 }
 

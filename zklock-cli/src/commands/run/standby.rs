@@ -63,7 +63,9 @@ pub(super) async fn wait(
         }
     }
 
-    if let Some(due) = call.period_start().filter(|_| call.is_behind_hanging_run()) {
+    if let Some(due) = call.period_start()
+        && call.is_behind_hanging_run()
+    {
         tracing::info!(target: NOTICE, "many processes wait for job \"{path}\", so this one disconnects and polls");
         session.close().await;
         locks = loop {

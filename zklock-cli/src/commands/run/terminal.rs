@@ -69,7 +69,11 @@ impl Terminal {
     /// runs in the background, the request stays open until the user brings the job to the
     /// foreground.
     pub(super) fn hand_over_if_requested(&mut self) -> bool {
-        let Some(device) = self.device.as_ref().filter(|_| self.is_requested) else { return false };
+        let Some(device) = &self.device else { return false };
+        if !self.is_requested {
+            return false;
+        }
+
         let is_handed_over = self.is_in_foreground() && tcsetpgrp(device, self.child).is_ok();
         self.is_requested = !is_handed_over;
         self.was_lent |= is_handed_over;
@@ -84,7 +88,8 @@ impl Terminal {
     /// Takes the terminal back if the child's group has it, or a group that has ended. A script that
     /// called zklock could not read from the terminal otherwise.
     pub(super) fn take_back(&mut self) {
-        if let Some(device) = self.device.take().filter(|_| self.was_lent)
+        if let Some(device) = self.device.take()
+            && self.was_lent
             && let Ok(group) = tcgetpgrp(&device)
             && (group == self.child || test_kill_process_group(group) == Err(Errno::SRCH))
             && let Err(error) = helper::move_to_foreground(device.into())

@@ -56,7 +56,8 @@ fn follow_until_closed(group: Pid) -> Groups {
         wait_for_close();
     }
 
-    let (mut known, mut pause) = (Groups::from([group]), POLL);
+    let mut known = Groups::from([group]);
+    let mut pause = POLL;
     while closed.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         let started = Instant::now();
         known = Processes::read().with_descendants(&known);

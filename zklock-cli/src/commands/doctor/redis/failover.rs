@@ -203,7 +203,11 @@ async fn replicas_in_cluster(
     let mut replicas = Vec::new();
     for range in ranges {
         let [Value::Int(first), Value::Int(last), _primary, nodes @ ..] = &range[..] else { continue };
-        for node in nodes.iter().filter(|_| (*first..=*last).contains(&slot)) {
+        if !(*first..=*last).contains(&slot) {
+            continue;
+        }
+
+        for node in nodes {
             if let Some([host, port, ..]) = node.as_sequence() {
                 let host: Option<String> = from_redis_value(host.clone())?;
                 replicas.push((host.unwrap_or_default(), from_redis_value(port.clone())?));

@@ -28,7 +28,8 @@ pub(super) async fn check(report: &mut Report, url: &str) {
     };
 
     failover::check(report, &mut probe, &mut connection).await;
-    let (namespace, database) = (probe.namespace.clone(), probe.database);
+    let namespace = probe.namespace.clone();
+    let database = probe.database;
     let grant_them = format!(
         "If the service logs in as this user, grant it `~{namespace}* &{namespace}* +@hash +@sortedset +@pubsub \
          +@scripting +@connection +info +time`."
@@ -102,7 +103,8 @@ fn check_server(report: &mut Report, info: &InfoDict) {
         report.add(Level::Error, "replica", "the server is a replica", "Use the address of the primary.");
     }
 
-    let (policy, limit) = (field("maxmemory_policy"), number("maxmemory"));
+    let policy = field("maxmemory_policy");
+    let limit = number("maxmemory");
     if policy.starts_with("allkeys") {
         report.add(
             if limit == 0 { Level::Note } else { Level::Error },
