@@ -113,14 +113,17 @@ impl Record {
     }
 
     pub(crate) fn decode(number: i64) -> Option<Self> {
-        let (started, digits) = (number / 1_000_000, u32::try_from(number % 1_000_000).ok()?);
+        let started = number / 1_000_000;
+        let digits = u32::try_from(number % 1_000_000).ok()?;
+
         let outcome = match digits % 10 {
             0 => JobOutcome::Started,
             1 => JobOutcome::Succeeded,
             2 => JobOutcome::Failed,
             _ => return None,
         };
-        let (attempt, nonce) = (digits / 10_000, digits / 10 % 1000);
+        let attempt = digits / 10_000;
+        let nonce = digits / 10 % 1000;
         (attempt > 0).then_some(Self { started, attempt, nonce, outcome })
     }
 

@@ -178,14 +178,16 @@ impl Shared {
     }
 
     async fn connected(&self, deadline: Tick) -> Result<&dyn Store, Error> {
-        let (started, mut changes) = (Tick::now(), self.progress.subscribe());
+        let started = Tick::now();
+        let mut changes = self.progress.subscribe();
         self.called.notify_one();
         tokio::select! {
             _ = changes.wait_for(|progress| progress.is_closed || self.store.get().is_some()) => {}
             () = self.timers.sleep_until(deadline) => {}
         }
 
-        let (progress, waited) = (changes.borrow(), started.elapsed());
+        let progress = changes.borrow();
+        let waited = started.elapsed();
         let delayed = |cause| Error::unavailable(self.settings.address.clone(), waited, cause);
         let error = self.settings.last_cause.get().map(delayed).or_else(|| progress.last_error.clone());
 

@@ -55,7 +55,8 @@ impl AdminStore for MemoryAdmin {
 
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
         Box::pin(async move {
-            let (path, id) = (LockPath::new(holder.path())?, holder.number.cast_unsigned());
+            let path = LockPath::new(holder.path())?;
+            let id = holder.number.cast_unsigned();
             let holds = |queue: &Queue| queue.holders().any(|each| each.id == id);
             if !self.shared.state.lock().queues.get(&path).is_some_and(holds) {
                 return Ok(false);

@@ -140,7 +140,8 @@ impl Store for Memory {
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        let (shared, timers) = (self.shared.clone(), self.timers.clone());
+        let shared = self.shared.clone();
+        let timers = self.timers.clone();
         let request = Arc::new(request);
         Box::pin(async move {
             let asked = shared.clock.now();

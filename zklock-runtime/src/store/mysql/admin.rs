@@ -95,9 +95,13 @@ impl AdminServer for MySql {
         let above_prefix = [range.prefix.as_bytes(), &[0xff]].concat();
         let end = Hex(end.map_or(&above_prefix, str::as_bytes)).to_string();
 
-        let (mut locked, mut unread) = (Vec::new(), Some(range.from.to_owned()));
+        let mut locked = Vec::new();
+        let mut unread = Some(range.from.to_owned());
         for _ in 0..PROBES_PER_PAGE {
-            let Some(from) = unread.as_ref().filter(|_| locked.len() <= range.limit) else { break };
+            let Some(from) = &unread else { break };
+            if locked.len() > range.limit {
+                break;
+            }
 
             let start = format!("path >= {}", Hex(from.as_bytes()));
             let next = format!(
@@ -210,7 +214,8 @@ impl MySql {
             return Ok(false);
         }
 
-        let (key, owner) = (Hex(path.as_str().as_bytes()), Hex(holder.owner.as_bytes()));
+        let key = Hex(path.as_str().as_bytes());
+        let owner = Hex(holder.owner.as_bytes());
         let (id, proof) = if holder.number > 0 {
             (holder.number, format!("zklock_path WHERE path = {owner}"))
         } else if let Some(id) = self.blocker(connection, path).await? {
@@ -310,7 +315,9 @@ async fn holders(
 
     let labels = label::labels(connection, &Vec::from_iter(paths)).await?;
     let mut labels: HashMap<_, _> = labels.into_iter().map(|label| (label.hash.clone(), label)).collect();
-    let (mut found, mut unlabelled) = (Vec::new(), Vec::new());
+
+    let mut found = Vec::new();
+    let mut unlabelled = Vec::new();
     for path in paths {
         match labels.remove(&label::hash(path)) {
             Some(label) => found.push((path.to_string(), labelled(label))),

@@ -15,7 +15,10 @@ pub(super) async fn advice(connection: &mut MySqlConnection, migrate: bool) -> O
     let row = raw_sql("SELECT CURRENT_USER(), DATABASE() LIMIT 1").fetch_one(connection).await.ok()?;
     let quote = |name: &str| format!("`{}`", name.replace('`', "``"));
     let (user, host) = row.try_get_unchecked::<&str, _>(0).ok()?.rsplit_once('@')?;
-    let (user, host, database) = (quote(user), quote(host), quote(row.try_get_unchecked(1).ok()?));
+    let user = quote(user);
+    let host = quote(host);
+    let database = quote(row.try_get_unchecked(1).ok()?);
+
     let create = if migrate { ", CREATE, REFERENCES" } else { "" };
     let mut text = "; run this as an administrator:".to_owned();
     for table in TABLES {

@@ -46,7 +46,9 @@ impl Label {
     /// Returns the text that is stored in `zklock_path`, with a tab between the fields.
     pub(crate) fn key(&self) -> String {
         let Self { hash, connection, since, identity, function, path } = self;
-        let (identity, function) = (field(identity, MAX_IDENTITY), field(function, MAX_FUNCTION));
+        let identity = field(identity, MAX_IDENTITY);
+        let function = field(function, MAX_FUNCTION);
+
         let mut key = format!("{PREFIX}{hash}\t{connection}\t{since}\t{identity}\t{function}\t");
         key.extend(path.as_deref().filter(|path| key.len() + path.len() <= MAX_KEY));
         key

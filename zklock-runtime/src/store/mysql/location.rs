@@ -38,7 +38,8 @@ impl MySql {
     /// successful call decides whether this and all later connections run the pool's
     /// `after_connect` hook.
     pub(super) async fn connect_to_tables(&self, connecting: Connecting) -> Result<Connection, Error> {
-        let (asked, statement_timeout) = (Tick::now(), connecting.request_timeout);
+        let asked = Tick::now();
+        let statement_timeout = connecting.request_timeout;
         let unavailable = |error| self.unavailable(asked, error);
 
         let mut login = self.log_in(asked).await?;

@@ -118,7 +118,8 @@ impl Server for MySql {
         session: Uuid,
         batch: &Batch,
     ) -> sqlx::Result<Reply> {
-        let (ensemble, timeout) = (connection.ensemble, connection.statement_timeout);
+        let ensemble = connection.ensemble;
+        let timeout = connection.statement_timeout;
         let ask = |leaves: &[i64]| {
             // Positions alone need no transaction and no settings, because a wrong one costs only time.
             let mut text = String::new();

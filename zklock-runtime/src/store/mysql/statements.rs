@@ -225,13 +225,15 @@ const PREDECESSOR: &str = "CASE WHEN l.ticket > \
 const ENTRIES: &str = "zklock_line l FORCE INDEX (place)";
 
 pub(super) fn leave(session: Uuid, entries: &[i64]) -> String {
-    let (id, entries) = (Hex(session.as_bytes()), numbers(entries));
+    let id = Hex(session.as_bytes());
+    let entries = numbers(entries);
     format!("DELETE l FROM {ENTRIES} WHERE session = {id} AND place IN ({entries}); ")
 }
 
 /// Selects those of `entries` whose rows no other transaction has locked.
 pub(super) fn unlocked(session: Uuid, entries: &[i64]) -> String {
-    let (id, entries) = (Hex(session.as_bytes()), numbers(entries));
+    let id = Hex(session.as_bytes());
+    let entries = numbers(entries);
     format!(
         "SELECT {ENTRY}, place FROM {ENTRIES} WHERE session = {id} AND place IN ({entries}) FOR UPDATE SKIP LOCKED; "
     )

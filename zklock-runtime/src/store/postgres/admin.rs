@@ -238,7 +238,8 @@ async fn holders(connection: &mut Connection, condition: &str) -> sqlx::Result<V
     );
 
     let read = |row: &PgRow| {
-        let (pid, transaction): (i64, String) = (row.try_get(1)?, row.try_get(2)?);
+        let pid: i64 = row.try_get(1)?;
+        let transaction: String = row.try_get(2)?;
         let name = format!("backend:{pid}:{transaction}");
         let holder = LockEntry {
             identity: row.try_get(3)?,

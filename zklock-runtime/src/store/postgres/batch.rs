@@ -41,10 +41,8 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
     if let Some(heartbeat) = heartbeat {
         // Either statement locks the session's row until COMMIT, if the session is alive. The setting
         // tells `join` the result, because another search for the row would pass all its versions again.
-        let (is_alive, result) = (
-            "id = $1 AND beat < $2 AND beat >= $3",
-            format!("{ALIVE}, set_config('zklock.is_alive', 'yes', true)"),
-        );
+        let is_alive = "id = $1 AND beat < $2 AND beat >= $3";
+        let result = format!("{ALIVE}, set_config('zklock.is_alive', 'yes', true)");
         let text = if *skips_write {
             format!(
                 "WITH alive AS (SELECT FROM zklock_session WHERE {is_alive} FOR NO KEY UPDATE) \

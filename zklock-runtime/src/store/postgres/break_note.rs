@@ -39,7 +39,8 @@ pub(super) async fn withdraw(connection: &mut Connection, holder: &LockEntry) ->
 }
 
 pub(super) async fn exists(connection: &mut Connection, writer: Uuid) -> sqlx::Result<bool> {
-    let (begin, key) = (statements::begin(), transaction_key(writer));
+    let begin = statements::begin();
+    let key = transaction_key(writer);
     let text = format!("{begin}SELECT 1 FROM zklock_permits WHERE path = '{BREAK_NOTE}{key}'; ");
     Ok(!connection.run(text).await?.is_empty())
 }

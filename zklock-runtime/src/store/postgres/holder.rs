@@ -62,7 +62,9 @@ const MIN_FUNCTION: usize = 20;
 /// The label has only printable ASCII characters and no quote or backslash, so it needs no escaping
 /// in an SQL literal and PostgreSQL stores it unchanged.
 pub(crate) fn label(session: Uuid, key: i64, identity: &str, function: &str) -> String {
-    let (identity, function) = (printable(identity), printable(function).replace(' ', "_"));
+    let identity = printable(identity);
+    let function = printable(function).replace(' ', "_");
+
     let function = shorten(&function, ROOM.saturating_sub(identity.len()).max(MIN_FUNCTION));
     let identity = shorten(&identity, ROOM - function.len());
     format!("zk:{:08x} #{:04x} {identity} {function}", session.as_fields().0, key.cast_unsigned() >> 48)
@@ -137,7 +139,10 @@ impl Connection {
         );
 
         for row in self.run(text).await? {
-            let (pid, holder, asked): (i64, &str, i64) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
+            let pid: i64 = row.try_get(0)?;
+            let holder: &str = row.try_get(1)?;
+            let asked: i64 = row.try_get(2)?;
+
             let condition = format!(
                 "{condition} AND wait_event_type = 'Client' AND date_part('epoch', xact_start) * 1000000 < {asked}"
             );

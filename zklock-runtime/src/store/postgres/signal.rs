@@ -63,7 +63,8 @@ impl Signal {
         let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
 
         let Some(row) = rows.first() else { return Ok(Delivery::NotFound) };
-        let (is_sent, is_hidden): (Option<bool>, bool) = (row.try_get(0)?, row.try_get(1)?);
+        let is_sent: Option<bool> = row.try_get(0)?;
+        let is_hidden: bool = row.try_get(1)?;
         Ok(match is_sent {
             Some(true) => Delivery::Sent,
             Some(false) => Delivery::NotFound,

@@ -240,7 +240,8 @@ pub(crate) fn check_none_left(table: &str, condition: &str) -> String {
 /// Selects the transaction that holds `path` directly, if there is one, and then the requests in
 /// the path's queue. Details of that transaction appear only as far as this role may see them.
 pub(super) fn inspect(path: &LockPath) -> String {
-    let (key, path) = (Keys::of(path).held, Quoted(path.as_str()));
+    let key = Keys::of(path).held;
+    let path = Quoted(path.as_str());
     format!(
         "SELECT {NOTHING}, identity, function, 'transaction', (date_part('epoch', since) * 1000000)::int8, 0::int8, NULL \
          FROM ({HOLDERS}) holders WHERE key = {key}; \

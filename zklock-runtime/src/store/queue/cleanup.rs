@@ -35,7 +35,8 @@ impl<S: Server> Driver<S> {
         reply: &Reply,
     ) -> Result<(), End> {
         let Some(path) = orphaned_path(batch, reply) else { return Ok(()) };
-        let (asked, limit) = (Tick::now(), request_timeout(self.session_timeout));
+        let asked = Tick::now();
+        let limit = request_timeout(self.session_timeout);
         let removed = timeout(limit, self.server.remove_orphans(connection, path)).await;
         // Leave it to the regular polling to find out whether the path is free now. An entry whose
         // row is locked could not be removed, so checking again at once could become a busy loop.
@@ -50,7 +51,8 @@ impl<S: Server> Driver<S> {
         reply: &Reply,
         sent: Tick,
     ) -> Result<(), End> {
-        let (replied, nap) = (Tick::now(), longest_nap(self.session_timeout));
+        let replied = Tick::now();
+        let nap = longest_nap(self.session_timeout);
         let gap = sent.since(std::mem::replace(&mut self.last_heartbeat, sent));
         // This process has been running for at most this part of the gap.
         let awake = gap.min(std::mem::take(&mut self.shared.lock().awake) + nap);

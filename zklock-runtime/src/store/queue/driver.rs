@@ -115,7 +115,9 @@ impl<S: Server> Driver<S> {
 impl<S: JobServer> Driver<S> {
     /// Runs until the store is closed, and then removes the session from the server.
     pub(super) async fn run(mut self, mut session: OwnSession, connection: S::Connection) {
-        let (shared, session_timeout) = (self.shared.clone(), self.session_timeout);
+        let shared = self.shared.clone();
+        let session_timeout = self.session_timeout;
+
         let drive = async {
             let mut current = Some(connection);
             while let Some(connection) = &mut current {
@@ -334,7 +336,9 @@ impl<S: JobServer> Driver<S> {
         heartbeat_due: bool,
         was_woken: bool,
     ) -> Result<(), End> {
-        let (sent, limit) = (Tick::now(), request_timeout(self.session_timeout));
+        let sent = Tick::now();
+        let limit = request_timeout(self.session_timeout);
+
         // A batch that adds lock requests always carries a heartbeat. The server's reply to the
         // heartbeat confirms that the session still exists.
         if heartbeat_due || !batch.joins.is_empty() {
@@ -369,7 +373,9 @@ impl<S: JobServer> Driver<S> {
         }
         self.shared.lock().limits.on_reply(&batch, replied.since(sent) < limit / 2);
 
-        if let Some(number) = batch.heartbeat.filter(|_| !batch.skips_write) {
+        if let Some(number) = batch.heartbeat
+            && !batch.skips_write
+        {
             session.counter.acknowledge(number, sent);
             let confirmed = sent.min(S::confirmed_at(connection));
             session.lease.confirm(confirmed + valid_for(self.session_timeout));

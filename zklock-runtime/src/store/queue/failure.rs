@@ -21,7 +21,8 @@ use crate::{
 impl<S: Server> Driver<S> {
     /// Handles the error of a batch that was sent at the time `sent`.
     pub(super) async fn on_error(&mut self, batch: &Batch, error: S::Error, sent: Tick) -> Result<(), End> {
-        let (is_full, is_transient) = (S::is_full(&error), S::is_transient(&error));
+        let is_full = S::is_full(&error);
+        let is_transient = S::is_transient(&error);
         let is_broken = !error.is_server_reply() || S::is_outage(&error);
         let is_retry = self.shared.lock().limits.retried().is_some();
         let error = if is_transient {
@@ -80,9 +81,14 @@ impl<S: Server> Driver<S> {
             state.join_error = Some(error.clone());
         }
 
-        let (paths, is_retry) = (state.queues.paths_of(batch), state.limits.retried().is_some());
-        let path = paths.first().filter(|_| paths.len() == 1);
-        let Some(part) = path.and_then(|path| state.limits.pause(path.clone(), error, pause)) else {
+        let paths = state.queues.paths_of(batch);
+        let is_retry = state.limits.retried().is_some();
+        let path = match paths.first() {
+            Some(path) if paths.len() == 1 => path,
+            _ => return state.limits.split(batch),
+        };
+
+        let Some(part) = state.limits.pause(path.clone(), error, pause) else {
             return state.limits.split(batch);
         };
         if part == Part::Joins {
@@ -98,7 +104,7 @@ impl<S: Server> Driver<S> {
         }
 
         if !is_retry {
-            log!(warn: path = path.and_then(Option::as_ref).map(LockPath::as_str), %error,
+            log!(warn: path = path.as_ref().map(LockPath::as_str), %error,
                 "the requests for one path keep failing, so that lock may be unavailable; zklock retries \
                 them separately from those for other paths");
         }

@@ -126,7 +126,11 @@ impl Limits {
     /// cause down.
     pub(super) fn split(&mut self, batch: &Batch) {
         let mut parts = Part::ALL.into_iter().filter(|part| part.is_in(batch));
-        let only = parts.next().filter(|_| parts.next().is_none());
+        let only = match parts.next() {
+            Some(part) if parts.next().is_none() => Some(part),
+            _ => None,
+        };
+
         for part in self.current.take().or(only).into_iter().chain([Part::Joins]) {
             self.sizes[part as usize] = 1;
         }

@@ -111,7 +111,8 @@ impl QueueStore {
         let (started, opened) = oneshot::channel();
         let (jobs, job_attempts) = jobs::requests::queues();
         let (alive, running) = watch::channel(());
-        let (server, timers) = (Arc::new(server), background.timers().clone());
+        let server = Arc::new(server);
+        let timers = background.timers().clone();
         let admin = server.clone();
         #[cfg(feature = "sqlx")]
         let asked = server.clone();
@@ -162,10 +163,14 @@ impl QueueStore {
     /// Returns a future that waits in the queue. It calls `standby` at its first poll, and sends
     /// `request` only if that function has not put the caller into the queue.
     fn wait(&self, request: Request, standby: impl FnOnce() -> Option<Waiting> + Send + 'static) -> Granting {
-        let (shared, timers) = (self.shared.clone(), self.timers.clone());
-        let (lease, outage_wait) = (self.lease, self.outage_wait);
+        let shared = self.shared.clone();
+        let timers = self.timers.clone();
+        let lease = self.lease;
+        let outage_wait = self.outage_wait;
+
         Box::pin(async move {
-            let (joined, now) = (standby(), Tick::now());
+            let joined = standby();
+            let now = Tick::now();
             let is_try = joined.is_none() && request.wait_until <= now;
             // A call that tries only once still needs time for one round trip to the server.
             let until = if is_try { now + REPLY_TIMEOUT } else { request.wait_until };
@@ -196,7 +201,8 @@ impl QueueStore {
     }
 
     fn ask(&self, command: AdminCommand) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
-        let (reply, timers) = (self.shared.ask(command), self.timers.clone());
+        let reply = self.shared.ask(command);
+        let timers = self.timers.clone();
         let shared = self.shared.clone();
         Box::pin(async move {
             tokio::select! {

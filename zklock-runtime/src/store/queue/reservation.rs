@@ -77,11 +77,14 @@ impl Reservation {
     /// Reserves `paths`. `request` asks the queue for the first of them. Returns `None` if this
     /// session cannot use transaction locks.
     pub(super) fn with_standby(shared: &Arc<Shared>, paths: Paths, request: Request) -> Option<Standby> {
-        let (changed, (joined, receiver)) = (Arc::new(Notify::new()), oneshot::channel());
+        let changed = Arc::new(Notify::new());
+        let (joined, receiver) = oneshot::channel();
+
         let mut state = shared.lock();
         if state.must_queue() {
             return None;
         }
+
         let reservations = &mut state.reservations;
         reservations.last_id += 1;
         let id = reservations.last_id;

@@ -108,7 +108,8 @@ impl Counter {
 
     /// Records that the server has stored the heartbeat `number`, which was `sent` at that time.
     pub(super) fn acknowledge(&mut self, number: i64, sent: Tick) {
-        (self.acknowledged, self.written) = (number, Some(sent));
+        self.acknowledged = number;
+        self.written = Some(sent);
     }
 
     /// Returns whether the server has stored a heartbeat that was sent less than `age` before `now`.
@@ -118,7 +119,8 @@ impl Counter {
 
     /// Forgets the acknowledged heartbeat, because the counter of a new session starts at zero.
     pub(super) fn start_new_session(&mut self) {
-        (self.acknowledged, self.written) = (0, None);
+        self.acknowledged = 0;
+        self.written = None;
     }
 }
 

@@ -246,7 +246,9 @@ impl Shared {
         state.last_reply = now;
         state.last_error = None;
         if !batch.joins.is_empty() {
-            (state.join_error, state.failed_path, state.unready_until) = (None, None, Tick::from_nanos(0));
+            state.join_error = None;
+            state.failed_path = None;
+            state.unready_until = Tick::from_nanos(0);
         }
 
         let State { queues, lease, ensemble, .. } = &mut *state;

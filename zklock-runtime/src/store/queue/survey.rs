@@ -40,8 +40,11 @@ pub(super) async fn expire_dead<S: Server>(
         settings.last_cause.set(Some(Cause::watching_sessions()));
     }
 
-    let (mut liveness, mut asked, limit) = (Liveness::default(), Tick::now(), time_limit(&survey, settings));
+    let mut liveness = Liveness::default();
+    let mut asked = Tick::now();
+    let limit = time_limit(&survey, settings);
     let stop_removing = asked + limit + limit / 2;
+
     loop {
         let heartbeats: Vec<_> = survey.sessions.into_iter().map(|session| session.heartbeat).collect();
         let unchanged = heartbeats.iter().filter(|now| suspects.get(&now.session) == Some(now));
@@ -88,8 +91,10 @@ pub(super) async fn expire_dead<S: Server>(
 
 /// Returns the longest session timeout that [`expire_dead`] may wait for.
 pub(super) fn time_limit(survey: &Survey, settings: &Settings) -> Duration {
-    let watched = overdue(survey).filter(|_| settings.watched_path.is_some());
-    watched.map(|heartbeat| heartbeat.lease).fold(settings.connect_timeout, Duration::max)
+    if settings.watched_path.is_none() {
+        return settings.connect_timeout;
+    }
+    overdue(survey).map(|heartbeat| heartbeat.lease).fold(settings.connect_timeout, Duration::max)
 }
 
 /// Returns the sessions that look dead by the server's clock.

@@ -45,7 +45,8 @@ impl Shared {
         request: Request,
         is_try: bool,
     ) -> Waiting {
-        let (request, (sender, turn)) = (Arc::new(request), oneshot::channel());
+        let request = Arc::new(request);
+        let (sender, turn) = oneshot::channel();
         let waiter = Waiter { request: request.clone(), turn: sender };
         let id = queues.wait(&request.path, request.options.kind, is_try, request.options.function, waiter);
         self.work.notify_one();
@@ -137,7 +138,8 @@ impl Waiting {
 
     fn give_up(&mut self) -> (Option<Result<Arc<Hold>, Error>>, Error) {
         let Some(mut turn) = self.turn.take() else { return (None, Error::Closed) };
-        let (path, waited) = (self.request.path.clone(), self.asked.elapsed());
+        let path = self.request.path.clone();
+        let waited = self.asked.elapsed();
 
         let mut state = self.shared.lock();
         turn.close();
@@ -151,7 +153,10 @@ impl Waiting {
         let is_silent = self.is_try || state.last_reply < self.asked && waited >= REPLY_TIMEOUT;
         let is_queued = state.queues.is_queued(self.id);
         let failure = state.limits.paused(Part::Joins, Some(&path)).or(state.join_error.as_ref());
-        let error = if let Some(failure) = failure.filter(|_| !is_queued && state.last_error.is_none()) {
+        let error = if let Some(failure) = failure
+            && !is_queued
+            && state.last_error.is_none()
+        {
             match failure.clone() {
                 Error::Unavailable { servers, source, .. } => Error::Unavailable { servers, waited, source },
                 other => other,
@@ -195,7 +200,8 @@ impl Contender for HeldEntry {
     }
 
     fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {
-        let (shared, entry) = (self.shared.clone(), self.entry_id);
+        let shared = self.shared.clone();
+        let entry = self.entry_id;
         Box::pin(async move {
             shared.lock().queues.downgrade(entry);
             let reply = shared.ask(AdminCommand::Amend(Amendment::Downgrade { entry })).await;

@@ -151,8 +151,9 @@ impl<'a> Member<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         let (path, rest) = text.split_once('\u{1}')?;
         let mut fields = rest.splitn(5, ' ');
-        let (ticket, session, kind) =
-            (fields.next()?.parse().ok()?, fields.next()?, fields.next()?.parse().ok()?);
+        let ticket = fields.next()?.parse().ok()?;
+        let session = fields.next()?;
+        let kind = fields.next()?.parse().ok()?;
         Some(Self { text, path, ticket, session, kind, function: fields.nth(1)? })
     }
 }
@@ -167,7 +168,7 @@ async fn complete(connection: &mut Connection, members: &[Member<'_>]) -> RedisR
 
     let rows = members.iter().zip(sessions).zip(heartbeats).zip(permits);
     let rows = rows.map(|(((member, session), heartbeat), stored)| {
-        let kind = stored.filter(|_| member.kind > 0).unwrap_or(member.kind);
+        let kind = if member.kind > 0 { stored.unwrap_or(member.kind) } else { member.kind };
         let mut row = Row::new(member.path.to_owned(), member.ticket, member.text.to_owned(), kind);
 
         let session = session.as_deref().and_then(|session| session.split_once(' '));

@@ -287,7 +287,8 @@ impl Redis {
     /// Rejects a server that cannot store locks or could lose them.
     fn check(&self, info: &InfoDict) -> Result<(), Error> {
         let field = |name| info.get::<String>(name).unwrap_or_default();
-        let (policy, version) = (field("maxmemory_policy"), field("redis_version"));
+        let policy = field("maxmemory_policy");
+        let version = field("redis_version");
         let major: u32 = version.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0);
 
         let reason = if field("redis_mode") == "sentinel" || field("server_mode") == "sentinel" {
@@ -322,17 +323,21 @@ impl Redis {
         // the server has no zklock data. It is normally the uptime, less one second for rounding.
         // It is zero if the server was promoted from a replica, or if this process has used the
         // server before.
-        let uptime = info
-            .get::<u64>("uptime_in_seconds")
-            .filter(|_| is_first && !was_promoted)
-            .unwrap_or(0)
-            .saturating_sub(1);
+        let uptime = if is_first && !was_promoted {
+            info.get::<u64>("uptime_in_seconds").unwrap_or(0).saturating_sub(1)
+        } else {
+            0
+        };
 
         let run = info.get::<String>("run_id").unwrap_or_default();
         // Detect whether a replica was promoted to primary. A promotion changes the replication id,
         // but not the run id. Attaching the first replica changes the replication id too, so ignore
         // that id on a server that was never promoted.
-        let promotion = info.get::<String>("master_replid").filter(|_| was_promoted).unwrap_or_default();
+        let promotion = if was_promoted {
+            info.get::<String>("master_replid").unwrap_or_default()
+        } else {
+            String::new()
+        };
 
         let mut assumed_age = uptime.saturating_mul(1000);
         // A reconnecting process may still hold locks that the server has forgotten. It reports its

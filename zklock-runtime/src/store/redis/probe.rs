@@ -43,8 +43,10 @@ impl RedisProbe {
             Topology::Sentinel { master, .. } => Some(master.clone()),
             _ => None,
         };
-        let (namespace, database, listed) =
-            (address.namespace.clone(), address.login.db(), address.listed().to_vec());
+
+        let namespace = address.namespace.clone();
+        let database = address.login.db();
+        let listed = address.listed().to_vec();
         let commands = node.commands.clone();
         Ok((Self { namespace, database, master, listed, address, quorum, nodes: vec![node] }, commands))
     }

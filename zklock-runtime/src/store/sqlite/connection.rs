@@ -77,7 +77,8 @@ impl Connection {
             .disable_statement_logging();
         let connection = outlined(options.connect()).await?;
 
-        if let Some(file) = file.filter(|_| is_new)
+        if let Some(file) = file
+            && is_new
             && let Some(Ok(data)) = sqlite_file(data).map(fs::metadata)
             && !data.permissions().readonly()
         {

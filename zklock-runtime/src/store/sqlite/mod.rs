@@ -213,7 +213,8 @@ impl Server for Sqlite {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
         let mut survey = Survey { now: i64::try_from(now).unwrap_or(0), sessions: Vec::new() };
         for row in connection.run(statements::survey).await? {
-            let (last_heard, has_entries) = (row.try_get(2)?, row.try_get(5)?);
+            let last_heard = row.try_get(2)?;
+            let has_entries = row.try_get(5)?;
             survey.sessions.push(Surveyed { heartbeat: heartbeat(&row)?, last_heard, has_entries });
         }
         Ok(survey)

@@ -96,7 +96,9 @@ pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
     let Batch { heartbeat, leaves, joins, positions, checks, reconcile, acknowledged, watch, .. } = batch;
     let checked: Vec<i64> =
         joins.iter().map(|join| join.entry).chain(checks.iter().map(|check| check.entry)).collect();
-    let (tries, permits, rule) = (kinds::tries(joins), kinds::permits(joins), Rule::of(batch));
+    let tries = kinds::tries(joins);
+    let permits = kinds::permits(joins);
+    let rule = Rule::of(batch);
     let joins: Vec<_> =
         joins.iter().map(|join| (join.path.as_str(), join.entry, join.function, join.kind.code())).collect();
     let positioned: Vec<i64> = positions.iter().map(|query| query.entry).collect();

@@ -37,7 +37,8 @@ impl<S: Server> Driver<S> {
         // before this process loses its locks. A slow network may need longer, so the limit doubles
         // after each timeout, up to `connect_timeout`.
         let shortest = request_timeout(self.session_timeout);
-        let (mut limit, mut purpose) = (shortest, Purpose::Call);
+        let mut limit = shortest;
+        let mut purpose = Purpose::Call;
         let mut logged = LoggedFailures::default();
 
         loop {
@@ -90,7 +91,8 @@ impl<S: Server> Driver<S> {
         current: &mut S::Connection,
         connected: Connected<S>,
     ) {
-        let (asked, id) = (Tick::now(), session.id);
+        let asked = Tick::now();
+        let id = session.id;
         let limit = request_timeout(self.session_timeout);
         let attempt = async {
             let (connection, ensemble) = connected?;
@@ -137,7 +139,9 @@ impl<S: Server> Driver<S> {
             let identity = &self.shared.identity;
             let (id, lease) =
                 OwnSession::open(&*self.server, &mut connection, identity, self.session_timeout).await?;
-            (session.id, session.lease, session.ensemble) = (id, lease.clone(), ensemble);
+            session.id = id;
+            session.lease = lease.clone();
+            session.ensemble = ensemble;
             session.counter.start_new_session();
             self.liveness.forget();
             self.last_heartbeat = Tick::now();
@@ -286,7 +290,9 @@ impl<S: Server> Renewal<S> {
             return;
         }
 
-        (self.due, self.requested_for) = (Tick::NEVER, unfit);
+        self.due = Tick::NEVER;
+        self.requested_for = unfit;
+
         let server = server.clone();
         self.attempt = JoinSet::new();
         self.attempt.spawn(boxed(async move {

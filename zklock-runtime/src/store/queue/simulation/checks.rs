@@ -80,7 +80,8 @@ impl Drop for Call<'_> {
 
 impl Checks {
     pub(super) fn on_rows_lost(&mut self) {
-        (self.rows_lost, self.entries_lost) = (Some(Tick::now()), Some(Tick::now()));
+        self.rows_lost = Some(Tick::now());
+        self.entries_lost = Some(Tick::now());
     }
 
     pub(super) fn on_session_ended(&mut self) {
@@ -104,7 +105,9 @@ impl Checks {
                 .kind
                 .may_hold(on_path().count() - 1, on_path().all(|other| other.kind.shares_with(call.kind)))
         });
-        if let Some(call) = conflict.filter(|_| !self.is_suspended()) {
+        if let Some(call) = conflict
+            && !self.is_suspended()
+        {
             let violation = format!("G1: too many holders of {}", call.path);
             self.violation.get_or_insert(violation);
         }

@@ -102,7 +102,8 @@ impl Simulation {
         let mut processes: Vec<_> =
             (0..PROCESSES).map(|index| tokio::spawn(self.clone().process(index))).collect();
         let storm = Duration::from_millis(self.world().pick(&STORMS));
-        let (mut backup, end) = (Rows::default(), Tick::now() + storm);
+        let mut backup = Rows::default();
+        let end = Tick::now() + storm;
         let may_lose_rows = self.world().below(3) == 0;
         while Tick::now() < end {
             let pause = self.world().millis(80);

@@ -86,7 +86,8 @@ impl World {
         let mut reply = Reply::default();
         for join in &batch.joins {
             self.last_number += 1;
-            let (path, ticket) = (join.path.clone(), self.last_number);
+            let path = join.path.clone();
+            let ticket = self.last_number;
             self.rows.entries.push(Entry {
                 path,
                 ticket,
@@ -209,7 +210,7 @@ impl Link {
         }
         let reply = {
             let mut world = self.simulation.world();
-            (world.restarts == connection).then(|| execute(&mut world))
+            if world.restarts == connection { Some(execute(&mut world)) } else { None }
         };
         if back > 0 {
             sleep(Duration::from_millis(back)).await;
@@ -233,7 +234,8 @@ impl Link {
                 world.millis(if matches!(fault, Some(Fault::Overtaken | Fault::Slow)) { 150 } else { 3 });
             (latency + blocked, world.millis(if fault == Some(Fault::Slow) { 50 } else { 3 }))
         };
-        let (simulation, (sender, receiver)) = (self.simulation.clone(), oneshot::channel());
+        let simulation = self.simulation.clone();
+        let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
             sleep(there).await;
             let mut world = simulation.world();

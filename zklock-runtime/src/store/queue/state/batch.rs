@@ -109,7 +109,8 @@ impl<W, H, D> QueueState<W, H, D> {
     /// Otherwise a caller that does not wait would find the lock taken by an entry that this process
     /// has already released. If these removals do not fit into one batch, `new` is emptied.
     fn leaves(&self, limits: &Limits, new: &mut Vec<i64>) -> Vec<i64> {
-        let (size, largest) = (limits.size(Part::Removals), Part::Removals.largest());
+        let size = limits.size(Part::Removals);
+        let largest = Part::Removals.largest();
         let allowed =
             self.leaving.iter().filter(|(_, leaving)| limits.allows(Part::Removals, leaving.path.as_ref()));
         if self.leaving.len() <= size || new.is_empty() {
@@ -118,10 +119,15 @@ impl<W, H, D> QueueState<W, H, D> {
 
         let joined: HashSet<&LockPath> =
             new.iter().filter_map(|entry_id| Some(&self.entries.get(entry_id)?.path)).collect();
-        let (mut leaves, mut others) = (Vec::new(), Vec::new());
+        let mut leaves = Vec::new();
+        let mut others = Vec::new();
         for (entry_id, leaving) in allowed {
             let is_joined = leaving.path.as_ref().is_some_and(|path| joined.contains(path));
-            if is_joined { &mut leaves } else { &mut others }.push(*entry_id);
+            if is_joined {
+                leaves.push(*entry_id);
+            } else {
+                others.push(*entry_id);
+            }
         }
 
         if leaves.len() > largest {
@@ -155,8 +161,8 @@ impl<W, H, D> QueueState<W, H, D> {
 
         let after = self.last_checked.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let in_turn = self.behind.range::<LockPath, _>((after, Bound::Unbounded)).chain(&self.behind);
-        let (size, is_allowed) =
-            (limits.size(Part::Checks), |path: &LockPath| limits.allows(Part::Checks, Some(path)));
+        let size = limits.size(Part::Checks);
+        let is_allowed = |path: &LockPath| limits.allows(Part::Checks, Some(path));
         let in_turn = in_turn.take(self.behind.len()).filter(|path| is_allowed(path));
         let in_turn: Vec<_> = in_turn.take(self.to_check.min(size)).collect();
         self.to_check = if in_turn.len() < size { 0 } else { self.to_check - in_turn.len() };
@@ -201,7 +207,12 @@ impl<W, H, D> QueueState<W, H, D> {
         reply: Reply,
         mut grant: impl GrantFn<W, H>,
     ) -> Outcome<W, H, D> {
-        let left = batch.leaves.iter().filter_map(|entry_id| self.leaving.remove(entry_id)?.done).collect();
+        let mut left = Vec::new();
+        for entry_id in &batch.leaves {
+            if let Some(leaving) = self.leaving.remove(entry_id) {
+                left.extend(leaving.done);
+            }
+        }
         let mut outcome = Outcome { left, refused: Vec::new(), lost: Vec::new(), has_turn: false };
 
         let mut missing = mem::take(&mut self.asked);

@@ -135,7 +135,9 @@ impl Attempts {
                 continue;
             }
 
-            let (address, named, index) = (address.clone(), primary.clone(), self.started.len());
+            let address = address.clone();
+            let named = primary.clone();
+            let index = self.started.len();
             self.running.spawn(async move { (index, open(&address, named).await) });
             self.started.push((primary.clone(), None));
             outcomes.push(None);

@@ -49,7 +49,8 @@ impl Poller {
     /// Returns the primary and the time of the question. On success, `connection` keeps the
     /// connection and the answer for the next call.
     async fn ask(&self, connection: &mut Option<(Node, Primary)>) -> Result<(Primary, Tick), Error> {
-        let (address, server) = (&*self.address, &self.address.listed()[self.index]);
+        let address = &*self.address;
+        let server = &self.address.listed()[self.index];
         let (mut node, last) = match connection.take() {
             Some((node, last)) => (node, Some(last)),
             None if address.is_cluster() => (cluster::open(address, server).await?, None),

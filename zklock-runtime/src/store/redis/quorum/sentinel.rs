@@ -49,7 +49,9 @@ async fn read_epoch(address: &Address, sentinel: &mut Node, master: &str) -> Red
     let mut state: HashMap<String, Value> =
         cmd("SENTINEL").arg(("MASTER", master)).query_async(&mut sentinel.commands).await?;
     let others = state.remove("num-other-sentinels").and_then(|value| from_redis_value::<usize>(value).ok());
-    let (listed, known) = (address.listed().len(), others.unwrap_or(0).saturating_add(1));
+
+    let listed = address.listed().len();
+    let known = others.unwrap_or(0).saturating_add(1);
     if known > listed && !address.has_warned.swap(true, Ordering::Relaxed) {
         log!(warn: "the address lists {listed} of {known} sentinels; list all of them, or a lock can have \
             two holders after a failover");

@@ -42,7 +42,10 @@ impl Votes {
         let vote = &mut self.list[index];
         vote.is_late = false;
         match answer {
-            Ok(named) => (vote.named, vote.error) = (Some(named), None),
+            Ok(named) => {
+                vote.named = Some(named);
+                vote.error = None;
+            }
             Err(error) => vote.error = Some(error),
         }
     }
