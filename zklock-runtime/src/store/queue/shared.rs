@@ -203,11 +203,10 @@ impl Shared {
     /// batch.
     pub(super) fn next_batch_due(&self, gathered: Tick) -> Tick {
         let state = self.lock();
-        let may_wait = !state.has_freed && state.admin_requests.is_empty() && state.job_request.is_none();
-        match (may_wait, state.queues.has_pending_work(&state.limits)) {
-            (true, false) => state.limits.retry_due(),
-            (true, true) if state.queues.may_gather() => gathered,
-            _ => Tick::from_nanos(0),
+        match state.urgency() {
+            Urgency::Idle => state.limits.retry_due(),
+            Urgency::MayGather => gathered,
+            Urgency::Immediate => Tick::from_nanos(0),
         }
     }
 
@@ -392,7 +391,27 @@ fn end_holds(holds: &[Holder], reason: LostReason) {
     }
 }
 
+/// How soon the driver must send the pending work to the server.
+enum Urgency {
+    /// There is nothing to send, apart from paused work.
+    Idle,
+    /// The batch may wait for more work, because the delay makes no waiter wait longer.
+    MayGather,
+    /// Some work must be sent at once.
+    Immediate,
+}
+
 impl State {
+    fn urgency(&self) -> Urgency {
+        if self.has_freed || !self.admin_requests.is_empty() || self.job_request.is_some() {
+            return Urgency::Immediate;
+        }
+        if !self.queues.has_pending_work(&self.limits) {
+            return Urgency::Idle;
+        }
+        if self.queues.may_gather() { Urgency::MayGather } else { Urgency::Immediate }
+    }
+
     /// Returns the locks that calls of this process have taken inside their transactions. These
     /// locks have no queue entry.
     #[cfg_attr(
