@@ -67,15 +67,17 @@ impl Once {
         // A key is normally unique per path template, such as `/orders/{}`. If the attribute has
         // `once` without a key, the function must instead run once for each path. In that case, use
         // the actual path, such as `/orders/7`, in place of the template.
-        let template =
-            spec.template.filter(|_| !spec.key.is_empty()).map_or_else(|| paths.name(), str::to_owned);
+        let template = match spec.template {
+            Some(template) if !spec.key.is_empty() => template.to_owned(),
+            _ => paths.name(),
+        };
 
         let key = fill(spec.key, key)?;
         if let Some((argument, key)) = key.blank {
             return Err(blank(key, argument));
         }
 
-        let same = (!spec.same.is_empty()).then(|| fill(spec.same, same)).transpose()?.map(|same| same.text);
+        let same = if spec.same.is_empty() { None } else { Some(fill(spec.same, same)?.text) };
         Ok(Self::assemble(
             paths,
             &template,

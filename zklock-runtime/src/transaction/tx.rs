@@ -132,7 +132,8 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// With `checks_tables`, this fails if an earlier attempt may have written to a non-transactional table.
     pub(crate) async fn prepare_for_retry(&mut self, checks_tables: bool) -> Result<(), Error> {
         let Inner::Own(Some(session)) = &mut *self.inner else { return Ok(()) };
-        let (running, hold) = (session.running().clone(), session.hold().clone());
+        let running = session.running().clone();
+        let hold = session.hold().clone();
         let connection = session.connection()?;
 
         let prepare = async {

@@ -186,10 +186,10 @@ impl<DB: Database> Nested<'_, DB> {
     /// Prepares for the rollback of the call, which comes next. A joined call on InnoDB must look for a conflict
     /// first, because that rollback starts with the nested transaction.
     async fn discard(mut self) {
-        let Some(patience) = self.patience.filter(|_| DB::ENDS_ON_CONFLICT && self.hold.check().is_ok())
-        else {
+        let Some(patience) = self.patience else { return };
+        if !DB::ENDS_ON_CONFLICT || self.hold.check().is_err() {
             return;
-        };
+        }
         self.rolls_back_on_drop = true;
 
         let limit = patience.for_pending_undo::<DB>(&self.hold);

@@ -26,7 +26,8 @@ pub(crate) async fn adopt<DB: Database>(
 ) -> sqlx::Result<u64> {
     let mut borrowed = Borrowed::<DB>::of(pool).await?;
     let connection = &mut borrowed.connection;
-    let (floor, ensemble) = (fence_row::floor(ensemble), ensemble.to_bytes());
+    let floor = fence_row::floor(ensemble);
+    let ensemble = ensemble.to_bytes();
     let key = fence_key.map(fence_row::key);
 
     DB::create_floor(connection, TABLE, &floor, &ensemble).await?;

@@ -25,7 +25,9 @@ impl PoolState {
         connection: &mut DB::Connection,
         mut rows: Vec<&Row>,
     ) -> Result<(), NotReady> {
-        if let Some(first) = rows.first().filter(|_| DB::ADVANCE_CREATES_ROW) {
+        if let Some(first) = rows.first()
+            && DB::ADVANCE_CREATES_ROW
+        {
             // Creating the path's own row here would wait for an open transaction, without the limit of BEGIN.
             return self
                 .prepare_row::<DB>(connection, &Row { key: first.floor.clone(), ..(*first).clone() })

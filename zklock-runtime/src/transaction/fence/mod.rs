@@ -210,7 +210,8 @@ async fn attempt<DB: Database>(
     // Do not check `server_table` before an insert that runs inside the caller's transaction. At
     // SERIALIZABLE, MySQL would keep the row of `zklock_server` locked until that transaction ends.
     // No process could connect to the lock store during that time.
-    if DB::create_row(connection, row, server_table.filter(|_| within != CreateIn::Outer)).await?
+    let table_to_check = if within == CreateIn::Outer { None } else { server_table };
+    if DB::create_row(connection, row, table_to_check).await?
         || DB::read_row(connection, &row.table, &row.key).await?.is_some()
     {
         return Ok(true);

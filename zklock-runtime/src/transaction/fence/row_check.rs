@@ -41,7 +41,8 @@ pub(crate) async fn are_free<DB: Database>(
     hold: &Arc<Hold>,
     limit: Duration,
 ) -> Option<bool> {
-    let (rows, is_shared) = (rows(hold, &states.of(pool)), hold.kind().is_shared());
+    let rows = rows(hold, &states.of(pool));
+    let is_shared = hold.kind().is_shared();
     on_connection(pool, move |connection| {
         Box::pin(async move { check::<DB>(connection, &rows, is_shared, limit).await })
     })

@@ -58,7 +58,9 @@ impl PoolState {
             return None;
         }
 
-        let (pool, table, in_use) = (pool.clone(), self.tables.names().fence, locks.in_use());
+        let pool = pool.clone();
+        let table = self.tables.names().fence;
+        let in_use = locks.in_use();
         let ensemble = locks.ensemble(Tick::now() + FIRST);
         let sweep = async move {
             // Skip the sweep for the memory store, which does not know the holders in other processes.
@@ -216,7 +218,8 @@ async fn delete_with_retries<DB: Database>(
 ) -> sqlx::Result<u64> {
     let mut tries = 0;
     loop {
-        let (mut borrowed, before) = (Borrowed::for_a_batch(pool).await?, needed.len());
+        let mut borrowed = Borrowed::for_a_batch(pool).await?;
+        let before = needed.len();
         let deleted =
             within_time_limit(delete::<DB>(&mut borrowed.connection, old, needed, keys, highest)).await;
 

@@ -27,9 +27,10 @@ pub(crate) async fn read_or_delete<DB: Database>(
     if !stored.as_ref().is_some_and(|stored| is_foreign(row, stored)) {
         return Ok(stored);
     }
+
     // A holder that its own floor rejects, as after `adopt`, would leave a row that shuts out the current store.
     let floor = DB::read_row(connection, &row.table, &row.floor).await?;
     let is_deleted = floor.is_none_or(|floor| floor.token[..] < row.token[..])
         && DB::delete_unused(connection, row).await?;
-    Ok(stored.filter(|_| !is_deleted))
+    Ok(if is_deleted { None } else { stored })
 }

@@ -47,8 +47,10 @@ pub(crate) async fn finished_record_beside<DB: Database>(
             return Ok(None);
         }
 
-        let table =
-            pool.filter(|_| is_ours).map_or(ONCE_TABLE.into(), |pool| states.of(&pool).tables.names().once);
+        let table = match pool {
+            Some(pool) if is_ours => states.of(&pool).tables.names().once,
+            _ => ONCE_TABLE.into(),
+        };
         return look_up(connection, &table, &once).await;
     }
 
@@ -63,7 +65,8 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     let Ok(Some(location)) = location else { return Ok(None) };
 
     let read = second_connection::run(&pool, IfPoolIsFull::Connect, Some(4 * time_limit), move |second| {
-        let (once, location) = (once.clone(), location.clone());
+        let once = once.clone();
+        let location = location.clone();
         Box::pin(async move {
             if DB::location(second).await? != Some(location) {
                 return Ok(None);

@@ -209,7 +209,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
             }
         }
 
-        if let Some(part) = stale_since.filter(|_| hold.parts().len() > 1) {
+        if let Some(part) = stale_since
+            && hold.parts().len() > 1
+        {
             // The transaction's snapshot is outdated for this path. To detect reads from it, zklock
             // compares the connection's read counters before and after the user's function. Call
             // `advance_one` again to record the counters now. This leaves out zklock's own reads

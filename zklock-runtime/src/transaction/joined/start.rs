@@ -152,9 +152,10 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     pub(crate) async fn add_kill_switch(&mut self, is_inner_call: bool) -> Result<(), Error> {
         let joined = &mut self.joined;
         let is_covered = is_inner_call && joined.outer_depth > 1;
-        let Some(pool) = joined.pool.clone().filter(|_| DB::DROPS_STATEMENTS && !is_covered) else {
+        if !DB::DROPS_STATEMENTS || is_covered {
             return Ok(());
-        };
+        }
+        let Some(pool) = joined.pool.clone() else { return Ok(()) };
 
         let kill_switch = joined.kill_switch.insert(KillSwitch::new(pool, &joined.state, joined.patience));
         if !self.spec.unfenced {
@@ -178,14 +179,16 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Returns whether all of the call's fence rows are expected to exist now.
     async fn create_rows(&mut self) -> Result<bool, Error> {
         let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
-        let (rows, Joined { connection, state, hold, .. }) = (self.all_rows(), &mut self.joined);
+        let rows = self.all_rows();
+        let Joined { connection, state, hold, .. } = &mut self.joined;
         let has_rows = create_ahead(&mut **connection, &pool, state, rows, hold.remaining()).await;
         has_rows.map_err(|error| self.joined.to_error(error))
     }
 
     /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
     pub(crate) async fn are_rows_free(&mut self, wait: RowWait) -> Result<bool, Error> {
-        let (hold, rows) = (self.joined.hold.clone(), self.rows());
+        let hold = self.joined.hold.clone();
+        let rows = self.rows();
         let time_left = TimeLeft::now(&hold);
 
         let check = async {
@@ -222,7 +225,9 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if DB::LOCKS_GAPS && !self.has_rows {
             return Ok(true);
         }
-        let (hold, rows) = (self.joined.hold.clone(), self.all_rows());
+
+        let hold = self.joined.hold.clone();
+        let rows = self.all_rows();
         let check = async {
             match DB::are_free_soon(&mut self.joined.connection, &Vec::from_iter(&rows)).await {
                 Ok(are_free) => Ok(are_free),
@@ -239,17 +244,20 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Waits for up to `limit` for the fence rows, after the call has given up its grant. Returns whether
     /// they are free.
     pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<bool, Error> {
-        let (hold, rows) = (self.joined.hold.clone(), self.rows());
+        let hold = self.joined.hold.clone();
+        let rows = self.rows();
         in_time(&hold, limit, self.check(&rows, limit)).await
     }
 
     /// Unlocks the fence row, if a wait has left it locked and the database allows that. A list keeps its rows,
     /// because it might never find all of them free at once.
     pub(crate) async fn unlock_row(&mut self) -> Result<(), Error> {
-        let (hold, savepoint) = (self.joined.hold.clone(), self.joined.savepoint());
+        let hold = self.joined.hold.clone();
+        let savepoint = self.joined.savepoint();
         if self.spec.unfenced || hold.parts().len() > 1 {
             return Ok(());
         }
+
         let unlock = async {
             DB::unlock(&mut self.joined.connection, &savepoint)
                 .await
@@ -260,7 +268,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
     /// Returns `false` if no other transaction can be waiting for the joined one.
     pub(crate) async fn may_deadlock(&mut self) -> Result<bool, Error> {
-        let (hold, savepoint) = (self.joined.hold.clone(), self.joined.savepoint());
+        let hold = self.joined.hold.clone();
+        let savepoint = self.joined.savepoint();
         let check = async {
             match DB::may_deadlock(&mut self.joined.connection, &savepoint).await {
                 Ok(may_deadlock) => Ok(may_deadlock),
@@ -272,12 +281,15 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
     /// Does the same as [`row_check::last_writer_beside`], but on the call's own connection if possible.
     pub(crate) async fn last_writer(&mut self, may_connect: bool) -> Result<Option<Vec<u8>>, Error> {
-        let (hold, rows) = (self.joined.hold.clone(), self.all_rows());
+        let hold = self.joined.hold.clone();
+        let rows = self.all_rows();
+
         // On InnoDB, a read in the transaction would take its snapshot too early.
         if DB::CHECK_KEEPS_LOCKS {
             let Some(pool) = &self.joined.pool else { return Ok(None) };
             return Ok(row_check::last_writer_beside(pool, rows, may_connect).await);
         }
+
         let read = async {
             match row_check::last_writer::<DB>(&mut self.joined.connection, &rows).await {
                 Ok(writer) => Ok(Some(writer)),

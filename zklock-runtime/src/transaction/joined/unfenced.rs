@@ -55,7 +55,9 @@ impl UnfencedRows {
         joined: &mut Joined<'_, DB>,
         limit: Duration,
     ) -> sqlx::Result<bool> {
-        if let Some(pool) = joined.pool.as_ref().filter(|_| self.existing.is_none() && self.checks_beside)
+        if let Some(pool) = joined.pool.as_ref()
+            && self.existing.is_none()
+            && self.checks_beside
             && DB::are_free_beside(
                 &mut joined.connection,
                 pool,
@@ -121,9 +123,11 @@ impl UnfencedRows {
 
     async fn find<DB: Database>(&self, joined: &mut Joined<'_, DB>) -> sqlx::Result<Vec<Row>> {
         let rows = self.rows.clone();
-        match joined.pool.as_ref().filter(|_| !rows.iter().all(|row| joined.state.knows_row(row))) {
-            Some(pool) => DB::without_gaps(&mut joined.connection, pool, rows, joined.hold.remaining()).await,
-            None => Ok(rows),
+        let Some(pool) = &joined.pool else { return Ok(rows) };
+        if rows.iter().all(|row| joined.state.knows_row(row)) {
+            return Ok(rows);
         }
+
+        DB::without_gaps(&mut joined.connection, pool, rows, joined.hold.remaining()).await
     }
 }

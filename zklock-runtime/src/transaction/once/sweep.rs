@@ -33,7 +33,9 @@ impl PoolState {
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && self.claim_once_sweep(Tick::now())
         {
-            let (pool, table, owner) = (pool.clone(), table.clone(), Arc::downgrade(self));
+            let pool = pool.clone();
+            let table = table.clone();
+            let owner = Arc::downgrade(self);
             drop(runtime.spawn(boxed(async move {
                 if let Err(error) = clean_up(&pool, &table, &owner).await {
                     log!(debug: %error, "could not delete expired `once` records; the \

@@ -89,7 +89,8 @@ impl<DB: Database> Running<DB> {
     ) -> Arc<Self> {
         let holds_own_lock = identified.is_some();
         let (writer, identity) = identified.unwrap_or_else(|| {
-            let (writer, hold) = (Uuid::new_v4(), hold.clone());
+            let writer = Uuid::new_v4();
+            let hold = hold.clone();
             (writer, DB::identity(writer, Arc::new(move || hold.loss().is_none()), state))
         });
 

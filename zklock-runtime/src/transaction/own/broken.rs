@@ -52,7 +52,11 @@ pub(crate) async fn break_error<DB: Database>(
 }
 
 async fn was_broken<DB: Database>(running: &Running<DB>, admin: Option<Arc<dyn AdminStore>>) -> bool {
-    let Some(row) = running.row.as_ref().filter(|_| running.may_have_been_broken()) else { return false };
+    let Some(row) = running.row.as_ref() else { return false };
+    if !running.may_have_been_broken() {
+        return false;
+    }
+
     let Some(admin) = admin else { return false };
     tokio::time::timeout(LOOKUP_TIMEOUT, admin.has_break_note(row.writer, row.attempt)).await == Ok(true)
 }

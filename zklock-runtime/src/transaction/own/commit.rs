@@ -91,7 +91,8 @@ pub(crate) async fn commit_and_spawn<DB: Database>(
     work: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), Error> {
     session.work = Arc::downgrade(&tracked);
-    let (hold, runtime) = (session.hold().clone(), session.handle().clone());
+    let hold = session.hold().clone();
+    let runtime = session.handle().clone();
 
     let response = RunToCompletion::new(runtime, |reply| async move {
         let committed = commit(session).await;
@@ -154,7 +155,8 @@ async fn send_commit<DB: Database>(
     session: &mut OwnTransaction<DB>,
     lapse: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
-    let (hold, grace) = (session.hold().clone(), session.grace());
+    let hold = session.hold().clone();
+    let grace = session.grace();
     let work = session.work.upgrade();
     let connection = session.connection().map_err(Failed::Known)?;
 
@@ -191,7 +193,8 @@ const TOO_LATE: &str = "the database did not answer in time";
 /// This consumes the transaction. While that exists, the lock's timeout is suspended for the
 /// commit, so the caller must not resume before it is dropped.
 async fn unanswered<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: Source) -> Result<(), Error> {
-    let (hold, running) = (session.hold().clone(), session.running().clone());
+    let hold = session.hold().clone();
+    let running = session.running().clone();
     if let Some(claim) = &session.claim {
         replication::require_proof(&running, &claim.once);
     }
@@ -219,8 +222,10 @@ async fn unanswered<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: 
 /// Returns the error for a transaction whose check got no conclusive reply. zklock has not sent
 /// COMMIT, so the only question is whether the body has committed something.
 async fn unchecked<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: Source) -> Error {
-    let (hold, running) = (session.hold().clone(), session.running().clone());
-    let (is_counted, has_key) = (session.is_counted(), session.claim.is_some());
+    let hold = session.hold().clone();
+    let running = session.running().clone();
+    let is_counted = session.is_counted();
+    let has_key = session.claim.is_some();
 
     let outcome = close_and_look_up(&mut session).await;
     if outcome.is_some() {
@@ -269,7 +274,8 @@ async fn check<DB: Database>(
     needs: &[Arc<Hold>],
     lapse: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
-    let (hold, running) = (session.hold().clone(), session.running().clone());
+    let hold = session.hold().clone();
+    let running = session.running().clone();
     let pending_result = session.claim.as_mut().and_then(Claim::pending_result);
     let connection = session.connection().map_err(Failed::Known)?;
 

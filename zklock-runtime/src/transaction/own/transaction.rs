@@ -189,7 +189,8 @@ impl<DB: Database> Drop for OwnTransaction<DB> {
             return;
         }
 
-        let (running, hold) = (self.running.clone(), self.hold.clone());
+        let running = self.running.clone();
+        let hold = self.hold.clone();
         self.running.background().handle().spawn(boxed(async move {
             let until = tokio::time::Instant::now() + ABORT_RETRY_PERIOD;
             let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));

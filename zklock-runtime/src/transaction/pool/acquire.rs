@@ -50,7 +50,10 @@ impl Shortage {
         pool: &Pool<DB>,
         hold: &Arc<Hold>,
     ) -> Result<PoolConnection<DB>, Error> {
-        let (asked, timeout, mut loss) = (Tick::now(), hold.remaining(), None);
+        let asked = Tick::now();
+        let timeout = hold.remaining();
+
+        let mut loss = None;
         let lock_ended = async { loss = Some(limits::over(hold).await) };
         let missed = match self.overload.acquire(pool, timeout.unwrap_or(Duration::MAX), lock_ended).await {
             Ok(connection) if asked.elapsed() < NEGLIGIBLE_WAIT => return Ok(connection),
@@ -90,7 +93,8 @@ impl Shortage {
         }
 
         let outcome = {
-            let (mut latest, now) = (self.probe.lock(), Tick::now());
+            let mut latest = self.probe.lock();
+            let now = Tick::now();
             latest.take_if(|probe| probe.until <= now);
             let new = || Probe { outcome: Arc::default(), until: now + PROBE_LIFETIME };
             latest.get_or_insert_with(new).outcome.clone()

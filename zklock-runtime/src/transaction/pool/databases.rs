@@ -119,7 +119,7 @@ impl Databases {
     /// Returns the semaphore that limits how many calls may occupy a connection while they wait for a
     /// lock, or `None` if `wait_in_database` is off.
     pub(crate) fn waiters<DB: Database>(&self) -> Option<Arc<Semaphore>> {
-        self.waiters.get(&TypeId::of::<DB>()).filter(|_| self.waits_in_database).cloned()
+        if self.waits_in_database { self.waiters.get(&TypeId::of::<DB>()).cloned() } else { None }
     }
 
     pub(crate) fn pool<DB: Database>(&self) -> Option<Pool<DB>> {

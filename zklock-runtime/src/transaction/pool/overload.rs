@@ -64,11 +64,13 @@ impl Overload {
         limit: Duration,
         give_up: impl Future<Output = ()>,
     ) -> Result<PoolConnection<DB>, Missed> {
-        let (asked, acquire_timeout) = (Tick::now(), pool.options().get_acquire_timeout());
+        let asked = Tick::now();
+        let acquire_timeout = pool.options().get_acquire_timeout();
         // A request that joins the queue again gets a new timer from sqlx, which would double the wait.
         let timed_out = pin!(sleep(acquire_timeout));
         let mut request = Request::new(pool);
-        let (had_to_queue, mut turn_taken) = (request.had_to_queue, None);
+        let had_to_queue = request.had_to_queue;
+        let mut turn_taken = None;
 
         let connection = async {
             if request.wait_for_turn().await {

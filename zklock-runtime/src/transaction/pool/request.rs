@@ -54,17 +54,22 @@ pub(super) struct Request<DB: Driver> {
 
 impl<DB: Driver> Request<DB> {
     pub(super) fn new(pool: &Pool<DB>) -> Self {
-        let (mut future, turn) = (outlined(pool.acquire()), Arc::<Turn>::default());
+        let mut future = outlined(pool.acquire());
+        let turn = Arc::<Turn>::default();
         let waker = Waker::from(turn.clone());
+
         // Room in the pool may be reserved for an earlier request whose task has not run yet. This
         // request has got the room only if its first poll changes the pool's counts.
         let counts = || (pool.num_idle(), pool.size());
-        let (had_room, before) = (has_room(pool), counts());
+        let had_room = has_room(pool);
+        let before = counts();
+
         // If the task has used up its budget, Tokio would wake the request before it has joined the queue.
         let first_poll = pin!(unconstrained(&mut future)).poll(&mut Context::from_waker(&waker));
         if let Poll::Ready(result) = first_poll {
             return Self { future: boxed(ready(result)), turn: None, had_to_queue: false };
         }
+
         let had_to_queue = !had_room || counts() == before;
         // On SQLite, a wrong guess could destroy an in-memory database, and a test needs no round trip.
         Self { future, turn: (had_to_queue && !DB::IN_PROCESS).then_some(turn), had_to_queue }

@@ -135,7 +135,9 @@ impl<DB: Driver> Drop for Borrowed<DB> {
     fn drop(&mut self) {
         // Closing a connection of SQLite could destroy an in-memory database, and no work on SQLite
         // opens a transaction.
-        if let Some(connection) = self.0.as_mut().filter(|_| !DB::IN_PROCESS) {
+        if let Some(connection) = self.0.as_mut()
+            && !DB::IN_PROCESS
+        {
             connection.close_on_drop();
         }
     }
@@ -154,10 +156,13 @@ impl<DB: sqlx::Database> Spare<DB> {
         // A process keeps only one spare pool, because a service with a pool or a `Locks` for each tenant
         // would otherwise exceed the server's limit on connections.
         static OPEN: Mutex<Option<Weak<dyn Any + Send + Sync>>> = Mutex::new(None);
-        let (options, mut open) = (original.connect_options(), OPEN.lock());
+
+        let options = original.connect_options();
+        let mut open = OPEN.lock();
         if let Some(spare) = open.as_ref().and_then(Weak::upgrade) {
             return spare.downcast::<Self>().ok().filter(|spare| Arc::ptr_eq(&spare.options, &options));
         }
+
         let pool =
             PoolOptions::new().max_connections(SPARE_CONNECTIONS).connect_lazy_with((*options).clone());
         let spare = Arc::new(Self { options, pool });

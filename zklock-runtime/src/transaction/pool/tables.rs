@@ -96,8 +96,9 @@ impl Tables {
         connection: &mut DB::Connection,
         needs: Needs,
     ) -> sqlx::Result<Names> {
-        let seen = self.with(|Known { found, names, .. }| {
-            found.has(needs).then(|| names.clone()).ok_or_else(|| found.search_path.clone())
+        let seen = self.with(|known| {
+            let Known { found, names, .. } = known;
+            if found.has(needs) { Ok(names.clone()) } else { Err(found.search_path.clone()) }
         });
         let search_path = match seen.transpose() {
             Ok(Some(names)) => return Ok(names),
@@ -109,7 +110,9 @@ impl Tables {
         // If no schema on the search path exists, there is no location worth caching.
         if let Some(found) = found.filter(|found| found.new.is_some()) {
             let is_logged = self.with(|known| known.found.rivals.is_some()) == Some(true);
-            if let Some(other_schemas) = found.rivals.as_deref().filter(|_| !is_logged) {
+            if let Some(other_schemas) = found.rivals.as_deref()
+                && !is_logged
+            {
                 let schema = found.once.as_ref().or(found.new.as_ref());
                 log!(warn: schema, other_schemas, "services that use zklock's tables in other schemas do not \
                     share `once` keys with this process, so a key can run once in each schema. If they write \
@@ -133,7 +136,8 @@ impl Tables {
         needs: Needs,
     ) -> sqlx::Result<Names> {
         let Some(mut own) = DB::find_tables(connection, None).await? else { return Ok(Names::default()) };
-        if let Some(pool) = installed.filter(|_| !own.has(needs))
+        if let Some(pool) = installed
+            && !own.has(needs)
             && DB::has_custom_search_path(connection).await?
             && let Some(usual) =
                 self.find_for_pool(pool).await?.filter(|usual| usual.database == own.database)

@@ -91,7 +91,9 @@ impl<DB: Database> Detector<'_, DB> {
     }
 
     pub(crate) async fn finish_reader(&self, start: JoinStart<'_, DB>) -> Result<(), Error> {
-        finish(start).await.map(|visibility| self.remember(visibility))
+        let visibility = finish(start).await?;
+        self.remember(visibility);
+        Ok(())
     }
 
     fn remember(&self, visibility: Visibility) {

@@ -40,7 +40,8 @@ impl<DB: Database> Detector<'_, DB> {
         connection: &mut DB::Connection,
         hold: &Arc<Hold>,
     ) -> Result<Option<Visibility>, CheckError> {
-        let (outer, state) = (self.outer, self.states.of(self.outer.pool()));
+        let outer = self.outer;
+        let state = self.states.of(self.outer.pool());
         if !self.may_record(hold, &state) {
             return Ok(None);
         }
@@ -101,7 +102,9 @@ impl<DB: Database> Detector<'_, DB> {
         if !DB::LOCKS_GAPS {
             return Ok(());
         }
-        let (pool, state) = (self.outer.pool(), self.states.of(self.outer.pool()));
+
+        let pool = self.outer.pool();
+        let state = self.states.of(self.outer.pool());
         // Each batch has its own time limit on the second connection.
         for (first, rows) in self.batches(holds, &state) {
             while_held(first, create_ahead(connection, pool, &state, rows, first.remaining())).await?;
@@ -120,7 +123,9 @@ impl<DB: Database> Detector<'_, DB> {
         if !self.is_read_committed(connection, first).await? {
             return Ok(false);
         }
-        let (pool, state) = (self.outer.pool(), self.states.of(self.outer.pool()));
+
+        let pool = self.outer.pool();
+        let state = self.states.of(self.outer.pool());
         for (first, rows) in self.batches(holds, &state) {
             if !while_held(first, DB::advance_free_rows(connection, &rows)).await? {
                 return Ok(false);
@@ -138,11 +143,14 @@ impl<DB: Database> Detector<'_, DB> {
         let store = |part: &Hold| part.token().ensemble().to_bytes();
         parts.sort_by_key(|part| (store(part), part.path()));
         parts.dedup_by_key(|part| (store(part), part.path()));
-        let (writer, table) = (Uuid::new_v4(), state.tables.names().fence);
+
+        let writer = Uuid::new_v4();
+        let table = state.tables.names().fence;
         let row = |part: &&Arc<Hold>| Row {
             server_table: state.lock_tables.server_table(store(part)),
             ..Row::new(part, writer, table.clone())
         };
+
         let stores = parts.chunk_by(|one, next| store(one) == store(next));
         let batches = stores.flat_map(|parts| parts.chunks(ROWS_PER_MESSAGE));
         batches.map(|parts| (parts[0], parts.iter().map(row).collect())).collect()
@@ -206,8 +214,9 @@ impl<DB: Database> Detector<'_, DB> {
     ) -> Result<JoinStart<'c, DB>, Error> {
         let unfenced = matches!(access, Access::ReadBeforeBody | Access::ReadBeforeCommit);
         let spec = TxSpec { isolation: None, unfenced, requires_new: false };
-        let (connection, owner) =
-            (OuterConnection::Given(connection), OuterOwner::Ours(self.outer.pool().clone()));
+        let connection = OuterConnection::Given(connection);
+        let owner = OuterOwner::Ours(self.outer.pool().clone());
+
         let mut start = JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None).await?;
         if unfenced {
             start.read_rows(self.outer, access == Access::ReadBeforeCommit);

@@ -62,7 +62,8 @@ impl InnerLocks {
     }
 
     pub(crate) fn note_earlier_lock(&self, part: &Hold) {
-        let (path, store) = (part.path().clone(), part.token().ensemble());
+        let path = part.path().clone();
+        let store = part.token().ensemble();
         let is_exclusive = part.kind().admits_one_holder() && store != Ensemble::MEMORY;
         self.earlier_locks.lock().push(EarlierLock { root_id: part.root_id(), path, store, is_exclusive });
     }

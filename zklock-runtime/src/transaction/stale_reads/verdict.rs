@@ -19,7 +19,8 @@ impl<DB: Database> Tx<'_, DB> {
     /// Undoes the writes of a failed body, and then returns the [`stale_read_error`](Self::stale_read_error).
     /// In the opposite order, that check would overwrite the connection's last error, which may be a conflict.
     pub(crate) async fn undo_and_check_reads(&mut self) -> Option<Error> {
-        let (savepoint, hold) = (self.savepoint(), self.hold()?.clone());
+        let savepoint = self.savepoint();
+        let hold = self.hold()?.clone();
         tokio::select! {
             biased;
             () = conflict::roll_back_or_replace::<DB>(self.connection().ok()?, &savepoint) => {}
@@ -34,8 +35,8 @@ impl<DB: Database> Tx<'_, DB> {
         match &mut *self.inner {
             Inner::Own(session) => {
                 let session = session.as_mut()?;
-                let (since, hold) =
-                    (*session.running().inner_locks.stale_since.get()?, session.hold().clone());
+                let since = *session.running().inner_locks.stale_since.get()?;
+                let hold = session.hold().clone();
                 boxed(stale_read_error::<DB>(session.connection().ok()?, &hold, since)).await
             }
             Inner::Joined(joined) => joined.stale_read_error().await,

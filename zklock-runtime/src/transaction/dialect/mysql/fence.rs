@@ -167,7 +167,8 @@ impl FenceTable for MySql {
         let replies = replies(connection, reads.join("; ")).await?;
 
         let mut is_advanced = vec![false; rows.len()];
-        let (mut indices, mut current) = (Vec::new(), Vec::new());
+        let mut indices = Vec::new();
+        let mut current = Vec::new();
         for (index, (row, pair)) in rows.iter().zip(replies.chunks(2)).enumerate() {
             if is_current(row, pair)? {
                 indices.push(index);
@@ -216,7 +217,8 @@ impl FenceTable for MySql {
         keys: &[String],
         highest: &[u8],
     ) -> sqlx::Result<u64> {
-        let (floor, highest) = (Hex(old.floor.as_bytes()), Hex(highest));
+        let floor = Hex(old.floor.as_bytes());
+        let highest = Hex(highest);
         let text = format!(
             "{BEGIN}; SELECT COUNT(*) INTO @zklock_free FROM zklock_fence WHERE path = {floor} FOR UPDATE NOWAIT; \
              UPDATE zklock_fence SET token = {highest} WHERE path = {floor} AND token < {highest}; {}; \
@@ -264,8 +266,11 @@ impl FenceTable for MySql {
         ensemble: &[u8],
         key: Option<&str>,
     ) -> sqlx::Result<u64> {
-        let (floor, ensemble, prefix) = (Hex(floor.as_bytes()), Hex(ensemble), Hex(FLOOR.as_bytes()));
+        let floor = Hex(floor.as_bytes());
+        let ensemble = Hex(ensemble);
+        let prefix = Hex(FLOOR.as_bytes());
         let foreign = format!("f.ensemble <> {ensemble} AND LEFT(f.path, {}) <> {prefix}", FLOOR.len());
+
         let keys = if let Some(key) = key {
             // The row may already belong to this store. No other store may delete it from now on.
             let keep = format!(
@@ -352,7 +357,9 @@ pub(super) async fn is_store_gone(
 const BEGIN: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION";
 
 fn is_old(old: &Old<'_>) -> String {
-    let (ensemble, floor, age) = (Hex(&old.ensemble), Hex(old.floor.as_bytes()), old.age.as_micros());
+    let ensemble = Hex(&old.ensemble);
+    let floor = Hex(old.floor.as_bytes());
+    let age = old.age.as_micros();
     format!("ensemble = {ensemble} AND path <> {floor} AND updated_at <= NOW() - INTERVAL {age} MICROSECOND")
 }
 

@@ -69,7 +69,8 @@ impl Token {
 /// Splits `text`, or returns `None` if a quote is not closed.
 fn tokens(text: &str, has_escapes: bool) -> Option<Vec<Token>> {
     let is_in_word = |c: &char| c.is_ascii_alphanumeric() || "_$@".contains(*c) || !c.is_ascii();
-    let (mut tokens, mut chars) = (Vec::new(), text.chars().peekable());
+    let mut tokens = Vec::new();
+    let mut chars = text.chars().peekable();
 
     while let Some(first) = chars.next() {
         if is_in_word(&first) {
@@ -94,9 +95,12 @@ fn tokens(text: &str, has_escapes: bool) -> Option<Vec<Token>> {
 
 /// Returns the names that stand where a table or a function can.
 fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
-    let (mut names, mut is_in_from, mut expects_table) = (Vec::new(), false, false);
+    let mut names = Vec::new();
+    let mut is_in_from = false;
+    let mut expects_table = false;
     // Each open parenthesis has an entry, which says whether it encloses a list of tables.
-    let (mut parentheses, mut previous) = (Vec::new(), None::<&Token>);
+    let mut parentheses = Vec::new();
+    let mut previous: Option<&Token> = None;
 
     while let [first, rest @ ..] = tokens {
         // MySQL accepts `TABLE t` as a subquery.
@@ -114,7 +118,9 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
         };
 
         let is_function = rest.first() == Some(&Token::Mark('('));
-        if let Some(name) = name.filter(|_| expects_table || is_function) {
+        if let Some(name) = name
+            && (expects_table || is_function)
+        {
             names.push(Dependency { schema: schema.cloned(), name: name.clone(), is_function });
         }
 
@@ -139,7 +145,8 @@ fn names(mut tokens: &[Token]) -> Option<Vec<Dependency>> {
             _ => starts_from || is_in_from && is_any(&["JOIN", "STRAIGHT_JOIN", "OJ"]),
         };
 
-        (previous, tokens) = (Some(first), rest);
+        previous = Some(first);
+        tokens = rest;
     }
     Some(names)
 }

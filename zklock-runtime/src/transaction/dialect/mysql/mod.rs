@@ -285,7 +285,8 @@ impl Driver for MySql {
 
     fn is_same_address(one: &MySqlConnectOptions, other: &MySqlConnectOptions) -> bool {
         let address = |options: &MySqlConnectOptions| {
-            let (socket, host) = (options.get_socket().cloned(), options.get_host().to_owned());
+            let socket = options.get_socket().cloned();
+            let host = options.get_host().to_owned();
             // Compare the user too, because a proxy may route each user to a different server.
             let user = options.get_username().to_owned();
             (socket, host, options.get_port(), options.get_database().map(str::to_owned), user)
@@ -336,7 +337,8 @@ const LOCATION: &str =
 /// Returns the UPDATE that advances the fence row. It matches no row if a newer holder has written
 /// the row.
 fn update(row: &Row) -> String {
-    let (token, attempt) = (Hex(&row.token), Hex(&row.attempt));
+    let token = Hex(&row.token);
+    let attempt = Hex(&row.attempt);
     format!(
         "UPDATE zklock_fence SET token = {token}, attempt = {attempt}, writer = {} \
          WHERE path = {} AND ensemble = {} AND (token < {token} OR (token = {token} AND attempt = {attempt}))",

@@ -180,11 +180,13 @@ impl Records for MySql {
         let old = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
 
         // One variable holds all keys, so that a batch needs only one more round trip.
-        let (mut text, mut keys) = (String::new(), Vec::new());
+        let mut text = String::new();
+        let mut keys = Vec::new();
         for row in &old {
             // Delete one row per statement. For a list of keys, the server may scan the whole table
             // and wait for locked records.
-            let (template, key): (Vec<u8>, Vec<u8>) = (row.try_get(0)?, row.try_get(1)?);
+            let template: Vec<u8> = row.try_get(0)?;
+            let key: Vec<u8> = row.try_get(1)?;
             let _ = write!(
                 text,
                 "DELETE FROM zklock_once WHERE template = {} AND once_key = SUBSTRING(@zklock_key, {}, {}); ",

@@ -145,7 +145,8 @@ async fn write(
     let &Attempt { targets, identity, once, process, function, .. } = attempt;
     let since = status.try_get_unchecked("now")?;
     let label = |target: &Target<'_>| {
-        let (identity, function) = (process.to_owned(), function.to_owned());
+        let identity = process.to_owned();
+        let function = function.to_owned();
         let label =
             Label { connection: origin.connection, since, identity, function, ..Label::of(target.path) };
         Hex(label.key().as_bytes()).to_string()
@@ -221,7 +222,8 @@ fn delete_labels(labels: &[String], database: Option<&str>) -> String {
 /// created if the database no longer contains the lock store, as during a restore. The plain read
 /// checks that too, and its metadata lock delays a TRUNCATE of `zklock_server` until the COMMIT.
 fn create_rows(Target { path, row, .. }: &Target<'_>) -> String {
-    let (path, key) = (Hex(path.as_str().as_bytes()), Hex(row.key.as_bytes()));
+    let path = Hex(path.as_str().as_bytes());
+    let key = Hex(row.key.as_bytes());
     format!(
         "SET @zklock_new_fence = 0, @zklock_new_path = 0; COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
@@ -244,7 +246,8 @@ async fn lock(
     attempt: &Attempt<'_, MySql>,
 ) -> sqlx::Result<Vec<MySqlRow>> {
     let &Attempt { targets, expected, limits, .. } = attempt;
-    let (session, ensemble) = (Hex(expected.session.as_bytes()), Hex(&targets[0].row.ensemble));
+    let session = Hex(expected.session.as_bytes());
+    let ensemble = Hex(&targets[0].row.ensemble);
     let each = |separator, part: &dyn Fn(usize, Hex<'_>) -> String| {
         let paths = targets.iter().map(|target| Hex(target.path.as_str().as_bytes()));
         paths.enumerate().map(|(nth, path)| part(nth, path)).collect::<Vec<_>>().join(separator)

@@ -29,14 +29,15 @@ pub(super) async fn share_quietly(
     let status = status.rows.first().ok_or(sqlx::Error::RowNotFound)?;
 
     // If `max_error_count = 0` hides an error, `@@error_count` still shows it, and the call fails below.
-    let (error_count, has_finished): (u64, bool) =
-        (status.try_get_unchecked(0)?, status.try_get_unchecked(1)?);
+    let error_count: u64 = status.try_get_unchecked(0)?;
+    let has_finished: bool = status.try_get_unchecked(1)?;
     if error_count == 0 {
         return Ok(has_finished);
     }
 
     let error = errors.rows.first().ok_or(sqlx::Error::RowNotFound)?;
-    let (code, message): (u16, Vec<u8>) = (error.try_get_unchecked(1)?, error.try_get_unchecked(2)?);
+    let code: u16 = error.try_get_unchecked(1)?;
+    let message: Vec<u8> = error.try_get_unchecked(2)?;
     if code == my::STATEMENT_TIMEOUT {
         return Ok(false);
     }

@@ -335,7 +335,8 @@ async fn counters(connection: &mut MySqlConnection) -> sqlx::Result<Counters> {
     let text = "SHOW SESSION STATUS WHERE Variable_name IN ('Com_begin', 'Com_commit', 'Com_rollback', 'Com_select')";
     let mut counters = Counters::default();
     for row in show_status(connection, text, 4).await? {
-        let (name, value): (String, String) = (row.try_get(0)?, row.try_get(1)?);
+        let name: String = row.try_get(0)?;
+        let value: String = row.try_get(1)?;
         if name.eq_ignore_ascii_case("Com_select") {
             counters.selects = value.parse().unwrap_or(0);
         } else {

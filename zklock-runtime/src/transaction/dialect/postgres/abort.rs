@@ -36,7 +36,7 @@ impl Abort for Postgres {
         query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key).execute(&mut connection).await?;
 
         let origin = identity.origin.lock().clone();
-        if let (true, Some(ServerInfo { xid: Some(xid), .. })) = (is_found, &origin) {
+        if is_found && let Some(ServerInfo { xid: Some(xid), .. }) = &origin {
             // The transaction was still open when it was terminated, so the user's function had not
             // committed it. The status `aborted` then proves that all of the function's writes were
             // undone.
@@ -75,7 +75,9 @@ impl Abort for Postgres {
 
         let mut outcome = None;
         let is_original = origin.server == started(&mut connection).await?;
-        if let Some(xid) = origin.xid.filter(|_| is_original) {
+        if let Some(xid) = origin.xid
+            && is_original
+        {
             // The transaction holds this advisory lock until it ends, so this statement waits for its
             // end.
             let over = query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key);
@@ -113,7 +115,7 @@ impl Abort for Postgres {
         }
 
         leave(connection).await;
-        Ok(outcome.filter(|_| is_committed || !is_other))
+        Ok(if is_other && !is_committed { None } else { outcome })
     }
 }
 

@@ -73,7 +73,8 @@ impl FenceTable for Postgres {
         ensemble: &[u8],
         key: Option<&str>,
     ) -> sqlx::Result<()> {
-        let (ensemble, closed) = (Bytes(ensemble), Bytes(&CLOSED));
+        let ensemble = Bytes(ensemble);
+        let closed = Bytes(&CLOSED);
         let skipped = match key {
             Some(key) => format!("path = {} AND (ensemble <> {ensemble} OR token = {closed})", Text(key)),
             // No row of this store may have the `CLOSED` token now, and all rows of other stores must
@@ -135,7 +136,8 @@ impl FenceTable for Postgres {
         // Each row has its own statement. A single UPDATE would lock the rows in the order of its
         // plan, and could deadlock with a transaction that locks them in the order of the paths.
         for (index, row) in rows.iter().enumerate() {
-            let (token, attempt) = (Bytes(&row.token), Bytes(&row.attempt));
+            let token = Bytes(&row.token);
+            let attempt = Bytes(&row.attempt);
             // Writing to a `String` cannot fail.
             let _ = write!(
                 text,
@@ -319,7 +321,9 @@ fn stores(server_table: &str, ensemble: &[u8]) -> String {
 }
 
 fn is_old(old: &Old<'_>) -> String {
-    let (ensemble, floor, age) = (Bytes(&old.ensemble), Text(&old.floor), old.age.as_micros());
+    let ensemble = Bytes(&old.ensemble);
+    let floor = Text(&old.floor);
+    let age = old.age.as_micros();
     format!(
         "ensemble = {ensemble} AND path <> {floor} AND updated_at <= now() - {age} * interval '1 microsecond'"
     )

@@ -26,7 +26,8 @@ impl Floor {
         row: &Row,
         address: Option<&str>,
     ) -> sqlx::Result<Option<Self>> {
-        let (table, key) = (&row.table, Text(&row.floor));
+        let table = &row.table;
+        let key = Text(&row.floor);
         let condition = match address {
             // The concatenation keeps the planner from using the index.
             Some(address) => format!("ctid = {}::tid AND path || '' = {key}", Text(address)),

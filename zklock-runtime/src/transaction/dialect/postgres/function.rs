@@ -269,7 +269,7 @@ fn message(
         lock.is_some() || row.server_table.is_some(),
     );
 
-    let lock = lock.filter(|_| granted.is_none());
+    let lock = if granted.is_some() { None } else { lock };
     let _ = match lock {
         Some(lock @ &Attempt { expected, .. }) => write!(
             text,

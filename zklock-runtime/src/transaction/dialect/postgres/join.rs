@@ -73,7 +73,8 @@ pub(super) async fn advance(
     }
 
     let is_serializable: bool = written.try_get(1)?;
-    if let Some(pool) = pool.filter(|_| is_serializable)
+    if let Some(pool) = pool
+        && is_serializable
         && let Some(address) = locate_floor(pool, row, remaining, hints).await
         && is_above_floor(connection, row, &address).await?
     {

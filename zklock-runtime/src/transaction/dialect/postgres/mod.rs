@@ -376,7 +376,8 @@ impl Driver for Postgres {
 
     fn is_same_address(one: &PgConnectOptions, other: &PgConnectOptions) -> bool {
         let address = |options: &PgConnectOptions| {
-            let (socket, host) = (options.get_socket().cloned(), options.get_host().to_owned());
+            let socket = options.get_socket().cloned();
+            let host = options.get_host().to_owned();
             // Compare the user too, because a pooler may route each user to a different server.
             let user = options.get_username().to_owned();
             (socket, host, options.get_port(), options.get_database().map(str::to_owned), user)

@@ -66,7 +66,8 @@ impl RowLocks for Postgres {
         let are_free = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
             let job = job.clone();
             Box::pin(async move {
-                let (table, rows) = (&job.0, Vec::from_iter(&job.1));
+                let table = &job.0;
+                let rows = Vec::from_iter(&job.1);
                 Ok(table_id(second, rows[0]).await?.as_ref() == Some(table)
                     && wait(second, &rows, Duration::ZERO, Waiter::Reader).await? == RowState::Free)
             })

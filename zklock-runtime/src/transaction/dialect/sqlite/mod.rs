@@ -98,7 +98,8 @@ impl Driver for Sqlite {
         *identity.time_limit.lock() = Some(own);
 
         {
-            let (stopped, may_run) = (identity.stopped.clone(), identity.may_run.clone());
+            let stopped = identity.stopped.clone();
+            let may_run = identity.may_run.clone();
             let mut handle = connection.lock_handle().await?;
             handle.set_progress_handler(STEPS, move || !stopped.load(Ordering::Relaxed) && may_run());
         }

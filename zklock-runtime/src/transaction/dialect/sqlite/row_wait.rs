@@ -19,7 +19,9 @@ impl RowLocks for Sqlite {
 
     async fn are_free(connection: &mut SqliteConnection, _: &[&Row], limit: Duration) -> sqlx::Result<bool> {
         let usual = query_scalar("PRAGMA busy_timeout").fetch_one(&mut *connection).await?;
-        let (lowered, since) = (LoweredTimeout { connection, usual }, Instant::now());
+        let lowered = LoweredTimeout { connection, usual };
+        let since = Instant::now();
+
         let text = format!(
             "PRAGMA busy_timeout = {}; UPDATE zklock_fence SET token = token WHERE 0",
             // Round up, because a shorter wait would look like the immediate failure below.

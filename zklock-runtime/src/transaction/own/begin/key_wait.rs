@@ -33,10 +33,11 @@ impl<DB: Database> Begin<DB> {
     /// key gives up shortly before its lock would time out.
     pub(super) async fn take_writers_turn(&self, session: &mut OwnTransaction<DB>) -> Result<(), NotBegun> {
         let turn = self.state.writers.turn();
-        session.turn = match self.hold.remaining().filter(|_| self.once.is_some() && self.row_wait.is_some())
-        {
-            Some(remaining) => timeout(remaining / 10 * 9, turn).await.map_err(|_| NotBegun::Blocked)?,
-            None => turn.await,
+        session.turn = match self.hold.remaining() {
+            Some(remaining) if self.once.is_some() && self.row_wait.is_some() => {
+                timeout(remaining / 10 * 9, turn).await.map_err(|_| NotBegun::Blocked)?
+            }
+            _ => turn.await,
         };
         Ok(())
     }

@@ -85,7 +85,9 @@ impl<DB: Database> Begin<DB> {
         connected: Connected<DB>,
         wrap: Wrap<DB, T>,
     ) -> Result<T, NotBegun> {
-        let (hold, background) = (self.hold.clone(), self.background.handle().clone());
+        let hold = self.hold.clone();
+        let background = self.background.handle().clone();
+
         let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, wrap, reply));
         // On MySQL, the reaper cannot abort the transaction until this work has read the id of the
         // connection. If the runtime stops polling before that, only dropping the work frees the fence rows.

@@ -41,7 +41,8 @@ impl<DB: Database> Begin<DB> {
         records: &Arc<str>,
     ) -> Result<(), NotBegun> {
         let running = session.running().clone();
-        let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
+        let mut row_wait = self.row_wait;
+        let time_left = TimeLeft::of(&self.hold, self.row_wait);
         if DB::ONE_WRITER {
             self.take_writers_turn(session).await?;
         }
@@ -100,7 +101,9 @@ impl<DB: Database> Begin<DB> {
                     self.create_once_table(session, records).await?;
                 }
                 Remedy::ForgetRows => {
-                    running.rows().for_each(|row| self.state.forget_row(row));
+                    for row in running.rows() {
+                        self.state.forget_row(row);
+                    }
                     self.state.record_call(Called::Missing);
                 }
                 Remedy::Pause { error, conflicts, at_least } => {
@@ -205,7 +208,9 @@ impl<DB: Database> Begin<DB> {
             // Either the database function could not create the fence row, or the periodic cleanup
             // has deleted it. The rows of this call's other paths may be gone too, so remove all of
             // them from the cache of existing rows. Then create this row.
-            session.running().rows().for_each(|row| self.state.forget_row(row));
+            for row in session.running().rows() {
+                self.state.forget_row(row);
+            }
             let ready = outlined(self.state.prepare_row::<DB>(session.connection()?, row)).await;
             ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
         }

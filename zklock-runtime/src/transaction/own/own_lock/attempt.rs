@@ -128,7 +128,8 @@ impl<DB: OwnLock> Contest<DB> {
         let Self { state, reservation, options, .. } = self;
         let connection = self.connection().await.ok_or(Missed::Failed)?;
 
-        let (id, writer) = (Uuid::new_v4(), Uuid::new_v4());
+        let id = Uuid::new_v4();
+        let writer = Uuid::new_v4();
         // Only SQLite uses the `may_run` callback, and SQLite has no transaction locks.
         let identity = DB::identity(writer, Arc::new(|| true), state);
         let mut open = Open::new(
@@ -212,7 +213,9 @@ impl<DB: OwnLock> Contest<DB> {
         targets: &[Target<'_>],
         expected: &Expected,
     ) -> Result<Option<Version>, Missed> {
-        let (Self { state, .. }, row) = (self, &targets[0].row);
+        let Self { state, .. } = self;
+        let row = &targets[0].row;
+
         let may_idle = state.idle_limit.check::<DB>(connection, needed_idle_time(self.options)).await;
         if !may_idle.map_err(|_| Missed::Failed)? {
             return Ok(None);

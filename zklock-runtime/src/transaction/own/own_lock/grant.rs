@@ -119,7 +119,8 @@ impl<DB: OwnLock> Contender for TransactionLock<DB> {
         // If the call never continued the transaction that acquired the lock, roll it back now to
         // release the lock. Otherwise the transaction has already ended, which released the lock.
         if open.begun.is_some() {
-            let (runtime, background) = (open.runtime.clone(), open.background.clone());
+            let runtime = open.runtime.clone();
+            let background = open.background.clone();
             let rollback = async move {
                 open.roll_back().await;
                 drop((reservation, done));

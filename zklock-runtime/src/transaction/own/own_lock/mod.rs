@@ -106,7 +106,8 @@ impl Wanted {
         request: &Request,
     ) -> Option<Granting> {
         let Self { paths, options, once, isolation, grace } = self;
-        let (pool, runtime) = (databases.pool::<DB>()?, Handle::try_current().ok()?);
+        let pool = databases.pool::<DB>()?;
+        let runtime = Handle::try_current().ok()?;
         let background = databases.background.clone()?;
         let state = databases.pool_states().of(&pool);
 
@@ -199,7 +200,10 @@ impl<DB: OwnLock> Contest<DB> {
     }
 
     async fn contend(&self, mut may_give_way: bool, reply: &Sender<Arc<Hold>>) -> Option<Arc<Hold>> {
-        let (mut backoff, mut until, mut has_held_back) = (HOLD_BACK, self.until, false);
+        let mut backoff = HOLD_BACK;
+        let mut until = self.until;
+        let mut has_held_back = false;
+
         loop {
             let must_hold_back = match self.reservation.next_step() {
                 ReservationStep::Queue => break,
@@ -207,9 +211,15 @@ impl<DB: OwnLock> Contest<DB> {
                 ReservationStep::HoldBack => true,
                 ReservationStep::Attempt { expected, is_held } => {
                     // A waiter needs one free connection, and must leave another one for the bodies.
-                    let waiters = self.waiters.as_ref().filter(|_| self.free_connections() > 1);
-                    let permit =
-                        waiters.filter(|_| Tick::now() < self.until).and_then(|all| all.try_acquire().ok());
+                    let permit = if let Some(waiters) = &self.waiters
+                        && self.free_connections() > 1
+                        && Tick::now() < self.until
+                    {
+                        waiters.try_acquire().ok()
+                    } else {
+                        None
+                    };
+
                     if permit.is_none() && is_held {
                         false
                     } else {
@@ -231,7 +241,8 @@ impl<DB: OwnLock> Contest<DB> {
                 if !self.reservation.may_hold_back() {
                     return None;
                 }
-                (until, has_held_back) = (until.min(Tick::now() + MAX_HOLD_BACK), true);
+                until = until.min(Tick::now() + MAX_HOLD_BACK);
+                has_held_back = true;
             }
 
             if Tick::now() < until && !reply.is_closed() {

@@ -76,7 +76,10 @@ impl Abort for MySql {
             }
         }
 
-        if let (Some(row), false, Reach::Connection | Reach::Rows) = (row, confirmed, reached) {
+        if let Some(row) = row
+            && !confirmed
+            && matches!(reached, Reach::Connection | Reach::Rows)
+        {
             // KILL could not confirm that the transaction has ended, so wait for its fence row instead.
             // The transaction keeps that row locked until it ends, so getting the row lock proves that
             // it has ended.
@@ -211,7 +214,9 @@ async fn has_ended(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Op
          /*!80022 + (SELECT COUNT(*) FROM performance_schema.processlist WHERE ID = {id}) */"
     );
     let row = raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?;
-    let (says, listed): (i64, i64) = (row.try_get_unchecked(0)?, row.try_get_unchecked(1)?);
+
+    let says: i64 = row.try_get_unchecked(0)?;
+    let listed: i64 = row.try_get_unchecked(1)?;
     Ok(if listed > 0 { Some(false) } else { (says > 0).then_some(true) })
 }
 

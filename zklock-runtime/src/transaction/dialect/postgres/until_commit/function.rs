@@ -126,6 +126,7 @@ impl Arguments<'_> {
         let idle_limit =
             options.timeout.map(|limit| limit.saturating_add(self.grace).saturating_add(IDLE_MARGIN));
         let session_id = session.as_ref().map(|expected| expected.session);
+        let held_targets: &[_] = if self.has_room { targets } else { &[] };
 
         [
             array(targets.iter().map(|target| target.path.as_str())),
@@ -134,7 +135,7 @@ impl Arguments<'_> {
             array(targets.iter().map(|target| bytea(target.attempt))),
             bytea(Uuid::from_bytes(self.ensemble.to_bytes())),
             self.known_floor.as_ref().map(|digits| format!("\\x{digits}")).unwrap_or_default(),
-            array(targets.iter().filter(|_| self.has_room).map(|target| Keys::of(target.path).held)),
+            array(held_targets.iter().map(|target| Keys::of(target.path).held)),
             session_id.map(|id| id.to_string()).unwrap_or_default(),
             array(session.iter().flat_map(|expected| &expected.leaving)),
             context.home_fence.load(Ordering::Relaxed).to_string(),

@@ -80,7 +80,8 @@ impl From<String> for HeldPaths {
         let entry = |words: &[&str]| {
             let mut fields = words.get(1)?.split(':');
             let token = parse_token(Ensemble::new(fields.next()?.parse().ok()?), fields.next()?)?;
-            let (attempt, is_transaction_lock) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+            let attempt = fields.next()?.parse().ok()?;
+            let is_transaction_lock = fields.next()?.parse().ok()?;
             Some((words[0].to_owned(), Entry { token, attempt, is_transaction_lock }))
         };
         Self(setting.split(' ').collect::<Vec<_>>().chunks(2).filter_map(entry).collect())

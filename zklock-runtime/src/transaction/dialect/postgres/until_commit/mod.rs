@@ -59,15 +59,18 @@ pub(crate) struct Context {
 impl Context {
     /// An empty `url` says that the locks are in the database of the `installed` pool.
     pub(crate) fn new(identity: &str, url: &str, installed: Option<&PgPool>, caveats: Arc<Caveats>) -> Self {
-        let store: Option<PgConnectOptions> = url.starts_with("postgres").then(|| url.parse().ok()).flatten();
+        let store: Option<PgConnectOptions> =
+            if url.starts_with("postgres") { url.parse().ok() } else { None };
         let installed = installed.map(PgPool::connect_options);
-        let address = store.as_ref().or(installed.as_deref().filter(|_| url.is_empty()));
+        let address = if url.is_empty() { installed.as_deref() } else { store.as_ref() };
         let store_database =
             address.map(|address| address.get_database().unwrap_or(address.get_username()).to_owned());
+
         // A store in PostgreSQL checks for TLS when it connects.
         if address.is_some() || !installed.as_deref().is_some_and(lacks_tls) {
             caveats.settle(Caveat::Unencrypted);
         }
+
         let store_database = store_database.unwrap_or_default();
         Self { identity: identity.to_owned(), store, store_database, caveats, ..Self::default() }
     }

@@ -35,7 +35,8 @@ pub(crate) async fn watch(
     keys: &[String],
     limit: Duration,
 ) -> Result<Watched, SqlError> {
-    let (keys, limit) = (array(keys.iter().map(|key| fence_row::key(key))), millis(limit).to_string());
+    let keys = array(keys.iter().map(|key| fence_row::key(key)));
+    let limit = millis(limit).to_string();
     if tx.query(ARGUMENTS, &[&keys, &limit]).await?.is_none() {
         return Ok(Watched::Free);
     }
