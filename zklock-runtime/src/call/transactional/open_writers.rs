@@ -57,9 +57,10 @@ pub(super) async fn wait_in<DB: Database>(
     connection: usize,
     visible: Option<&mut DB::Connection>,
 ) -> Result<(), Error> {
-    let Some(outer) = call.frame.transaction_on::<DB>(connection).filter(|_| !DB::ONE_WRITER) else {
+    let Some(outer) = call.frame.transaction_on::<DB>(connection) else { return Ok(()) };
+    if DB::ONE_WRITER {
         return Ok(());
-    };
+    }
     let Some(mut admission) = call.admission.take() else { return Ok(()) };
 
     let hold = call.guard.hold().clone();
@@ -78,7 +79,8 @@ pub(super) async fn wait_in<DB: Database>(
 
     // Only a `transactional` call may wait beyond its `wait` (G13).
     admission.deadline.extension = Some(Duration::ZERO);
-    let visible = visible.filter(|_| !DB::must_check_beside(&outer.identity, false));
+    let visible =
+        if visible.is_some() && DB::must_check_beside(&outer.identity, false) { None } else { visible };
     let mut checks = Checks { call, connection, visible, outer, rows, has_found_writer: false };
     admission.run(FirstGrant::Granted(hold), &mut checks).await.map(drop)
 }
