@@ -52,23 +52,35 @@ impl IdleLimit for sqlx::MySql {
 #[derive(Debug, Default)]
 pub(crate) struct KnownLimit(Mutex<Option<(Duration, Tick)>>);
 
+/// How the server's limit compares with the time for which a transaction may need to idle.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum IdleTime {
+    /// The server lets the transaction idle for that long.
+    Enough,
+    /// The server could end the transaction while the body still runs.
+    TooShort,
+    /// The limit has not been read within the last [`LIFETIME`].
+    Unknown,
+}
+
 impl KnownLimit {
-    /// Returns whether the server lets a transaction idle for `needed`, or `None` if that is not known.
-    pub(crate) fn allows(&self, needed: Option<Duration>) -> Option<bool> {
-        let (limit, _) = self.0.lock().filter(|(_, read)| read.elapsed() < LIFETIME)?;
-        Some(limit >= needed.unwrap_or(UNLIMITED))
+    /// Compares the known limit with `needed`, without asking the server.
+    pub(crate) fn compare(&self, needed: Option<Duration>) -> IdleTime {
+        let recent = self.0.lock().filter(|(_, read)| read.elapsed() < LIFETIME);
+        let Some((limit, _)) = recent else { return IdleTime::Unknown };
+        if limit >= needed.unwrap_or(UNLIMITED) { IdleTime::Enough } else { IdleTime::TooShort }
     }
 
-    /// Does the same as [`allows`](Self::allows), and asks the server if necessary.
+    /// Returns whether the server lets a transaction idle for `needed`, and asks the server if necessary.
     pub(crate) async fn check<DB: IdleLimit>(
         &self,
         connection: &mut DB::Connection,
         needed: Option<Duration>,
     ) -> sqlx::Result<bool> {
-        if self.allows(needed).is_none() {
+        if self.compare(needed) == IdleTime::Unknown {
             let limit = DB::idle_limit(connection).await?;
             *self.0.lock() = Some((limit, Tick::now()));
         }
-        Ok(self.allows(needed) == Some(true))
+        Ok(self.compare(needed) == IdleTime::Enough)
     }
 }

@@ -73,6 +73,15 @@ type Reply<T> = Sender<Result<T, NotBegun>>;
 /// Gives the new transaction to an owner, which must roll it back when that owner is dropped.
 type Wrap<DB, T> = fn(Box<OwnTransaction<DB>>) -> T;
 
+/// The point from which [`Begin`] sets up a transaction.
+#[derive(Clone, Copy)]
+enum Start {
+    /// The connection has no open transaction yet.
+    Fresh,
+    /// The lock was acquired inside this transaction, which may also have claimed the `once` key.
+    Begun { is_key_claimed: bool },
+}
+
 impl<DB: Database> Begin<DB> {
     /// Begins the transaction, advances the fence rows and claims the `once` key.
     ///
@@ -105,7 +114,9 @@ impl<DB: Database> Begin<DB> {
                 let names = self.state.tables.names();
                 let session = self.session(connection, &names, Some((writer, identity)));
                 session.running().set_round_trip(round_trip);
-                return self.start_and_reply(session, &names, Some(is_claimed), wrap, reply).await;
+
+                let start = Start::Begun { is_key_claimed: is_claimed };
+                return self.start_and_reply(session, &names, start, wrap, reply).await;
             }
         };
 
@@ -118,7 +129,8 @@ impl<DB: Database> Begin<DB> {
 
         match names {
             Ok(names) => {
-                self.start_and_reply(self.session(connection, &names, None), &names, None, wrap, reply).await;
+                let session = self.session(connection, &names, None);
+                self.start_and_reply(session, &names, Start::Fresh, wrap, reply).await;
             }
             Err(error) => {
                 connection.close_on_drop();
@@ -138,26 +150,27 @@ impl<DB: Database> Begin<DB> {
         Box::new(OwnTransaction::new(connection, running, &self.hold, self.grace))
     }
 
-    /// Sets up the transaction, and sends it or the error to the caller. `is_claimed` is `Some` if
-    /// the lock was acquired inside this transaction.
+    /// Sets up the transaction, and sends it or the error to the caller.
     async fn start_and_reply<T>(
         &self,
         mut session: Box<OwnTransaction<DB>>,
         names: &Names,
-        is_claimed: Option<bool>,
+        start: Start,
         wrap: Wrap<DB, T>,
         reply: Reply<T>,
     ) {
-        let start = async {
-            match is_claimed {
-                Some(is_claimed) => Ok(self.continue_begun(&mut session, &names.once, is_claimed).await?),
-                None => self.start(&mut session, &names.once).await,
+        let setup = async {
+            match start {
+                Start::Begun { is_key_claimed } => {
+                    Ok(self.continue_begun(&mut session, &names.once, is_key_claimed).await?)
+                }
+                Start::Fresh => self.start(&mut session, &names.once).await,
             }
         };
 
         let begun = tokio::select! {
             biased;
-            begun = start => begun,
+            begun = setup => begun,
             reason = limits::over(&self.hold) => {
                 // The lock was lost or timed out. Send the error first, so that the caller does not
                 // have to wait for the rollback. The lock is not released until the rollback has

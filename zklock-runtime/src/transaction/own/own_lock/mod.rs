@@ -34,7 +34,10 @@ use crate::{
     store::{Granting, Request, Reservation, ReservationStep, Store},
     transaction::{
         once_key::Once,
-        pool::{databases::Databases, has_room, run_to_completion::RunToCompletion, state::PoolState},
+        pool::{
+            databases::Databases, has_room, idle_limit::IdleTime, run_to_completion::RunToCompletion,
+            state::PoolState,
+        },
         spec::Isolation,
     },
 };
@@ -118,7 +121,7 @@ impl Wanted {
         if !has_room(&pool) && state.shortage.overload.is_overloaded() {
             return None;
         }
-        if state.idle_limit.allows(needed_idle_time(options)) == Some(false) {
+        if state.idle_limit.compare(needed_idle_time(options)) == IdleTime::TooShort {
             return None;
         }
 

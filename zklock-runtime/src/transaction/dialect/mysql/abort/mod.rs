@@ -31,7 +31,7 @@ impl Abort for MySql {
             raw_sql(AssertSqlSafe(format!("KILL QUERY {}", origin.connection)))
                 .execute(&mut connection)
                 .await?;
-            is_busy = is_sleeping(&mut connection, origin.connection).await? == Some(false);
+            is_busy = read_activity(&mut connection, origin.connection).await? == Activity::Busy;
         }
 
         let _ = connection.close().await;
@@ -43,7 +43,7 @@ impl Abort for MySql {
         let mut connection = connect(options).await?;
 
         let is_idle = reach(&mut connection, &origin).await? == Reach::Connection
-            && is_sleeping(&mut connection, origin.connection).await? == Some(true);
+            && read_activity(&mut connection, origin.connection).await? == Activity::Idle;
 
         let _ = connection.close().await;
         Ok(is_idle)
@@ -68,9 +68,10 @@ impl Abort for MySql {
                 // rollback has finished, which can be well after KILL returns. `reach` has confirmed
                 // that this is the right server, so a connection that is not listed has ended.
                 confirmed = loop {
-                    match has_ended(&mut connection, origin.connection).await? {
-                        Some(false) => tokio::time::sleep(Duration::from_millis(2)).await,
-                        over => break over.is_some(),
+                    match read_kill_status(&mut connection, origin.connection).await? {
+                        KillStatus::Pending => tokio::time::sleep(Duration::from_millis(2)).await,
+                        KillStatus::Ended => break true,
+                        KillStatus::Unknown => break false,
                     }
                 };
             }
@@ -134,14 +135,28 @@ impl Abort for MySql {
     }
 }
 
-/// Returns whether the connection `id` is waiting for a request, or `None` if the server does not list it.
-async fn is_sleeping(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Option<bool>> {
+/// What the server's process list shows for a connection.
+#[derive(PartialEq, Eq)]
+enum Activity {
+    /// The connection is waiting for a request.
+    Idle,
+    /// The connection is working on a request.
+    Busy,
+    /// The server does not list the connection.
+    Unlisted,
+}
+
+/// Returns what the connection `id` is doing.
+async fn read_activity(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Activity> {
     // After `KILL QUERY`, MariaDB shows even an idle connection as killed.
     let text = format!(
         "SELECT COMMAND IN ('Sleep', 'Killed') AND INFO IS NULL FROM information_schema.PROCESSLIST WHERE ID = {id}"
     );
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-    rows.first().map(|row| row.try_get_unchecked(0)).transpose()
+
+    let Some(row) = rows.first() else { return Ok(Activity::Unlisted) };
+    let is_idle: bool = row.try_get_unchecked(0)?;
+    Ok(if is_idle { Activity::Idle } else { Activity::Busy })
 }
 
 /// Opens a separate connection, with a lock wait timeout and isolation level that do not depend on
@@ -201,13 +216,22 @@ async fn reach(connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::R
     Ok(if is_same { Reach::Connection } else { Reach::Rows })
 }
 
-/// Returns whether the connection `id` has finished its rollback or commit, or `None` if the server
-/// cannot tell.
+/// How far the server has got with ending a killed connection.
+enum KillStatus {
+    /// The server still lists the connection.
+    Pending,
+    /// The connection has finished its rollback or commit.
+    Ended,
+    /// The connection is not listed, but this server hides connections that are still rolling back.
+    Unknown,
+}
+
+/// Checks whether the killed connection `id` has finished its rollback or commit.
 ///
 /// MySQL, unlike MariaDB, removes a killed connection from `information_schema.PROCESSLIST` while
 /// it is still rolling back. From 8.0.22, `performance_schema.processlist` shows it until the end,
 /// provided that the performance schema is enabled.
-async fn has_ended(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Option<bool>> {
+async fn read_kill_status(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<KillStatus> {
     let text = format!(
         "SELECT 1 /*!50700 - 1 */ /*!80022 + @@performance_schema */, \
          (SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE ID = {id}) \
@@ -215,9 +239,15 @@ async fn has_ended(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Op
     );
     let row = raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?;
 
-    let says: i64 = row.try_get_unchecked(0)?;
+    let lists_until_end: i64 = row.try_get_unchecked(0)?;
     let listed: i64 = row.try_get_unchecked(1)?;
-    Ok(if listed > 0 { Some(false) } else { (says > 0).then_some(true) })
+    Ok(if listed > 0 {
+        KillStatus::Pending
+    } else if lists_until_end > 0 {
+        KillStatus::Ended
+    } else {
+        KillStatus::Unknown
+    })
 }
 
 /// Reads the fence row with `FOR UPDATE`, which waits until no other transaction has it locked.
