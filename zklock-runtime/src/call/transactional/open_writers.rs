@@ -105,6 +105,16 @@ struct Checks<'c, DB: Database> {
     has_found_writer: bool,
 }
 
+/// What one check has learned about the fence rows.
+enum RowStatus {
+    /// No open transaction has written any of the rows.
+    Free,
+    /// An open transaction has locked one of the rows.
+    Locked,
+    /// The call had no time for the check, or no second connection replied in time.
+    Unknown,
+}
+
 impl<DB: Database> Checks<'_, DB> {
     /// Returns `false` if one of the rows is still locked after `limit`.
     async fn poll_rows(&mut self, limit: Duration) -> Result<bool, Error> {
@@ -131,23 +141,32 @@ impl<DB: Database> Checks<'_, DB> {
         let (remaining, spent) = budget.unwrap_or_default();
 
         if self.has_found_writer {
-            return Ok(self.ask_server(remaining).await? == Some(true));
+            // After a check has found a writer, only proof that the rows are free ends the wait.
+            return match self.ask_server(remaining).await? {
+                RowStatus::Free => Ok(true),
+                RowStatus::Locked | RowStatus::Unknown => Ok(false),
+            };
         }
 
         let has_time = remaining.is_none_or(|left| spent <= left / SHARE_OF_TIMEOUT);
         let remaining = remaining.into_iter().chain(self.call.guard.remaining()).min();
-        let are_free = if has_time { self.ask_server(remaining).await? } else { None };
+        let status = if has_time { self.ask_server(remaining).await? } else { RowStatus::Unknown };
 
         let Call { guard, frame, .. } = &*self.call;
         frame.with_transaction_on(self.connection, |_, open| open.check_time += start.elapsed());
-        if are_free.is_none() {
-            guard.locks().databases().caveats().warn(Caveat::WritersUnchecked, guard.path());
+
+        match status {
+            RowStatus::Free => Ok(true),
+            RowStatus::Locked => Ok(false),
+            RowStatus::Unknown => {
+                guard.locks().databases().caveats().warn(Caveat::WritersUnchecked, guard.path());
+                Ok(true)
+            }
         }
-        Ok(are_free != Some(false))
     }
 
-    /// Returns whether the rows are free, or `None` if no second connection replies in time.
-    async fn ask_server(&mut self, remaining: Option<Duration>) -> Result<Option<bool>, Error> {
+    /// Checks the rows once, on the `visible` connection or else on a second one.
+    async fn ask_server(&mut self, remaining: Option<Duration>) -> Result<RowStatus, Error> {
         let pool = self.outer.pool();
         let reply = if let Some(connection) = &mut self.visible {
             Some(DB::await_writers(connection, &Vec::from_iter(&self.rows), RowWait::AGAIN.limit).await)
@@ -159,7 +178,9 @@ impl<DB: Database> Checks<'_, DB> {
             state.writer_checks.try_within(limit, row_check::are_free_now(pool, &self.rows)).await
         };
 
-        reply.transpose().map_err(|error| failed(self.call.guard.hold(), error))
+        let Some(reply) = reply else { return Ok(RowStatus::Unknown) };
+        let are_free = reply.map_err(|error| failed(self.call.guard.hold(), error))?;
+        Ok(if are_free { RowStatus::Free } else { RowStatus::Locked })
     }
 }
 
