@@ -40,8 +40,8 @@ pub(super) enum Inner<'a, DB: Database> {
 impl<'a, DB: Database> Tx<'a, DB> {
     fn new(inner: Inner<'a, DB>) -> Self {
         let drop = |inner: &mut Inner<'_, DB>| {
-            if let Inner::Own(Some(session)) = mem::replace(inner, Inner::Own(None)) {
-                rollback::roll_back_in_background(session);
+            if let Inner::Own(Some(transaction)) = mem::replace(inner, Inner::Own(None)) {
+                rollback::roll_back_in_background(transaction);
             }
         };
         Self { inner: ManuallyDrop::new(inner), drop }
@@ -68,10 +68,10 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Commits, and returns `Ok` only if the commit is known to have succeeded. Dropping the future
     /// does not cancel the COMMIT.
     pub(crate) fn commit(mut self) -> BoxFuture<'a, Result<(), Error>> {
-        if let Inner::Own(session) = &mut *self.inner
-            && let Some(session) = session.take()
+        if let Inner::Own(transaction) = &mut *self.inner
+            && let Some(transaction) = transaction.take()
         {
-            return Box::pin(commit::commit(session));
+            return Box::pin(commit::commit(transaction));
         }
         Box::pin(async move {
             match &mut *self.inner {
@@ -90,21 +90,21 @@ impl<'a, DB: Database> Tx<'a, DB> {
         work: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
         let tracked = Arc::new(tracked);
-        let Inner::Own(session) = &mut *self.inner else {
+        let Inner::Own(transaction) = &mut *self.inner else {
             self.commit().await?;
             commit::spawn_work(tracked, work);
             return Ok(());
         };
-        let session = session.take().ok_or(Impossible::UsedAfterEnd.into_error())?;
-        commit::commit_and_spawn(session, tracked, work).await
+        let transaction = transaction.take().ok_or(Impossible::UsedAfterEnd.into_error())?;
+        commit::commit_and_spawn(transaction, tracked, work).await
     }
 
     /// Rolls back, and returns whether all of the transaction's writes are known to be undone.
     /// Dropping the future does not cancel the rollback.
     pub(crate) fn rollback(mut self) -> BoxFuture<'a, bool> {
         match &mut *self.inner {
-            Inner::Own(session) => match session.take() {
-                Some(session) => Box::pin(rollback::roll_back(session)),
+            Inner::Own(transaction) => match transaction.take() {
+                Some(transaction) => Box::pin(rollback::roll_back(transaction)),
                 None => Box::pin(std::future::ready(false)),
             },
             Inner::Joined(_) => Box::pin(async move {
@@ -131,10 +131,10 @@ impl<'a, DB: Database> Tx<'a, DB> {
     ///
     /// With `checks_tables`, this fails if an earlier attempt may have written to a non-transactional table.
     pub(crate) async fn prepare_for_retry(&mut self, checks_tables: bool) -> Result<(), Error> {
-        let Inner::Own(Some(session)) = &mut *self.inner else { return Ok(()) };
-        let running = session.running().clone();
-        let hold = session.hold().clone();
-        let connection = session.connection()?;
+        let Inner::Own(Some(transaction)) = &mut *self.inner else { return Ok(()) };
+        let running = transaction.running().clone();
+        let hold = transaction.hold().clone();
+        let connection = transaction.connection()?;
 
         let prepare = async {
             let to_error = |error| failed(&hold, error);
@@ -168,7 +168,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Returns the claim on the idempotency key, if the call has `once`.
     pub(crate) fn claim(&mut self) -> Option<&mut Claim> {
         match &mut *self.inner {
-            Inner::Own(session) => session.as_mut()?.claim.as_mut(),
+            Inner::Own(transaction) => transaction.as_mut()?.claim.as_mut(),
             Inner::Joined(joined) => joined.claim.as_mut(),
         }
     }
@@ -184,7 +184,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// transaction.
     pub(crate) fn running(&self) -> Option<&Arc<Running<DB>>> {
         match &*self.inner {
-            Inner::Own(session) => session.as_ref().map(|session| session.running()),
+            Inner::Own(transaction) => transaction.as_ref().map(|transaction| transaction.running()),
             Inner::Joined(_) => None,
         }
     }
@@ -198,13 +198,13 @@ impl<'a, DB: Database> Tx<'a, DB> {
         Self::new(Inner::Joined(Box::new(joined)))
     }
 
-    pub(crate) fn own(session: Box<OwnTransaction<DB>>) -> Self {
-        Self::new(Inner::Own(Some(session)))
+    pub(crate) fn own(transaction: Box<OwnTransaction<DB>>) -> Self {
+        Self::new(Inner::Own(Some(transaction)))
     }
 
     pub(crate) fn connection(&mut self) -> Result<&mut DB::Connection, Error> {
         match &mut *self.inner {
-            Inner::Own(Some(session)) => session.connection(),
+            Inner::Own(Some(transaction)) => transaction.connection(),
             Inner::Own(None) => Err(Impossible::UsedAfterEnd.into_error()),
             Inner::Joined(joined) => Ok(joined.connection()),
         }
@@ -213,7 +213,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Begins a `sqlx::Transaction` nested in this transaction.
     pub(super) async fn nested(&mut self) -> Result<sqlx::Result<Transaction<'_, DB>>, Error> {
         Ok(match &mut *self.inner {
-            Inner::Own(Some(session)) => DB::nested(session.connection()?).await,
+            Inner::Own(Some(transaction)) => DB::nested(transaction.connection()?).await,
             Inner::Own(None) => return Err(Impossible::UsedAfterEnd.into_error()),
             Inner::Joined(joined) => joined.nested().await,
         })
@@ -229,7 +229,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
 
     pub(crate) fn hold(&self) -> Option<&Arc<Hold>> {
         match &*self.inner {
-            Inner::Own(session) => session.as_ref().map(|session| session.hold()),
+            Inner::Own(transaction) => transaction.as_ref().map(|transaction| transaction.hold()),
             Inner::Joined(joined) => Some(joined.hold()),
         }
     }

@@ -73,29 +73,29 @@ const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Commits the transaction. The work continues if the caller is dropped, because once COMMIT has
 /// been sent, only the database decides the outcome.
-pub(crate) async fn commit<DB: Database>(session: Box<OwnTransaction<DB>>) -> Result<(), Error> {
-    let hold = session.hold().clone();
+pub(crate) async fn commit<DB: Database>(transaction: Box<OwnTransaction<DB>>) -> Result<(), Error> {
+    let hold = transaction.hold().clone();
     if let Err(reason) = hold.start_commit() {
-        let undone = rollback::roll_back(session).await;
+        let undone = rollback::roll_back(transaction).await;
         return Err(hold.error(reason).with_rolled_back(undone));
     }
-    let runtime = session.handle().clone();
-    let response = RunToCompletion::new(runtime, |reply| run(session, reply)).await;
+    let runtime = transaction.handle().clone();
+    let response = RunToCompletion::new(runtime, |reply| run(transaction, reply)).await;
     response.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
 }
 
 /// Does the same as [`commit`], and spawns `work` if the commit is known to have succeeded.
 pub(crate) async fn commit_and_spawn<DB: Database>(
-    mut session: Box<OwnTransaction<DB>>,
+    mut transaction: Box<OwnTransaction<DB>>,
     tracked: Arc<TrackedWork>,
     work: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), Error> {
-    session.work = Arc::downgrade(&tracked);
-    let hold = session.hold().clone();
-    let runtime = session.handle().clone();
+    transaction.work = Arc::downgrade(&tracked);
+    let hold = transaction.hold().clone();
+    let runtime = transaction.handle().clone();
 
     let response = RunToCompletion::new(runtime, |reply| async move {
-        let committed = commit(session).await;
+        let committed = commit(transaction).await;
         match &committed {
             Ok(()) => spawn_work(tracked, work),
             // If COMMIT was sent, this reports the work as lost.
@@ -116,49 +116,52 @@ pub(crate) fn spawn_work(tracked: Arc<TrackedWork>, work: impl Future<Output = (
     }));
 }
 
-async fn run<DB: Database>(mut session: Box<OwnTransaction<DB>>, reply: oneshot::Sender<Result<(), Error>>) {
-    let hold = session.hold().clone();
+async fn run<DB: Database>(
+    mut transaction: Box<OwnTransaction<DB>>,
+    reply: oneshot::Sender<Result<(), Error>>,
+) {
+    let hold = transaction.hold().clone();
     let needed = hold.under_commit();
     // This future completes when one of the locks is lost or times out. It limits both the check
     // before COMMIT and the COMMIT itself.
     let mut lapse = pin!(lapse(&needed));
 
-    let error = match check(&mut session, &needed, lapse.as_mut()).await {
-        Ok(()) => match send_commit(&mut session, lapse).await {
+    let error = match check(&mut transaction, &needed, lapse.as_mut()).await {
+        Ok(()) => match send_commit(&mut transaction, lapse).await {
             Ok(()) => {
-                let reusable = session.conclude();
+                let reusable = transaction.conclude();
                 let _ = reply.send(Ok(()));
                 if reusable {
-                    session.give_back().await;
+                    transaction.give_back().await;
                 }
                 return;
             }
             Err(Failed::Known(error)) => error,
             Err(Failed::Cut(source)) => {
-                let _ = reply.send(unanswered(session, source).await);
+                let _ = reply.send(unanswered(transaction, source).await);
                 return;
             }
         },
         Err(Failed::Known(error)) => error,
         Err(Failed::Cut(source)) => {
-            let _ = reply.send(Err(unchecked(session, source).await));
+            let _ = reply.send(Err(unchecked(transaction, source).await));
             return;
         }
     };
 
-    let is_undone = rollback::roll_back(session).await;
+    let is_undone = rollback::roll_back(transaction).await;
     let _ = reply.send(Err(after_rollback(&hold, error, is_undone)));
 }
 
 /// Sends COMMIT, and waits for the reply until the grace period after `lapse` has passed.
 async fn send_commit<DB: Database>(
-    session: &mut OwnTransaction<DB>,
+    transaction: &mut OwnTransaction<DB>,
     lapse: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
-    let hold = session.hold().clone();
-    let grace = session.grace();
-    let work = session.work.upgrade();
-    let connection = session.connection().map_err(Failed::Known)?;
+    let hold = transaction.hold().clone();
+    let grace = transaction.grace();
+    let work = transaction.work.upgrade();
+    let connection = transaction.connection().map_err(Failed::Known)?;
 
     if let Some(work) = &work {
         work.owe(Commit::Sent);
@@ -192,18 +195,21 @@ const TOO_LATE: &str = "the database did not answer in time";
 ///
 /// This consumes the transaction. While that exists, the lock's timeout is suspended for the
 /// commit, so the caller must not resume before it is dropped.
-async fn unanswered<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: Source) -> Result<(), Error> {
-    let hold = session.hold().clone();
-    let running = session.running().clone();
-    if let Some(claim) = &session.claim {
+async fn unanswered<DB: Database>(
+    mut transaction: Box<OwnTransaction<DB>>,
+    source: Source,
+) -> Result<(), Error> {
+    let hold = transaction.hold().clone();
+    let running = transaction.running().clone();
+    if let Some(claim) = &transaction.claim {
         replication::require_proof(&running, &claim.once);
     }
 
-    let outcome = close_and_look_up(&mut session).await;
+    let outcome = close_and_look_up(&mut transaction).await;
     let is_confirmed =
         outcome == Some(CommitOutcome::Committed) && replication::is_replicated(&running).await;
     if outcome.is_some() {
-        session.conclude();
+        transaction.conclude();
     }
 
     match outcome {
@@ -221,15 +227,15 @@ async fn unanswered<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: 
 
 /// Returns the error for a transaction whose check got no conclusive reply. zklock has not sent
 /// COMMIT, so the only question is whether the body has committed something.
-async fn unchecked<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: Source) -> Error {
-    let hold = session.hold().clone();
-    let running = session.running().clone();
-    let is_counted = session.is_counted();
-    let has_key = session.claim.is_some();
+async fn unchecked<DB: Database>(mut transaction: Box<OwnTransaction<DB>>, source: Source) -> Error {
+    let hold = transaction.hold().clone();
+    let running = transaction.running().clone();
+    let is_counted = transaction.is_counted();
+    let has_key = transaction.claim.is_some();
 
-    let outcome = close_and_look_up(&mut session).await;
+    let outcome = close_and_look_up(&mut transaction).await;
     if outcome.is_some() {
-        session.conclude();
+        transaction.conclude();
     }
     if outcome.is_some_and(|outcome| outcome != CommitOutcome::Committed) {
         running.mark_severed();
@@ -252,9 +258,9 @@ async fn unchecked<DB: Database>(mut session: Box<OwnTransaction<DB>>, source: S
 
 /// Closes the connection, so that the outcome depends only on what the server has already received,
 /// and then looks the outcome up.
-async fn close_and_look_up<DB: Database>(session: &mut OwnTransaction<DB>) -> Option<CommitOutcome> {
-    session.cut();
-    lost_commit::resolve(session.running()).await
+async fn close_and_look_up<DB: Database>(transaction: &mut OwnTransaction<DB>) -> Option<CommitOutcome> {
+    transaction.cut();
+    lost_commit::resolve(transaction.running()).await
 }
 
 type Source = Box<dyn std::error::Error + Send + Sync>;
@@ -270,14 +276,14 @@ enum Failed {
 /// Checks that COMMIT may be sent: the open transaction is still the one that zklock began, and
 /// every lock in `needs` is still held.
 async fn check<DB: Database>(
-    session: &mut OwnTransaction<DB>,
+    transaction: &mut OwnTransaction<DB>,
     needs: &[Arc<Hold>],
     lapse: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
-    let hold = session.hold().clone();
-    let running = session.running().clone();
-    let pending_result = session.claim.as_mut().and_then(Claim::pending_result);
-    let connection = session.connection().map_err(Failed::Known)?;
+    let hold = transaction.hold().clone();
+    let running = transaction.running().clone();
+    let pending_result = transaction.claim.as_mut().and_then(Claim::pending_result);
+    let connection = transaction.connection().map_err(Failed::Known)?;
 
     let released =
         release::<DB>(connection, &running.identity, &hold, remaining(needs), pending_result.as_ref());
@@ -288,7 +294,7 @@ async fn check<DB: Database>(
     };
 
     match checked {
-        Ok(_) => session.enter(Phase::Certain),
+        Ok(_) => transaction.enter(Phase::Certain),
         // The transaction ended early, so some writes may have been committed. Return this error
         // before checking the locks, because an error about a lost lock would hide it.
         Err(Failed::Known(error @ Error::TransactionEnded { .. })) => return Err(Failed::Known(error)),

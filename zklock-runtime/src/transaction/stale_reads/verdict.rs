@@ -33,11 +33,11 @@ impl<DB: Database> Tx<'_, DB> {
     /// than its lock. For a joined transaction, `commit` makes this check itself.
     pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
         match &mut *self.inner {
-            Inner::Own(session) => {
-                let session = session.as_mut()?;
-                let since = *session.running().inner_locks.stale_since.get()?;
-                let hold = session.hold().clone();
-                boxed(stale_read_error::<DB>(session.connection().ok()?, &hold, since)).await
+            Inner::Own(transaction) => {
+                let transaction = transaction.as_mut()?;
+                let since = *transaction.running().inner_locks.stale_since.get()?;
+                let hold = transaction.hold().clone();
+                boxed(stale_read_error::<DB>(transaction.connection().ok()?, &hold, since)).await
             }
             Inner::Joined(joined) => joined.stale_read_error().await,
         }

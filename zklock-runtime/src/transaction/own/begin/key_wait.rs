@@ -31,9 +31,12 @@ impl<DB: Database> Begin<DB> {
 
     /// Waits for the other transactions of this process on SQLite, one of which may have the key. A call with a
     /// key gives up shortly before its lock would time out.
-    pub(super) async fn take_writers_turn(&self, session: &mut OwnTransaction<DB>) -> Result<(), NotBegun> {
+    pub(super) async fn take_writers_turn(
+        &self,
+        transaction: &mut OwnTransaction<DB>,
+    ) -> Result<(), NotBegun> {
         let turn = self.state.writers.turn();
-        session.turn = match self.hold.remaining() {
+        transaction.turn = match self.hold.remaining() {
             Some(remaining) if self.once.is_some() && self.row_wait.is_some() => {
                 timeout(remaining / 10 * 9, turn).await.map_err(|_| NotBegun::Blocked)?
             }

@@ -112,11 +112,11 @@ impl<DB: Database> Begin<DB> {
                 let Begun { connection, writer, identity, is_claimed, round_trip } = *begun;
                 // The attempt that acquired the lock has already looked up the names of zklock's tables.
                 let names = self.state.tables.names();
-                let session = self.session(connection, &names, Some((writer, identity)));
-                session.running().set_round_trip(round_trip);
+                let transaction = self.new_transaction(connection, &names, Some((writer, identity)));
+                transaction.running().set_round_trip(round_trip);
 
                 let start = Start::Begun { is_key_claimed: is_claimed };
-                return self.start_and_reply(session, &names, start, wrap, reply).await;
+                return self.start_and_reply(transaction, &names, start, wrap, reply).await;
             }
         };
 
@@ -129,8 +129,8 @@ impl<DB: Database> Begin<DB> {
 
         match names {
             Ok(names) => {
-                let session = self.session(connection, &names, None);
-                self.start_and_reply(session, &names, Start::Fresh, wrap, reply).await;
+                let transaction = self.new_transaction(connection, &names, None);
+                self.start_and_reply(transaction, &names, Start::Fresh, wrap, reply).await;
             }
             Err(error) => {
                 connection.close_on_drop();
@@ -139,7 +139,7 @@ impl<DB: Database> Begin<DB> {
         }
     }
 
-    fn session(
+    fn new_transaction(
         &self,
         connection: PoolConnection<DB>,
         names: &Names,
@@ -153,7 +153,7 @@ impl<DB: Database> Begin<DB> {
     /// Sets up the transaction, and sends it or the error to the caller.
     async fn start_and_reply<T>(
         &self,
-        mut session: Box<OwnTransaction<DB>>,
+        mut transaction: Box<OwnTransaction<DB>>,
         names: &Names,
         start: Start,
         wrap: Wrap<DB, T>,
@@ -162,9 +162,9 @@ impl<DB: Database> Begin<DB> {
         let setup = async {
             match start {
                 Start::Begun { is_key_claimed } => {
-                    Ok(self.continue_begun(&mut session, &names.once, is_key_claimed).await?)
+                    Ok(self.continue_begun(&mut transaction, &names.once, is_key_claimed).await?)
                 }
-                Start::Fresh => self.start(&mut session, &names.once).await,
+                Start::Fresh => self.start(&mut transaction, &names.once).await,
             }
         };
 
@@ -176,32 +176,34 @@ impl<DB: Database> Begin<DB> {
                 // have to wait for the rollback. The lock is not released until the rollback has
                 // finished. A separate task for the rollback would not be watched.
                 let _ = reply.send(Err(self.hold.error(reason).into()));
-                boxed(session.roll_back(rollback::Check::Connection)).await;
+                boxed(transaction.roll_back(rollback::Check::Connection)).await;
                 return;
             }
         };
 
         match begun {
             Ok(()) => {
-                debug_assert!(session.phase == Phase::Open && session.claim.is_some() == self.once.is_some());
-                if session.claim.is_some() {
+                debug_assert!(
+                    transaction.phase == Phase::Open && transaction.claim.is_some() == self.once.is_some()
+                );
+                if transaction.claim.is_some() {
                     self.state.record_claim();
                 }
-                if let Some(claim) = session.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
+                if let Some(claim) = transaction.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
                     self.state.sweep_once_records(&self.pool, &claim.table);
                 }
 
-                let _ = reply.send(Ok(wrap(session)));
+                let _ = reply.send(Ok(wrap(transaction)));
             }
             Err(error) => {
                 // After a failover, this connection may stay on a standby while new ones reach the primary.
                 if let NotBegun::Failed(Error::Database { source, .. }) = &error
                     && source.inner().downcast_ref().is_some_and(is_outage)
                 {
-                    session.running().discard_connection();
+                    transaction.running().discard_connection();
                 }
 
-                rollback::clean_up(session).await;
+                rollback::clean_up(transaction).await;
                 let _ = reply.send(Err(error));
             }
         }
@@ -211,15 +213,15 @@ impl<DB: Database> Begin<DB> {
     /// rolls back to retry, because ending the transaction would release the lock.
     async fn continue_begun(
         &self,
-        session: &mut OwnTransaction<DB>,
+        transaction: &mut OwnTransaction<DB>,
         records: &Arc<str>,
         is_claimed: bool,
     ) -> Result<(), Error> {
-        session.enter(Phase::Open);
+        transaction.enter(Phase::Open);
         self.hold.check().map_err(|reason| self.hold.error(reason))?;
 
         let Some(once) = &self.once else { return Ok(()) };
-        let connection = session.connection()?;
+        let connection = transaction.connection()?;
         let claim = if is_claimed {
             Claim::first::<DB>(connection, records, once)
         } else {
@@ -228,7 +230,7 @@ impl<DB: Database> Begin<DB> {
                 .and_then(|claim| claim.ok_or(sqlx::Error::RowNotFound))
                 .map_err(|error| self.to_error(error))?
         };
-        session.claim = Some(claim);
+        transaction.claim = Some(claim);
         Ok(())
     }
 

@@ -37,14 +37,14 @@ impl<DB: Database> Begin<DB> {
     /// Runs BEGIN and the first statements, and retries after a conflict or a missing table or row.
     pub(super) async fn start(
         &self,
-        session: &mut OwnTransaction<DB>,
+        transaction: &mut OwnTransaction<DB>,
         records: &Arc<str>,
     ) -> Result<(), NotBegun> {
-        let running = session.running().clone();
+        let running = transaction.running().clone();
         let mut row_wait = self.row_wait;
         let time_left = TimeLeft::of(&self.hold, self.row_wait);
         if DB::ONE_WRITER {
-            self.take_writers_turn(session).await?;
+            self.take_writers_turn(transaction).await?;
         }
 
         let mut retries = Retries::new(self.setting(&running));
@@ -55,50 +55,51 @@ impl<DB: Database> Begin<DB> {
         loop {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
-            session.enter(Phase::Busy);
+            transaction.enter(Phase::Busy);
 
             let function =
-                self.prepare(session, &running, retries.may_call_function(), &mut row_wait).await?;
+                self.prepare(transaction, &running, retries.may_call_function(), &mut row_wait).await?;
             time_left.restore(&self.hold)?;
 
             let limits_set = Tick::now();
             let limits = self.limits(function.is_some(), row_wait, &time_left);
-            let began = DB::begin(session.connection()?, &running.identity, limits).await;
+            let began = DB::begin(transaction.connection()?, &running.identity, limits).await;
             if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(DB::is_wait_over) {
                 return Err(NotBegun::Blocked);
             }
             began.map_err(|error| self.to_error(error))?;
-            session.enter(Phase::Open);
+            transaction.enter(Phase::Open);
             running.set_round_trip(limits_set.elapsed());
             *self.state.round_trip.lock() = limits_set.elapsed();
 
-            let (connection, claim) = session.connection_and_claim()?;
+            let (connection, claim) = transaction.connection_and_claim()?;
             let statements = Box::pin(self.first_statements(connection, claim, &running, records, function));
             let started = self.allow_for_key(statements).await;
             if let Ok(Started::NoFunction(called)) = started {
                 self.state.record_call(called);
             }
 
-            let remedy = match retries.decide(self.outcome(started, session, limits, limits_set.elapsed())) {
-                Decision::Run => return Ok(()),
-                Decision::RestoreTimeAndRun => return Ok(time_left.restore(&self.hold)?),
-                Decision::KeyInUse => return Err(NotBegun::KeyInUse),
-                Decision::Fail(error) => return Err(self.to_error(error).into()),
-                Decision::Retry(remedy) => remedy,
-            };
+            let remedy =
+                match retries.decide(self.outcome(started, transaction, limits, limits_set.elapsed())) {
+                    Decision::Run => return Ok(()),
+                    Decision::RestoreTimeAndRun => return Ok(time_left.restore(&self.hold)?),
+                    Decision::KeyInUse => return Err(NotBegun::KeyInUse),
+                    Decision::Fail(error) => return Err(self.to_error(error).into()),
+                    Decision::Retry(remedy) => remedy,
+                };
 
-            self.undo(session).await?;
+            self.undo(transaction).await?;
             match remedy {
                 Remedy::Nothing => {}
                 Remedy::CheckRows => row_wait = Some(RowWait::AGAIN),
                 Remedy::ExamineRow { row: (hold, row), is_last_try } => {
-                    self.on_refusal(session, hold, row, is_last_try).await?;
+                    self.on_refusal(transaction, hold, row, is_last_try).await?;
                 }
                 Remedy::CreateOnceTable => {
                     if had_once_table {
                         self.state.report_vanished(records);
                     }
-                    self.create_once_table(session, records).await?;
+                    self.create_once_table(transaction, records).await?;
                 }
                 Remedy::ForgetRows => {
                     for row in running.rows() {
@@ -130,18 +131,19 @@ impl<DB: Database> Begin<DB> {
     fn outcome<'r>(
         &self,
         started: sqlx::Result<Started<'r>>,
-        session: &OwnTransaction<DB>,
+        transaction: &OwnTransaction<DB>,
         limits: Limits,
         elapsed: Duration,
     ) -> Outcome<(&'r Hold, &'r Row), sqlx::Error> {
-        let running = session.running();
+        let running = transaction.running();
         match started {
             Ok(Started::Ready) if DB::must_lock_first(&running.identity, running.rows()) => {
                 Outcome::OldSnapshot
             }
-            Ok(Started::Ready) => {
-                Outcome::Ready { elapsed, is_key_new: session.claim.as_ref().is_some_and(Claim::is_first) }
-            }
+            Ok(Started::Ready) => Outcome::Ready {
+                elapsed,
+                is_key_new: transaction.claim.as_ref().is_some_and(Claim::is_first),
+            },
             Ok(Started::NoFunction(_)) => Outcome::NoFunction,
             Ok(Started::Refused(hold, row)) => Outcome::Refused((hold, row)),
             Err(error) => {
@@ -166,18 +168,18 @@ impl<DB: Database> Begin<DB> {
     /// should begin again, because the row was missing or would now accept the token of `hold`.
     async fn on_refusal(
         &self,
-        session: &mut OwnTransaction<DB>,
+        transaction: &mut OwnTransaction<DB>,
         hold: &Hold,
         row: &Row,
         is_last_try: bool,
     ) -> Result<(), Error> {
-        let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
+        let stored = DB::read_row(transaction.connection()?, &row.table, &row.key).await;
         let stored = stored.map_err(|error| failed(&self.hold, error))?;
 
         if !is_last_try && stored.as_ref().is_some_and(|stored| unused::is_foreign(row, stored)) {
             // Check all paths at once, because the number of retries is limited.
-            for row in session.running().clone().rows() {
-                let checked = unused::read_or_delete::<DB>(session.connection()?, row).await;
+            for row in transaction.running().clone().rows() {
+                let checked = unused::read_or_delete::<DB>(transaction.connection()?, row).await;
                 checked.map_err(|error| failed(&self.hold, error))?;
                 self.state.forget_row(row);
             }
@@ -185,7 +187,7 @@ impl<DB: Database> Begin<DB> {
         }
 
         if is_last_try && stored.as_ref().is_none_or(|stored| row.may_follow(stored)) {
-            let checked = DB::check_row_security(session.connection()?, &row.table).await;
+            let checked = DB::check_row_security(transaction.connection()?, &row.table).await;
             checked.map_err(|error| failed(&self.hold, error))?;
         }
         refused(hold, row, stored.as_ref(), is_last_try)?;
@@ -193,34 +195,38 @@ impl<DB: Database> Begin<DB> {
         if stored.as_ref().is_some_and(|stored| row.has_alias_of(stored)) {
             // The row has the lock store's second id (`Row::alias`). Read the ids of all paths at
             // once, because the number of retries is limited.
-            let mut rows: Vec<_> = session.running().rows().cloned().collect();
+            let mut rows: Vec<_> = transaction.running().rows().cloned().collect();
             for row in &mut rows {
-                let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
+                let stored = DB::read_row(transaction.connection()?, &row.table, &row.key).await;
                 if let Some(stored) = stored.map_err(|error| failed(&self.hold, error))? {
                     row.use_id_of(&stored);
                 }
             }
             // If an id changes a second time, the retries run out and the call fails.
-            let _ = session.running().rows_with_stored_ids.set(rows);
+            let _ = transaction.running().rows_with_stored_ids.set(rows);
         }
 
         if stored.is_none() {
             // Either the database function could not create the fence row, or the periodic cleanup
             // has deleted it. The rows of this call's other paths may be gone too, so remove all of
             // them from the cache of existing rows. Then create this row.
-            for row in session.running().rows() {
+            for row in transaction.running().rows() {
                 self.state.forget_row(row);
             }
-            let ready = outlined(self.state.prepare_row::<DB>(session.connection()?, row)).await;
+            let ready = outlined(self.state.prepare_row::<DB>(transaction.connection()?, row)).await;
             ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
         }
         Ok(())
     }
 
-    /// Creates the `zklock_once` table. No transaction may be open on the session.
-    async fn create_once_table(&self, session: &mut OwnTransaction<DB>, table: &str) -> Result<(), Error> {
+    /// Creates the `zklock_once` table. No transaction may be open on the connection.
+    async fn create_once_table(
+        &self,
+        transaction: &mut OwnTransaction<DB>,
+        table: &str,
+    ) -> Result<(), Error> {
         let created = if self.state.common.migrates {
-            create_table::<DB>(session.connection()?, Table::Once, table).await
+            create_table::<DB>(transaction.connection()?, Table::Once, table).await
         } else {
             Err(NotReady::NoTable(Table::Once, None))
         };
@@ -228,19 +234,19 @@ impl<DB: Database> Begin<DB> {
     }
 
     /// Rolls back, and keeps the connection for the next attempt.
-    async fn undo(&self, session: &mut OwnTransaction<DB>) -> Result<(), Error> {
+    async fn undo(&self, transaction: &mut OwnTransaction<DB>) -> Result<(), Error> {
         // Drop the claim on the idempotency key, because the rollback removes the key's record.
         // Otherwise the key would stay marked as in use, and the retry could be mistaken for a
         // nested call with the same key.
-        session.claim = None;
-        let running = session.running().clone();
-        let connection = session.connection()?;
+        transaction.claim = None;
+        let running = transaction.running().clone();
+        let connection = transaction.connection()?;
         let undone = async {
             DB::clear_interrupt(connection).await?;
             DB::roll_back(connection).await
         };
         undone.await.map_err(|error| failed(&self.hold, error))?;
-        let restored = DB::restore(session.connection()?, &running.identity).await;
+        let restored = DB::restore(transaction.connection()?, &running.identity).await;
         restored.map_err(|error| failed(&self.hold, error))
     }
 

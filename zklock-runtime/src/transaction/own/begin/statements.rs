@@ -43,16 +43,16 @@ impl<DB: Database> Begin<DB> {
     /// If this method has found the rows free, it clears `row_wait`.
     pub(super) async fn prepare(
         &self,
-        session: &mut OwnTransaction<DB>,
+        transaction: &mut OwnTransaction<DB>,
         running: &Running<DB>,
         may_call: bool,
         row_wait: &mut Option<RowWait>,
     ) -> Result<Option<Version>, NotBegun> {
         let Some(row) = &running.row else {
-            return self.prepare_unfenced(session, running, row_wait).await.map(|()| None);
+            return self.prepare_unfenced(transaction, running, row_wait).await.map(|()| None);
         };
 
-        let connection = session.connection()?;
+        let connection = transaction.connection()?;
         let searched = self.state.search_for_lock_tables::<DB>(connection, row.ensemble).await;
         searched.map_err(|error| self.to_error(error))?;
 
@@ -86,7 +86,7 @@ impl<DB: Database> Begin<DB> {
                 Ok(false) => {
                     // With `autocommit = 0`, the check has begun a transaction on MySQL.
                     if !DB::CHECK_KEEPS_LOCKS || DB::plain_rollback(connection).await.is_ok() {
-                        session.enter(Phase::Idle);
+                        transaction.enter(Phase::Idle);
                     }
                     return Err(NotBegun::Blocked);
                 }

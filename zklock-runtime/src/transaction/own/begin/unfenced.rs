@@ -21,11 +21,11 @@ impl<DB: Database> Begin<DB> {
     /// BEGIN does that, and so this method leaves `row_wait` in place.
     pub(super) async fn prepare_unfenced(
         &self,
-        session: &mut OwnTransaction<DB>,
+        transaction: &mut OwnTransaction<DB>,
         running: &Running<DB>,
         row_wait: &mut Option<RowWait>,
     ) -> Result<(), NotBegun> {
-        let connection = session.connection()?;
+        let connection = transaction.connection()?;
         self.create_fence_table(connection, running).await.map_err(|error| self.to_error(error))?;
 
         if let Some(wait) = row_wait.take_if(|_| !DB::ONE_WRITER)
@@ -34,7 +34,7 @@ impl<DB: Database> Begin<DB> {
             let rows = row_check::rows(&self.hold, &self.state);
             let are_free = row_check::check::<DB>(connection, &rows, true, wait.limit).await;
             if !are_free.map_err(|error| self.to_error(error))? {
-                session.enter(Phase::Idle);
+                transaction.enter(Phase::Idle);
                 return Err(NotBegun::Blocked);
             }
         }
