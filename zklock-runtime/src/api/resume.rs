@@ -67,7 +67,8 @@ impl Guard {
     /// [`ttl`](crate::Lock::ttl). Returns [`Error::Overrun`] or [`Error::Lost`] if the lock is no
     /// longer held.
     pub fn resume_token(&self) -> Result<ResumeToken, Error> {
-        let (id, path) = (self.hold().resume_id(), self.path().clone());
+        let id = self.hold().resume_id();
+        let path = self.path().clone();
         self.check()?;
         match (id, self.hold().kind()) {
             (Some(id), Kind::Ttl(millis)) => Ok(ResumeToken { id, millis, path }),
@@ -120,7 +121,8 @@ impl Locks {
     /// # Ok(()) }
     /// ```
     pub fn resume(&self, token: &ResumeToken) -> Resume {
-        let (kind, defaults) = (Kind::Ttl(token.millis), self.defaults());
+        let kind = Kind::Ttl(token.millis);
+        let defaults = self.defaults();
         let options =
             LockOptions { kind, timeout: defaults.timeout, wait: defaults.wait, function: "resume" };
         Resume { locks: self.clone(), token: token.clone(), options }

@@ -135,7 +135,8 @@ impl Admin {
         &self,
         path: impl TryInto<LockPath, Error: Into<Error>>,
     ) -> Result<Option<JobRecord>, Error> {
-        let (path, store) = (path.try_into().map_err(Into::into)?, self.store()?);
+        let path = path.try_into().map_err(Into::into)?;
+        let store = self.store()?;
         let last = Record::read(&path, in_time(&*store, store.job(&path)).await?)?;
         Ok(last.map(Record::to_public))
     }

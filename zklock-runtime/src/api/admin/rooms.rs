@@ -166,7 +166,8 @@ impl Lock {
         status.blocked_by_transaction = !rooms.is_empty() && status.holders.is_empty();
         if status.blocked_by_transaction {
             // The calls in the lock's own queue are in a room too, or are about to enter one.
-            (status.waiting, status.waiters) = (0, Vec::new());
+            status.waiting = 0;
+            status.waiters = Vec::new();
         }
 
         // While a holder runs its body, the first call of a room is usually in the lock's own queue too.

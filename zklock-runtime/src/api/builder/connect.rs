@@ -101,7 +101,8 @@ impl LocksBuilder {
         // those errors now.
         drop(self.attempt()?);
 
-        let (parts, &ServerOptions { session_timeout, outage_wait, .. }) = (self.take_parts(), &self.server);
+        let parts = self.take_parts();
+        let ServerOptions { session_timeout, outage_wait, .. } = self.server;
         let settings = LazySettings {
             address: if self.url.is_empty() { "the database".to_owned() } else { without_secrets(&self.url) },
             supports_ttl: self.url.starts_with("zk://"),
@@ -177,9 +178,10 @@ impl LocksBuilder {
         }
 
         #[cfg(feature = "zookeeper")]
-        let suggestion = Address::meant_by(&self.url)
-            .filter(|_| !has_ambiguous_login(&self.url))
-            .map_or_else(supported_urls, |url| format!("{url:?}"));
+        let suggestion = match Address::meant_by(&self.url) {
+            Some(url) if !has_ambiguous_login(&self.url) => format!("{url:?}"),
+            _ => supported_urls(),
+        };
         #[cfg(not(feature = "zookeeper"))]
         let suggestion = supported_urls();
 
@@ -230,7 +232,8 @@ impl LocksBuilder {
 
     #[cfg(feature = "zookeeper")]
     fn zookeeper_attempt(&self) -> Result<Attempt, Error> {
-        let (config, connect_timeout) = (self.zookeeper_config()?, self.server.connect_timeout);
+        let config = self.zookeeper_config()?;
+        let connect_timeout = self.server.connect_timeout;
         Ok(Box::new(move |background, _| {
             Box::pin(async move {
                 let sessions = Sessions::connect(background, config, Tick::now() + connect_timeout).await?;
@@ -281,8 +284,9 @@ impl LocksBuilder {
     #[cfg(feature = "redis")]
     fn redis_attempt(&self) -> Result<Attempt, Error> {
         let ServerOptions { session_timeout, connect_timeout, .. } = self.server;
-        let (lease, has_warned) =
-            (checked_session_timeout(session_timeout)?, self.has_warned_of_sentinels.clone());
+        let lease = checked_session_timeout(session_timeout)?;
+        let has_warned = self.has_warned_of_sentinels.clone();
+
         let store =
             redis::at_address(&self.url, lease, connect_timeout, has_warned, self.server.last_cause.clone());
         let store = store.map_err(|reason| {

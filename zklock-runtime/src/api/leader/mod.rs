@@ -81,7 +81,8 @@ impl Locks {
         W: FnMut(Term) -> F + Send + 'static,
         F: Future<Output = Result<(), Box<dyn StdError + Send + Sync>>> + Send + 'static,
     {
-        let (locks, path) = (self.clone(), path.try_into().map_err(Into::into));
+        let locks = self.clone();
+        let path = path.try_into().map_err(Into::into);
         let work: Work = Box::new(move |term| {
             let work = work(term);
             Box::pin(async { work.await.map_err(|error| with_sources(&*error)) })
@@ -336,7 +337,8 @@ impl Drop for Leadership<'_> {
 /// work was stopped, for example because the lock was lost. Otherwise returns `Ok` with the result
 /// of the work.
 async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
-    let (hold, locks) = (guard.hold().clone(), guard.locks().clone());
+    let hold = guard.hold().clone();
+    let locks = guard.locks().clone();
     let term = Term { hold: hold.clone(), locks: locks.clone() };
     let done = tokio::select! {
         biased;

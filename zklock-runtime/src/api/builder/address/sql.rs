@@ -80,7 +80,9 @@ impl<'a> SqlAddress<'a> {
     /// is replaced with `..`.
     fn ignored_parameters(&self) -> Vec<&'a str> {
         let known = || COMMON.split(' ').chain(if self.is_postgres() { POSTGRES } else { MYSQL }.split(' '));
-        let (mut ignored, mut may_be_secret) = (Vec::new(), self.may_split_password());
+        let mut ignored = Vec::new();
+        let mut may_be_secret = self.may_split_password();
+
         for (name, _) in self.parameters() {
             let is_setting = self.is_postgres() && name.starts_with("options[");
             if !is_setting && known().all(|known| known != name) {

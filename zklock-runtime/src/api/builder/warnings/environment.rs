@@ -36,7 +36,10 @@ pub(in crate::api::builder) fn check_postgres(url: Option<&str>) {
 
     // These variables may contain the lines of a PEM file instead of its name.
     for name in ["PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY"] {
-        check(name, |value| Slip::in_name(value).filter(|_| !value.trim_start().starts_with("-----BEGIN")));
+        check(name, |value| {
+            let is_pem = value.trim_start().starts_with("-----BEGIN");
+            if is_pem { None } else { Slip::in_name(value) }
+        });
     }
 
     check("PGOPTIONS", |value| Slip::in_name(value.trim_ascii()));

@@ -46,21 +46,28 @@ fn in_password(password: &str) -> Option<String> {
 
 fn in_options(query: &str) -> Option<String> {
     let mut earlier = HashMap::new();
-    query.split('&').zip(1_usize..).find_map(|(option, number)| {
+    for (option, number) in query.split('&').zip(1_usize..) {
         if let Some(slip) = option.split('=').next().and_then(Slip::in_name) {
             return Some(format!("the name of its option number {number} has {slip}"));
         }
-        let (name, value) = option.split_once('=')?;
+        let Some((name, value)) = option.split_once('=') else { continue };
+
         // sqlx reads `ssl-mode` as `sslmode`, and joins the values of `options`.
-        let replaced = earlier.insert(name.replace('-', ""), value).filter(|_| name != "options");
-        if replaced.is_some_and(|replaced| replaced != value) {
-            Some(format!("its option number {number} replaces an earlier one with the same name"))
-        } else if is_password_key(name) {
+        let replaced = earlier.insert(name.replace('-', ""), value);
+        if name != "options" && replaced.is_some_and(|replaced| replaced != value) {
+            return Some(format!("its option number {number} replaces an earlier one with the same name"));
+        }
+
+        let problem = if is_password_key(name) {
             in_password(value)
         } else {
-            Some(format!("its option number {number} has {}", Slip::in_name(value)?))
+            Slip::in_name(value).map(|slip| format!("its option number {number} has {slip}"))
+        };
+        if problem.is_some() {
+            return problem;
         }
-    })
+    }
+    None
 }
 
 #[cfg(test)]
