@@ -32,7 +32,8 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
     body: impl AsyncFnOnce(&mut DB::Connection) -> Result<T, E>,
 ) -> Result<T, E> {
     let (once, answers) = key.unzip();
-    let (locks, kind) = (request.locks.clone(), request.options.kind);
+    let locks = request.locks.clone();
+    let kind = request.options.kind;
     if kind.is_shared() {
         let method = if once.is_some() { "once" } else { "transaction" };
         let reason = format!(

@@ -36,6 +36,7 @@ pub(crate) fn acquire_in_any(
             route::reenters_until_commit,
             until_commit::{Purpose, lock},
         };
+
         return Box::pin(async move {
             if reenters_until_commit(outer, &request).await {
                 // A joined call must not change the time limits of its caller's transaction. After
@@ -49,5 +50,6 @@ pub(crate) fn acquire_in_any(
             }
         });
     }
+
     Box::pin(acquire(request, via))
 }

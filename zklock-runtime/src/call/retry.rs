@@ -135,8 +135,11 @@ impl Retry {
     /// Ends an attempt that has failed with an `error` of zklock. Returns the [`pause`](Self::pause) if there
     /// is one.
     pub(crate) fn after_error(&mut self, error: &Error) -> Option<BoxFuture<'static, bool>> {
+        let mut body = self.body.take();
         // `Database` comes from the last steps before the body, which follow `start_body`.
-        let body = self.body.take().filter(|_| !matches!(error, Error::Database { .. }));
+        if matches!(error, Error::Database { .. }) {
+            body = None;
+        }
         self.spend_wait(body.as_ref().map_or_else(|| self.request.locks.clock().now(), |body| body.started));
 
         if error.has_unknown_outcome() {
@@ -215,9 +218,11 @@ impl Retry {
         self.repeats += 1;
 
         let LockRequest { locks, paths, options, .. } = self.request.clone();
-        let (retry, limit, function) = (self.repeats, self.limit, options.function);
-        let (until, is_unknown) =
-            (locks.clock().now() + jitter(self.pauses.next_pause()), self.unknown.is_some());
+        let retry = self.repeats;
+        let limit = self.limit;
+        let function = options.function;
+        let until = locks.clock().now() + jitter(self.pauses.next_pause());
+        let is_unknown = self.unknown.is_some();
 
         Some(Box::pin(async move {
             let paused = async {

@@ -38,7 +38,8 @@ impl TransactionTurn {
 impl Drop for TransactionTurn {
     fn drop(&mut self) {
         self.guard = None;
-        let (mut queues, key) = (QUEUES.lock(), (self.transaction, self.depth));
+        let mut queues = QUEUES.lock();
+        let key = (self.transaction, self.depth);
         if queues.get(&key).is_some_and(|queue| Arc::strong_count(queue) == 1) {
             queues.remove(&key);
         }

@@ -29,7 +29,12 @@ pub(super) fn try_enter<'k>(
 ) -> Option<Result<Arc<Hold>, Error>> {
     let mut candidates = kept.into_iter().filter(|kept| !kept.has_minimum_period());
     let free = candidates.find(|kept| kept.granted_kind() == Kind::Read || !kept.is_turn_taken())?;
-    Some(reenter(locks, free, options).inspect(Hold::take_turn))
+
+    let entered = reenter(locks, free, options);
+    if let Ok(hold) = &entered {
+        hold.take_turn();
+    }
+    Some(entered)
 }
 
 /// Waits until the store grants the lock, or until the call gets its turn under a kept lock.

@@ -134,7 +134,8 @@ impl Admission {
     pub(crate) async fn run(self, first: FirstGrant, route: &mut dyn Attempts) -> Result<Arc<Hold>, Error> {
         let mut steps = Steps::new(self, first, route);
         // On SQLite, the first attempt is already a long wait for any other writer.
-        let (mut is_waiter, mut knows_lock_timeout) = (route.caller() == Caller::Sqlite, false);
+        let mut is_waiter = route.caller() == Caller::Sqlite;
+        let mut knows_lock_timeout = false;
 
         loop {
             if let Step::ReadWriter { may_connect } = steps.current() {
@@ -177,7 +178,9 @@ impl Admission {
                 }
                 Attempted::KeyInUse => {
                     // Calls with other keys must not queue behind this one in the waiting room.
-                    (is_waiter, steps.blocker, steps.has_connection) = (true, Some(KEY_HOLDER), false);
+                    is_waiter = true;
+                    steps.blocker = Some(KEY_HOLDER);
+                    steps.has_connection = false;
                     steps.step_aside();
                 }
                 Attempted::NoConnection => {

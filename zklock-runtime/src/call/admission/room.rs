@@ -43,7 +43,8 @@ pub(crate) fn has_waiters(request: &LockRequest) -> bool {
 pub(crate) async fn first_grant<T>(request: &LockRequest, granting: impl Future<Output = T>) -> T {
     let mut granting = pin!(granting);
     let check = async {
-        let (locks, key) = (&request.locks, key(request));
+        let locks = &request.locks;
+        let key = key(request);
         locks.background().sleep_until(Tick::now() + EARLY_CHECK).await;
         if locks.waiting_rooms().start_early_check(key, Tick::now()) {
             boxed(refresh(request, Tick::now() + READ_TIMEOUT)).await;

@@ -58,8 +58,10 @@ enum Claim {
 
 impl Steps {
     pub(super) fn new(admission: Admission, first: FirstGrant, route: &dyn Attempts) -> Self {
-        let (request, caller) = (&admission.request, route.caller());
-        let (now, mut rooms) = (request.locks.clock().now(), request.locks.waiting_rooms());
+        let request = &admission.request;
+        let caller = route.caller();
+        let now = request.locks.clock().now();
+        let mut rooms = request.locks.waiting_rooms();
         let patience = request.options.wait.unwrap_or(Duration::MAX);
         let mut visit =
             Visit::new(&mut rooms, room::key(request), caller, patience, admission.deadline.asked);
@@ -98,7 +100,10 @@ impl Steps {
     pub(super) fn grant(&mut self) -> Option<Arc<Hold>> {
         let Claim::Granted(hold) = &self.claim else { return None };
         let timeout = self.admission.request.options.timeout;
-        (!self.has_waited_under_grant || hold.restart(timeout).is_ok()).then(|| hold.clone())
+        if self.has_waited_under_grant && hold.restart(timeout).is_err() {
+            return None;
+        }
+        Some(hold.clone())
     }
 
     /// Shortens `wait` to what the call's limits allow.
@@ -133,7 +138,8 @@ impl Steps {
     /// watch occupies the connection. That watch shows that the rows are locked, so the call just
     /// keeps its grant for as long as the attempt would take.
     pub(super) async fn perform(&mut self) -> Result<(), Error> {
-        let (locks, end) = (self.locks().clone(), self.end());
+        let locks = self.locks().clone();
+        let end = self.end();
         let now = locks.clock().now();
 
         let event = match self.step {
@@ -156,8 +162,8 @@ impl Steps {
             }
             Step::ReadWriter { .. } => Event::WriterRead(None),
             Step::Watch => {
-                let (Admission { request, deadline, .. }, over) =
-                    (&self.admission, locks.background().sleep_until(end));
+                let Admission { request, deadline, .. } = &self.admission;
+                let over = locks.background().sleep_until(end);
                 wait_elsewhere(request, deadline.asked, self.has_connection, over).await?;
                 return Err(self.busy());
             }
@@ -211,9 +217,11 @@ impl Steps {
     }
 
     fn request_again(&self, wait: Option<Duration>) -> Granting {
-        let (request, asked) = (self.admission.request.clone(), self.admission.deadline.asked);
+        let request = self.admission.request.clone();
+        let asked = self.admission.deadline.asked;
         let has_connection = self.has_connection;
-        let blocker = self.blocker.filter(|_| wait.is_some_and(|wait| wait < LONGEST_BLOCKED_GRANT));
+        let is_short_wait = wait.is_some_and(|wait| wait < LONGEST_BLOCKED_GRANT);
+        let blocker = if is_short_wait { self.blocker } else { None };
 
         Box::pin(async move {
             let granting = request.repeat(wait);
@@ -338,7 +346,9 @@ impl Steps {
     pub(super) fn on_watched(&mut self, is_free: Option<bool>) {
         let is_list = self.admission.request.paths.iter().nth(1).is_some();
         let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, is_free, is_list, now));
-        if let Some(step) = step.filter(|_| matches!(self.claim, Claim::None)) {
+        if let Some(step) = step
+            && matches!(self.claim, Claim::None)
+        {
             self.set_step(step);
         }
     }

@@ -130,7 +130,8 @@ impl Drop for BlockingCall {
             return;
         }
 
-        let (inner, until) = (UNCONFIRMED.try_with(RefCell::take), locks.clock().now() + self.removal_time);
+        let inner = UNCONFIRMED.try_with(RefCell::take);
+        let until = locks.clock().now() + self.removal_time;
         // Ids rise, so a lock with a lower id was left by an earlier call, whose outermost call was async.
         let inner = inner.iter().flatten().filter_map(Weak::upgrade).filter(|inner| inner.id() > hold.id());
         for hold in inner.chain([hold.clone()]) {

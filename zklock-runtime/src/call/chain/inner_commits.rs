@@ -42,7 +42,7 @@ impl Drop for Inside {
         // The nested call's future may have moved since its transaction began, for example to
         // another task. In that case, flag both the calls that enclosed it originally and the calls
         // that enclose it now.
-        let here = current().filter(|_| !is_current(self.outer.as_ref()));
+        let here = if is_current(self.outer.as_ref()) { None } else { current() };
         for body in self.outer.iter().chain(&here).flat_map(|outer| outer.bodies()) {
             body.may_have_committed.store(true, Ordering::Release);
         }

@@ -45,7 +45,7 @@ pub(crate) struct OpenTransaction {
 impl Frame {
     pub(crate) fn set_transaction(&self, running: Arc<dyn Any + Send + Sync>, connection: usize) {
         let Some(body) = self.as_body() else { return };
-        let (function, joined, borrowers) = (body.hold.function(), Vec::new(), Vec::new());
+        let function = body.hold.function();
         // Unless `inside` is marked as rolled back, dropping it tells the enclosing calls that the
         // transaction may have been committed.
         let inside = Inside::of(self);
@@ -53,9 +53,9 @@ impl Frame {
             running,
             connection,
             function,
-            joined,
+            joined: Vec::new(),
             kept: HashMap::new(),
-            borrowers,
+            borrowers: Vec::new(),
             inner_paths: HashSet::new(),
             check_time: Duration::ZERO,
             inside,
@@ -79,6 +79,15 @@ impl Frame {
     ) -> Option<R> {
         self.bodies()
             .find_map(|body| body.transaction.lock().as_ref().and_then(|open| visit(&body.hold, open)))
+    }
+
+    /// Calls `visit` for each transaction that this call or an enclosing call has open, innermost first.
+    pub(crate) fn for_each_transaction(&self, mut visit: impl FnMut(&OpenTransaction)) {
+        for body in self.bodies() {
+            if let Some(open) = body.transaction.lock().as_deref() {
+                visit(open);
+            }
+        }
     }
 
     /// Returns the transaction that this call or an enclosing call has begun on `connection`.

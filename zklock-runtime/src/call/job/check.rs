@@ -18,7 +18,9 @@ const PERIODS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::fro
 
 /// Returns the rules of a valid job.
 pub(super) fn check(request: &LockRequest, period: Duration, attempts: u32) -> Result<Rules, Error> {
-    let (path, kind, frame) = (request.paths.first(), request.options.kind, chain::current());
+    let path = request.paths.first();
+    let kind = request.options.kind;
+    let frame = chain::current();
     check_timeout(path, request.options)?;
 
     let problem = if !PERIODS.contains(&period) {

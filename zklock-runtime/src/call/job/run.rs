@@ -86,7 +86,8 @@ impl JobRun {
     /// work is done either way.
     pub fn finish(self, has_succeeded: bool) -> BoxFuture<()> {
         Box::pin(async move {
-            let (locks, hold) = (self.guard().locks().clone(), self.guard().hold().clone());
+            let locks = self.guard().locks().clone();
+            let hold = self.guard().hold().clone();
             let CallInfo { function, path, .. } = &self.info;
             if let Err(reason) = hold.check() {
                 log!(warn: function, %path, %reason, "this job finished after its lock had ended, so another \

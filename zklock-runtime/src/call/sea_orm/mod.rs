@@ -111,7 +111,9 @@ async fn lend<'s, DB: SeaOrmDatabase>(
     owner: &Arc<Hold>,
 ) -> Result<&'s mut DB::Connection, DbErr> {
     let connection = state.connection().await?;
-    let (frame, id) = (chain::current(), connection_id::<DB>(connection));
+    let frame = chain::current();
+    let id = connection_id::<DB>(connection);
+
     // If several of these calls share a lock, the outermost one must be recorded as the lock's user,
     // for which concurrent calls wait. So visit the outermost call first.
     for call in frame.as_ref().map(|frame| frame.calls_inside(owner)).unwrap_or_default().into_iter().rev() {
@@ -155,12 +157,15 @@ impl<DB: SeaOrmDatabase> TransactionTrait for SeaOrmTx<'_, DB> {
     async fn begin(&self) -> Result<Self, DbErr> {
         let mut state = self.state.lock().await;
         let connection = lend(&mut state, &self.hold).await?;
+
         // MySQL replaces an open savepoint of the same name. A joined call counts its levels from
         // zero again, but has a higher sqlx depth, so the two numbers together are unique.
-        let (depth, level) = (DB::TransactionManager::get_transaction_depth(connection), self.level + 1);
+        let depth = DB::TransactionManager::get_transaction_depth(connection);
+        let level = self.level + 1;
         let name = format!("zklock_orm_{depth}_{level}");
         // If this is cancelled, the savepoint may be set but is never used, which is harmless.
         DB::orm_execute_text(connection, format!("SAVEPOINT {name}")).await.map_err(exec_error)?;
+
         let (lent, parent) = state.lend();
         Ok(Self {
             state: Mutex::new(lent),

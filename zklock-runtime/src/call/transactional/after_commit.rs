@@ -124,11 +124,13 @@ pub(super) fn commit<'a, DB: Database>(
         return Box::pin(release(tx, work, outer));
     }
 
-    let (path, locks) = (call.guard.path().clone(), call.guard.locks());
+    let path = call.guard.path().clone();
+    let locks = call.guard.locks();
     let tracked = locks.work_ledger().track(path.clone(), locks.delay_shutdown());
     let kept = open.into_iter().flat_map(|open| &open.joined);
     let holds: Vec<_> = kept.chain([&call.guard]).map(Guard::hold).cloned().collect();
-    let (background, limit) = (locks.background().clone(), locks.grace().saturating_mul(2));
+    let background = locks.background().clone();
+    let limit = locks.grace().saturating_mul(2);
 
     Box::pin(tx.commit_and_spawn(tracked, async move {
         let released = async {

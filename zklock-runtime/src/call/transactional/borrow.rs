@@ -38,9 +38,11 @@ pub(super) async fn borrow<DB: Database>(
 ) -> Result<(), Error> {
     let id = connection_id::<DB>(connection);
     // On SQLite, the enclosing transaction is the only writer.
-    let outer = call.frame.transaction_on::<DB>(id).filter(|_| !DB::ONE_WRITER);
+    let outer = if DB::ONE_WRITER { None } else { call.frame.transaction_on::<DB>(id) };
 
-    if let Some(outer) = outer.as_ref().filter(|_| !call.guard.hold().kind().is_shared()) {
+    if let Some(outer) = &outer
+        && !call.guard.hold().kind().is_shared()
+    {
         // If the detector is going to write the fence rows, that write waits for them.
         if !detector(outer, call.guard.locks()).is_fenced(call.guard.hold()) {
             boxed(open_writers::wait_in::<DB>(call, id, Some(connection))).await?;
@@ -54,7 +56,8 @@ pub(super) async fn borrow<DB: Database>(
 
     // Only a `transactional` call may wait beyond its `wait` (G13).
     admission.deadline.extension = Some(Duration::ZERO);
-    let (locks, first) = (call.guard.locks().clone(), call.guard.hold().clone());
+    let locks = call.guard.locks().clone();
+    let first = call.guard.hold().clone();
     let detector = detector(&outer, &locks);
     let mut start = boxed(detector.start_reader(connection, &first)).await?;
 

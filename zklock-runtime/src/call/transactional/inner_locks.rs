@@ -73,7 +73,8 @@ pub(super) async fn check_inner_locks<DB: Database>(
 async fn raised_semaphores(call: &Call, open: &OpenTransaction) -> HashSet<u64> {
     const LONGEST: Duration = Duration::from_secs(5);
 
-    let (mut asked, mut raised) = (HashSet::new(), HashSet::new());
+    let mut asked = HashSet::new();
+    let mut raised = HashSet::new();
     let ask = async {
         for guard in &open.joined {
             for part in guard.hold().parts() {

@@ -45,8 +45,11 @@ pub(super) async fn join<'a, DB: Database>(
     };
 
     let states = call.guard.locks().databases().pool_states();
-    let running =
-        call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer)).filter(|_| spec.unfenced);
+    let running = if spec.unfenced {
+        call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer))
+    } else {
+        None
+    };
     // On SQLite, zklock's own transactions have the write lock from the start.
     let waits_for_rows = !spec.unfenced || running.is_some() && call.guard.hold().kind().is_shared();
     let is_manual = matches!(owner, OuterOwner::Manual(_));
@@ -65,7 +68,8 @@ pub(super) async fn join<'a, DB: Database>(
     }
 
     let first = FirstGrant::Granted(call.guard.hold().clone());
-    if let Some(admission) = call.take_admission::<DB>().filter(|_| may_be_blocked)
+    if let Some(admission) = call.take_admission::<DB>()
+        && may_be_blocked
         && let Err(error) = admission.run(first, &mut JoinAttempts { call, start: &mut start }).await
     {
         if matches!(error, Error::Busy { .. }) {
@@ -176,7 +180,8 @@ pub(super) async fn begin_in_test<'a, DB: Database>(
     test_transaction: Arc<WeakTestTransaction<DB>>,
     once: Option<Arc<Once>>,
 ) -> Result<Tx<'a, DB>, Error> {
-    let (hold, states) = (call.guard.hold(), call.guard.locks().databases().pool_states());
+    let hold = call.guard.hold();
+    let states = call.guard.locks().databases().pool_states();
 
     let around = call.frame.find_transaction(|_, open| {
         std::ptr::addr_eq(Arc::as_ptr(&open.running), Arc::as_ptr(&test_transaction)).then_some(open.function)
@@ -216,7 +221,9 @@ async fn outer_owner<DB: Database>(call: &Call, outer: usize) -> OuterOwner<DB> 
     }
     let installed = databases.pool::<DB>();
     // On MySQL, `CREATE TABLE` would commit the outer transaction, so use a separate connection.
-    if let Some(pool) = installed.as_ref().filter(|_| !DB::TRANSACTIONAL_DDL) {
+    if let Some(pool) = &installed
+        && !DB::TRANSACTIONAL_DDL
+    {
         databases.pool_states().of(pool).ensure_fence_table(pool).await;
     }
     OuterOwner::Manual(installed)

@@ -44,8 +44,10 @@ use crate::{
 
 /// Acquires the locks of a transactional call.
 pub(crate) async fn acquire(request: LockRequest, via: Via) -> Result<Call, Error> {
-    let (asked, has_connection) = (request.locks.clock().now(), matches!(via, Via::Join));
+    let asked = request.locks.clock().now();
+    let has_connection = matches!(via, Via::Join);
     let via = route::unless_overtaking(via, &request);
+
     let granted = async {
         match request.clone().start(via) {
             Acquiring::Ready(guard) => guard,
@@ -53,6 +55,7 @@ pub(crate) async fn acquire(request: LockRequest, via: Via) -> Result<Call, Erro
         }
     };
     let guard = if has_connection { with_connection(granted).await? } else { granted.await? };
+
     let deadline = Deadline::extended(&request, asked);
     Ok(Call { admission: Some(Box::new(Admission::new(request, deadline))), ..Call::new(guard, false) })
 }

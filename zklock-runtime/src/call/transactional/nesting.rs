@@ -42,7 +42,11 @@ pub(super) const UNSEEN: &str = "the new transaction would not see the outer one
 /// Repeats the check of `check_nesting` after BEGIN, using what the server reported about itself.
 /// This catches one database that is reached through different addresses.
 pub(super) fn nesting_error<DB: Database>(call: &Call, spec: TxSpec, tx: &Tx<'_, DB>) -> Option<Error> {
-    let running = tx.running().filter(|_| !spec.requires_new)?;
+    let running = tx.running()?;
+    if spec.requires_new {
+        return None;
+    }
+
     call.frame.find_transaction(|_, open| {
         let around = open.running.downcast_ref::<Running<DB>>()?;
         DB::is_same_database(&around.identity, &running.identity).then(|| Error::NestedTransaction {

@@ -177,7 +177,9 @@ pub(crate) fn replayed<R>(
     answers: &Answers<R>,
     commits_by_ddl: bool,
 ) -> Result<R, Error> {
-    stored_result(once, record, answers, commits_by_ddl).inspect(|_| set_replayed(true))
+    let result = stored_result(once, record, answers, commits_by_ddl)?;
+    set_replayed(true);
+    Ok(result)
 }
 
 /// Checks that `record` belongs to the same request as `once`, and deserializes its result.
@@ -191,7 +193,8 @@ fn stored_result<R>(
     answers: &Answers<R>,
     commits_by_ddl: bool,
 ) -> Result<R, Error> {
-    let (path, key) = (&once.first_path, once.shown_key());
+    let path = &once.first_path;
+    let key = once.shown_key();
     let reused = |reason| Error::KeyReused { path: path.clone(), key: key.to_owned(), reason };
 
     if record.function != once.function {
@@ -255,7 +258,8 @@ pub(super) async fn store_result<DB: Database>(
 ) -> Result<(), Error> {
     let is_own = tx.running().is_some();
     let claim = tx.claim().ok_or(Impossible::NoClaim.into_error())?;
-    let (once, table) = (claim.once.clone(), claim.table.clone());
+    let once = claim.once.clone();
+    let table = claim.table.clone();
     claim.state = State::Over;
 
     let must_store = answer != NOTHING || DB::COMMITS_BY_DDL;

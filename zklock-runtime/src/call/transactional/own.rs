@@ -39,7 +39,8 @@ pub(super) async fn begin_own<'a, DB: Database>(
 ) -> Result<Tx<'a, DB>, Error> {
     check_nesting(call, spec, pool)?;
 
-    let (locks, first) = (call.guard.locks().clone(), FirstGrant::Granted(call.guard.hold().clone()));
+    let locks = call.guard.locks().clone();
+    let first = FirstGrant::Granted(call.guard.hold().clone());
     let admission = call.take_admission::<DB>().ok_or(Impossible::NoAdmission.into_error())?;
     let mut attempts =
         OwnAttempts { call, spec, pool, once, is_try: admission.is_try(), kept: None, tx: None };
@@ -58,10 +59,12 @@ pub(super) async fn begin_own<'a, DB: Database>(
             // The sweep is a task of its own, and keeps running when its handle is dropped.
             drop(locks.databases().pool_states().of(pool).sweep_if_due(pool, locks.store()));
             // An enclosing transaction that has the same lock must not take this commit for another holder's.
-            call.frame.find_transaction(|_, open| {
-                let outer = open.running.downcast_ref::<crate::transaction::Running<DB>>()?;
-                call.guard.hold().parts().iter().for_each(|part| outer.inner_locks.note_earlier_lock(part));
-                None::<()>
+            call.frame.for_each_transaction(|open| {
+                if let Some(outer) = open.running.downcast_ref::<transaction::Running<DB>>() {
+                    for part in call.guard.hold().parts() {
+                        outer.inner_locks.note_earlier_lock(part);
+                    }
+                }
             });
         }
 
@@ -105,7 +108,9 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
         Box::pin(async move {
             self.call.continue_with(hold);
 
-            let (call, pool, locks) = (&*self.call, self.pool, self.call.guard.locks());
+            let call = &*self.call;
+            let pool = self.pool;
+            let locks = self.call.guard.locks();
             let state = locks.databases().pool_states().of(pool);
             let connected = if let Some((connection, _permit)) = self.kept.take() {
                 Connected::Idle(connection)
@@ -127,7 +132,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                 state,
                 grace: locks.grace(),
                 once: self.once.cloned(),
-                row_wait: wait.filter(|_| self.waits_for_rows() || self.once.is_some()),
+                row_wait: if self.waits_for_rows() || self.once.is_some() { wait } else { None },
             };
             match boxed(begin.on(connected, Tx::own)).await {
                 Ok(tx) => {
@@ -149,7 +154,8 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
     }
 
     fn last_writer(&mut self, may_connect: bool) -> Reply<'_, Option<Vec<u8>>> {
-        let (guard, pool) = (&self.call.guard, self.pool);
+        let guard = &self.call.guard;
+        let pool = self.pool;
         let rows = row_check::rows(guard.hold(), &guard.locks().databases().pool_states().of(pool));
         Box::pin(async move { Ok(row_check::last_writer_beside(pool, rows, may_connect).await) })
     }
@@ -160,7 +166,8 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
 
     fn connect(&mut self, limit: Duration) -> Reply<'_, ()> {
         Box::pin(async move {
-            let (call, pool) = (&*self.call, self.pool);
+            let call = &*self.call;
+            let pool = self.pool;
             let databases = call.guard.locks().databases();
             let state = databases.pool_states().of(pool);
             let connection =
@@ -176,8 +183,10 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
             // Keep the connection while asking for the lock again, so that the next grant does not
             // find the pool exhausted too. Only half of the pool may be kept in this way, because
             // those calls would otherwise starve the next holders in turn.
-            let waiters = databases.waiters::<DB>().filter(|_| databases.is_installed(pool));
-            let permit = waiters.and_then(|waiters| waiters.try_acquire_owned().ok());
+            let permit = match databases.waiters::<DB>() {
+                Some(waiters) if databases.is_installed(pool) => waiters.try_acquire_owned().ok(),
+                _ => None,
+            };
             self.kept = permit.map(|permit| (connection, permit));
             Ok(())
         })
@@ -187,7 +196,8 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
 /// Completes when `pool` is exhausted by calls that may be waiting for the lock of `call`. Calls that wait for
 /// other locks may do so indirectly, because the holders of those may need a connection in another process.
 async fn starved_by_waiters<DB: Database>(call: &Call, pool: &Pool<DB>) {
-    let (waiters, mut crowded_checks) = (call.guard.locks().wait_graph(), 0);
+    let waiters = call.guard.locks().wait_graph();
+    let mut crowded_checks = 0;
     // Under overload, thousands of calls wait here, and their checks alone would keep a processor busy.
     waiters.wait_for_waiter_with_connection().await;
 

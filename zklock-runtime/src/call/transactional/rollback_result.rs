@@ -55,7 +55,7 @@ pub(super) enum Ending {
 
 impl Facts {
     pub(super) fn decide(&self) -> Decision {
-        let break_error = self.break_error.as_ref().filter(|_| self.would_report_break());
+        let break_error = if self.would_report_break() { self.break_error.as_ref() } else { None };
         let is_undone =
             self.is_undone || self.undoes_all_tables && break_error.is_some_and(Error::is_rolled_back);
         let has_conflicted = self.conflict.is_some_and(Conflict::is_confirmed);
@@ -83,9 +83,10 @@ impl Facts {
     /// Returns the error of the call, regardless of its lock. A stale read replaces the body's own error, which
     /// the outdated data may have caused. After a conflict, the body's error is the better explanation.
     pub(super) fn call_error(&self) -> Option<&Error> {
-        let stale_read =
-            self.stale_read.as_ref().filter(|_| self.end != End::Repeat && self.conflict.is_none());
-        stale_read.or(self.error.as_ref())
+        match &self.stale_read {
+            Some(stale_read) if self.end != End::Repeat && self.conflict.is_none() => Some(stale_read),
+            _ => self.error.as_ref(),
+        }
     }
 
     /// Returns a loss of the lock of which the body's error may be a symptom. A `timeout` that has passed during

@@ -15,7 +15,8 @@ pub(super) async fn warn(
     has_timeout: bool,
     template: Option<&'static str>,
 ) {
-    let (caveats, path) = (call.guard.locks().databases().caveats(), call.guard.path());
+    let caveats = call.guard.locks().databases().caveats();
+    let path = call.guard.path();
     let connection = match tx.connection() {
         #[cfg(feature = "mysql")]
         Backend::MySql(connection) => connection_id::<sqlx::MySql>(connection),

@@ -53,7 +53,8 @@ pub(crate) fn lock(
     purpose: Purpose,
 ) -> BoxFuture<'_, Result<Call, Error>> {
     Box::pin(async move {
-        let (path, kind) = (request.paths.first(), request.options.kind);
+        let path = request.paths.first();
+        let kind = request.options.kind;
         if !matches!(kind, Kind::Fair | Kind::Unfair | Kind::Write) {
             return Err(Error::config(format!(
                 "lock \"{path}\" is {kind}, but `until_commit` needs an exclusive lock that can end with its \

@@ -108,7 +108,8 @@ impl Locking<'_> {
         }
 
         let survey = self.survey().await?;
-        let (mut listed, mut missing) = (Vec::new(), Vec::new());
+        let mut listed = Vec::new();
+        let mut missing = Vec::new();
         for path in paths.iter() {
             let entry = survey.held.0.get(&self.id(path));
             match entry.filter(|entry| entry.is_transaction_lock || self.purpose == Purpose::Token) {
@@ -143,8 +144,8 @@ impl Locking<'_> {
     /// Reads the state of the transaction, and creates the function and the tables if they are missing.
     async fn survey(&mut self) -> Result<Survey, Error> {
         let LockRequest { locks, paths, .. } = self.request;
-        let (needs_once, until) =
-            (self.purpose == Purpose::BodyWithKey, self.until.max(self.asked + SETUP_TIME));
+        let needs_once = self.purpose == Purpose::BodyWithKey;
+        let until = self.until.max(self.asked + SETUP_TIME);
         let survey = Survey::read(self.tx, needs_once).await.map_err(|error| self.failed(error))?;
         if needs_once {
             locks.databases().until_commit().watch_once_table(&survey, paths.first());
@@ -183,12 +184,15 @@ impl Locking<'_> {
             return Ok(None);
         }
 
-        let (context, count) = (locks.databases().until_commit(), paths.iter().count());
+        let context = locks.databases().until_commit();
+        let count = paths.iter().count();
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
-        let (until, mut backoff) = (self.asked + BRIEF_WAIT.min(self.until.since(self.asked) / 2), HOLD_BACK);
+        let until = self.asked + BRIEF_WAIT.min(self.until.since(self.asked) / 2);
+        let mut backoff = HOLD_BACK;
 
         while let Some(session) = self.session(paths) {
-            let (ensemble, attempt) = (session.ensemble, Uuid::new_v4());
+            let ensemble = session.ensemble;
+            let attempt = Uuid::new_v4();
             let target =
                 |path| Target { path, fence_key: locks.store().fence_key(path), token: None, attempt };
             let words = |path| held::without_token(&held::id(&ensemble.to_bytes(), path), ensemble, attempt);
@@ -226,7 +230,8 @@ impl Locking<'_> {
     /// Gets the locks from the store's queue, and lets the transaction take them over.
     async fn queue(&mut self, paths: &Paths, survey: &Survey) -> Result<Vec<Arc<Hold>>, Error> {
         let LockRequest { locks, options, written, .. } = self.request;
-        let (asked, deadline) = (self.asked, Deadline::strict(self.asked, self.until));
+        let asked = self.asked;
+        let deadline = Deadline::strict(self.asked, self.until);
         let padded = LockOptions {
             timeout: options.timeout.map(|timeout| timeout.saturating_add(SETUP_TIME)),
             wait: (self.until != Tick::NEVER).then(|| self.until.since(asked)),
@@ -254,7 +259,7 @@ impl Locking<'_> {
         };
 
         let has_name = named.as_deref().is_some_and(|name| name != OPEN_TRANSACTION);
-        let path = attempts.blocked.filter(|_| !has_name).unwrap_or(path);
+        let path = if has_name { path } else { attempts.blocked.unwrap_or(path) };
         // Trust the holder that the store names only if the locks are in this database. Any other store does
         // not see the transaction that has the fence row, and would name a call that only waits for that row.
         if has_name && locks.databases().until_commit().has_home() {
@@ -299,7 +304,7 @@ impl Locking<'_> {
         let ensemble = hold.token().ensemble();
         // Without a session, the database function takes no advisory lock on the paths, as if the
         // locks were stored elsewhere.
-        let session = self.session(paths).filter(|_| locks.databases().allows_transaction_locks());
+        let session = if locks.databases().allows_transaction_locks() { self.session(paths) } else { None };
         // An advisory lock excludes plain guards only if the grant was still valid when that lock was taken.
         // Such a path is therefore added to `zklock.held` by a second statement, after a check of the grant.
         let may_lock = session.is_some() && has_room;
@@ -347,7 +352,9 @@ impl Locking<'_> {
     /// Returns the session of this process, if its locks are stored in PostgreSQL.
     fn session(&self, paths: &Paths) -> Option<Expected> {
         let store = self.request.locks.store();
-        store.expected(paths).filter(|_| store.takes() == Some(std::any::TypeId::of::<sqlx::Postgres>()))
+        let session = store.expected(paths)?;
+        let is_postgres = store.takes() == Some(std::any::TypeId::of::<sqlx::Postgres>());
+        is_postgres.then_some(session)
     }
 
     /// Returns the id under which the transaction lists `path` in `zklock.held`. All `Locks` on one
@@ -446,8 +453,10 @@ impl Attempts for TakeOvers<'_, '_> {
 
     fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>> {
         Box::pin(async move {
-            let (locks, first) = (&self.locking.request.locks, self.paths.first());
+            let locks = &self.locking.request.locks;
+            let first = self.paths.first();
             let keys = self.fence_keys();
+
             let mut watched = watch(self.locking.tx, &keys, limit).await;
             if self.is_in_order() && matches!(watched, Ok(Watched::Deadlock)) {
                 let left = self.locking.until.since(locks.clock().now());
@@ -455,6 +464,7 @@ impl Attempts for TakeOvers<'_, '_> {
             }
             let watched = watched.map_err(|error| self.locking.failed(error))?;
             self.warn_if_store_is_silent();
+
             if watched == Watched::Deadlock {
                 let holder = "a transaction that waits for this one".to_owned();
                 return Err(self.locking.busy(first.clone(), Some(holder)));
