@@ -41,7 +41,8 @@ impl WithoutSqlstate for dyn DatabaseErrorInformation + Send + Sync {}
 /// diesel's error has no source, so only the wrapper's text can reveal it. The `Debug` output must contain
 /// diesel's variant around the whole message. A customer's text cannot imitate that from inside a message.
 pub(super) fn hidden_sqlstate(wrapper: &dyn std::error::Error) -> Option<&'static str> {
-    let (message, debug) = (wrapper.to_string(), format!("{wrapper:?}"));
+    let message = wrapper.to_string();
+    let debug = format!("{wrapper:?}");
     let kinds = [DatabaseErrorKind::SerializationFailure, DatabaseErrorKind::Unknown];
     let kind =
         kinds.into_iter().find(|kind| debug.contains(&format!("DatabaseError({kind:?}, {message:?})")))?;
