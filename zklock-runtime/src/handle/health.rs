@@ -58,7 +58,8 @@ impl Locks {
         }
 
         // A strong reference would keep the session open after the user has dropped the `Locks`.
-        let (weak, mut last) = (Arc::downgrade(&self.0), self.store().lease());
+        let weak = Arc::downgrade(&self.0);
+        let mut last = self.store().lease();
         self.background().serve(async move {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -193,7 +193,8 @@ impl Locks {
         path: impl TryInto<LockPath, Error: Into<Error>>,
         permits: impl Into<Option<u32>>,
     ) -> Result<(), Error> {
-        let (path, permits) = (path.try_into().map_err(Into::into)?, permits.into());
+        let path = path.try_into().map_err(Into::into)?;
+        let permits = permits.into();
         if self.is_closed() {
             return Err(Error::Closed);
         }
@@ -273,7 +274,8 @@ impl Locks {
             () = inner.background.ended() => {}
         }
 
-        let (periods, store) = (inner.minimum_periods.clone(), inner.store.clone());
+        let periods = inner.minimum_periods.clone();
+        let store = inner.store.clone();
         inner.background.stop_after(async move {
             periods.released().await;
             store.close().await;
@@ -413,8 +415,10 @@ impl Drop for Inner {
         if let Some(reporter) = &self.reporter {
             reporter.report(|| Health::Closed);
         }
-        let (reaper, periods, store) =
-            (self.reaper.clone(), self.minimum_periods.clone(), self.store.clone());
+        let reaper = self.reaper.clone();
+        let periods = self.minimum_periods.clone();
+        let store = self.store.clone();
+
         self.background.stop_after(async move {
             // The transaction of a cancelled call finishes in the background without keeping the
             // `Locks` alive. Wait for such transactions before closing the session.

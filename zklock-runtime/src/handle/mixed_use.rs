@@ -49,7 +49,11 @@ impl MixedUse {
         }
         // An enclosing call answers for a lock that is re-entered, or that its transaction keeps.
         let is_own = || hold.parts().iter().any(|part| !part.is_nested() && part.transaction().is_none());
-        self.undecided(hold).filter(|_| is_own()).for_each(|function| self.compare(function, hold));
+        for function in self.undecided(hold) {
+            if is_own() {
+                self.compare(function, hold);
+            }
+        }
     }
 
     /// Records that a transaction keeps the plain lock `hold`, whose call has not waited for an open writer.
@@ -62,7 +66,11 @@ impl MixedUse {
     /// Records that only the fence rows will keep `hold` until the commit.
     pub(crate) fn on_fence_only(&self, hold: &Arc<Hold>, template: Option<&'static str>) {
         let is_own = hold.parts().iter().any(|part| !part.is_nested());
-        let Some(template) = template.filter(|_| is_own) else { return };
+        if !is_own {
+            return;
+        }
+        let Some(template) = template else { return };
+
         let function = self.entry(hold.function(), template, false);
         if function.is_at_risk.get().is_none() {
             self.compare(function, hold);

@@ -183,7 +183,9 @@ impl Room {
 
     fn see(&mut self, head: Option<Head>, now: Tick) {
         if self.head != head {
-            (self.head, self.head_since, self.is_head_blocked) = (head, now, false);
+            self.head = head;
+            self.head_since = now;
+            self.is_head_blocked = false;
         }
         self.seen = now;
     }
@@ -194,6 +196,7 @@ impl Room {
     }
 
     fn on_long_block(&mut self, now: Tick) {
-        (self.slow, self.is_draining) = (now, false);
+        self.slow = now;
+        self.is_draining = false;
     }
 }

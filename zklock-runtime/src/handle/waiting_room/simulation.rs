@@ -167,8 +167,9 @@ impl Model {
         match self.workers[id].phase {
             Phase::Idle(until) if now >= until => {
                 let worker = &mut self.workers[id];
-                (worker.phase, worker.asked, worker.served_before) =
-                    (Phase::Admission, now, self.served.len());
+                worker.phase = Phase::Admission;
+                worker.asked = now;
+                worker.served_before = self.served.len();
                 self.perform(id, Step::Ask);
             }
             Phase::Admission => self.continue_admission(id),
@@ -183,7 +184,8 @@ impl Model {
         }
         let worker = &mut self.workers[id];
         if matches!(worker.phase, Phase::Tail(until) if now >= until) {
-            (self.row_owner, worker.calls_left) = (None, job.calls);
+            self.row_owner = None;
+            worker.calls_left = job.calls;
             worker.phase = if job.repeats { Phase::Idle(now + 1) } else { Phase::Done };
         }
     }
@@ -254,7 +256,9 @@ impl Model {
     }
 
     fn perform(&mut self, id: usize, step: Step) {
-        (self.workers[id].step, self.workers[id].step_began) = (step, self.now);
+        self.workers[id].step = step;
+        self.workers[id].step_began = self.now;
+
         let is_in_room = self.workers[id].visit.as_ref().is_some_and(Visit::is_in_room);
         if is_in_room && !self.room.contains(id) {
             self.requests += 1;

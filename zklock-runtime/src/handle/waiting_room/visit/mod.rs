@@ -334,7 +334,7 @@ impl Visit {
                 self.attempt(Stage::Probing, PROBE)
             }
             (_, head) => {
-                self.suspect = head.clone().filter(|_| !self.has_probed);
+                self.suspect = if self.has_probed { None } else { head.clone() };
                 self.enter(now)
             }
         })
@@ -348,7 +348,8 @@ impl Visit {
         if self.position == Position::Head {
             if room.is_draining && !self.has_passed_on {
                 self.resign(room, now);
-                (self.position, self.has_passed_on) = (Position::Outside, true);
+                self.position = Position::Outside;
+                self.has_passed_on = true;
             }
             return Some(self.ask(now));
         }
@@ -403,7 +404,8 @@ impl Visit {
     }
 
     fn enter(&mut self, now: Tick) -> Step {
-        (self.position, self.stage) = (Position::Queued, Stage::Waiting);
+        self.position = Position::Queued;
+        self.stage = Stage::Waiting;
         if self.has_probed { Step::Pause(now + EAGER_STANDSTILL) } else { self.pause(now) }
     }
 

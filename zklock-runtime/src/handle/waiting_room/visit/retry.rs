@@ -77,9 +77,12 @@ impl Visit {
             // The row can pass straight from one transaction to the next.
             return Step::ReadWriter { may_connect: false };
         }
-        (self.stage, self.retries.has_owner_left) = (Stage::Retrying, is_free.is_some());
+        self.stage = Stage::Retrying;
+        self.retries.has_owner_left = is_free.is_some();
         // The commit that has freed the row does not mean that another call has overtaken the head.
-        self.retries.writer.take_if(|_| is_free.is_some());
+        if is_free.is_some() {
+            self.retries.writer = None;
+        }
         self.ask(now)
     }
 

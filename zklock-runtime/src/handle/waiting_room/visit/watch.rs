@@ -69,7 +69,11 @@ impl Visit {
     /// needs a fresh reading of the head, because it could lock the row before a new head does.
     /// All waiters of a process are due at once, so one of them reads the head while the others pause.
     pub(crate) fn before_watch(&self, rooms: &mut WaitingRooms, due: Tick, now: Tick) -> Option<Step> {
-        let room = rooms.get_mut(self.key, now).filter(|_| self.caller == Caller::OpenOnInnoDb)?;
+        if self.caller != Caller::OpenOnInnoDb {
+            return None;
+        }
+
+        let room = rooms.get_mut(self.key, now)?;
         if room.has_local_head() || room.seen + PROBE >= due || now.since(due) >= CHECK_INTERVAL {
             None
         } else if room.asked > room.seen && now.since(room.asked) < CHECK_INTERVAL {
@@ -92,10 +96,11 @@ impl Visit {
             }
             Caller::OwnOnPostgres | Caller::OwnOnInnoDb | Caller::Sqlite => {
                 let room = rooms.touch(self.key, now);
-                (now >= room.next_row_check).then(|| {
-                    room.next_row_check = now + FIRST_WAIT;
-                    PROBE
-                })
+                if now < room.next_row_check {
+                    return None;
+                }
+                room.next_row_check = now + FIRST_WAIT;
+                Some(PROBE)
             }
         }
     }
@@ -124,7 +129,8 @@ impl Visit {
 
         if self.caller == Caller::OpenOnInnoDb {
             // The watch has locked the row, so the call tries the row under its next grant.
-            (self.has_probed, self.probe_by) = (false, now);
+            self.has_probed = false;
+            self.probe_by = now;
             return Some(self.ask(now));
         }
 
@@ -133,7 +139,8 @@ impl Visit {
         }
 
         let room = rooms.touch(self.key, now);
-        (room.next_row_check, room.is_head_blocked) = (now, false);
+        room.next_row_check = now;
+        room.is_head_blocked = false;
         self.suspect.clone_from(&room.head);
         Some(Step::Pause(now + HEAD_START))
     }
