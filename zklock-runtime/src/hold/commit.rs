@@ -55,12 +55,16 @@ impl Hold {
     /// step fails, all marks are removed again.
     fn enter_commit(self: &Arc<Self>, requires: Requires) -> Result<(), LostReason> {
         let mut counted = Vec::new();
-        let count = |outer| {
-            let requires = if Self::is_kept(Arc::as_ref(outer)) { Requires::HeldOrKept } else { requires };
-            outer.life.update(|life| life.start_nested_commit(requires)).map(|()| counted.push(outer))
+        let mut start = || {
+            for outer in self.outer() {
+                let requires = if outer.is_kept() { Requires::HeldOrKept } else { requires };
+                outer.life.update(|life| life.start_nested_commit(requires))?;
+                counted.push(outer);
+            }
+            self.life.update(Life::start_commit)
         };
-        let started =
-            self.outer().into_iter().try_for_each(count).and_then(|()| self.life.update(Life::start_commit));
+
+        let started = start();
         if started.is_err() {
             counted.into_iter().for_each(Self::finish_nested_commit);
         }

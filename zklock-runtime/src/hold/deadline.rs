@@ -66,10 +66,10 @@ impl Hold {
         }
 
         self.mark_timeout_as_written();
-        self.parts()
-            .iter()
-            .try_for_each(|part| part.move_deadline(deadline))
-            .map_err(|reason| self.error(reason))
+        for part in self.parts() {
+            part.move_deadline(deadline).map_err(|reason| self.error(reason))?;
+        }
+        Ok(())
     }
 
     pub(super) fn move_deadline(self: &Arc<Self>, to: Tick) -> Result<(), LostReason> {

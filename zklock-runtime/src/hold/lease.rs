@@ -50,11 +50,10 @@ impl Lease {
     }
 
     fn new(until: Tick, chroot: &str, alias: Option<Ensemble>, clock: Clock) -> Arc<Self> {
-        let (connected, ended) = (AtomicBool::new(true), AtomicBool::new(false));
         Arc::new(Self {
             until: AtomicU64::new(until.as_nanos()),
-            connected,
-            ended,
+            connected: AtomicBool::new(true),
+            ended: AtomicBool::new(false),
             chroot: chroot.into(),
             alias,
             clock,

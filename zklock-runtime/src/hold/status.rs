@@ -40,7 +40,9 @@ impl Hold {
         if self.is_writer_in_reader() {
             return Some(LostReason::Released);
         }
-        let (now, deadline) = (self.clock().now(), self.deadline());
+
+        let now = self.clock().now();
+        let deadline = self.deadline();
         // A lease that lasted beyond the deadline is not the cause. An idle ZooKeeper session lets its
         // lease expire, for example after the reaper has released this lock.
         let verdict = self.lease().and_then(|lease| lease.verdict(now.min(deadline)));

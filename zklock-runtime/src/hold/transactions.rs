@@ -102,8 +102,10 @@ impl Hold {
             let Some(work) = &mut slot.work else { return };
             let joined = work.detach(id);
             let is_over = work.release_wanted && work.transactions.is_empty();
-            (joined, is_over.then(|| slot.take()))
+            let taken = if is_over { Some(slot.take()) } else { None };
+            (joined, taken)
         };
+
         for (_, hold) in &joined {
             hold.detach(id);
         }
