@@ -43,7 +43,11 @@ impl Gauges {
 
         let weak = shared.clone();
         let refresh = move || {
-            while weak.upgrade().inspect(|gauges| gauges.refresh()).is_some() {
+            while let Some(gauges) = weak.upgrade() {
+                gauges.refresh();
+                // The sleeping thread must not keep the table alive.
+                drop(gauges);
+
                 counter!(counter).increment(0);
                 thread::sleep(REFRESH_INTERVAL);
             }
