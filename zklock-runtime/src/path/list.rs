@@ -28,7 +28,8 @@ impl Paths {
     /// Sorts the paths and removes duplicates. Fails if a path is invalid, or if the list is empty
     /// or too long.
     pub(crate) fn new(paths: impl IntoIterator<Item = Result<LockPath, Error>>) -> Result<Self, Error> {
-        let (mut list, mut paths) = (PathList::new(), paths.into_iter());
+        let mut list = PathList::new();
+        let mut paths = paths.into_iter();
         while !list.is_refused()
             && let Some(path) = paths.next()
         {

@@ -39,13 +39,17 @@ pub(crate) fn of_path(path: &LockPath) -> Option<LockPath> {
 /// wait for a fence row that a later call's transaction has locked.
 #[cfg(feature = "sqlx")]
 pub(crate) fn of(paths: &Paths) -> LockPath {
-    of_path(paths.first()).filter(|_| paths.iter().nth(1).is_none()).unwrap_or_else(|| {
-        let suffix = format!("{SUFFIX} {:.HASH_LENGTH$})", crate::hex::encode(&Sha256::digest(paths.name())));
-        let first = paths.first().as_str();
-        LockPath(Text::Plain(
-            format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into(),
-        ))
-    })
+    if let Some(room) = of_path(paths.first())
+        && paths.iter().nth(1).is_none()
+    {
+        return room;
+    }
+
+    let suffix = format!("{SUFFIX} {:.HASH_LENGTH$})", crate::hex::encode(&Sha256::digest(paths.name())));
+    let first = paths.first().as_str();
+    LockPath(Text::Plain(
+        format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into(),
+    ))
 }
 
 /// Returns the key under which a `Locks` remembers the room of `paths`.
