@@ -291,9 +291,12 @@ impl Spec {
         locks: Option<&Locks>,
         paths: Result<Paths, Error>,
     ) -> Result<LockRequest, Error> {
-        let (paths, locks) = (paths?, locks.cloned().map_or_else(Locks::default_of_call, Ok)?);
+        let paths = paths?;
+        let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok)?;
+
         let defaults = locks.defaults();
-        let (timeout, wait) = (self.timeout.or(defaults.timeout), self.wait.or(defaults.wait));
+        let timeout = self.timeout.or(defaults.timeout);
+        let wait = self.wait.or(defaults.wait);
         let options = LockOptions { kind, timeout, wait, function: self.function };
         let written = Written {
             wait_is_default: matches!(self.wait, Limit::Default),
