@@ -78,8 +78,10 @@ pub fn without_secrets(url: &str) -> String {
     }
 
     // The colon of a drive starts no password, and the folders after it may contain `@` and blanks.
-    let on_drive =
-        after_drive(rest).filter(|_| scheme.to_ascii_lowercase().contains("sqlite") || is_windows_path(url));
+    let on_drive = match after_drive(rest) {
+        Some(path) if scheme.to_ascii_lowercase().contains("sqlite") || is_windows_path(url) => Some(path),
+        _ => None,
+    };
     let (start, rest) = match on_drive {
         Some(path) => rest.split_at(rest.len() - path.len()),
         None if has_ambiguous_login(rest) => return format!("{scheme}.."),
