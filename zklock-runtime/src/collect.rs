@@ -102,7 +102,8 @@ impl std::io::Write for Sink<'_> {
 pub(crate) fn tls_file(path: impl AsRef<std::path::Path>) -> std::io::Result<Vec<u8>> {
     use std::io::{Error, Read};
 
-    let (mut file, mut content) = (std::fs::File::open(path)?.take((16 << 20) + 1), Vec::new());
+    let mut file = std::fs::File::open(path)?.take((16 << 20) + 1);
+    let mut content = Vec::new();
     file.read_to_end(&mut content)?;
     if file.limit() == 0 { Err(Error::other("it is larger than 16 MiB")) } else { Ok(content) }
 }
