@@ -27,7 +27,7 @@ use crate::{
     boxed::boxed,
     call::acquire::{LockRequest, busy::OPEN_TRANSACTION},
     error::Error,
-    handle::waiting_room::{Caller, Event, FIRST_WAIT, PROBE, Step},
+    handle::waiting_room::{Caller, Event, FIRST_WAIT, PROBE, Step, WatchOutcome},
     hold::Hold,
     store::Granting,
     transaction::{BoxFuture, RowWait},
@@ -254,6 +254,10 @@ async fn watch(steps: &mut Steps, route: &mut dyn Attempts, limit: Duration) -> 
         }
     };
 
-    steps.on_watched(is_free);
+    steps.on_watched(match is_free {
+        Some(true) => WatchOutcome::Free,
+        Some(false) => WatchOutcome::Locked,
+        None => WatchOutcome::Unknown,
+    });
     Ok(())
 }

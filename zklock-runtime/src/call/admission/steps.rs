@@ -14,7 +14,7 @@ use crate::{
     error::Error,
     handle::{
         locks::Locks,
-        waiting_room::{Caller, Event, PROBE, Step, Visit, WaitingRooms},
+        waiting_room::{Caller, Event, PROBE, Step, Visit, WaitingRooms, WatchOutcome},
     },
     hold::Hold,
     store::Granting,
@@ -343,9 +343,9 @@ impl Steps {
         self.decide(|visit, _, now| visit.end_watch(now));
     }
 
-    pub(super) fn on_watched(&mut self, is_free: Option<bool>) {
+    pub(super) fn on_watched(&mut self, outcome: WatchOutcome) {
         let is_list = self.admission.request.paths.iter().nth(1).is_some();
-        let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, is_free, is_list, now));
+        let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, outcome, is_list, now));
         if let Some(step) = step
             && matches!(self.claim, Claim::None)
         {

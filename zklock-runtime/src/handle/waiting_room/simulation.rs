@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::{Caller, EARLY_CHECK, Event, FIRST_WAIT, MAX_ROOMS, Step, Visit, WaitingRooms};
+use super::{Caller, EARLY_CHECK, Event, FIRST_WAIT, MAX_ROOMS, Step, Visit, WaitingRooms, WatchOutcome};
 use crate::{background::clock::Tick, test_size::size};
 
 const KEY: u64 = 7;
@@ -115,6 +115,10 @@ fn tick(millis: u64) -> Tick {
     Tick::from_nanos(0) + Duration::from_hours(1) + Duration::from_millis(millis)
 }
 
+fn watch_outcome(is_row_free: bool) -> WatchOutcome {
+    if is_row_free { WatchOutcome::Free } else { WatchOutcome::Locked }
+}
+
 impl Model {
     fn new(seed: u64, jobs: impl IntoIterator<Item = Job>) -> Self {
         let processes = [1, 2, 3, 100][usize::try_from(seed % 4).unwrap()];
@@ -215,8 +219,12 @@ impl Model {
                 Event::WriterRead(Some(commits.to_be_bytes().into()))
             }
             Step::Watch if is_row_free || Duration::from_millis(elapsed) >= FIRST_WAIT => {
-                let step =
-                    worker.visit.as_mut().unwrap().on_watched(rooms, Some(is_row_free), false, tick(now));
+                let step = worker.visit.as_mut().unwrap().on_watched(
+                    rooms,
+                    watch_outcome(is_row_free),
+                    false,
+                    tick(now),
+                );
                 return self.perform(id, step.unwrap());
             }
             Step::Ask | Step::Attempt(_) | Step::Watch => return,
@@ -250,7 +258,7 @@ impl Model {
         if is_row_free && worker.job.caller == Caller::OpenOnInnoDb {
             self.row_owner = Some(id);
         }
-        if let Some(step) = visit.on_watched(rooms, Some(is_row_free), false, now) {
+        if let Some(step) = visit.on_watched(rooms, watch_outcome(is_row_free), false, now) {
             self.perform(id, step);
         }
     }

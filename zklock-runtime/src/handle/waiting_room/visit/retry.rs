@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use super::{Position, Room, Stage, Step, Visit};
+use super::{Position, Room, Stage, Step, Visit, WatchOutcome};
 use crate::{background::clock::Tick, handle::waiting_room::Head};
 
 /// A call keeps each grant for a tenth of the time for which it has been blocked, within these limits. An
@@ -46,6 +46,27 @@ pub(super) struct Retries {
     writer: Option<Vec<u8>>,
 }
 
+impl Retries {
+    /// Stores `writer` if the read has returned one, and compares it with the previous value.
+    fn record_writer(&mut self, writer: Option<Vec<u8>>) -> WriterChange {
+        let Some(new) = writer else { return WriterChange::Unknown };
+        let has_changed = self.writer.as_ref().is_some_and(|old| *old != new);
+        self.writer = Some(new);
+        if has_changed { WriterChange::Changed } else { WriterChange::Unchanged }
+    }
+}
+
+/// How the row's `writer` compares with the previous read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriterChange {
+    /// A transaction has committed since the previous read.
+    Changed,
+    /// The value is the same, or there is no previous value.
+    Unchanged,
+    /// The read has returned no value.
+    Unknown,
+}
+
 impl Visit {
     /// Returns the first step under a new grant.
     pub(super) fn retry(&mut self, now: Tick) -> Step {
@@ -69,36 +90,39 @@ impl Visit {
         self.watch_or_ask(now)
     }
 
-    /// Returns the step that follows the head's wait without a grant. `is_free` is `None` if the wait has failed.
-    pub(super) fn on_head_watched(&mut self, room: &mut Room, is_free: Option<bool>, now: Tick) -> Step {
+    /// Returns the step that follows the head's wait without a grant.
+    pub(super) fn on_head_watched(&mut self, room: &mut Room, outcome: WatchOutcome, now: Tick) -> Step {
         self.retries.row_time += now.since(self.asked);
         self.record_block(room, now);
-        if is_free == Some(false) {
+
+        match outcome {
             // The row can pass straight from one transaction to the next.
-            return Step::ReadWriter { may_connect: false };
+            WatchOutcome::Locked => return Step::ReadWriter { may_connect: false },
+            WatchOutcome::Free => {
+                self.retries.has_owner_left = true;
+                // The commit that has freed the row does not mean that another call has overtaken the head.
+                self.retries.writer = None;
+            }
+            WatchOutcome::Unknown => self.retries.has_owner_left = false,
         }
+
         self.stage = Stage::Retrying;
-        self.retries.has_owner_left = is_free.is_some();
-        // The commit that has freed the row does not mean that another call has overtaken the head.
-        if is_free.is_some() {
-            self.retries.writer = None;
-        }
         self.ask(now)
     }
 
     /// Returns the step that follows [`Step::ReadWriter`].
     pub(super) fn on_writer_read(&mut self, writer: Option<Vec<u8>>, now: Tick) -> Step {
-        let has_changed =
-            writer.map(|new| self.retries.writer.replace(new.clone()).is_some_and(|old| old != new));
+        let change = self.retries.record_writer(writer);
         if self.stage == Stage::Watching {
-            self.retries.has_owner_left = has_changed == Some(true);
+            self.retries.has_owner_left = change == WriterChange::Changed;
             return self.watch_or_ask(now);
         }
+
         let blocked = self.time_blocked(now);
-        let longest = match has_changed {
-            Some(false) => Duration::ZERO,
-            Some(true) if blocked >= STARVING => LONGEST_EXTRA[1],
-            Some(true) | None => LONGEST_EXTRA[0],
+        let longest = match change {
+            WriterChange::Unchanged => Duration::ZERO,
+            WriterChange::Changed if blocked >= STARVING => LONGEST_EXTRA[1],
+            WriterChange::Changed | WriterChange::Unknown => LONGEST_EXTRA[0],
         };
         // The head has waited for this grant while a competing transaction finished. That wait, plus a
         // quarter, estimates how long the head must keep the grant to outlast such a transaction.

@@ -25,6 +25,17 @@ const POSTGRES_WATCH: [Duration; 2] = [Duration::from_millis(500), Duration::fro
 /// until the watch has ended, so a transaction that cannot be part of a deadlock watches only briefly.
 const LONGEST_WATCH: Duration = Duration::from_secs(3);
 
+/// What a watch has found out about the fence rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WatchOutcome {
+    /// No other transaction has any of the rows locked.
+    Free,
+    /// Another transaction still had a row locked when the watch ended.
+    Locked,
+    /// The watch has failed, because the call got no working connection.
+    Unknown,
+}
+
 impl Visit {
     pub(super) fn standstill_limit(&self, rooms: &WaitingRooms, now: Tick) -> Duration {
         if self.caller == Caller::OpenOnInnoDb && now < rooms.eager_until {
@@ -115,15 +126,15 @@ impl Visit {
     pub(crate) fn on_watched(
         &mut self,
         rooms: &mut WaitingRooms,
-        is_free: Option<bool>,
+        outcome: WatchOutcome,
         is_list: bool,
         now: Tick,
     ) -> Option<Step> {
         if self.is_head() && self.stage == Stage::Watching {
-            return Some(self.on_head_watched(rooms.touch(self.key, now), is_free, now));
+            return Some(self.on_head_watched(rooms.touch(self.key, now), outcome, now));
         }
 
-        if is_free != Some(true) || self.position != Position::Queued {
+        if outcome != WatchOutcome::Free || self.position != Position::Queued {
             return None;
         }
 
