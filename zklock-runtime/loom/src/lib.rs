@@ -9,7 +9,7 @@ use loom::{
     thread,
 };
 
-use self::life::{AtomicLife, Life, Requires, State};
+use self::life::{AtomicLife, DeferredEnd, Life, Requires, State};
 
 #[path = "../../src/hold/life.rs"]
 mod life;
@@ -25,6 +25,15 @@ enum LostReason {
     Closed,
     Released,
     Expired,
+}
+
+/// Finishes a nested COMMIT. If a loss was waiting for it, this returns whether that has ended the lock now.
+fn finish_nested_commit(life: &mut Life) -> Option<bool> {
+    match life.finish_nested_commit() {
+        DeferredEnd::Absent => None,
+        DeferredEnd::Applied => Some(true),
+        DeferredEnd::LeftToOthers => Some(false),
+    }
 }
 
 /// Applies `transition` to `life` on a new thread.
@@ -73,7 +82,7 @@ fn g07_a_loss_during_nested_commits_takes_effect_once_after_the_last() {
             thread::spawn(move || {
                 life.update(|life| life.start_nested_commit(Requires::Held)).ok()?;
                 assert_eq!(life.load().state(), State::Committing, "ended during a COMMIT");
-                life.update(Life::finish_nested_commit)
+                life.update(finish_nested_commit)
             })
         });
         let ended_directly = life.update(|life| life.end(LostReason::NodeGone));
@@ -89,7 +98,7 @@ fn g06_a_forced_end_does_not_wait_for_a_nested_commit() {
         let life = Arc::new(AtomicLife::new());
         life.update(|life| life.start_nested_commit(Requires::HeldOrKept)).unwrap();
         assert!(!life.update(|life| life.end(LostReason::Closed)));
-        let commit = spawn(&life, Life::finish_nested_commit);
+        let commit = spawn(&life, finish_nested_commit);
         let forced = life.update(|life| life.force_end(LostReason::Released));
         assert_eq!(life.load().state(), State::Ended(LostReason::Closed));
         assert_eq!(commit.join().unwrap(), Some(!forced));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{
     Hold,
-    life::{Life, Requires},
+    life::{DeferredEnd, Life, Requires},
 };
 use crate::error::LostReason;
 
@@ -83,9 +83,9 @@ impl Hold {
     /// during that COMMIT, the lock ends now.
     fn finish_nested_commit(self: &Arc<Self>) {
         match self.life.update(Life::finish_nested_commit) {
-            Some(true) => self.announce_end(),
-            Some(false) => {}
-            None => _ = self.check(),
+            DeferredEnd::Applied => self.announce_end(),
+            DeferredEnd::LeftToOthers => {}
+            DeferredEnd::Absent => _ = self.check(),
         }
     }
 }

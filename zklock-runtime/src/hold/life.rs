@@ -70,6 +70,17 @@ pub(super) enum Requires {
     HeldOrKept,
 }
 
+/// What the end of an inner call's COMMIT has done about a loss that had to wait for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DeferredEnd {
+    /// No loss was recorded during the COMMIT.
+    Absent,
+    /// The loss has ended the lock now, and the caller must announce that.
+    Applied,
+    /// Another COMMIT is still in flight, or the lock has already ended or been released.
+    LeftToOthers,
+}
+
 impl Life {
     const NEW: Self = Self {
         own: State::Held,
@@ -161,12 +172,11 @@ impl Life {
 
     /// Records that an inner call's COMMIT has finished. If the lock was lost during that COMMIT
     /// and no other COMMIT is in flight, the lock ends now.
-    ///
-    /// Returns `None` if no loss is stored in `deferred_end`. Otherwise returns whether this call
-    /// ended the lock.
-    pub(super) fn finish_nested_commit(&mut self) -> Option<bool> {
+    pub(super) fn finish_nested_commit(&mut self) -> DeferredEnd {
         self.nested_commits -= 1;
-        self.deferred_end.map(|reason| self.end_unless_committing(reason))
+
+        let Some(reason) = self.deferred_end else { return DeferredEnd::Absent };
+        if self.end_unless_committing(reason) { DeferredEnd::Applied } else { DeferredEnd::LeftToOthers }
     }
 
     /// The reason to report when the current state does not allow a COMMIT.
