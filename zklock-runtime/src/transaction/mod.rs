@@ -49,7 +49,7 @@ pub(crate) use self::{
     body::source::Origin,
     driver::{Conflict, connection_id, records::Record},
     errors::{Impossible, failed},
-    fence::{adopt, clean_up, row_wait::RowWait},
+    fence::{adopt, clean_up, row_check::RowStatus, row_wait::RowWait},
     fence_row::Row,
     joined::{
         JoinStart, OuterOwner,

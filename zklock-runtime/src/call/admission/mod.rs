@@ -27,10 +27,10 @@ use crate::{
     boxed::boxed,
     call::acquire::{LockRequest, busy::OPEN_TRANSACTION},
     error::Error,
-    handle::waiting_room::{Caller, Event, FIRST_WAIT, PROBE, Step, WatchOutcome},
+    handle::waiting_room::{Caller, Event, FIRST_WAIT, PROBE, Step},
     hold::Hold,
     store::Granting,
-    transaction::{BoxFuture, RowWait},
+    transaction::{BoxFuture, RowStatus, RowWait},
 };
 
 /// The `holder` in the `Error::Busy` of a call that has waited for its key.
@@ -64,9 +64,8 @@ pub(crate) trait Attempts: Send {
     /// attempt.
     fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted>;
 
-    /// Waits for up to `limit` for the fence rows without a grant, which is called a *watch*. Returns
-    /// whether the rows are free, or `None` if the call has got no working connection.
-    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>>;
+    /// Waits for up to `limit` for the fence rows without a grant, which is called a *watch*.
+    fn watch(&mut self, limit: Duration) -> Reply<'_, RowStatus>;
 
     /// Unlocks a fence row that the call has got without being admitted, if the database allows that.
     fn unlock_row(&mut self) -> Reply<'_, ()> {
@@ -237,10 +236,10 @@ async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<()
 /// Waits for the fence rows without a grant. The call goes on with its steps meanwhile, and so keeps its position.
 async fn watch(steps: &mut Steps, route: &mut dyn Attempts, limit: Duration) -> Result<(), Error> {
     let mut watch = route.watch(limit.min(steps.remaining()).max(PROBE));
-    let is_free = loop {
+    let status = loop {
         tokio::select! {
             biased;
-            is_free = &mut watch => break is_free?,
+            status = &mut watch => break status?,
             performed = steps.perform() => match performed {
                 Ok(()) => {}
                 Err(Error::Closed) => return Err(Error::Closed),
@@ -254,10 +253,6 @@ async fn watch(steps: &mut Steps, route: &mut dyn Attempts, limit: Duration) -> 
         }
     };
 
-    steps.on_watched(match is_free {
-        Some(true) => WatchOutcome::Free,
-        Some(false) => WatchOutcome::Locked,
-        None => WatchOutcome::Unknown,
-    });
+    steps.on_watched(status);
     Ok(())
 }

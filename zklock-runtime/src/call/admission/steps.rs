@@ -14,11 +14,11 @@ use crate::{
     error::Error,
     handle::{
         locks::Locks,
-        waiting_room::{Caller, Event, PROBE, Step, Visit, WaitingRooms, WatchOutcome},
+        waiting_room::{Caller, Event, PROBE, Step, Visit, WaitingRooms},
     },
     hold::Hold,
     store::Granting,
-    transaction::{Impossible, RowWait},
+    transaction::{Impossible, RowStatus, RowWait},
 };
 
 /// An upper bound on how long a call that is blocked at a fence row keeps one grant. If a repeated request fails
@@ -343,9 +343,9 @@ impl Steps {
         self.decide(|visit, _, now| visit.end_watch(now));
     }
 
-    pub(super) fn on_watched(&mut self, outcome: WatchOutcome) {
+    pub(super) fn on_watched(&mut self, status: RowStatus) {
         let is_list = self.admission.request.paths.iter().nth(1).is_some();
-        let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, outcome, is_list, now));
+        let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, status, is_list, now));
         if let Some(step) = step
             && matches!(self.claim, Claim::None)
         {

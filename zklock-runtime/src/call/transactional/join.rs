@@ -20,8 +20,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, AfterConflict, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowWait, Tx,
-        TxSpec, WeakTestTransaction,
+        self, AfterConflict, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowStatus,
+        RowWait, Tx, TxSpec, WeakTestTransaction,
     },
 };
 
@@ -144,9 +144,10 @@ impl<DB: Database> Attempts for JoinAttempts<'_, '_, DB> {
         })
     }
 
-    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>> {
+    fn watch(&mut self, limit: Duration) -> Reply<'_, RowStatus> {
         Box::pin(async move {
-            self.start.wait_without_lock(limit).await.map(Some).inspect_err(|error| self.note_deadlock(error))
+            let reply = self.start.wait_without_lock(limit).await;
+            reply.map(RowStatus::from_reply).inspect_err(|error| self.note_deadlock(error))
         })
     }
 

@@ -21,7 +21,9 @@ use crate::{
     error::Error,
     handle::waiting_room::Caller,
     hold::Hold,
-    transaction::{Database, Row, RowWait, Running, failed, fence::row_check, pool::caveats::Caveat},
+    transaction::{
+        Database, Row, RowStatus, RowWait, Running, failed, fence::row_check, pool::caveats::Caveat,
+    },
 };
 
 /// The pauses between the checks of a locked row.
@@ -105,16 +107,6 @@ struct Checks<'c, DB: Database> {
     has_found_writer: bool,
 }
 
-/// What one check has learned about the fence rows.
-enum RowStatus {
-    /// No open transaction has written any of the rows.
-    Free,
-    /// An open transaction has locked one of the rows.
-    Locked,
-    /// The call had no time for the check, or no second connection replied in time.
-    Unknown,
-}
-
 impl<DB: Database> Checks<'_, DB> {
     /// Returns `false` if one of the rows is still locked after `limit`.
     async fn poll_rows(&mut self, limit: Duration) -> Result<bool, Error> {
@@ -180,7 +172,7 @@ impl<DB: Database> Checks<'_, DB> {
 
         let Some(reply) = reply else { return Ok(RowStatus::Unknown) };
         let are_free = reply.map_err(|error| failed(self.call.guard.hold(), error))?;
-        Ok(if are_free { RowStatus::Free } else { RowStatus::Locked })
+        Ok(RowStatus::from_reply(are_free))
     }
 }
 
@@ -202,8 +194,8 @@ impl<DB: Database> Attempts for Checks<'_, DB> {
         })
     }
 
-    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>> {
-        Box::pin(async move { self.poll_rows(limit).await.map(Some) })
+    fn watch(&mut self, limit: Duration) -> Reply<'_, RowStatus> {
+        Box::pin(async move { self.poll_rows(limit).await.map(RowStatus::from_reply) })
     }
 
     fn last_writer(&mut self, may_connect: bool) -> Reply<'_, Option<Vec<u8>>> {

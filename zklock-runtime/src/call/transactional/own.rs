@@ -19,8 +19,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, Begin, BoxFuture, Connected, Database, Impossible, NotBegun, Once, RowWait, Tx, TxSpec,
-        fence::row_check,
+        self, Begin, BoxFuture, Connected, Database, Impossible, NotBegun, Once, RowStatus, RowWait, Tx,
+        TxSpec, fence::row_check,
     },
 };
 
@@ -146,10 +146,10 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
         })
     }
 
-    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>> {
+    fn watch(&mut self, limit: Duration) -> Reply<'_, RowStatus> {
         let guard = &self.call.guard;
-        let check =
-            row_check::are_free(self.pool, guard.locks().databases().pool_states(), guard.hold(), limit);
+        let states = guard.locks().databases().pool_states();
+        let check = row_check::wait_until_free(self.pool, states, guard.hold(), limit);
         Box::pin(async move { Ok(check.await) })
     }
 

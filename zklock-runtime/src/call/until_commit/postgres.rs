@@ -31,7 +31,7 @@ use crate::{
     path::{LockPath, list::Paths},
     store::Expected,
     transaction::{
-        DynTransaction, RowWait, SqlError,
+        DynTransaction, RowStatus, RowWait, SqlError,
         until_commit::{
             Survey, check_transaction,
             function::{Arguments, Outcome, Target},
@@ -451,7 +451,7 @@ impl Attempts for TakeOvers<'_, '_> {
         })
     }
 
-    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>> {
+    fn watch(&mut self, limit: Duration) -> Reply<'_, RowStatus> {
         Box::pin(async move {
             let locks = &self.locking.request.locks;
             let first = self.paths.first();
@@ -469,7 +469,7 @@ impl Attempts for TakeOvers<'_, '_> {
                 let holder = "a transaction that waits for this one".to_owned();
                 return Err(self.locking.busy(first.clone(), Some(holder)));
             }
-            Ok(Some(watched == Watched::Free))
+            Ok(RowStatus::from_reply(watched == Watched::Free))
         })
     }
 }

@@ -5,8 +5,8 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::{Caller, EARLY_CHECK, Event, FIRST_WAIT, MAX_ROOMS, Step, Visit, WaitingRooms, WatchOutcome};
-use crate::{background::clock::Tick, test_size::size};
+use super::{Caller, EARLY_CHECK, Event, FIRST_WAIT, MAX_ROOMS, Step, Visit, WaitingRooms};
+use crate::{background::clock::Tick, test_size::size, transaction::RowStatus};
 
 const KEY: u64 = 7;
 
@@ -115,10 +115,6 @@ fn tick(millis: u64) -> Tick {
     Tick::from_nanos(0) + Duration::from_hours(1) + Duration::from_millis(millis)
 }
 
-fn watch_outcome(is_row_free: bool) -> WatchOutcome {
-    if is_row_free { WatchOutcome::Free } else { WatchOutcome::Locked }
-}
-
 impl Model {
     fn new(seed: u64, jobs: impl IntoIterator<Item = Job>) -> Self {
         let processes = [1, 2, 3, 100][usize::try_from(seed % 4).unwrap()];
@@ -221,7 +217,7 @@ impl Model {
             Step::Watch if is_row_free || Duration::from_millis(elapsed) >= FIRST_WAIT => {
                 let step = worker.visit.as_mut().unwrap().on_watched(
                     rooms,
-                    watch_outcome(is_row_free),
+                    RowStatus::from_reply(is_row_free),
                     false,
                     tick(now),
                 );
@@ -258,7 +254,7 @@ impl Model {
         if is_row_free && worker.job.caller == Caller::OpenOnInnoDb {
             self.row_owner = Some(id);
         }
-        if let Some(step) = visit.on_watched(rooms, watch_outcome(is_row_free), false, now) {
+        if let Some(step) = visit.on_watched(rooms, RowStatus::from_reply(is_row_free), false, now) {
             self.perform(id, step);
         }
     }

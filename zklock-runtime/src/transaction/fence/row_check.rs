@@ -33,20 +33,38 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many rows of a list [`last_writer`] reads. Each row takes a round trip.
 const MOST_WRITERS: usize = 8;
 
-/// Returns `false` if another transaction still has a fence row of `hold` after `limit`, and `None` if the check
-/// has failed. The call need not hold its lock.
-pub(crate) async fn are_free<DB: Database>(
+/// What a check has found out about the fence rows of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RowStatus {
+    /// No other transaction has locked any of the rows.
+    Free,
+    /// Another transaction still had a row locked when the check ended.
+    Locked,
+    /// The call had no time for the check, or got no working connection.
+    Unknown,
+}
+
+impl RowStatus {
+    /// Returns the status after a check to which the server has replied.
+    pub(crate) fn from_reply(are_free: bool) -> Self {
+        if are_free { Self::Free } else { Self::Locked }
+    }
+}
+
+/// Waits for up to `limit` until no other transaction has a fence row of `hold`. The call need not hold its lock.
+pub(crate) async fn wait_until_free<DB: Database>(
     pool: &Pool<DB>,
     states: &PoolStates,
     hold: &Arc<Hold>,
     limit: Duration,
-) -> Option<bool> {
+) -> RowStatus {
     let rows = rows(hold, &states.of(pool));
     let is_shared = hold.kind().is_shared();
-    on_connection(pool, move |connection| {
+
+    let reply = on_connection(pool, move |connection| {
         Box::pin(async move { check::<DB>(connection, &rows, is_shared, limit).await })
-    })
-    .await
+    });
+    reply.await.map_or(RowStatus::Unknown, RowStatus::from_reply)
 }
 
 /// Returns whether no open transaction has written one of `rows`, or `None` if no second connection replies.
@@ -75,7 +93,7 @@ pub(crate) fn rows(hold: &Arc<Hold>, state: &PoolState) -> Vec<Row> {
     parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect()
 }
 
-/// Does the work of [`are_free`] on a connection that has no open transaction.
+/// Does the work of [`wait_until_free`] on a connection that has no open transaction.
 pub(crate) async fn check<DB: Database>(
     connection: &mut DB::Connection,
     rows: &[Row],

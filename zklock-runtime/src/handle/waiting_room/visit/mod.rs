@@ -20,7 +20,6 @@ mod watch;
 
 use std::time::Duration;
 
-pub(crate) use self::watch::WatchOutcome;
 use self::{retry::Retries, watch::EAGER_STANDSTILL};
 use super::{Head, Room, WaitingRooms};
 use crate::{background::clock::Tick, transaction::RowWait};

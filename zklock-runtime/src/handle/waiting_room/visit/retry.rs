@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
-use super::{Position, Room, Stage, Step, Visit, WatchOutcome};
-use crate::{background::clock::Tick, handle::waiting_room::Head};
+use super::{Position, Room, Stage, Step, Visit};
+use crate::{background::clock::Tick, handle::waiting_room::Head, transaction::RowStatus};
 
 /// A call keeps each grant for a tenth of the time for which it has been blocked, within these limits. An
 /// owner that asks again at once then waits little, and a long transaction costs the store few requests.
@@ -91,19 +91,19 @@ impl Visit {
     }
 
     /// Returns the step that follows the head's wait without a grant.
-    pub(super) fn on_head_watched(&mut self, room: &mut Room, outcome: WatchOutcome, now: Tick) -> Step {
+    pub(super) fn on_head_watched(&mut self, room: &mut Room, status: RowStatus, now: Tick) -> Step {
         self.retries.row_time += now.since(self.asked);
         self.record_block(room, now);
 
-        match outcome {
+        match status {
             // The row can pass straight from one transaction to the next.
-            WatchOutcome::Locked => return Step::ReadWriter { may_connect: false },
-            WatchOutcome::Free => {
+            RowStatus::Locked => return Step::ReadWriter { may_connect: false },
+            RowStatus::Free => {
                 self.retries.has_owner_left = true;
                 // The commit that has freed the row does not mean that another call has overtaken the head.
                 self.retries.writer = None;
             }
-            WatchOutcome::Unknown => self.retries.has_owner_left = false,
+            RowStatus::Unknown => self.retries.has_owner_left = false,
         }
 
         self.stage = Stage::Retrying;

@@ -10,7 +10,7 @@ use super::{
     CHECK_INTERVAL, Caller, FIRST_WAIT, HEAD_START, PROBE, Position, QUICK_WAIT, STANDSTILL, Stage, Step,
     Visit,
 };
-use crate::{background::clock::Tick, handle::waiting_room::WaitingRooms};
+use crate::{background::clock::Tick, handle::waiting_room::WaitingRooms, transaction::RowStatus};
 
 /// After a deadlock on InnoDB, waiters start to watch once the head has not changed for this long. This replaces
 /// `CHECK_INTERVAL` and `STANDSTILL`.
@@ -24,17 +24,6 @@ const POSTGRES_WATCH: [Duration; 2] = [Duration::from_millis(500), Duration::fro
 /// The longest watch on PostgreSQL. A call that is dropped during a watch keeps its connection busy
 /// until the watch has ended, so a transaction that cannot be part of a deadlock watches only briefly.
 const LONGEST_WATCH: Duration = Duration::from_secs(3);
-
-/// What a watch has found out about the fence rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WatchOutcome {
-    /// No other transaction has any of the rows locked.
-    Free,
-    /// Another transaction still had a row locked when the watch ended.
-    Locked,
-    /// The watch has failed, because the call got no working connection.
-    Unknown,
-}
 
 impl Visit {
     pub(super) fn standstill_limit(&self, rooms: &WaitingRooms, now: Tick) -> Duration {
@@ -126,15 +115,15 @@ impl Visit {
     pub(crate) fn on_watched(
         &mut self,
         rooms: &mut WaitingRooms,
-        outcome: WatchOutcome,
+        status: RowStatus,
         is_list: bool,
         now: Tick,
     ) -> Option<Step> {
         if self.is_head() && self.stage == Stage::Watching {
-            return Some(self.on_head_watched(rooms.touch(self.key, now), outcome, now));
+            return Some(self.on_head_watched(rooms.touch(self.key, now), status, now));
         }
 
-        if outcome != WatchOutcome::Free || self.position != Position::Queued {
+        if status != RowStatus::Free || self.position != Position::Queued {
             return None;
         }
 
