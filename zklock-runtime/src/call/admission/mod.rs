@@ -197,11 +197,17 @@ impl Admission {
 /// Performs one step that is not an attempt, unless the call must first watch or unlock its fence rows.
 async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<(), Error> {
     let locks = steps.locks().clone();
+
+    // `Step::Watch` asks for a short watch now, whereas `next_watch` is the time of a periodic watch, which
+    // takes precedence once it is due. On InnoDB, calls in open transactions watch at the same times of
+    // day, so that the server can see their deadlock.
     let next_watch = steps.next_watch(UNIX_EPOCH.elapsed().unwrap_or_default()) + route.watch_delay();
     if matches!(steps.current(), Step::Watch) && Tick::now() < next_watch && !steps.remaining().is_zero() {
         return watch(steps, route, FIRST_WAIT).await;
     }
 
+    // On InnoDB, a watch or an attempt can leave the fence row locked while the call waits for a grant. The
+    // call unlocks the row after a while, because the holder may be waiting for it.
     let next_unlock = steps.next_unlock;
     let must_unlock = tokio::select! {
         biased;

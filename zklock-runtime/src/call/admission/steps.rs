@@ -66,7 +66,7 @@ impl Steps {
         let mut visit =
             Visit::new(&mut rooms, room::key(request), caller, patience, admission.deadline.asked);
         if !route.waits_for_rows() || !room::is_usable(request) {
-            visit.excuse(&mut rooms, now);
+            visit.leave_for_good(&mut rooms, now);
         }
         drop(rooms);
 
@@ -248,7 +248,7 @@ impl Steps {
         // Two kinds of call must not queue in the room. For a reentrant call, the room's head may be waiting
         // for a path that an enclosing call holds. A call with a transaction lock already has its fence rows.
         if hold.parts().iter().any(|part| part.is_nested()) || hold.has_transaction() {
-            self.decide(Visit::excuse);
+            self.decide(Visit::leave_for_good);
             self.room_entry = None;
         }
         self.claim = Claim::Granted(hold);
@@ -302,7 +302,7 @@ impl Steps {
 
     /// Leaves the room for good, and gives up the grant. The next step asks for the lock again.
     pub(super) fn step_aside(&mut self) {
-        self.decide(Visit::excuse);
+        self.decide(Visit::leave_for_good);
         self.room_entry = None;
         self.set_step(Step::Ask);
     }
@@ -391,7 +391,7 @@ impl Steps {
 impl Drop for Steps {
     fn drop(&mut self) {
         if self.visit.is_head() {
-            self.decide(Visit::excuse);
+            self.decide(Visit::leave_for_good);
         }
         self.room_entry = None;
         self.give_up();

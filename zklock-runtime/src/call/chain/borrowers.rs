@@ -85,6 +85,8 @@ impl Frame {
             let options =
                 LockOptions { kind: hold.kind(), timeout: None, wait: None, function: hold.function() };
             let kept = Hold::nested(hold, options);
+
+            // Concurrent calls can re-enter a lock that the transaction keeps, so make them wait for this call.
             hold.take_turn();
 
             open.keep(owner, Guard::new(kept.clone(), locks.clone(), Span::none()), certainty);

@@ -55,6 +55,9 @@ impl<DB: Database> Detector<'_, DB> {
     ) -> Result<(), Error> {
         let Some((first, _)) = holds.first() else { return Ok(()) };
 
+        // To record a lock is to write its token to its fence rows. At READ COMMITTED no snapshot can be
+        // outdated, so try to record the unfenced locks in bulk. If that succeeds, only the fenced locks
+        // need the loop below.
         let is_recorded = async {
             let connection = tx.connection()?;
             let locks: Vec<_> = holds.iter().map(|(hold, _)| hold).collect();
@@ -74,6 +77,8 @@ impl<DB: Database> Detector<'_, DB> {
 
             let after_the_body = |error| after_the_body(&hold, error);
             let connection = tx.connection().map_err(after_the_body)?;
+            // A joined call with an empty body advances the fence rows, and reports whether another holder
+            // has committed since the snapshot.
             let visibility = if self.is_fenced(&hold) {
                 outlined(self.run_empty_call(connection, &hold, Access::Write))
                     .await

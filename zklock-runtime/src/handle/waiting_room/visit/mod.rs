@@ -230,7 +230,7 @@ impl Visit {
     }
 
     /// Leaves the room for good.
-    pub(crate) fn excuse(&mut self, rooms: &mut WaitingRooms, now: Tick) {
+    pub(crate) fn leave_for_good(&mut self, rooms: &mut WaitingRooms, now: Tick) {
         if self.position == Position::Head {
             self.resign(rooms.touch(self.key, now), now);
         }
@@ -249,7 +249,7 @@ impl Visit {
                 room.is_draining = now.since(room.slow) >= STANDSTILL;
             }
         }
-        self.excuse(rooms, now);
+        self.leave_for_good(rooms, now);
     }
 
     /// Returns the next step, or `None` if the call must know the head first. `on_block` and

@@ -254,6 +254,7 @@ fn message(
         None => array(Literal(&row.key).to_string()),
     };
 
+    let has_lock_tables = lock.is_some() || row.server_table.is_some();
     let mut text = String::with_capacity(768);
     // Writing to a `String` cannot fail.
     let _ = write!(
@@ -266,9 +267,11 @@ fn message(
         Hex(&granted.map_or(row.token, FencingToken::to_bytes)),
         Hex(&row.attempt),
         Hex(&row.writer),
-        lock.is_some() || row.server_table.is_some(),
+        has_lock_tables,
     );
 
+    // The next five arguments are `lock_keys` to `holder_label` in `begin.sql`. They are NULL unless the
+    // function must take the locks itself.
     let lock = if granted.is_some() { None } else { lock };
     let _ = match lock {
         Some(lock @ &Attempt { expected, .. }) => write!(
