@@ -4,6 +4,7 @@
 
 mod features;
 mod grants;
+mod holding_back;
 mod idle;
 mod isolation;
 mod outage;

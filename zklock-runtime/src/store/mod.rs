@@ -147,6 +147,12 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
         None
     }
 
+    /// Returns whether the queue of a path was recently too slow for a call to wait until it has drained.
+    #[cfg(feature = "postgres")]
+    fn has_slow_queue(&self, _path: &LockPath) -> bool {
+        false
+    }
+
     /// Returns the queue of a path as the server sees it, starting with the holder.
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>>;
 

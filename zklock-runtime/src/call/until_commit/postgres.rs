@@ -217,7 +217,7 @@ impl Locking<'_> {
                     let entry = Entry { token, attempt, is_transaction_lock: true };
                     return Ok(Some(paths.iter().map(|path| self.hold(path, entry)).collect()));
                 }
-                Outcome::Busy(_) if Tick::now() < until => {
+                Outcome::Busy(path) if Tick::now() < until && !locks.store().has_slow_queue(&path) => {
                     locks.background().sleep_until(until.min(Tick::now() + backoff.next_pause())).await;
                 }
                 _ => break,

@@ -425,7 +425,7 @@ mod tests {
 
     #[tokio::test]
     #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn a_position_lists_the_front_of_its_queue() {
+    async fn a_position_lists_the_front_of_its_queue_on_mariadb() {
         let server = zklock_testkit::MariaDb::shared().await.unwrap();
         let url = server.create_database("positions").await.unwrap();
 

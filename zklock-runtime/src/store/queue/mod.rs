@@ -260,6 +260,11 @@ impl Store for QueueStore {
         Some(reservation::Expected { session: state.session, ensemble: state.ensemble, leaving })
     }
 
+    #[cfg(feature = "postgres")]
+    fn has_slow_queue(&self, path: &LockPath) -> bool {
+        self.shared.lock().reservations.hold_backs.has_slow_queue(path)
+    }
+
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
         self.ask(AdminCommand::Inspect(path.clone()))
     }

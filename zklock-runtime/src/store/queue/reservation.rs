@@ -226,7 +226,7 @@ impl Standby {
 pub(super) struct Reservations {
     paths: HashMap<LockPath, Reserved>,
     last_id: u64,
-    hold_backs: HoldBacks,
+    pub(super) hold_backs: HoldBacks,
     /// The latest pause since a call last got a transaction lock.
     pause: Option<Pause>,
 }

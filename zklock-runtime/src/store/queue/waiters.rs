@@ -178,6 +178,12 @@ impl Drop for Waiting {
     fn drop(&mut self) {
         // If the lock was granted in the meantime, dropping the hold releases it.
         drop(self.give_up());
+
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        if !self.is_try {
+            let waited = self.asked.elapsed();
+            self.shared.lock().reservations.hold_backs.on_end_of_wait(&self.request.path, waited);
+        }
     }
 }
 

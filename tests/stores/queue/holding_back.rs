@@ -1,0 +1,86 @@
+//! A call does not repeat its attempt at a transaction lock if the path's queue is known to be slow.
+
+use std::time::Duration;
+
+use zklock::{
+    Error, Locks,
+    sqlx::{MySqlConnection, MySqlPool, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_fixtures::{Outcome, until};
+use zklock_testkit::Proxy;
+
+use super::store::{Store, at};
+
+#[tokio::test]
+async fn a_transactional_call_joins_a_slow_queue_after_one_attempt() -> Outcome {
+    #[zk_lock(path = "/orders", locks = locks, wait = "5m", transactional)]
+    async fn pay(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Result<(), Error> {
+        Ok(())
+    }
+
+    let store = Store::mariadb().await?;
+    let proxy = Proxy::start(&store.url).await?;
+    let pool = MySqlPool::connect(&proxy.url(&store.url)).await?;
+    let locks = Locks::database(pool).default_timeout(None).await?;
+
+    let call = async || Ok(pay(&locks).await?);
+    let attempts = count_before_queueing(&store, &locks, &proxy, "INTO @zklock_gate", call).await?;
+    assert!(attempts <= 1, "the call made {attempts} attempts");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_until_commit_call_joins_a_slow_queue_after_one_attempt() -> Outcome {
+    #[zk_lock(path = "/orders", locks = locks, wait = "5m", until_commit = tx)]
+    async fn lock(locks: &Locks, tx: &mut PgConnection) -> Result<(), Error> {
+        Ok(())
+    }
+
+    // The lock connection bypasses the proxy, because its requests name the path too.
+    let store = Store::postgres().await?;
+    let proxy = Proxy::start(&store.url).await?;
+    let pool = PgPool::connect(&proxy.url(&store.url)).await?;
+    let locks = at(&store.url).await?;
+
+    let call = async || {
+        let mut tx = pool.begin().await?;
+        lock(&locks, &mut tx).await?;
+        Ok(tx.commit().await?)
+    };
+    let attempts = count_before_queueing(&store, &locks, &proxy, "/orders", call).await?;
+    assert_eq!(attempts, 1);
+    Ok(())
+}
+
+/// Returns how many requests with this `text` a call sends before it joins the queue, after another call
+/// of its process has waited there for a second.
+async fn count_before_queueing(
+    store: &Store,
+    locks: &Locks,
+    proxy: &Proxy,
+    text: &'static str,
+    call: impl AsyncFn() -> Outcome,
+) -> Outcome<u64> {
+    // The first calls create the tables and prepare the statements.
+    Box::pin(call()).await?;
+    Box::pin(call()).await?;
+
+    let other = at(&store.url).await?;
+    let guard = other.mutex("/orders").acquire().await?;
+    let has_entries = async |count| other.inspect("/orders").await.unwrap().len() == count;
+
+    let refused = locks.mutex("/orders").wait(Duration::from_secs(1)).acquire().await;
+    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    until("the waiter to leave", async || has_entries(1).await).await?;
+
+    let requests = proxy.count(text);
+    let count = async {
+        until("the call to join the queue", async || has_entries(2).await).await?;
+        let seen = requests.seen();
+        guard.release().await?;
+        Ok(seen)
+    };
+    let (called, seen) = tokio::join!(Box::pin(call()), count);
+    called.and(seen)
+}
