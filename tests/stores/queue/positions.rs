@@ -35,6 +35,40 @@ async fn a_distant_waiter_polls_slowly_and_notices_that_all_others_have_left(sto
     Ok(())
 }
 
+on!(the_standby_of_a_daily_job_polls_slowly_and_takes_over: postgres, mariadb);
+async fn the_standby_of_a_daily_job_polls_slowly_and_takes_over(store: Store) -> Outcome {
+    #[zk_lock(path = "/report", locks = locks, once_per = "1d", timeout = "5m")]
+    async fn report(locks: &Locks, has_run: &mut bool) -> Result<(), zklock::Error> {
+        *has_run = true;
+        Ok(())
+    }
+
+    let holder = at(&store.url).await?;
+    let guard = holder.mutex("/report").acquire().await?;
+    let proxy = Proxy::start(&store.url).await?;
+    let locks = at(&proxy.url(&store.url)).await?;
+
+    let measure = async {
+        until("the standby to wait", async || holder.inspect("/report").await.unwrap().len() == 2).await?;
+        let start = Instant::now();
+        let requests = proxy.count("COMMIT");
+        until("15 requests", async || requests.seen() >= 15).await?;
+
+        let elapsed = start.elapsed();
+        guard.release().await?;
+        Outcome::Ok(elapsed)
+    };
+    let mut has_run = false;
+    let (reported, elapsed) = tokio::join!(Box::pin(report(&locks, &mut has_run)), measure);
+
+    reported?;
+    assert!(has_run);
+    // Any other waiter in this position would poll at least every 25 ms.
+    let elapsed = elapsed?;
+    assert!(elapsed >= Duration::from_secs(1), "{elapsed:?}");
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_queued_transaction_that_cannot_deadlock_does_not_wait_at_the_fence_row() -> Outcome {
     #[zk_lock(path = "/orders", locks = locks, wait = "5m", until_commit = tx)]

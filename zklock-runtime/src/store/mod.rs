@@ -227,6 +227,8 @@ pub(crate) struct Request {
     pub(crate) options: LockOptions,
     /// The deadline for the grant. If it has already passed, the store tries once without waiting.
     pub(crate) wait_until: Tick,
+    /// Whether the caller expects a long wait and can bear a late grant, so that the store may poll slowly.
+    pub(crate) is_patient: bool,
     /// The component that enforces the lock's `timeout`. The store notifies it of the grant
     /// directly, because the timeout must be enforced even if the caller's task is slow to be
     /// polled.

@@ -62,6 +62,8 @@ pub(super) struct Activity {
 pub(super) struct Wait<'a> {
     /// Whether the first local waiter wants a read lock or a permit.
     pub(super) is_shared: bool,
+    /// Whether the waiter expects a long wait, as a job's standby does, and has not seen the queue move.
+    pub(super) is_patient: bool,
     /// The time since a request began to wait, or last saw the queue move.
     pub(super) since_move: Duration,
     /// The position of the first local waiter, once a poll has read it.
@@ -91,8 +93,13 @@ impl Activity {
 
     /// Returns how much of the waiter's [`pause`] was left at the last poll.
     pub(super) fn remaining_pause(&self, wait: &Wait<'_>) -> Duration {
-        let Some(position) = wait.position else { return Duration::ZERO };
-        let remaining = (position.read_at + pause(position)).since(self.last_poll).min(LONGEST_PAUSE);
+        let remaining = if wait.is_patient {
+            LONGEST_PAUSE
+        } else if let Some(position) = wait.position {
+            (position.read_at + pause(position)).since(self.last_poll).min(LONGEST_PAUSE)
+        } else {
+            Duration::ZERO
+        };
 
         // A call must not sleep through the end of its `wait`, because the lock may be its own by then.
         remaining.min(self.deadline.since(self.last_poll) / 2)

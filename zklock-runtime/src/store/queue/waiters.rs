@@ -49,6 +49,8 @@ impl Shared {
         let (sender, turn) = oneshot::channel();
         let waiter = Waiter { request: request.clone(), turn: sender };
         let id = queues.wait(&request.path, request.options.kind, is_try, request.options.function, waiter);
+        queues.set_patient(&request.path, request.is_patient);
+
         self.work.notify_one();
         Waiting { shared: self.clone(), request, asked: Tick::now(), is_try, id, turn: Some(turn) }
     }
@@ -234,7 +236,7 @@ mod tests {
         let path = LockPath::new("/a").unwrap();
         let options =
             LockOptions { kind: crate::kind::Kind::Fair, timeout: None, wait: None, function: "test" };
-        let request = Request { path, options, wait_until: Tick::now(), overseer: None };
+        let request = Request { path, options, wait_until: Tick::now(), is_patient: false, overseer: None };
         let waiting = shared.wait(request, true).unwrap();
         // The server replies to another batch, which says nothing about this waiter.
         shared.on_reply(&Batch::default(), Reply::default());

@@ -34,11 +34,41 @@ fn a_handover_costs_few_polls_however_many_processes_wait() {
 }
 
 #[test]
-fn standbys_behind_a_long_job_send_few_polls() {
+fn waiters_behind_a_long_holder_send_few_polls() {
     let mut fleet = Fleet::new(30, 3000);
     fleet.run(3000);
     assert!(fleet.polls <= 1100, "{}", fleet.polls);
     assert!(fleet.checks <= 200, "{}", fleet.checks);
+}
+
+#[test]
+fn patient_waiters_poll_four_times_a_second() {
+    let mut fleet = Fleet::for_job(30, 3000);
+    fleet.run(3000);
+    assert!(fleet.polls <= 29 * 12, "{}", fleet.polls);
+}
+
+#[test]
+fn the_delays_of_patient_waiters_do_not_add_up() {
+    for job in [1, 260, 3100] {
+        let mut fleet = Fleet::for_job(30, job);
+        fleet.run(job + 250 + 150);
+        assert_eq!(fleet.grants, 30, "after a job of {job} ms");
+    }
+}
+
+#[test]
+fn the_next_waiter_reads_its_position_again_only_if_the_listing_was_cut_off() {
+    let start = Tick::from_nanos(0);
+    let entry = |ticket| EntryAhead { ticket, session: Uuid::nil(), kind: Kind::Fair };
+    let ahead: Vec<_> = (0..).map(entry).take(MAX_AHEAD).collect();
+
+    let partial = Position::new(Kind::Fair, &ahead, start);
+    assert!(!needs_position(&partial, start + USUAL));
+    assert!(needs_position(&partial, start + SLOW));
+
+    let complete = Position::new(Kind::Fair, &ahead[1..], start);
+    assert!(!needs_position(&complete, start + SLOW));
 }
 
 #[test]
@@ -121,7 +151,7 @@ fn a_process_that_waits_for_many_paths_polls_at_the_usual_interval() {
         last_poll: Tick::from_nanos(0),
         deadline: Tick::NEVER,
     };
-    let wait = Wait { is_shared: false, since_move: Duration::ZERO, position: None };
+    let wait = Wait { is_shared: false, is_patient: false, since_move: Duration::ZERO, position: None };
     assert_eq!(activity.interval(&wait), USUAL);
 }
 
@@ -151,6 +181,16 @@ impl Fleet {
             checks: 0,
             grants: 0,
         }
+    }
+
+    /// Returns patient processes, of which only the first holds the lock for more than a moment.
+    fn for_job(processes: u128, job_millis: u32) -> Self {
+        let mut fleet = Self::new(processes, 1);
+        fleet.processes[0].hold = job_millis * MILLISECOND;
+        for process in &mut fleet.processes {
+            process.queues.set_patient(&LockPath::new("/a").unwrap(), true);
+        }
+        fleet
     }
 
     fn run(&mut self, millis: u32) {

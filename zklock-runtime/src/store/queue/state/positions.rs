@@ -23,10 +23,18 @@ impl<W, H, D> QueueState<W, H, D> {
 
             Some(Wait {
                 is_shared: entry.kind.is_shared(),
+                is_patient: local.is_patient,
                 since_move: now.since(local.last_move?),
                 position: entry.position(),
             })
         })
+    }
+
+    /// Records whether the newest request for `path` can bear a late grant.
+    pub(crate) fn set_patient(&mut self, path: &LockPath, is_patient: bool) {
+        if let Some(local) = self.paths.get_mut(path) {
+            local.is_patient = is_patient && local.held.is_empty() && local.waiting.len() == 1;
+        }
     }
 
     /// Selects the entries among `checks` whose positions the same batch reads. A new entry is not
@@ -94,6 +102,10 @@ impl<W, H, D> QueueState<W, H, D> {
     pub(super) fn on_move(&mut self, now: Tick, path: &LockPath) {
         self.last_change = now;
         if let Some(local) = self.paths.get_mut(path) {
+            // The delays of patient waiters would add up if they kept polling slowly in a moving queue.
+            if local.last_move.is_some() {
+                local.is_patient = false;
+            }
             local.last_move = Some(now);
         }
     }
