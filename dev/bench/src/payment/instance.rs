@@ -30,7 +30,7 @@ pub(super) trait Instance: Clone + Send + Sync + 'static {
     fn pay(self, contestant: Contestant, payment: Payment)
     -> impl Future<Output = anyhow::Result<()>> + Send;
     /// Calls a `once_per` job, which waits for `time` and then pays a cent to account 1.
-    fn call_job(self, time: Duration) -> impl Future<Output = anyhow::Result<()>> + Send;
+    fn call_job(self, number: u32, time: Duration) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
 /// Defines the [`Instance`] of one database. This is a macro because `#[zk_lock]` needs the concrete
@@ -94,8 +94,8 @@ macro_rules! instance {
                 }
             }
 
-            async fn call_job(self, time: Duration) -> anyhow::Result<()> {
-                self.job(time).await
+            async fn call_job(self, number: u32, time: Duration) -> anyhow::Result<()> {
+                self.job(number, time).await
             }
         }
 
@@ -166,8 +166,8 @@ macro_rules! instance {
                 Self::body(tx, Self::READ, payment).await
             }
 
-            #[zk_lock(path = "/jobs/report", once_per = "366d", timeout = "5m", locks = self.locks)]
-            async fn job(&self, time: Duration) -> anyhow::Result<()> {
+            #[zk_lock(path = "/jobs/report/{number}", once_per = "366d", timeout = "5m", locks = self.locks)]
+            async fn job(&self, number: u32, time: Duration) -> anyhow::Result<()> {
                 tokio::time::sleep(time).await;
                 self.by_hand(Payment::to(1, Style::Plain)).await
             }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use tokio::task::JoinSet;
+use tokio::{sync::oneshot, task::JoinSet, time::sleep};
 use zklock_testkit::{MariaDb, Postgres, Redis};
 
 use super::{
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     curator::{self, Curator},
-    measure::{Contestant, Plan, repeat},
+    measure::{Contestant, Plan, percentile, repeat},
     report::{Summary, number, print_header, print_row},
 };
 
@@ -34,6 +34,9 @@ const CONNECTIONS: u32 = 4;
 const PAYMENT_TIME: Duration = Duration::from_millis(10);
 
 const JOB_TIME: Duration = Duration::from_secs(3);
+
+/// How many jobs follow the first one, for which each instance also opens a connection.
+const LATER_JOBS: u32 = 3;
 
 pub(crate) async fn postgres(sizes: &[u32], plan: Plan, jobs: &mut Summary) -> anyhow::Result<()> {
     let server = Postgres::builder().fsync(true).max_connections(connection_limit(sizes)).start().await?;
@@ -52,7 +55,7 @@ fn connection_limit(sizes: &[u32]) -> u32 {
     50 + sizes.iter().max().unwrap_or(&0) * 2 * CONNECTIONS
 }
 
-/// Prints the table of one database, and adds its row to `jobs`. Each run of zklock gets a new database,
+/// Prints the table of one database, and adds its rows to `jobs`. Each run of zklock gets a new database,
 /// because a fence row accepts only one lock store, and a job runs only once.
 async fn measure<I: Instance>(
     database: &str,
@@ -97,8 +100,16 @@ async fn measure<I: Instance>(
 
     for &size in sizes {
         let instances = start::<I>(size, &create_database().await?, None).await?;
-        let ratio = pay_beside_job(&instances).await.with_context(|| format!("a job on {size} instances"))?;
-        jobs.add(&format!("unlocked work on {database}"), &column_name(size), number(ratio));
+        let mut ratios = Vec::new();
+        for job in 0..=LATER_JOBS {
+            let ratio = pay_beside_job(&instances, job).await;
+            ratios.push(ratio.with_context(|| format!("a job on {size} instances"))?);
+        }
+
+        let first = ratios.remove(0);
+        let later = percentile(ratios, 50);
+        jobs.add(&format!("{database}, first job"), &column_name(size), number(first));
+        jobs.add(&format!("{database}, later jobs"), &column_name(size), number(later));
         close(instances).await;
     }
     Ok(())
@@ -199,33 +210,53 @@ async fn pay_to_one_account(
 
 /// Returns the rate of hand-written payments while all instances call one job, relative to the rate
 /// while the instances are idle.
-async fn pay_beside_job(instances: &[impl Instance]) -> anyhow::Result<f64> {
+async fn pay_beside_job(instances: &[impl Instance], job: u32) -> anyhow::Result<f64> {
     let before = instances[0].total().await?;
-    let payer = instances[0].clone();
-    let pay = move || payer.clone().pay(Contestant::Baseline, Payment::to(0, Style::Plain));
-    let pay_for_a_second = || {
-        let pay = pay.clone();
-        repeat(1, Duration::from_secs(1), move |_, _| pay())
+    let payer = &instances[0];
+    let rest = async || {
+        sleep(JOB_TIME / 2).await;
+        Ok(())
     };
-    let calm_before = pay_for_a_second().await?;
+    let call_job = async {
+        let calls: JoinSet<_> =
+            instances.iter().cloned().map(|instance| instance.call_job(job, JOB_TIME)).collect();
+        calls.join_all().await.into_iter().collect()
+    };
 
-    let started = Instant::now();
-    let mut calls: JoinSet<_> =
-        instances.iter().cloned().map(|instance| instance.call_job(JOB_TIME)).collect();
-    let mut payments = 0;
-    while !calls.is_empty() {
-        pay().await?;
-        payments += 1;
-        while let Some(result) = calls.try_join_next() {
-            result??;
-        }
-    }
-    let rate = payments as f64 / started.elapsed().as_secs_f64();
-
-    let calm_after = pay_for_a_second().await?;
+    let calm_before = pay_during(payer, rest()).await?;
+    let beside_job = pay_during(payer, call_job).await?;
+    let calm_after = pay_during(payer, rest()).await?;
 
     // The job makes one payment, so the sum also shows that it has run exactly once.
-    let deposits = calm_before.millis.len() + payments + calm_after.millis.len() + 1;
-    check_total(&instances[0], before, deposits, Contestant::Zklock).await?;
-    Ok(rate / f64::midpoint(calm_before.rate, calm_after.rate))
+    let deposits = calm_before.count + beside_job.count + calm_after.count + 1;
+    check_total(payer, before, deposits, Contestant::Zklock).await?;
+    Ok(beside_job.rate / f64::midpoint(calm_before.rate, calm_after.rate))
+}
+
+struct Payments {
+    count: usize,
+    rate: f64,
+}
+
+/// Makes hand-written payments until `work` has ended. They run in a task, as they would in a service.
+/// On the main thread, each reply would have to wake a second thread.
+async fn pay_during(
+    payer: &impl Instance,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<Payments> {
+    let payer = payer.clone();
+    let (running, stop) = oneshot::channel::<()>();
+    let payments = tokio::spawn(async move {
+        let started = Instant::now();
+        let mut count = 0;
+        while !running.is_closed() {
+            payer.clone().pay(Contestant::Baseline, Payment::to(0, Style::Plain)).await?;
+            count += 1;
+        }
+        anyhow::Ok(Payments { count, rate: count as f64 / started.elapsed().as_secs_f64() })
+    });
+
+    work.await?;
+    drop(stop);
+    payments.await?
 }
