@@ -26,6 +26,7 @@ async fn a_transactional_call_joins_a_slow_queue_after_one_attempt() -> Outcome 
 
     let call = async || Ok(pay(&locks).await?);
     let attempts = count_before_queueing(&store, &locks, &proxy, "INTO @zklock_gate", call).await?;
+    // A call that waits too long for its connection makes no attempt.
     assert!(attempts <= 1, "the call made {attempts} attempts");
     Ok(())
 }
@@ -62,9 +63,14 @@ async fn count_before_queueing(
     text: &'static str,
     call: impl AsyncFn() -> Outcome,
 ) -> Outcome<u64> {
-    // The first calls create the tables and prepare the statements.
+    // The first calls create the tables and prepare the statements. They also prove that `text` occurs.
     Box::pin(call()).await?;
-    Box::pin(call()).await?;
+    let earlier = proxy.count(text);
+    until("two attempts", async || {
+        Box::pin(call()).await.unwrap();
+        earlier.seen() >= 2
+    })
+    .await?;
 
     let other = at(&store.url).await?;
     let guard = other.mutex("/orders").acquire().await?;

@@ -35,9 +35,9 @@ async fn a_distant_waiter_polls_slowly_and_notices_that_all_others_have_left(sto
     Ok(())
 }
 
-on!(the_standby_of_a_daily_job_polls_slowly_and_takes_over: postgres, mariadb);
-async fn the_standby_of_a_daily_job_polls_slowly_and_takes_over(store: Store) -> Outcome {
-    #[zk_lock(path = "/report", locks = locks, once_per = "1d", timeout = "5m")]
+on!(the_standby_of_a_job_polls_slowly_and_takes_over: postgres, mariadb);
+async fn the_standby_of_a_job_polls_slowly_and_takes_over(store: Store) -> Outcome {
+    #[zk_lock(path = "/report", locks = locks, once_per = "366d", timeout = "5m")]
     async fn report(locks: &Locks, has_run: &mut bool) -> Result<(), zklock::Error> {
         *has_run = true;
         Ok(())

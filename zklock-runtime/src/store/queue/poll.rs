@@ -62,8 +62,8 @@ pub(super) struct Activity {
 pub(super) struct Wait<'a> {
     /// Whether the first local waiter wants a read lock or a permit.
     pub(super) is_shared: bool,
-    /// Whether the waiter expects a long wait, as a job's standby does, and has not seen the queue move.
-    pub(super) is_patient: bool,
+    /// The start of the wait, if the waiter can bear a late grant and has not yet seen the queue move.
+    pub(super) patient_since: Option<Tick>,
     /// The time since a request began to wait, or last saw the queue move.
     pub(super) since_move: Duration,
     /// The position of the first local waiter, once a poll has read it.
@@ -93,16 +93,18 @@ impl Activity {
 
     /// Returns how much of the waiter's [`pause`] was left at the last poll.
     pub(super) fn remaining_pause(&self, wait: &Wait<'_>) -> Duration {
-        let remaining = if wait.is_patient {
-            LONGEST_PAUSE
-        } else if let Some(position) = wait.position {
-            (position.read_at + pause(position)).since(self.last_poll).min(LONGEST_PAUSE)
-        } else {
-            Duration::ZERO
+        let mut remaining = match wait.position {
+            Some(position) => (position.read_at + pause(position)).since(self.last_poll),
+            None => Duration::ZERO,
         };
 
+        // A patient waiter pauses for as long as it has waited, so its delay is short after a quick holder.
+        if let Some(start) = wait.patient_since {
+            remaining = remaining.max(self.last_poll.since(start)).max(USUAL);
+        }
+
         // A call must not sleep through the end of its `wait`, because the lock may be its own by then.
-        remaining.min(self.deadline.since(self.last_poll) / 2)
+        remaining.min(LONGEST_PAUSE).min(self.deadline.since(self.last_poll) / 2)
     }
 }
 

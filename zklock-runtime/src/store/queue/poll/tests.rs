@@ -42,17 +42,17 @@ fn waiters_behind_a_long_holder_send_few_polls() {
 }
 
 #[test]
-fn patient_waiters_poll_four_times_a_second() {
+fn patient_waiters_soon_poll_only_four_times_a_second() {
     let mut fleet = Fleet::for_job(30, 3000);
     fleet.run(3000);
-    assert!(fleet.polls <= 29 * 12, "{}", fleet.polls);
+    assert!(fleet.polls <= 29 * 15, "{}", fleet.polls);
 }
 
 #[test]
 fn the_delays_of_patient_waiters_do_not_add_up() {
-    for job in [1, 260, 3100] {
+    for job in [1, 50, 260, 3100] {
         let mut fleet = Fleet::for_job(30, job);
-        fleet.run(job + 250 + 150);
+        fleet.run(job + job.min(250) + 150);
         assert_eq!(fleet.grants, 30, "after a job of {job} ms");
     }
 }
@@ -151,7 +151,7 @@ fn a_process_that_waits_for_many_paths_polls_at_the_usual_interval() {
         last_poll: Tick::from_nanos(0),
         deadline: Tick::NEVER,
     };
-    let wait = Wait { is_shared: false, is_patient: false, since_move: Duration::ZERO, position: None };
+    let wait = Wait { is_shared: false, patient_since: None, since_move: Duration::ZERO, position: None };
     assert_eq!(activity.interval(&wait), USUAL);
 }
 

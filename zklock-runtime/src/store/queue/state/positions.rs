@@ -23,7 +23,7 @@ impl<W, H, D> QueueState<W, H, D> {
 
             Some(Wait {
                 is_shared: entry.kind.is_shared(),
-                is_patient: local.is_patient,
+                patient_since: if local.is_patient { local.last_move } else { None },
                 since_move: now.since(local.last_move?),
                 position: entry.position(),
             })
