@@ -88,7 +88,7 @@ enum Store {
     OverloadedPostgres,
     /// The same on MariaDB.
     OverloadedMariadb,
-    /// Many instances that pay to one account in PostgreSQL, or call one job. This takes three to four
+    /// Many instances that pay to one account in PostgreSQL, or call one job. This takes about five
     /// minutes, and ignores `--workloads` and `--rounds`.
     InstancesPostgres,
     /// The same in MariaDB.
