@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use zklock::{
     Error, Locks,
-    sqlx::{MySqlConnection, MySqlPool, PgConnection, PgPool},
+    sqlx::{MySqlConnection, MySqlPool, PgConnection, postgres::PgPoolOptions},
     zk_lock,
 };
 use zklock_fixtures::{Outcome, until};
@@ -38,10 +38,10 @@ async fn an_until_commit_call_joins_a_slow_queue_after_one_attempt() -> Outcome 
         Ok(())
     }
 
-    // The lock connection bypasses the proxy, because its requests name the path too.
+    // With one connection, the proxy counts no request that only prepares the statement.
     let store = Store::postgres().await?;
     let proxy = Proxy::start(&store.url).await?;
-    let pool = PgPool::connect(&proxy.url(&store.url)).await?;
+    let pool = PgPoolOptions::new().max_connections(1).connect(&proxy.url(&store.url)).await?;
     let locks = at(&store.url).await?;
 
     let call = async || {
@@ -49,7 +49,7 @@ async fn an_until_commit_call_joins_a_slow_queue_after_one_attempt() -> Outcome 
         lock(&locks, &mut tx).await?;
         Ok(tx.commit().await?)
     };
-    let attempts = count_before_queueing(&store, &locks, &proxy, "/orders", call).await?;
+    let attempts = count_before_queueing(&store, &locks, &proxy, "zklock_until_commit_v1($1", call).await?;
     assert_eq!(attempts, 1);
     Ok(())
 }
