@@ -116,6 +116,12 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// reachable, or the error with which the server rejected the request.
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>>;
 
+    /// Does the same as [`acquire`](Self::acquire) for a caller that can bear a late grant, so that the store
+    /// may poll slowly.
+    fn acquire_patiently(&self, request: Request) -> Granting {
+        self.acquire(request)
+    }
+
     /// Takes over an existing lock that has a TTL. The id comes from the lock's resume token. This
     /// is called only on stores that support such locks.
     ///
@@ -227,8 +233,6 @@ pub(crate) struct Request {
     pub(crate) options: LockOptions,
     /// The deadline for the grant. If it has already passed, the store tries once without waiting.
     pub(crate) wait_until: Tick,
-    /// Whether the caller expects a long wait and can bear a late grant, so that the store may poll slowly.
-    pub(crate) is_patient: bool,
     /// The component that enforces the lock's `timeout`. The store notifies it of the grant
     /// directly, because the timeout must be enforced even if the caller's task is slow to be
     /// polled.

@@ -92,13 +92,8 @@ impl RoomEntry {
         let options =
             LockOptions { kind: Kind::Fair, timeout: None, wait: Some(remaining), ..request.options };
         let path = room::of(&request.paths);
-        let granting = request.locks.store().acquire(Request {
-            path,
-            options,
-            wait_until: Tick::NEVER,
-            is_patient: false,
-            overseer: None,
-        });
+        let granting =
+            request.locks.store().acquire(Request { path, options, wait_until: Tick::NEVER, overseer: None });
         let mut entry = Self::Queued(granting);
         entry.is_head();
         entry

@@ -91,7 +91,7 @@ impl Activity {
         }
     }
 
-    /// Returns how much of the waiter's [`pause`] was left at the last poll.
+    /// Returns how much of the waiter's [`pause`] was left at the last poll. A patient waiter may pause longer.
     pub(super) fn remaining_pause(&self, wait: &Wait<'_>) -> Duration {
         let mut remaining = match wait.position {
             Some(position) => (position.read_at + pause(position)).since(self.last_poll),

@@ -49,8 +49,6 @@ impl Shared {
         let (sender, turn) = oneshot::channel();
         let waiter = Waiter { request: request.clone(), turn: sender };
         let id = queues.wait(&request.path, request.options.kind, is_try, request.options.function, waiter);
-        queues.set_patient(&request.path, request.is_patient);
-
         self.work.notify_one();
         Waiting { shared: self.clone(), request, asked: Tick::now(), is_try, id, turn: Some(turn) }
     }
@@ -129,6 +127,10 @@ impl Waiting {
         let received = turn.await;
         self.turn = None;
         received.unwrap_or(Err(Error::Closed))
+    }
+
+    pub(super) fn mark_as_patient(&self) {
+        self.shared.lock().queues.mark_as_patient(&self.request.path);
     }
 
     /// Leaves the queue because the deadline has passed. Returns the hold if it was granted at the
@@ -236,7 +238,7 @@ mod tests {
         let path = LockPath::new("/a").unwrap();
         let options =
             LockOptions { kind: crate::kind::Kind::Fair, timeout: None, wait: None, function: "test" };
-        let request = Request { path, options, wait_until: Tick::now(), is_patient: false, overseer: None };
+        let request = Request { path, options, wait_until: Tick::now(), overseer: None };
         let waiting = shared.wait(request, true).unwrap();
         // The server replies to another batch, which says nothing about this waiter.
         shared.on_reply(&Batch::default(), Reply::default());

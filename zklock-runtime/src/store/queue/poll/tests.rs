@@ -188,7 +188,7 @@ impl Fleet {
         let mut fleet = Self::new(processes, 1);
         fleet.processes[0].hold = job_millis * MILLISECOND;
         for process in &mut fleet.processes {
-            process.queues.set_patient(&LockPath::new("/a").unwrap(), true);
+            process.queues.mark_as_patient(&LockPath::new("/a").unwrap());
         }
         fleet
     }

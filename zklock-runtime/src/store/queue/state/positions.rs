@@ -30,10 +30,10 @@ impl<W, H, D> QueueState<W, H, D> {
         })
     }
 
-    /// Records whether the newest request for `path` can bear a late grant.
-    pub(crate) fn set_patient(&mut self, path: &LockPath, is_patient: bool) {
+    /// Records that the waiter for `path` can bear a late grant, unless this process has other entries there.
+    pub(crate) fn mark_as_patient(&mut self, path: &LockPath) {
         if let Some(local) = self.paths.get_mut(path) {
-            local.is_patient = is_patient && local.held.is_empty() && local.waiting.len() == 1;
+            local.is_patient = local.held.is_empty() && local.waiting.len() == 1;
         }
     }
 
@@ -103,6 +103,7 @@ impl<W, H, D> QueueState<W, H, D> {
         self.last_change = now;
         if let Some(local) = self.paths.get_mut(path) {
             // The delays of patient waiters would add up if they kept polling slowly in a moving queue.
+            // A second local entry ends the slow polling too, because its caller may be in a hurry.
             if local.last_move.is_some() {
                 local.is_patient = false;
             }
