@@ -97,7 +97,10 @@ pub(crate) struct PositionQuery {
     pub(crate) path: LockPath,
     pub(crate) entry: i64,
     pub(crate) kind: Kind,
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis does not need it"))]
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "mysql")),
+        allow(dead_code, reason = "only PostgreSQL and MySQL search by the ticket")
+    )]
     pub(crate) ticket: i64,
 }
 
