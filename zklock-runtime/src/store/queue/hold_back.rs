@@ -24,7 +24,7 @@ const PROBE_TIME: Duration = Duration::from_millis(100);
 /// `PROBE_TIME` plus the 50 ms for which the last of those calls holds back.
 const SLOW_WAIT: Duration = Duration::from_millis(150);
 
-/// The number of paths at which all of them are forgotten, to bound the memory.
+/// Each collection in `HoldBacks` is cleared when it has this many paths, to bound the memory.
 const MAX_PATHS: usize = 1024;
 
 /// What this process has learned about holding back on each path since its last transaction lock there.

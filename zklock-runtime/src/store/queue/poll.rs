@@ -3,6 +3,9 @@
 //! Only the next waiter of a queue polls quickly. The others pause for a part of the time until their
 //! turn, so that many waiting processes do not overload the server. A wrong estimate
 //! only delays a grant. Nothing here does I/O or reads a clock.
+//!
+//! A *patient* waiter, such as the standby of a job, can bear a late grant. It pauses even if it is the
+//! next one, until it sees the queue move.
 
 #[cfg(test)]
 mod tests;
