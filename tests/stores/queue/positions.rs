@@ -35,37 +35,42 @@ async fn a_distant_waiter_polls_slowly_and_notices_that_all_others_have_left(sto
     Ok(())
 }
 
-on!(the_standby_of_a_job_polls_slowly_and_takes_over: postgres, mariadb);
-async fn the_standby_of_a_job_polls_slowly_and_takes_over(store: Store) -> Outcome {
+/// A standby that noticed its turn late would make the calls behind it miss a short `wait`.
+#[tokio::test]
+async fn the_next_standby_of_a_job_polls_as_often_as_any_next_waiter() -> Outcome {
     #[zk_lock(path = "/report", locks = locks, once_per = "366d", timeout = "5m")]
-    async fn report(locks: &Locks, has_run: &mut bool) -> Result<(), zklock::Error> {
-        *has_run = true;
+    async fn report(locks: &Locks) -> Result<(), zklock::Error> {
         Ok(())
     }
 
+    let store = Store::mariadb().await?;
     let holder = at(&store.url).await?;
-    let guard = holder.mutex("/report").acquire().await?;
-    let proxy = Proxy::start(&store.url).await?;
-    let locks = at(&proxy.url(&store.url)).await?;
+    let report_guard = holder.mutex("/report").acquire().await?;
+    let orders_guard = holder.mutex("/orders").acquire().await?;
 
-    let measure = async {
-        until("the standby to wait", async || holder.inspect("/report").await.unwrap().len() == 2).await?;
-        let start = Instant::now();
-        let requests = proxy.count("COMMIT");
-        until("15 requests", async || requests.seen() >= 15).await?;
+    let standby_proxy = Proxy::start(&store.url).await?;
+    let standby_locks = at(&standby_proxy.url(&store.url)).await?;
+    let waiter_proxy = Proxy::start(&store.url).await?;
+    let waiter_locks = at(&waiter_proxy.url(&store.url)).await?;
 
-        let elapsed = start.elapsed();
-        guard.release().await?;
-        Outcome::Ok(elapsed)
-    };
-    let mut has_run = false;
-    let (reported, elapsed) = tokio::join!(Box::pin(report(&locks, &mut has_run)), measure);
+    // Polls slow down as a wait gets longer, so the standby starts last.
+    let has_waiter = async |path| holder.inspect(path).await.unwrap().len() == 2;
+    let waiter = tokio::spawn(waiter_locks.mutex("/orders").wait(None).acquire());
+    until("the waiter to join its queue", async || has_waiter("/orders").await).await?;
+    let standby = tokio::spawn(async move { Box::pin(report(&standby_locks)).await });
+    until("the standby to join its queue", async || has_waiter("/report").await).await?;
 
-    reported?;
-    assert!(has_run);
-    // Any other waiter in this position would poll at least every 25 ms.
-    let elapsed = elapsed?;
-    assert!(elapsed >= Duration::from_secs(1), "{elapsed:?}");
+    // The waiter's polls serve as the clock, because a slow machine delays both alike.
+    let standby_polls = standby_proxy.count("COMMIT");
+    let waiter_polls = waiter_proxy.count("COMMIT");
+    until("100 polls of the waiter", async || waiter_polls.seen() >= 100).await?;
+    let polls = standby_polls.seen();
+    assert!(polls >= 40, "the standby polled {polls} times while the waiter polled 100 times");
+
+    report_guard.release().await?;
+    orders_guard.release().await?;
+    soon("the job", standby).await??;
+    soon("the grant", waiter).await??.release().await?;
     Ok(())
 }
 

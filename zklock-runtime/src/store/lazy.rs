@@ -230,10 +230,6 @@ impl Store for Lazy {
         self.forward(self.deadline(request.wait_until), |store| store.acquire(request))
     }
 
-    fn acquire_patiently(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        self.forward(self.deadline(request.wait_until), |store| store.acquire_patiently(request))
-    }
-
     fn resume(&self, request: Request, id: uuid::Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
         self.forward(self.deadline(request.wait_until), move |store| store.resume(request, id))
     }

@@ -116,12 +116,6 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// reachable, or the error with which the server rejected the request.
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>>;
 
-    /// Does the same as [`acquire`](Self::acquire) for a caller that can bear a late grant, so that the store
-    /// may poll slowly.
-    fn acquire_patiently(&self, request: Request) -> Granting {
-        self.acquire(request)
-    }
-
     /// Takes over an existing lock that has a TTL. The id comes from the lock's resume token. This
     /// is called only on stores that support such locks.
     ///

@@ -36,9 +36,6 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 /// How long a standby waits for the lock before it reads the start that the holder has stored.
 const SECOND_READ_AFTER: Duration = Duration::from_secs(1);
 
-/// The shortest period in which the delay of one slow poll does not matter.
-const LONG_PERIOD: Duration = Duration::from_mins(1);
-
 /// Waits until the call may run its body. Returns `None` if another call has succeeded. `continued`
 /// is a call that has begun earlier.
 pub(crate) fn start(
@@ -189,7 +186,7 @@ impl Starting {
             let left = self.wait_until.since(request.locks.clock().now());
             request.options.wait = request.options.wait.map(|_| left);
             request.written.skips_max_calls = true;
-            let result = match request.start(self.via()) {
+            let result = match request.start(Via::Queue) {
                 Acquiring::Ready(result) => result,
                 Acquiring::Pending(grant) => grant.await,
             };
@@ -197,16 +194,6 @@ impl Starting {
                 Ok(guard) => return Ok(guard),
                 Err(error) => self.pause_in_outage(error).await?,
             }
-        }
-    }
-
-    /// All instances call a job together, so their quick polls would slow down the database. Only a short
-    /// period or an explicit `wait` can make a standby's grant urgent.
-    fn via(&self) -> Via {
-        if self.request.written.wait_is_default && self.rules.period >= millis(LONG_PERIOD) {
-            Via::PatientQueue
-        } else {
-            Via::Queue
         }
     }
 

@@ -162,12 +162,7 @@ impl QueueStore {
 
     /// Returns a future that waits in the queue. It calls `standby` at its first poll, and sends
     /// `request` only if that function has not put the caller into the queue.
-    fn wait(
-        &self,
-        request: Request,
-        polling: Polling,
-        standby: impl FnOnce() -> Option<Waiting> + Send + 'static,
-    ) -> Granting {
+    fn wait(&self, request: Request, standby: impl FnOnce() -> Option<Waiting> + Send + 'static) -> Granting {
         let shared = self.shared.clone();
         let timers = self.timers.clone();
         let lease = self.lease;
@@ -185,10 +180,6 @@ impl QueueStore {
             let _deadline = shared.deadlines.register(request.wait_until.min(end_of_wait));
 
             let mut waiting = joined.map_or_else(|| shared.wait(request, is_try), Ok)?;
-            if polling == Polling::Patient {
-                waiting.mark_as_patient();
-            }
-
             let outage =
                 || outage_wait.map_or(Tick::NEVER, |wait| (now + wait).max(shared.lock().last_reply + lease));
 
@@ -222,14 +213,6 @@ impl QueueStore {
     }
 }
 
-/// How soon a waiter must notice its grant.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Polling {
-    Prompt,
-    /// The waiter polls slowly until it sees the queue move.
-    Patient,
-}
-
 /// Lists the paths that have queue entries. It opens a separate connection so that a long list
 /// cannot delay heartbeats.
 #[cfg(feature = "sqlx")]
@@ -256,11 +239,7 @@ impl Store for QueueStore {
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        self.wait(request, Polling::Prompt, || None)
-    }
-
-    fn acquire_patiently(&self, request: Request) -> Granting {
-        self.wait(request, Polling::Patient, || None)
+        self.wait(request, || None)
     }
 
     #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -271,7 +250,7 @@ impl Store for QueueStore {
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn reserve(&self, paths: Paths, request: &Request) -> Option<(Arc<Reservation>, Granting)> {
         let standby = Reservation::with_standby(&self.shared, paths, request.clone())?;
-        Some((standby.reservation.clone(), self.wait(request.clone(), Polling::Prompt, || standby.join())))
+        Some((standby.reservation.clone(), self.wait(request.clone(), || standby.join())))
     }
 
     #[cfg(feature = "postgres")]

@@ -3,9 +3,6 @@
 //! Only the next waiter of a queue polls quickly. The others pause for a part of the time until their
 //! turn, so that many waiting processes do not overload the server. A wrong estimate
 //! only delays a grant. Nothing here does I/O or reads a clock.
-//!
-//! A *patient* waiter, such as the standby of a job, can bear a late grant. It pauses even if it is the
-//! next one, until it sees the queue move.
 
 #[cfg(test)]
 mod tests;
@@ -65,8 +62,6 @@ pub(super) struct Activity {
 pub(super) struct Wait<'a> {
     /// Whether the first local waiter wants a read lock or a permit.
     pub(super) is_shared: bool,
-    /// The start of the wait, if the waiter can bear a late grant and has not yet seen the queue move.
-    pub(super) patient_since: Option<Tick>,
     /// The time since a request began to wait, or last saw the queue move.
     pub(super) since_move: Duration,
     /// The position of the first local waiter, once a poll has read it.
@@ -94,20 +89,13 @@ impl Activity {
         }
     }
 
-    /// Returns how much of the waiter's [`pause`] was left at the last poll. A patient waiter may pause longer.
+    /// Returns how much of the waiter's [`pause`] was left at the last poll.
     pub(super) fn remaining_pause(&self, wait: &Wait<'_>) -> Duration {
-        let mut remaining = match wait.position {
-            Some(position) => (position.read_at + pause(position)).since(self.last_poll),
-            None => Duration::ZERO,
-        };
-
-        // A patient waiter pauses for as long as it has waited, so its delay is short after a quick holder.
-        if let Some(start) = wait.patient_since {
-            remaining = remaining.max(self.last_poll.since(start)).max(USUAL);
-        }
+        let Some(position) = wait.position else { return Duration::ZERO };
+        let remaining = (position.read_at + pause(position)).since(self.last_poll).min(LONGEST_PAUSE);
 
         // A call must not sleep through the end of its `wait`, because the lock may be its own by then.
-        remaining.min(LONGEST_PAUSE).min(self.deadline.since(self.last_poll) / 2)
+        remaining.min(self.deadline.since(self.last_poll) / 2)
     }
 }
 

@@ -129,10 +129,6 @@ impl Waiting {
         received.unwrap_or(Err(Error::Closed))
     }
 
-    pub(super) fn mark_as_patient(&self) {
-        self.shared.lock().queues.mark_as_patient(&self.request.path);
-    }
-
     /// Leaves the queue because the deadline has passed. Returns the hold if it was granted at the
     /// last moment.
     pub(super) fn on_timeout(mut self) -> Result<Arc<Hold>, Error> {

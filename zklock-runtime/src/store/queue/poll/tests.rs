@@ -42,22 +42,6 @@ fn waiters_behind_a_long_holder_send_few_polls() {
 }
 
 #[test]
-fn patient_waiters_soon_poll_only_four_times_a_second() {
-    let mut fleet = Fleet::for_job(30, 3000);
-    fleet.run(3000);
-    assert!(fleet.polls <= 29 * 15, "{}", fleet.polls);
-}
-
-#[test]
-fn the_delays_of_patient_waiters_do_not_add_up() {
-    for job in [1, 50, 260, 3100] {
-        let mut fleet = Fleet::for_job(30, job);
-        fleet.run(job + job.min(250) + 150);
-        assert_eq!(fleet.grants, 30, "after a job of {job} ms");
-    }
-}
-
-#[test]
 fn the_next_waiter_reads_its_position_again_only_if_the_listing_was_cut_off() {
     let start = Tick::from_nanos(0);
     let entry = |ticket| EntryAhead { ticket, session: Uuid::nil(), kind: Kind::Fair };
@@ -151,7 +135,7 @@ fn a_process_that_waits_for_many_paths_polls_at_the_usual_interval() {
         last_poll: Tick::from_nanos(0),
         deadline: Tick::NEVER,
     };
-    let wait = Wait { is_shared: false, patient_since: None, since_move: Duration::ZERO, position: None };
+    let wait = Wait { is_shared: false, since_move: Duration::ZERO, position: None };
     assert_eq!(activity.interval(&wait), USUAL);
 }
 
@@ -181,16 +165,6 @@ impl Fleet {
             checks: 0,
             grants: 0,
         }
-    }
-
-    /// Returns patient processes, of which only the first holds the lock for more than a moment.
-    fn for_job(processes: u128, job_millis: u32) -> Self {
-        let mut fleet = Self::new(processes, 1);
-        fleet.processes[0].hold = job_millis * MILLISECOND;
-        for process in &mut fleet.processes {
-            process.queues.mark_as_patient(&LockPath::new("/a").unwrap());
-        }
-        fleet
     }
 
     fn run(&mut self, millis: u32) {

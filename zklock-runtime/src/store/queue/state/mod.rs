@@ -76,8 +76,6 @@ struct LocalEntries {
     waiting: BTreeSet<i64>,
     /// The time at which an entry last began to wait on the server, or saw the queue move.
     last_move: Option<Tick>,
-    /// Whether the only entry is that of a patient request, which has not yet seen the queue move.
-    is_patient: bool,
 }
 
 /// One entry in the queue of a path. A fair entry has one waiter, while all local unfair waiters of

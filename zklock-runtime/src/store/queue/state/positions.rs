@@ -23,18 +23,10 @@ impl<W, H, D> QueueState<W, H, D> {
 
             Some(Wait {
                 is_shared: entry.kind.is_shared(),
-                patient_since: if local.is_patient { local.last_move } else { None },
                 since_move: now.since(local.last_move?),
                 position: entry.position(),
             })
         })
-    }
-
-    /// Records that the waiter for `path` can bear a late grant, unless this process has other entries there.
-    pub(crate) fn mark_as_patient(&mut self, path: &LockPath) {
-        if let Some(local) = self.paths.get_mut(path) {
-            local.is_patient = local.held.is_empty() && local.waiting.len() == 1;
-        }
     }
 
     /// Selects the entries among `checks` whose positions the same batch reads. A new entry is not
@@ -102,11 +94,6 @@ impl<W, H, D> QueueState<W, H, D> {
     pub(super) fn on_move(&mut self, now: Tick, path: &LockPath) {
         self.last_change = now;
         if let Some(local) = self.paths.get_mut(path) {
-            // The delays of patient waiters would add up if they kept polling slowly in a moving queue.
-            // A second local entry ends the slow polling too, because its caller may be in a hurry.
-            if local.last_move.is_some() {
-                local.is_patient = false;
-            }
             local.last_move = Some(now);
         }
     }
