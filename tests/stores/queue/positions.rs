@@ -35,15 +35,15 @@ async fn a_distant_waiter_polls_slowly_and_notices_that_all_others_have_left(sto
     Ok(())
 }
 
+on!(the_next_standby_of_a_job_polls_as_often_as_any_next_waiter: postgres, mariadb);
 /// A standby that noticed its turn late would make the calls behind it miss a short `wait`.
-#[tokio::test]
-async fn the_next_standby_of_a_job_polls_as_often_as_any_next_waiter() -> Outcome {
+async fn the_next_standby_of_a_job_polls_as_often_as_any_next_waiter(store: Store) -> Outcome {
     #[zk_lock(path = "/report", locks = locks, once_per = "366d", timeout = "5m")]
-    async fn report(locks: &Locks) -> Result<(), zklock::Error> {
+    async fn report(locks: &Locks, has_run: &mut bool) -> Result<(), zklock::Error> {
+        *has_run = true;
         Ok(())
     }
 
-    let store = Store::mariadb().await?;
     let holder = at(&store.url).await?;
     let report_guard = holder.mutex("/report").acquire().await?;
     let orders_guard = holder.mutex("/orders").acquire().await?;
@@ -57,10 +57,15 @@ async fn the_next_standby_of_a_job_polls_as_often_as_any_next_waiter() -> Outcom
     let has_waiter = async |path| holder.inspect(path).await.unwrap().len() == 2;
     let waiter = tokio::spawn(waiter_locks.mutex("/orders").wait(None).acquire());
     until("the waiter to join its queue", async || has_waiter("/orders").await).await?;
-    let standby = tokio::spawn(async move { Box::pin(report(&standby_locks)).await });
+
+    let standby = tokio::spawn(async move {
+        let mut has_run = false;
+        Box::pin(report(&standby_locks, &mut has_run)).await?;
+        Ok::<_, zklock::Error>(has_run)
+    });
     until("the standby to join its queue", async || has_waiter("/report").await).await?;
 
-    // The waiter's polls serve as the clock, because a slow machine delays both alike.
+    // The waiter's polls serve as the clock, because a slow machine delays the standby's polls as much.
     let standby_polls = standby_proxy.count("COMMIT");
     let waiter_polls = waiter_proxy.count("COMMIT");
     until("100 polls of the waiter", async || waiter_polls.seen() >= 100).await?;
@@ -68,8 +73,10 @@ async fn the_next_standby_of_a_job_polls_as_often_as_any_next_waiter() -> Outcom
     assert!(polls >= 40, "the standby polled {polls} times while the waiter polled 100 times");
 
     report_guard.release().await?;
+    let has_run = soon("the job", standby).await??;
+    assert!(has_run);
+
     orders_guard.release().await?;
-    soon("the job", standby).await??;
     soon("the grant", waiter).await??.release().await?;
     Ok(())
 }
