@@ -3,9 +3,9 @@
 
 #[path = "../../../target/released/6e8f078/examples/two_ports/tests/demo.rs"]
 mod demo_6e8f078;
-#[path = "../../../target/released/851b765/examples/two_ports/tests/demo.rs"]
-mod demo_851b765;
+#[path = "../../../target/released/40e52b8/examples/two_ports/tests/demo.rs"]
+mod demo_40e52b8;
 #[path = "../../../target/released/6e8f078/examples/two_ports/tests/two_processes.rs"]
 mod two_processes_6e8f078;
-#[path = "../../../target/released/851b765/examples/two_ports/tests/two_processes.rs"]
-mod two_processes_851b765;
+#[path = "../../../target/released/40e52b8/examples/two_ports/tests/two_processes.rs"]
+mod two_processes_40e52b8;

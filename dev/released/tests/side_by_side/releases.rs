@@ -1,8 +1,8 @@
 //! The releases that this binary links: the last one, and with the feature `all-releases` the older ones.
 
-pub(crate) use zklock_851b765 as last_zklock;
+pub(crate) use zklock_40e52b8 as last_zklock;
 
-pub(crate) use crate::versions::v851b765 as last;
+pub(crate) use crate::versions::v40e52b8 as last;
 
 /// Calls `$each!(module, crate, arguments..)` once for each linked release, where `module` is the release's
 /// module in `versions`.
@@ -12,7 +12,7 @@ macro_rules! linked_releases {
     ($each:ident $(, $argument:tt)*) => {
         #[cfg(feature = "all-releases")]
         older_releases!($each $(, $argument)*);
-        $each!(v851b765, zklock_851b765 $(, $argument)*);
+        $each!(v40e52b8, zklock_40e52b8 $(, $argument)*);
     };
 }
 
@@ -27,6 +27,7 @@ macro_rules! older_releases {
         $each!(vf9b4b86, zklock_f9b4b86 $(, $argument)*);
         $each!(v10cb625, zklock_10cb625 $(, $argument)*);
         $each!(vac175ee, zklock_ac175ee $(, $argument)*);
+        $each!(v851b765, zklock_851b765 $(, $argument)*);
     };
 }
 
