@@ -4,7 +4,8 @@
 //! `payment` compares `transactional` calls with hand-written locking on a database. `locks`
 //! compares plain locks with `rslock` on Redis and with Curator on ZooKeeper. Both run their rounds
 //! through `measure`, and print through `report`. `overload` sends a service more calls than it can
-//! serve. `delay` stands in for the network of a hosted database.
+//! serve. `delay` stands in for the network of a hosted database, and `processor` measures the processor
+//! time.
 
 #![allow(clippy::cast_precision_loss, reason = "all counts are small enough to convert to `f64` exactly")]
 
@@ -14,6 +15,7 @@ mod locks;
 mod measure;
 mod overload;
 mod payment;
+mod processor;
 mod report;
 
 use std::time::Duration;
@@ -22,8 +24,12 @@ use anyhow::ensure;
 use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::{
-    measure::Plan,
-    payment::{Hosting, Workload, many_instances},
+    measure::{Plan, Rows},
+    payment::{
+        Hosting, Workload,
+        arrivals::{self, Traffic},
+        many_instances,
+    },
     report::Summary,
 };
 
@@ -46,6 +52,20 @@ struct Args {
     /// The numbers of instances for `instances-postgres` and `instances-mariadb`, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "3,10,30,100", value_parser = clap::value_parser!(u32).range(2..=300))]
     instances: Vec<u32>,
+
+    /// The traffic for the stores `arrivals-..`, separated by commas.
+    #[arg(long, value_delimiter = ',', default_value = "skewed,one-key,ten-keys")]
+    traffic: Vec<Traffic>,
+
+    /// The calls per second for the stores `arrivals-..`, separated by commas. Without this option, the
+    /// benchmark measures one usual rate, and then searches for the highest one that recovers from a stall.
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    rates: Vec<u32>,
+
+    /// Limits the stores `instances-..` and `arrivals-..` to the rows whose names contain this text. The option
+    /// can be repeated.
+    #[arg(long)]
+    row: Vec<String>,
 
     /// The length of one run in milliseconds.
     #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=600_000))]
@@ -93,21 +113,33 @@ enum Store {
     InstancesPostgres,
     /// The same in MariaDB.
     InstancesMariadb,
+    /// Payments in PostgreSQL that arrive at a steady rate, and one of which is slow. This takes about 20
+    /// minutes, and ignores `--workloads` and `--millis`.
+    ArrivalsPostgres,
+    /// The same in MariaDB.
+    ArrivalsMariadb,
+    /// The same in the MySQL that `MYSQL_BIN` names.
+    ArrivalsMysql,
+    /// The same in SQLite.
+    ArrivalsSqlite,
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let Args { stores, workloads, instances, millis, rounds, child } = Args::parse();
+    let Args { stores, workloads, instances, traffic, rates, row, millis, rounds, child } = Args::parse();
     if let Some(Child::Service(service)) = child {
         return service.run().await;
     }
     let plan = Plan { rounds: rounds.into(), time: Duration::from_millis(millis) };
+    let rows = Rows(row);
+    let steady = arrivals::Options { traffic: &traffic, rates: &rates, rows: &rows, rounds: rounds.into() };
     report::print_setup(plan)?;
 
     let mut payments = Summary::default();
     let mut beside_curator = Summary::default();
     let mut locks = Summary::default();
     let mut jobs = Summary::default();
+    let mut recoveries = Summary::default();
     let mut overloads = overload::Summary::default();
     let mut failed = Vec::new();
     for store in stores {
@@ -132,8 +164,12 @@ async fn main() -> anyhow::Result<()> {
             }
             Store::OverloadedPostgres => overload::postgres(&mut overloads).await,
             Store::OverloadedMariadb => overload::mariadb(&mut overloads).await,
-            Store::InstancesPostgres => many_instances::postgres(&instances, plan, &mut jobs).await,
-            Store::InstancesMariadb => many_instances::mariadb(&instances, plan, &mut jobs).await,
+            Store::InstancesPostgres => many_instances::postgres(&instances, &rows, plan, &mut jobs).await,
+            Store::InstancesMariadb => many_instances::mariadb(&instances, &rows, plan, &mut jobs).await,
+            Store::ArrivalsPostgres => arrivals::postgres(&steady, &mut recoveries).await,
+            Store::ArrivalsMariadb => arrivals::mariadb(&steady, &mut recoveries).await,
+            Store::ArrivalsMysql => arrivals::mysql(&steady, &mut recoveries).await,
+            Store::ArrivalsSqlite => arrivals::sqlite(&steady, &mut recoveries).await,
             Store::Redis => locks::redis(plan, &mut locks).await,
             Store::Zookeeper => locks::zookeeper(plan, &mut locks).await,
         };
@@ -147,7 +183,8 @@ async fn main() -> anyhow::Result<()> {
     payments.print("Payments: zklock's throughput relative to locking by hand");
     beside_curator.print("Payments on ZooKeeper: zklock's throughput relative to Curator with JDBC");
     locks.print("Locks: zklock's throughput relative to another library");
-    jobs.print("Beside a job that all instances call: the throughput relative to that without the job");
+    jobs.print("Beside waiting instances: the throughput relative to that while they are idle");
+    recoveries.print("The most calls per second at which the latency is normal again 3 s after a stall");
     overloads.print();
     ensure!(failed.is_empty(), "the tables are incomplete, because these stores failed: {failed:?}");
     Ok(())

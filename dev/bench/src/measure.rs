@@ -12,6 +12,15 @@ pub(crate) struct Plan {
     pub(crate) time: Duration,
 }
 
+/// Selects the rows of a table by parts of their names. Without any part, it selects all rows.
+pub(crate) struct Rows(pub(crate) Vec<String>);
+
+impl Rows {
+    pub(crate) fn includes(&self, name: &str) -> bool {
+        self.0.is_empty() || self.0.iter().any(|part| name.contains(part))
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Contestant {
     /// The code that zklock is compared with.

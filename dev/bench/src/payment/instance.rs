@@ -31,6 +31,7 @@ pub(super) trait Instance: Clone + Send + Sync + 'static {
     -> impl Future<Output = anyhow::Result<()>> + Send;
     /// Calls a `once_per` job, which waits for `time` and then pays a cent to account 1.
     fn call_job(self, number: u32, time: Duration) -> impl Future<Output = anyhow::Result<()>> + Send;
+    fn locks(&self) -> &Locks;
 }
 
 /// Defines the [`Instance`] of one database. This is a macro because `#[zk_lock]` needs the concrete
@@ -96,6 +97,10 @@ macro_rules! instance {
 
             async fn call_job(self, number: u32, time: Duration) -> anyhow::Result<()> {
                 self.job(number, time).await
+            }
+
+            fn locks(&self) -> &Locks {
+                &self.locks
             }
         }
 

@@ -1,6 +1,6 @@
 //! Measures how the cost of waiting grows with the number of instances.
 //!
-//! Each instance has one task, and all tasks pay to one account or call one job. If every waiter made
+//! Each instance has one task, and all tasks pay to one account, call one job or wait to read. If every waiter made
 //! work for the store at every handover, the rates would fall as instances are added.
 
 use std::{
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     curator::{self, Curator},
-    measure::{Contestant, Plan, percentile, repeat},
+    measure::{Contestant, Plan, Rows, percentile, repeat},
     report::{Summary, number, print_header, print_row},
 };
 
@@ -38,16 +38,29 @@ const JOB_TIME: Duration = Duration::from_secs(3);
 /// How many jobs follow the first one, for which each instance also opens a connection.
 const LATER_JOBS: u32 = 3;
 
-pub(crate) async fn postgres(sizes: &[u32], plan: Plan, jobs: &mut Summary) -> anyhow::Result<()> {
+const CURATOR_ROW: &str = "Curator with JDBC";
+const READERS_ROW: &str = "readers behind a writer";
+
+pub(crate) async fn postgres(
+    sizes: &[u32],
+    rows: &Rows,
+    plan: Plan,
+    jobs: &mut Summary,
+) -> anyhow::Result<()> {
     let server = Postgres::builder().fsync(true).max_connections(connection_limit(sizes)).start().await?;
     let create_database = async || Ok(server.create_database("bench").await?);
-    measure::<OnPostgres>("PostgreSQL", create_database, sizes, plan, jobs).await
+    measure::<OnPostgres>("PostgreSQL", create_database, sizes, rows, plan, jobs).await
 }
 
-pub(crate) async fn mariadb(sizes: &[u32], plan: Plan, jobs: &mut Summary) -> anyhow::Result<()> {
+pub(crate) async fn mariadb(
+    sizes: &[u32],
+    rows: &Rows,
+    plan: Plan,
+    jobs: &mut Summary,
+) -> anyhow::Result<()> {
     let server = MariaDb::builder().fsync(true).max_connections(connection_limit(sizes)).start().await?;
     let create_database = async || Ok(server.create_database("bench").await?);
-    measure::<OnMariaDb>("MariaDB", create_database, sizes, plan, jobs).await
+    measure::<OnMariaDb>("MariaDB", create_database, sizes, rows, plan, jobs).await
 }
 
 /// Returns a limit that has room for the pools, for zklock's own connections and for those of JDBC.
@@ -61,6 +74,7 @@ async fn measure<I: Instance>(
     database: &str,
     create_database: impl AsyncFn() -> anyhow::Result<String>,
     sizes: &[u32],
+    selected: &Rows,
     plan: Plan,
     jobs: &mut Summary,
 ) -> anyhow::Result<()> {
@@ -75,8 +89,11 @@ async fn measure<I: Instance>(
     print_header(&title, &columns.iter().map(String::as_str).collect::<Vec<_>>());
 
     // Curator runs first, because it also warms up the ZooKeeper server.
-    let url = create_database().await?;
-    let curator_rates = pay_with_curator::<I>(zookeeper.connect_string(), &url, sizes, plan).await?;
+    let mut curator_rates = None;
+    if selected.includes(CURATOR_ROW) {
+        let url = create_database().await?;
+        curator_rates = Some(pay_with_curator::<I>(zookeeper.connect_string(), &url, sizes, plan).await?);
+    }
 
     let rows = [
         // The unused locks of the baseline are in memory, so that they send no heartbeats.
@@ -86,31 +103,43 @@ async fn measure<I: Instance>(
         ("`transactional`, locks in Redis", Contestant::Zklock, Style::Plain, Some(redis.url())),
         ("`transactional`, locks on ZooKeeper", Contestant::Zklock, Style::Plain, Some(zookeeper.url())),
     ];
-    for (name, contestant, style, store) in rows {
+    for (name, contestant, style, store) in rows.into_iter().filter(|row| selected.includes(row.0)) {
         let mut rates = Vec::new();
         for &size in sizes {
-            let instances = start::<I>(size, &create_database().await?, store.as_deref()).await?;
+            let instances =
+                start::<I>(size, CONNECTIONS, &create_database().await?, store.as_deref()).await?;
             let rate = pay_to_one_account(&instances, contestant, style, plan).await;
             rates.push(number(rate.with_context(|| format!("{name}, {size} instances"))?));
             close(instances).await;
         }
         print_row(name, &rates);
     }
-    print_row("Curator with JDBC", &curator_rates);
+    if let Some(rates) = curator_rates {
+        print_row(CURATOR_ROW, &rates);
+    }
 
     for &size in sizes {
-        let instances = start::<I>(size, &create_database().await?, None).await?;
-        let mut ratios = Vec::new();
-        for job in 0..=LATER_JOBS {
-            let ratio = pay_beside_job(&instances, job).await;
-            ratios.push(ratio.with_context(|| format!("a job on {size} instances"))?);
+        if selected.includes("first job") || selected.includes("later jobs") {
+            let instances = start::<I>(size, CONNECTIONS, &create_database().await?, None).await?;
+            let mut ratios = Vec::new();
+            for job in 0..=LATER_JOBS {
+                let ratio = pay_beside_job(&instances, job).await;
+                ratios.push(ratio.with_context(|| format!("a job on {size} instances"))?);
+            }
+
+            let first = ratios.remove(0);
+            let later = percentile(ratios, 50);
+            jobs.add(&format!("{database}, first job"), &column_name(size), number(first));
+            jobs.add(&format!("{database}, later jobs"), &column_name(size), number(later));
+            close(instances).await;
         }
 
-        let first = ratios.remove(0);
-        let later = percentile(ratios, 50);
-        jobs.add(&format!("{database}, first job"), &column_name(size), number(first));
-        jobs.add(&format!("{database}, later jobs"), &column_name(size), number(later));
-        close(instances).await;
+        if selected.includes(READERS_ROW) {
+            let instances = start::<I>(size, CONNECTIONS, &create_database().await?, None).await?;
+            let ratio = pay_beside_readers(&instances).await.with_context(|| format!("{size} readers"))?;
+            jobs.add(&format!("{database}, {READERS_ROW}"), &column_name(size), number(ratio));
+            close(instances).await;
+        }
     }
     Ok(())
 }
@@ -152,19 +181,24 @@ fn counted_time(size: u32, plan: Plan) -> Range<Duration> {
     warm_up..warm_up + plan.time * 7
 }
 
-/// Connects `size` instances, and creates the accounts.
-async fn start<I: Instance>(size: u32, url: &str, store: Option<&str>) -> anyhow::Result<Vec<I>> {
-    let first = I::connect(url, store, CONNECTIONS).await?;
+/// Connects `size` instances, each with a pool of this many `connections`, and creates the accounts.
+pub(super) async fn start<I: Instance>(
+    size: u32,
+    connections: u32,
+    url: &str,
+    store: Option<&str>,
+) -> anyhow::Result<Vec<I>> {
+    let first = I::connect(url, store, connections).await?;
     first.set_up().await?;
 
     let mut instances = vec![first];
     for _ in 1..size {
-        instances.push(I::connect(url, store, CONNECTIONS).await?);
+        instances.push(I::connect(url, store, connections).await?);
     }
     Ok(instances)
 }
 
-async fn close(instances: Vec<impl Instance>) {
+pub(super) async fn close(instances: Vec<impl Instance>) {
     for instance in instances {
         instance.close().await;
     }
@@ -211,26 +245,55 @@ async fn pay_to_one_account(
 /// Returns the rate of hand-written payments while all instances call one job, relative to the rate
 /// while the instances are idle.
 async fn pay_beside_job(instances: &[impl Instance], job: u32) -> anyhow::Result<f64> {
-    let before = instances[0].total().await?;
-    let payer = &instances[0];
-    let rest = async || {
-        sleep(JOB_TIME / 2).await;
-        Ok(())
-    };
     let call_job = async {
         let calls: JoinSet<_> =
             instances.iter().cloned().map(|instance| instance.call_job(job, JOB_TIME)).collect();
         calls.join_all().await.into_iter().collect()
     };
 
+    // The job makes one payment, so the sum also shows that it has run exactly once.
+    pay_beside(&instances[0], call_job, 1).await
+}
+
+/// Returns the same ratio while each instance waits for a read lock, behind a writer that takes as long
+/// as a job.
+async fn pay_beside_readers(instances: &[impl Instance]) -> anyhow::Result<f64> {
+    let read = async {
+        let writer = instances[0].locks().write("/prices").acquire().await?;
+        let readers: JoinSet<_> = instances
+            .iter()
+            .map(|instance| instance.locks().read("/prices"))
+            .map(|lock| async { lock.acquire().await.map(drop) })
+            .collect();
+
+        sleep(JOB_TIME).await;
+        drop(writer);
+        Ok(readers.join_all().await.into_iter().collect::<Result<(), _>>()?)
+    };
+
+    pay_beside(&instances[0], read, 0).await
+}
+
+/// Returns the rate of hand-written payments during `work`, relative to the rate before and after it.
+/// `work` itself makes this many `payments`.
+async fn pay_beside(
+    payer: &impl Instance,
+    work: impl Future<Output = anyhow::Result<()>>,
+    payments: usize,
+) -> anyhow::Result<f64> {
+    let before = payer.total().await?;
+    let rest = async || {
+        sleep(JOB_TIME / 2).await;
+        Ok(())
+    };
+
     let calm_before = pay_during(payer, rest()).await?;
-    let beside_job = pay_during(payer, call_job).await?;
+    let beside_work = pay_during(payer, work).await?;
     let calm_after = pay_during(payer, rest()).await?;
 
-    // The job makes one payment, so the sum also shows that it has run exactly once.
-    let deposits = calm_before.count + beside_job.count + calm_after.count + 1;
+    let deposits = calm_before.count + beside_work.count + calm_after.count + payments;
     check_total(payer, before, deposits, Contestant::Zklock).await?;
-    Ok(beside_job.rate / f64::midpoint(calm_before.rate, calm_after.rate))
+    Ok(beside_work.rate / f64::midpoint(calm_before.rate, calm_after.rate))
 }
 
 struct Payments {

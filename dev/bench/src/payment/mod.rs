@@ -2,14 +2,16 @@
 //!
 //! A payment reads an account and writes it back. `workload` decides which payments the tasks make,
 //! and `instance` makes them. `on_zookeeper` compares the same payments with Curator and JDBC instead.
-//! `many_instances` lets a growing number of instances wait for one key.
+//! `many_instances` lets a growing number of instances wait for one key. In `arrivals`, the calls
+//! arrive at a steady rate, and one of them is slow.
 
+pub(crate) mod arrivals;
 mod instance;
 pub(crate) mod many_instances;
 mod on_zookeeper;
 mod workload;
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use tokio::task::JoinSet;
@@ -82,11 +84,17 @@ pub(crate) async fn mariadb(workloads: &[Workload], plan: Plan, summary: &mut Su
 
 pub(crate) async fn sqlite(workloads: &[Workload], plan: Plan, summary: &mut Summary) -> anyhow::Result<()> {
     let folder = Folder::create("bench")?;
-    let url = format!("sqlite:{}?mode=rwc", folder.path().join("bench.db").display());
+    let url = create_sqlite_file(&folder.path().join("bench.db")).await?;
+    measure::<OnSqlite>("SQLite", &url, &or_default(workloads, SQLITE_WORKLOADS)?, plan, summary).await
+}
+
+/// Creates a database in WAL mode, and returns its URL.
+async fn create_sqlite_file(path: &Path) -> anyhow::Result<String> {
+    let url = format!("sqlite:{}?mode=rwc", path.display());
     // The file remembers its journal mode.
     let options = url.parse::<SqliteConnectOptions>()?.journal_mode(SqliteJournalMode::Wal);
     options.connect().await?.close().await?;
-    measure::<OnSqlite>("SQLite", &url, &or_default(workloads, SQLITE_WORKLOADS)?, plan, summary).await
+    Ok(url)
 }
 
 impl Hosting {
