@@ -15,3 +15,4 @@ mod scale;
 pub(crate) mod store;
 mod stuck;
 mod timeouts;
+mod wakeups;

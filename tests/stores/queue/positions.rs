@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use zklock::{
     Locks,
-    sqlx::{PgConnection, PgPool},
+    sqlx::{self, PgConnection, PgPool},
     zk_lock,
 };
 use zklock_fixtures::{Outcome, soon, until};
@@ -79,6 +79,46 @@ async fn the_next_standby_of_a_job_polls_as_often_as_any_next_waiter(store: Stor
     orders_guard.release().await?;
     soon("the grant", waiter).await??.release().await?;
     Ok(())
+}
+
+#[tokio::test]
+async fn g10_a_transaction_in_a_moving_queue_checks_for_a_deadlock_rarely_but_regularly() -> Outcome {
+    const WAITERS_AHEAD: u32 = 900;
+
+    let store = Store::postgres().await?;
+    at(&store.url).await?.close().await;
+    store.add_dead(WAITERS_AHEAD, 1).await?;
+    store.sql("UPDATE zklock_session SET lease = 3600000").await?;
+
+    let proxy = Proxy::start(&store.url).await?;
+    let pool = PgPool::connect(&proxy.url(&store.url)).await?;
+    let locks = Locks::database(pool.clone()).default_timeout(None).await?;
+    let checks = proxy.count("pg_blocking_pids");
+    let operator = PgPool::connect(&store.url).await?;
+
+    // In a queue that stands still, the checks are 500 ms apart. A slow machine only makes the gaps longer.
+    let move_queue = async {
+        let mut last_check = (0, Instant::now());
+        for _ in 1..WAITERS_AHEAD {
+            let first = "DELETE FROM zklock_line WHERE ticket = (SELECT min(ticket) FROM zklock_line)";
+            sqlx::raw_sql(first).execute(&operator).await?;
+            tokio::time::sleep(Duration::from_millis(30)).await;
+
+            if checks.seen() > last_check.0 {
+                if last_check.0 > 0 && last_check.1.elapsed() >= Duration::from_millis(1500) {
+                    return Ok(());
+                }
+                last_check = (checks.seen(), Instant::now());
+            }
+        }
+        Outcome::Err(format!("{} checks had no long gap between them", checks.seen()).into())
+    };
+
+    let mut tx = pool.begin().await?;
+    tokio::select! {
+        locked = Box::pin(locks.mutex("/dead/1").wait(None).until_commit(&mut tx)) => panic!("{locked:?}"),
+        moved = move_queue => moved,
+    }
 }
 
 #[tokio::test]

@@ -153,6 +153,12 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Returns whether a waiter of this process has just seen the queue of a path move.
+    #[cfg(feature = "sqlx")]
+    fn has_moving_queue(&self, _path: &LockPath) -> bool {
+        false
+    }
+
     /// Returns the queue of a path as the server sees it, starting with the holder.
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>>;
 

@@ -30,6 +30,10 @@ const LONGEST_BLOCKED_GRANT: Duration = Duration::from_millis(2500);
 /// calls would wait for each other.
 const UNLOCK_AFTER: Duration = Duration::from_millis(500);
 
+/// The longest time for which a call in a moving queue skips its watches. A queue also moves when waiters give
+/// up, so the holder may be waiting for the call all the same.
+const LONGEST_UNWATCHED: Duration = Duration::from_secs(2);
+
 /// The state of one call in the admission loop. Dropping it removes the call's queue entries.
 pub(super) struct Steps {
     admission: Admission,
@@ -47,6 +51,8 @@ pub(super) struct Steps {
     pub(super) blocker: Option<&'static str>,
     /// The time at which [`UNLOCK_AFTER`] has passed.
     pub(super) next_unlock: Tick,
+    /// The time until which the call may skip its watches.
+    unwatched_until: Tick,
 }
 
 /// The call's position in the queues of its paths.
@@ -82,6 +88,7 @@ impl Steps {
             has_connection: route.has_connection(),
             blocker: None,
             next_unlock: Tick::NEVER,
+            unwatched_until: Tick::now() + LONGEST_UNWATCHED,
         };
 
         match first {
@@ -332,7 +339,24 @@ impl Steps {
                 _ => room::refresh(&self.admission.request, due + READ_TIMEOUT).await,
             }
         }
-        self.decide(Visit::start_watch)
+
+        let limit = self.decide(Visit::start_watch)?;
+        if due < self.unwatched_until && self.is_in_moving_queue() {
+            return None;
+        }
+        self.unwatched_until = due + LONGEST_UNWATCHED;
+        Some(limit)
+    }
+
+    /// Returns whether the call still awaits the first grant of its only path, and that path keeps passing to
+    /// new holders. A holder that waits for the call would stop the queue. The check for such a deadlock
+    /// reads all locks of the server, which many waiters would do several times for each handover.
+    fn is_in_moving_queue(&self) -> bool {
+        let paths = &self.admission.request.paths;
+        self.is_first_attempt
+            && !self.is_in_room()
+            && paths.iter().nth(1).is_none()
+            && self.locks().store().has_moving_queue(paths.first())
     }
 
     pub(super) fn is_in_room(&self) -> bool {

@@ -9,7 +9,14 @@ use sqlx::{
 };
 use uuid::Uuid;
 
-use super::{MySql, TABLES, grants, statements, uuid};
+use super::{
+    MySql, TABLES,
+    entry_locks::EntryLocks,
+    grants,
+    listeners::Listeners,
+    statements::{self, RELEASE_ALL},
+    uuid,
+};
 use crate::{
     background::clock::Tick,
     boxed::outlined,
@@ -38,19 +45,42 @@ pub(super) struct Connection {
     /// block those heartbeats. The limit is not lower than the driver's own, so that a wait for a
     /// locked row ends with its own error first.
     pub(super) statement_timeout: Duration,
+    pub(super) entry_locks: EntryLocks,
+    pub(super) listeners: Listeners,
 }
 
 impl Connection {
+    pub(super) fn new(inner: MySqlConnection, ensemble: Ensemble, statement_timeout: Duration) -> Self {
+        Self {
+            inner,
+            ensemble,
+            statement_timeout,
+            entry_locks: EntryLocks::default(),
+            listeners: Listeners::new(),
+        }
+    }
+
+    /// Runs a transaction that takes no named lock, and keeps the entry locks.
     pub(super) async fn run(&mut self, text: String) -> sqlx::Result<Vec<MySqlRow>> {
-        run(&mut self.inner, text).await
+        let release = if self.entry_locks.is_empty() { RELEASE_ALL } else { "" };
+        run_and_release(&mut self.inner, text, release).await
     }
 }
 
 /// Appends COMMIT to `text` and sends the whole transaction as one message. Named locks belong to
 /// the connection, so the message releases them after the transaction has ended.
 pub(super) async fn run(connection: &mut MySqlConnection, text: String) -> sqlx::Result<Vec<MySqlRow>> {
-    let ran =
-        raw_sql(AssertSqlSafe(text + "COMMIT; DO RELEASE_ALL_LOCKS()")).fetch_all(&mut *connection).await;
+    run_and_release(connection, text, RELEASE_ALL).await
+}
+
+/// Does the same as [`run`], but ends the message with the statement `release`, if there is one. An error releases all
+/// named locks.
+pub(super) async fn run_and_release(
+    connection: &mut MySqlConnection,
+    text: String,
+    release: &str,
+) -> sqlx::Result<Vec<MySqlRow>> {
+    let ran = raw_sql(AssertSqlSafe(text + "COMMIT; " + release)).fetch_all(&mut *connection).await;
     if let Err(sqlx::Error::Database(_)) = &ran {
         // After an error the server skips the rest of the message, so the transaction is still open
         // and the named locks are still held.

@@ -50,7 +50,7 @@ impl MySql {
                     if self.location.set(Location::Login).is_ok() {
                         self.warn_if_pool_differs(&mut login).await.map_err(unavailable)?;
                     }
-                    return Ok(Connection { inner: login, ensemble, statement_timeout });
+                    return Ok(Connection::new(login, ensemble, statement_timeout));
                 }
                 Err(error) => self.fall_back_to_pool(&mut login, &error).await.ok_or(error)?,
             },
@@ -59,7 +59,7 @@ impl MySql {
         let _ = login.close().await;
         let ensemble = self.start(&mut hooked, connecting, asked).await?;
         let _ = self.location.set(Location::Hook);
-        Ok(Connection { inner: hooked, ensemble, statement_timeout })
+        Ok(Connection::new(hooked, ensemble, statement_timeout))
     }
 
     /// Decides which connection the lock store should use. `login` is a connection that was opened

@@ -3,8 +3,8 @@
 //! `address` creates the store, `location` picks its database, `connection` talks to the server, and
 //! `statements` builds the SQL.
 //!
-//! Row locks serialize the transactions that join a path (G1, G9). The server cannot send wakeups,
-//! so waiters poll.
+//! Row locks serialize the transactions that join a path (G1, G9). The server has no notifications.
+//! Waiters poll, unless `listeners` wake them by waiting for the named locks of `entry_locks`.
 //!
 //! `tables.sql` defines these tables:
 //!
@@ -23,13 +23,17 @@ mod address;
 mod admin;
 mod break_note;
 mod connection;
+mod entry_locks;
 mod grants;
 #[cfg(test)]
 mod interruption_tests;
 mod job;
 mod label;
+mod listeners;
 mod location;
 mod statements;
+#[cfg(test)]
+mod wakeup_tests;
 
 use std::{
     any::TypeId,
@@ -45,7 +49,7 @@ use uuid::Uuid;
 pub(super) use self::address::connect;
 pub(crate) use self::connection::cluster_settings;
 use self::{
-    connection::{Connection, begin_run, unlocked},
+    connection::{Connection, begin_run, run_and_release, unlocked},
     location::Location,
 };
 pub(crate) use self::{
@@ -59,8 +63,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose, Reply,
-            Server, SessionRow, Status, Survey, Surveyed, Token,
+            Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected,
+            Predecessor, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
         },
         sql::{kinds, options::Options},
     },
@@ -86,6 +90,8 @@ struct MySql {
 impl Server for MySql {
     type Connection = Connection;
     type Error = sqlx::Error;
+
+    const CAN_LISTEN: bool = true;
 
     fn takes() -> Option<TypeId> {
         Some(TypeId::of::<Db>())
@@ -120,6 +126,8 @@ impl Server for MySql {
     ) -> sqlx::Result<Reply> {
         let ensemble = connection.ensemble;
         let timeout = connection.statement_timeout;
+        let take_entry_locks = connection.entry_locks.take(session, ensemble, batch);
+        let release = connection.entry_locks.release(ensemble, batch);
         let ask = |leaves: &[i64]| {
             // Positions alone need no transaction and no settings, because a wrong one costs only time.
             let mut text = String::new();
@@ -127,16 +135,16 @@ impl Server for MySql {
                 text = statements::begin_with_timeout(timeout);
             }
             statements::batch(&mut text, session, ensemble, batch, leaves);
-            text
+            text + &take_entry_locks
         };
 
-        let rows = match connection.run(ask(&batch.leaves)).await {
+        let rows = match run_and_release(&mut connection.inner, ask(&batch.leaves), &release).await {
             Err(error) if my::is_locked(&error) && !batch.leaves.is_empty() => {
                 let unlocked = unlocked(&mut connection.inner, session, &batch.leaves).await?;
                 if unlocked.len() == batch.leaves.len() {
                     return Err(error);
                 }
-                connection.run(ask(&unlocked)).await?
+                run_and_release(&mut connection.inner, ask(&unlocked), &release).await?
             }
             rows => rows?,
         };
@@ -174,6 +182,9 @@ impl Server for MySql {
                 _ => {}
             }
         }
+
+        connection.entry_locks.on_reply(ensemble, batch, &reply);
+        connection.listeners.on_reply(batch, &reply);
 
         if tokens.are_missing && !reply.is_expired {
             // No fencing token could be issued, because the server has restarted or another server
@@ -292,6 +303,14 @@ impl Server for MySql {
             entries.push((Kind::of_code(row.try_get(5)?), Uuid::from_slice(row.try_get(6)?).ok(), entry));
         }
         Ok(entries)
+    }
+
+    fn listen(&self, connection: &mut Connection, predecessors: &[Predecessor]) -> Vec<LockPath> {
+        connection.listeners.listen(&self.options, connection.ensemble, predecessors)
+    }
+
+    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> sqlx::Result<Wakeup> {
+        Ok(Wakeup::Entries(vec![connection.listeners.wakeup().await]))
     }
 
     fn is_transient(error: &sqlx::Error) -> bool {

@@ -41,6 +41,9 @@ pub(super) const AHEAD: i64 = 8;
 pub(super) const CLOCK: i64 = 20;
 pub(super) const UNFINISHED: i64 = 21;
 
+/// A statement that releases all named locks of the connection.
+pub(super) const RELEASE_ALL: &str = "DO RELEASE_ALL_LOCKS()";
+
 /// An expression that identifies the server. Its value changes after a failover.
 pub(crate) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)";
 
@@ -179,7 +182,7 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
     if !checked.is_empty() {
         let _ = write!(text, "SELECT {RUN}, run, started FROM {server} AND server = {SERVER}; ");
-        text.push_str(&check(session, &checked, &Rule::with_predecessor(batch, PREDECESSOR)));
+        text.push_str(&check(session, ensemble, &checked, &Rule::with_predecessor(batch, PREDECESSOR)));
     }
 
     if let Some(Reconcile { from, until, .. }) = reconcile {
@@ -222,7 +225,7 @@ const PREDECESSOR: &str = "CASE WHEN l.ticket > \
 /// The queue table, with a hint to use the index on the session and the request's id (`place`). The
 /// optimizer would otherwise scan a small table in full and wait for rows that other sessions have
 /// locked.
-const ENTRIES: &str = "zklock_line l FORCE INDEX (place)";
+pub(super) const ENTRIES: &str = "zklock_line l FORCE INDEX (place)";
 
 pub(super) fn leave(session: Uuid, entries: &[i64]) -> String {
     let id = Hex(session.as_bytes());
@@ -332,7 +335,7 @@ fn entries_ahead(text: &mut String, queries: &[PositionQuery]) {
 ///
 /// The last column of a status is NULL if the server has skipped any of the row's subqueries. Its
 /// subquery refers to `place`, which differs in each row, so that the server cannot reuse a result.
-fn check(session: Uuid, checked: &[(i64, &LockPath)], rule: &Rule) -> String {
+fn check(session: Uuid, ensemble: Ensemble, checked: &[(i64, &LockPath)], rule: &Rule) -> String {
     let Rule { waits_for, disagrees } = rule;
     format!(
         "SELECT {STATUS}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
@@ -344,7 +347,7 @@ fn check(session: Uuid, checked: &[(i64, &LockPath)], rule: &Rule) -> String {
          SELECT {PATH}, path FROM zklock_path WHERE path IN ({paths}); \
          SELECT {FREE_PATH}, path FROM zklock_path FORCE INDEX (PRIMARY) WHERE path IN ({paths}) {PROBE}; ",
         Hex(session.as_bytes()),
-        deciding = deciding(&"(SELECT ensemble FROM zklock_server)", &"path"),
+        deciding = deciding(&Hex(&ensemble.to_bytes()), &"path"),
         entries = list(checked, |text, (entry, _)| write!(text, "{entry}")),
         paths = list(checked, |text, (_, path)| write!(text, "{}", Hex(path.as_str().as_bytes()))),
     )

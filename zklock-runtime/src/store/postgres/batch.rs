@@ -32,8 +32,18 @@ const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
 pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) -> Vec<Statement> {
-    let Batch { heartbeat, skips_write, leaves, joins, positions, checks, reconcile, acknowledged, watch } =
-        batch;
+    let Batch {
+        heartbeat,
+        skips_write,
+        leaves,
+        joins,
+        positions,
+        checks,
+        reconcile,
+        acknowledged,
+        watch,
+        ..
+    } = batch;
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
     let mut all = Vec::new();
@@ -77,7 +87,8 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
     let rule = Rule::of(batch);
     if !checked.is_empty() {
-        all.push(without_tries(check(&session, &checked, &rule, connection), kinds::tries(joins)));
+        let check = check(&session, &checked, &rule, &holder_name(batch, connection), connection);
+        all.push(without_tries(check, kinds::tries(joins)));
     }
 
     let permits = kinds::permits(joins);
@@ -174,18 +185,15 @@ fn entries_ahead(queries: &[PositionQuery]) -> Statement {
 /// keeps it until the batch commits. A transaction that gets the advisory lock afterwards is
 /// therefore sure to see the request in the queue.
 ///
-/// If the advisory lock is taken, the statement names the transaction that has it as the holder.
-/// Only then does it read `pg_locks`, which is expensive.
-fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, connection: &Connection) -> Statement {
+/// Only if the advisory lock is taken does the statement evaluate `transaction`, the name of the holder.
+fn check(
+    session: &str,
+    checked: &[(i64, &LockPath)],
+    rule: &Rule,
+    transaction: &str,
+    connection: &Connection,
+) -> Statement {
     let Rule { waits_for, disagrees } = rule;
-    let transaction = if connection.sees_holders {
-        format!(
-            "(SELECT concat_ws(' in ', h.identity, h.function) FROM ({HOLDERS}) h WHERE h.key = v.key LIMIT 1)"
-        )
-    } else {
-        "'a transaction'".to_owned()
-    };
-
     let text = format!(
         "SELECT {STATUS}, l.place, l.ticket, l.ahead, \
          coalesce(CASE WHEN NOT pg_try_advisory_xact_lock_shared(v.key) THEN {transaction} END, \
@@ -206,6 +214,20 @@ fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, connection: &
         label: "look",
         text,
         values: vec![session.to_owned(), entries, keys, format!("'{}'", connection.ensemble)],
+    }
+}
+
+/// Returns an SQL expression for the name of the transaction that has the advisory lock `v.key`. The name
+/// comes from `pg_locks`, whose cost grows with the number of connections.
+fn holder_name(batch: &Batch, connection: &Connection) -> String {
+    if batch.may_omit_holders {
+        "NULL::text".to_owned()
+    } else if connection.sees_holders {
+        format!(
+            "(SELECT concat_ws(' in ', h.identity, h.function) FROM ({HOLDERS}) h WHERE h.key = v.key LIMIT 1)"
+        )
+    } else {
+        "'a transaction'".to_owned()
     }
 }
 

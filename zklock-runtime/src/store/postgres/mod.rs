@@ -57,7 +57,7 @@ use crate::{
         QueueEntry,
         queue::server::{
             Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose,
-            Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
+            Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
         },
         sql::{kinds, options::Options},
     },
@@ -87,6 +87,9 @@ struct Postgres {
 /// overrides the default, so its writes keep succeeding on the old server. It must reconnect to
 /// notice that the address now leads to a new server.
 const RETIRED_LIFETIME: Duration = Duration::from_secs(2);
+
+/// After more notifications than this, the driver checks all its waiters, in batches of a bounded size.
+const MAX_WOKEN: usize = 32;
 
 impl Postgres {
     fn new(options: Options<Db>, migrate: bool) -> Self {
@@ -195,7 +198,11 @@ impl Server for Postgres {
         let rows = connection.execute(text, &statements).await?;
 
         // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
-        let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
+        let mut reply = Reply {
+            is_expired: batch.heartbeat.is_some(),
+            omits_holders: batch.may_omit_holders,
+            ..Reply::default()
+        };
         let mut has_run = true;
         for row in rows {
             match row.try_get::<i32, _>(0)? {
@@ -319,20 +326,17 @@ impl Server for Postgres {
         Ok(entries)
     }
 
-    async fn wakeup(
-        &self,
-        connection: &mut Connection,
-        _: Option<AwaitedTurn>,
-    ) -> sqlx::Result<Option<Status>> {
-        match outlined(connection.listener.try_recv()).await? {
-            Some(_) => {
-                // Discard the other buffered notifications, because one status query covers them
-                // all.
-                while connection.listener.next_buffered().is_some() {}
-                Ok(None)
-            }
-            None => Err(io::Error::from(io::ErrorKind::ConnectionAborted).into()),
+    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> sqlx::Result<Wakeup> {
+        let first = outlined(connection.listener.try_recv()).await?;
+        let mut notifications = vec![first.ok_or(io::Error::from(io::ErrorKind::ConnectionAborted))?];
+        notifications.extend(std::iter::from_fn(|| connection.listener.next_buffered()));
+        if notifications.len() > MAX_WOKEN {
+            return Ok(Wakeup::AnyEntry);
         }
+
+        // Releases up to 0.1.10 send no payload.
+        let entries = notifications.iter().map(|notification| notification.payload().parse().ok());
+        Ok(entries.collect::<Option<_>>().map_or(Wakeup::AnyEntry, Wakeup::Entries))
     }
 
     fn is_transient(error: &sqlx::Error) -> bool {

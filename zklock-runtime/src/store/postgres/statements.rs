@@ -144,7 +144,7 @@ pub(super) fn open(session: &SessionRow) -> String {
 /// Returns SQL that deletes lock requests and wakes the waiters behind them. `gone` is a CTE that
 /// does the deleting. The appended query notifies the process that is next on each path, or as many
 /// waiters as a semaphore has permits. The session `own` is skipped, because it checks its requests
-/// anyway.
+/// anyway. The payload is the id of the process's next entry, or is empty if there are several.
 ///
 /// Nothing is sent if the server's notification queue is half full, because a full queue would fail
 /// the whole transaction, or if the role lacks the privilege (`may_notify`). Waiters then find out by
@@ -156,10 +156,10 @@ pub(super) fn wake_next(gone: &str, own: Option<&str>, may_notify: bool) -> Stri
     let own = own.map(|own| format!("WHERE next.session <> {own}")).unwrap_or_default();
     format!(
         "{gone} SELECT {NOTHING}, CASE WHEN pg_notification_queue_usage() < 0.5 \
-         THEN pg_notify('zklock_' || replace(next.session::text, '-', ''), '') END FROM (\
-         SELECT DISTINCT next.session FROM gone CROSS JOIN LATERAL (\
-         SELECT l.session FROM zklock_line l WHERE l.path = gone.path AND l.ticket > gone.ticket \
-         ORDER BY l.ticket LIMIT CASE WHEN gone.kind > 0 THEN gone.kind ELSE 1 END) next {own}) next"
+         THEN pg_notify('zklock_' || replace(next.session::text, '-', ''), next.payload) END FROM (\
+         SELECT next.session, CASE WHEN count(*) = 1 THEN min(next.place)::text ELSE '' END AS payload \
+         FROM gone CROSS JOIN LATERAL (SELECT l.session, l.place FROM zklock_line l WHERE l.path = gone.path AND l.ticket > gone.ticket \
+         ORDER BY l.ticket LIMIT CASE WHEN gone.kind > 0 THEN gone.kind ELSE 1 END) next {own} GROUP BY next.session) next"
     )
 }
 

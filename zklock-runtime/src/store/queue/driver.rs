@@ -11,7 +11,7 @@ use super::{
     jobs::{self, JobServer},
     poll::{self, Activity, Wakeups},
     reconnect::{ReconnectPause, Renewal},
-    server::{AwaitedTurn, Batch, Failure, Heartbeat, Inspected, Purpose, Reply, Server, valid_for},
+    server::{AwaitedTurn, Batch, Failure, Heartbeat, Inspected, Purpose, Reply, Server, Wakeup, valid_for},
     session::{OwnSession, connect, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
@@ -186,7 +186,12 @@ impl<S: JobServer> Driver<S> {
                 self.send_bare_heartbeat(session, connection).await?;
             }
 
+            if S::CAN_LISTEN {
+                self.listen(connection);
+            }
+
             let mut was_woken = false;
+            let mut checks_all = false;
             let is_idle = self.shared.lock().queues.is_empty();
             let next_heartbeat = self.last_heartbeat
                 + self.session_timeout / if is_idle { IDLE_HEARTBEATS } else { BUSY_HEARTBEATS };
@@ -206,14 +211,10 @@ impl<S: JobServer> Driver<S> {
                 biased;
                 connected = self.renewal.connected() => renewed = Some(connected),
                 wakeup = self.server.wakeup(connection, awaited) => {
-                    match wakeup.map_err(|error| End::Broken(convert_error(error, &*self.server)))? {
-                        Some(granted) => {
-                            let reply = Reply { statuses: vec![granted], ..Reply::default() };
-                            self.shared.on_reply(&Batch::default(), reply);
-                        }
-                        None => was_woken = true,
-                    }
-                    self.gets_wakeups = true;
+                    let wakeup = wakeup.map_err(|error| End::Broken(convert_error(error, &*self.server)))?;
+                    was_woken = !matches!(wakeup, Wakeup::Granted(_));
+                    checks_all = matches!(wakeup, Wakeup::AnyEntry);
+                    self.on_wakeup(wakeup);
                 }
                 () = std::future::ready(()), if heartbeat_due || wake_at <= Tick::now() => {}
                 () = self.shared.work.notified() => {}
@@ -234,7 +235,7 @@ impl<S: JobServer> Driver<S> {
             }
 
             let now = Tick::now();
-            let checks = self.shared.take_freed() || was_woken || now >= next_check;
+            let checks = self.shared.take_freed() || checks_all || now >= next_check;
             heartbeat_due |= now >= next_heartbeat;
             if checks
                 || heartbeat_due
@@ -242,7 +243,7 @@ impl<S: JobServer> Driver<S> {
                 || now >= self.shared.next_batch_due(self.last_reply + GATHER_DELAY)
             {
                 let mut batch = self.next_batch(now, checks, heartbeat_due, next_page);
-                if !was_woken {
+                if !checks_all {
                     self.shared.skip_distant_checks(&mut batch, now);
                 }
                 if batch.concerns_grants() || !batch.positions.is_empty() {
@@ -258,6 +259,31 @@ impl<S: JobServer> Driver<S> {
                 self.run_admin_request(session, connection, admin_request).await?;
             }
             self.run_job_request(connection).await?;
+        }
+    }
+
+    /// Asks the server for wakeups, and lets the paths that will get one be polled rarely.
+    fn listen(&self, connection: &mut S::Connection) {
+        let predecessors = self.shared.lock().queues.predecessors();
+        let paths = self.server.listen(connection, &predecessors);
+        self.shared.lock().queues.paths_with_listener = paths;
+    }
+
+    fn on_wakeup(&mut self, wakeup: Wakeup) {
+        // A listener serves only its own path, so its wakeup promises nothing for the others.
+        self.gets_wakeups = !S::CAN_LISTEN;
+
+        match wakeup {
+            Wakeup::AnyEntry => {}
+            Wakeup::Entries(entries) => {
+                let queues = &mut self.shared.lock().queues;
+                for entry in entries {
+                    queues.on_wakeup(entry);
+                }
+            }
+            Wakeup::Granted(status) => {
+                self.shared.on_reply(&Batch::default(), Reply { statuses: vec![status], ..Reply::default() });
+            }
         }
     }
 

@@ -265,6 +265,11 @@ impl Store for QueueStore {
         self.shared.lock().reservations.hold_backs.has_slow_queue(path)
     }
 
+    #[cfg(feature = "sqlx")]
+    fn has_moving_queue(&self, path: &LockPath) -> bool {
+        self.shared.lock().queues.is_moving(path, Tick::now())
+    }
+
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
         self.ask(AdminCommand::Inspect(path.clone()))
     }

@@ -19,8 +19,14 @@ const USUAL: Duration = Duration::from_millis(25);
 /// The interval just after a queue has moved, on a server that has no notifications.
 const FASTEST: Duration = Duration::from_millis(1);
 
+/// The shortest interval of a waiter with a listener, just before the end of a call's `wait`.
+const SHORTEST_FALLBACK: Duration = Duration::from_millis(5);
+
 /// The bounds of a waiter's pause, for each process that waits ahead of it.
 const PAUSE_PER_PROCESS: [Duration; 2] = [Duration::from_millis(2), USUAL];
+
+/// A process that waits for more paths than this pauses for half of the time until each turn.
+const FEW_PATHS: usize = 2;
 
 /// The longest pause of a waiter that is far from its turn. The waiters ahead can all give up at once,
 /// and the lock then stays unused for the rest of the pause.
@@ -66,6 +72,8 @@ pub(super) struct Wait<'a> {
     pub(super) since_move: Duration,
     /// The position of the first local waiter, once a poll has read it.
     pub(super) position: Option<&'a Position>,
+    /// If a listener will wake that waiter, this is the time of the waiter's latest status or position.
+    pub(super) last_poll_with_listener: Option<Tick>,
 }
 
 impl Activity {
@@ -75,6 +83,12 @@ impl Activity {
     }
 
     fn interval_when_next(&self, wait: &Wait<'_>) -> Duration {
+        if let Some(read_at) = wait.last_poll_with_listener {
+            // The wakeup can be lost, so the waiter must still find its grant before its `wait` ends.
+            let remaining = (read_at + SLOW).since(self.last_poll).max(USUAL);
+            return remaining.min(self.deadline.since(self.last_poll) / 2).max(SHORTEST_FALLBACK);
+        }
+
         let for_paths = PER_PATH * u32::try_from(self.waiting_paths).unwrap_or(u32::MAX);
         let when_quiet = (self.since_change / QUIET_FACTOR).min(SLOW);
 
@@ -92,15 +106,17 @@ impl Activity {
     /// Returns how much of the waiter's [`pause`] was left at the last poll.
     pub(super) fn remaining_pause(&self, wait: &Wait<'_>) -> Duration {
         let Some(position) = wait.position else { return Duration::ZERO };
-        let remaining = (position.read_at + pause(position)).since(self.last_poll).min(LONGEST_PAUSE);
+        let remaining =
+            (position.read_at + pause(position, self.waiting_paths)).since(self.last_poll).min(LONGEST_PAUSE);
 
         // A call must not sleep through the end of its `wait`, because the lock may be its own by then.
         remaining.min(self.deadline.since(self.last_poll) / 2)
     }
 }
 
-/// Returns how long a waiter needs no poll after it has read its `position`.
-fn pause(position: &Position) -> Duration {
+/// Returns how long a waiter needs no poll after it has read its `position`, in a process that waits for this
+/// many paths.
+fn pause(position: &Position, waiting_paths: usize) -> Duration {
     // Many readers can be next at once. For any other waiter, the pause also grows while the queue stands still.
     let mut estimate = position.time_until_next() / 2;
     if !estimate.is_zero() {
@@ -109,11 +125,17 @@ fn pause(position: &Position) -> Duration {
 
     // A few processes cannot overload the server, so they keep polling almost as quickly as the next one.
     let [shortest, longest] = PAUSE_PER_PROCESS.map(|pause| pause * position.processes_ahead);
-    estimate.clamp(shortest, longest).min(LONGEST_PAUSE)
+    let mut pause = estimate.clamp(shortest, longest);
+
+    // That no longer holds if each process polls for many paths.
+    if waiting_paths > FEW_PATHS && !position.is_next() {
+        pause = pause.max(position.time_until_turn() / 2);
+    }
+    pause.min(LONGEST_PAUSE)
 }
 
 /// Returns whether a poll at the time `now` should read a waiter's `position` again.
-pub(super) fn needs_position(position: &Position, now: Tick) -> bool {
+pub(super) fn needs_position(position: &Position, waiting_paths: usize, now: Tick) -> bool {
     let age = now.since(position.read_at);
     if position.processes_ahead == 0 {
         // The next waiter stays the next one, unless the server has left out the waiters ahead.
@@ -121,13 +143,28 @@ pub(super) fn needs_position(position: &Position, now: Tick) -> bool {
     }
 
     // The poll may have come early, for the sake of another path.
-    age >= pause(position) / 2
+    age >= pause(position, waiting_paths) * 3 / 4
+}
+
+/// Returns whether a waiter with a listener needs a poll, in case its wakeup has been lost.
+pub(super) fn needs_fallback(since_poll: Duration) -> bool {
+    since_poll >= SLOW
 }
 
 /// Returns whether even a waiter that is far from its turn must ask for its status, and not only for its
 /// position. The status names the holder for `Error::Busy`, and reveals a holder without a session.
 pub(super) fn needs_status(since_status: Duration, until_deadline: Duration) -> bool {
-    since_status >= STATUS_INTERVAL || until_deadline <= 2 * SLOW
+    since_status >= STATUS_INTERVAL || is_about_to_end(until_deadline)
+}
+
+/// Returns whether a call's `wait` may end after only one more poll.
+pub(super) fn is_about_to_end(until_deadline: Duration) -> bool {
+    until_deadline <= 2 * SLOW
+}
+
+/// Returns whether a queue moves all the time. Even its most distant waiter then sees a move in each poll.
+pub(super) fn is_moving(since_move: Duration) -> bool {
+    since_move <= LONGEST_PAUSE + 2 * USUAL
 }
 
 /// Returns the interval for a waiter at the front of its queue, while a transaction holds the path directly.

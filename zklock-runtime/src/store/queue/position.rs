@@ -20,13 +20,23 @@ pub(super) struct Position {
     turns: Vec<i64>,
     /// The number of processes that wait ahead, including those that will share the lock with this waiter.
     pub(super) processes_ahead: u32,
+    /// The readers directly ahead of a reader, which it need not list again.
+    readers: Option<Readers>,
     /// Whether the server may have left out some of the entries ahead.
     pub(super) is_partial: bool,
     /// The time that one turn has recently taken.
-    pace: Duration,
+    pub(super) pace: Duration,
     pub(super) read_at: Tick,
     /// The time of the first poll that has shown these turns.
     pub(super) reached_at: Tick,
+}
+
+/// The readers between a reader and the last entry that it must wait for. No other entry can get between
+/// them, and their departure does not bring the reader's turn any nearer.
+#[derive(Clone, Copy, Debug)]
+struct Readers {
+    first_ticket: i64,
+    processes: u32,
 }
 
 impl Position {
@@ -35,16 +45,37 @@ impl Position {
     pub(super) fn new(kind: Kind, ahead: &[EntryAhead], now: Tick) -> Self {
         let turns = group_into_turns(kind, ahead);
         let holders = turns.first().map_or(ahead.len(), |turn| turn.len());
-        let waiting: HashSet<_> = ahead[holders..].iter().map(|entry| entry.session).collect();
+        let is_partial = ahead.len() >= MAX_AHEAD;
+
+        let sharers = &ahead[turns.iter().map(|turn| turn.len()).sum::<usize>().max(holders)..];
+        let readers = sharers
+            .first()
+            .filter(|_| kind == Kind::Read && !is_partial)
+            .map(|first| Readers { first_ticket: first.ticket, processes: count_processes(sharers) });
 
         Self {
             turns: turns.iter().filter_map(|turn| turn.last()).map(|entry| entry.ticket).collect(),
-            processes_ahead: count(waiting.len()),
-            is_partial: ahead.len() >= MAX_AHEAD,
+            processes_ahead: count_processes(&ahead[holders..]),
+            readers,
+            is_partial,
             pace: FASTEST_PACE,
             read_at: now,
             reached_at: now,
         }
+    }
+
+    /// Returns the ticket from which a later listing may leave out the entries ahead of this reader.
+    pub(super) fn first_reader(&self) -> Option<i64> {
+        self.readers.map(|readers| readers.first_ticket)
+    }
+
+    /// Adds the readers that the listing has left out because the position `earlier` knew them.
+    pub(super) fn with_readers_of(mut self, earlier: &Self) -> Self {
+        if let Some(known) = earlier.readers.filter(|_| !self.is_at_front()) {
+            self.processes_ahead += known.processes;
+            self.readers.get_or_insert(Readers { processes: 0, ..known }).processes += known.processes;
+        }
+        self
     }
 
     /// Measures the pace of the queue since the same waiter had the position `earlier`.
@@ -72,10 +103,20 @@ impl Position {
         self.turns.is_empty()
     }
 
+    /// Returns whether the waiter gets the lock when the current turn ends.
+    pub(super) fn is_next(&self) -> bool {
+        self.turns.len() <= 1
+    }
+
     /// Estimates the time from the poll until this waiter is the next one.
     pub(super) fn time_until_next(&self) -> Duration {
         let turns = count(self.turns.len().saturating_sub(1));
         self.pace.saturating_mul(turns)
+    }
+
+    /// Estimates the time from the poll until this waiter gets the lock.
+    pub(super) fn time_until_turn(&self) -> Duration {
+        self.pace.saturating_mul(count(self.turns.len()))
     }
 
     /// Returns how long the queue had not moved at the time of the poll.
@@ -97,6 +138,10 @@ fn group_into_turns(kind: Kind, ahead: &[EntryAhead]) -> Vec<&[EntryAhead]> {
     let sharers = ahead.iter().rev().take_while(|entry| entry.kind.shares_with(kind)).count();
     let blockers = &ahead[..ahead.len() - sharers];
     blockers.chunk_by(|one, next| one.session == next.session || one.kind.shares_with(next.kind)).collect()
+}
+
+fn count_processes(entries: &[EntryAhead]) -> u32 {
+    count(entries.iter().map(|entry| entry.session).collect::<HashSet<_>>().len())
 }
 
 fn count(length: usize) -> u32 {

@@ -39,8 +39,11 @@ pub(crate) trait Server: Send + Sync + 'static {
     type Connection: Send + 'static;
     type Error: Failure;
 
-    /// Whether the server implements [`wakeup`](Self::wakeup).
+    /// Whether the server sends a [`wakeup`](Self::wakeup) for every turn.
     const SENDS_WAKEUPS: bool = false;
+
+    /// Whether the server implements [`listen`](Self::listen).
+    const CAN_LISTEN: bool = false;
 
     /// Whether the server implements [`Batch::skips_write`]. This pays off if every write to the
     /// session's row leaves a version that later reads must pass, as on PostgreSQL during a dump.
@@ -148,18 +151,22 @@ pub(crate) trait Server: Send + Sync + 'static {
         path: &LockPath,
     ) -> impl TryFuture<Vec<Inspected>, Self::Error>;
 
+    /// Asks for a [`Wakeup::Entries`] when any of the `predecessors` has left its queue. Returns the paths on
+    /// which the server expects to send one. The driver calls this method before each of its waits, so the
+    /// method must not block.
+    fn listen(&self, _connection: &mut Self::Connection, _predecessors: &[Predecessor]) -> Vec<LockPath> {
+        Vec::new()
+    }
+
     /// Resolves when the server signals that an entry of this session may have reached the front of
     /// its queue, or when the connection breaks. If the server cannot signal, the future never
     /// resolves and the driver polls more often. `awaited` is `None` if the session has no
     /// waiting entry. This method is cancel safe.
-    ///
-    /// If the signal identifies the entry and its grant, returning that status saves the driver a
-    /// status query.
     fn wakeup(
         &self,
         _connection: &mut Self::Connection,
         _awaited: Option<AwaitedTurn>,
-    ) -> impl TryFuture<Option<Status>, Self::Error> {
+    ) -> impl TryFuture<Wakeup, Self::Error> {
         std::future::pending()
     }
 
@@ -206,6 +213,37 @@ pub(crate) const MAX_WATCHED: usize = 1000;
 
 /// The maximum number of entries that a server lists for one [`PositionQuery`].
 pub(crate) const MAX_AHEAD: usize = 256;
+
+/// What a signal from the server says about the waiting entries of this session.
+#[derive(Debug)]
+#[allow(dead_code, reason = "each server sends only some of these signals")]
+pub(crate) enum Wakeup {
+    /// Any of the entries may have reached the front of its queue.
+    AnyEntry,
+    /// The entries with these ids may have reached the front.
+    Entries(Vec<i64>),
+    /// This entry holds its lock, so the driver needs no status query.
+    Granted(Status),
+}
+
+/// The queue entry directly ahead of a process's first waiter on a path.
+#[derive(Clone, Debug)]
+#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only MySQL listens"))]
+pub(crate) struct Predecessor {
+    pub(crate) path: LockPath,
+    pub(crate) ticket: i64,
+    /// The id of the waiter's entry.
+    pub(crate) waiter: i64,
+    /// Whether the waiter is known to be the next one.
+    pub(crate) is_in_first_turn: bool,
+}
+
+#[cfg(feature = "mysql")]
+impl Predecessor {
+    pub(crate) fn is_same_entry(&self, other: &Self) -> bool {
+        self.ticket == other.ticket && self.path == other.path
+    }
+}
 
 /// Tells a server that must poll for its [wakeups](Server::wakeup) when they are needed.
 #[derive(Clone, Copy, Debug)]

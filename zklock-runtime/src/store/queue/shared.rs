@@ -227,13 +227,14 @@ impl Shared {
         batch
     }
 
-    /// Makes a poll cheaper, unless its batch serves to find the cause of a failure. See
+    /// Makes a batch cheaper, unless it serves to find the cause of a failure. See
     /// [`QueueState::skip_distant_checks`].
     pub(super) fn skip_distant_checks(&self, batch: &mut Batch, now: Tick) {
         let deadline = self.deadlines.first_after(now);
         let state = self.lock();
         if state.limits.allows_all_parts() {
             state.queues.skip_distant_checks(batch, now, deadline);
+            batch.may_omit_holders = state.queues.may_omit_holders(batch, now, deadline);
         }
     }
 

@@ -43,7 +43,8 @@ use super::{
         Connect,
         server::{
             Amendment, AwaitedTurn, Batch, Connecting, Failure, GrantState, Heartbeat, Inspected, Join,
-            MAX_WATCHED, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, valid_for,
+            MAX_WATCHED, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
+            valid_for,
         },
     },
 };
@@ -240,20 +241,18 @@ impl Server for Redis {
         Ok(entries.collect())
     }
 
-    async fn wakeup(
-        &self,
-        connection: &mut Connection,
-        _: Option<AwaitedTurn>,
-    ) -> RedisResult<Option<Status>> {
+    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> RedisResult<Wakeup> {
         let message = connection.message().await?;
         // A cluster passes messages between its nodes, so this one may come from a former primary.
         // Do not trust the grant in it, but ask the current primary for the status.
         if self.address.is_cluster() {
-            return Ok(None);
+            return Ok(Wakeup::AnyEntry);
         }
-        Ok(message
+
+        let status = message
             .split_once(' ')
-            .and_then(|(entry, ticket)| Some(granted(entry.parse().ok()?, ticket.parse().ok()?))))
+            .and_then(|(entry, ticket)| Some(granted(entry.parse().ok()?, ticket.parse().ok()?)));
+        Ok(status.map_or(Wakeup::AnyEntry, Wakeup::Granted))
     }
 
     fn is_transient(error: &RedisError) -> bool {

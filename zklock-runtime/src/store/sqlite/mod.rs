@@ -49,7 +49,7 @@ use crate::{
         QueueEntry,
         queue::server::{
             Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose,
-            Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
+            Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
         },
         sql::kinds,
         sqlite_access::check_sqlite_reader,
@@ -271,7 +271,7 @@ impl Server for Sqlite {
         &self,
         connection: &mut Connection,
         awaited: Option<AwaitedTurn>,
-    ) -> sqlx::Result<Option<Status>> {
+    ) -> sqlx::Result<Wakeup> {
         let Some(awaited) = awaited else { return std::future::pending().await };
         let changed = connection.changed.max(awaited.last_change);
         let [soon, later] = POLL_INTERVAL;
@@ -280,7 +280,7 @@ impl Server for Sqlite {
             let interval = (changed.elapsed() / 8).clamp(soon, later);
             sleep(interval.max(awaited.not_before.remaining())).await;
             if connection.has_changed().await? {
-                return Ok(None);
+                return Ok(Wakeup::AnyEntry);
             }
         }
     }

@@ -48,11 +48,11 @@ fn the_next_waiter_reads_its_position_again_only_if_the_listing_was_cut_off() {
     let ahead: Vec<_> = (0..).map(entry).take(MAX_AHEAD).collect();
 
     let partial = Position::new(Kind::Fair, &ahead, start);
-    assert!(!needs_position(&partial, start + USUAL));
-    assert!(needs_position(&partial, start + SLOW));
+    assert!(!needs_position(&partial, 1, start + USUAL));
+    assert!(needs_position(&partial, 1, start + SLOW));
 
     let complete = Position::new(Kind::Fair, &ahead[1..], start);
-    assert!(!needs_position(&complete, start + SLOW));
+    assert!(!needs_position(&complete, 1, start + SLOW));
 }
 
 #[test]
@@ -123,7 +123,45 @@ fn readers_directly_behind_a_long_writer_keep_the_shortest_pause() {
     let start = Tick::from_nanos(0);
     let first = Position::new(Kind::Read, &ahead, start);
     let later = Position::new(Kind::Read, &ahead, start + 3000 * MILLISECOND).after(&first);
-    assert_eq!(pause(&later), 60 * MILLISECOND);
+    assert_eq!(pause(&later, 1), 60 * MILLISECOND);
+}
+
+#[test]
+fn a_process_that_waits_for_several_paths_pauses_for_half_of_the_time_until_its_turn() {
+    let entry = |ticket| EntryAhead { ticket, session: Uuid::new_v4(), kind: Kind::Fair };
+    let mut second_waiter = Position::new(Kind::Fair, &[entry(1), entry(2)], Tick::from_nanos(0));
+    let mut next_waiter = Position::new(Kind::Fair, &[entry(1)], Tick::from_nanos(0));
+    second_waiter.pace = 80 * MILLISECOND;
+    next_waiter.pace = 80 * MILLISECOND;
+
+    assert_eq!(pause(&second_waiter, FEW_PATHS), USUAL);
+    assert_eq!(pause(&second_waiter, FEW_PATHS + 1), 80 * MILLISECOND);
+    assert_eq!(pause(&next_waiter, FEW_PATHS + 1), Duration::ZERO);
+}
+
+#[test]
+fn a_waiter_with_a_listener_polls_slowly_until_a_wait_is_about_to_end() {
+    let start = Tick::from_nanos(0);
+    let wait = Wait {
+        is_shared: false,
+        since_move: Duration::ZERO,
+        position: None,
+        last_poll_with_listener: Some(start),
+    };
+    let interval = |deadline| {
+        let activity = Activity {
+            wakeups: Wakeups::Unsupported,
+            waiting_paths: 1,
+            since_change: Duration::ZERO,
+            last_poll: start,
+            deadline,
+        };
+        activity.interval(&wait)
+    };
+
+    assert_eq!(interval(Tick::NEVER), SLOW);
+    assert_eq!(interval(start + 100 * MILLISECOND), 50 * MILLISECOND);
+    assert_eq!(interval(start + 10 * MILLISECOND), 5 * MILLISECOND);
 }
 
 #[test]
@@ -135,7 +173,8 @@ fn a_process_that_waits_for_many_paths_polls_at_the_usual_interval() {
         last_poll: Tick::from_nanos(0),
         deadline: Tick::NEVER,
     };
-    let wait = Wait { is_shared: false, since_move: Duration::ZERO, position: None };
+    let wait =
+        Wait { is_shared: false, since_move: Duration::ZERO, position: None, last_poll_with_listener: None };
     assert_eq!(activity.interval(&wait), USUAL);
 }
 

@@ -39,6 +39,8 @@ pub(crate) struct Batch {
     pub(crate) positions: Vec<PositionQuery>,
     /// The existing entries whose status is requested. New entries always get a status.
     pub(crate) checks: Vec<Check>,
+    /// Whether the statuses need not name a transaction that holds a path.
+    pub(crate) may_omit_holders: bool,
     /// Asks which of this session's queue entries exist in a range of ids, so that the process can
     /// compare them with its own list.
     pub(crate) reconcile: Option<Reconcile>,
@@ -97,10 +99,7 @@ pub(crate) struct PositionQuery {
     pub(crate) path: LockPath,
     pub(crate) entry: i64,
     pub(crate) kind: Kind,
-    #[cfg_attr(
-        not(any(feature = "postgres", feature = "mysql")),
-        allow(dead_code, reason = "only PostgreSQL and MySQL search by the ticket")
-    )]
+    /// Only entries with a lower ticket are needed. This is at most the ticket of the waiting entry.
     pub(crate) ticket: i64,
 }
 
@@ -120,6 +119,8 @@ pub(crate) struct Reply {
     /// The statuses of the entries that the batch added or checked. If such an entry is missing
     /// from this list, it is not in the queue.
     pub(crate) statuses: Vec<Status>,
+    /// Whether the server has made use of [`Batch::may_omit_holders`].
+    pub(crate) omits_holders: bool,
     /// The reply to each [`PositionQuery`], by the id of its entry.
     pub(crate) ahead: HashMap<i64, Vec<EntryAhead>>,
     /// The ids of this session's queue entries that exist in the range that `Batch::reconcile`

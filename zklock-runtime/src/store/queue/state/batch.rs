@@ -169,6 +169,8 @@ impl<W, H, D> QueueState<W, H, D> {
         self.last_checked = in_turn.last().copied().cloned().or(self.last_checked.take());
 
         let mut paths = mem::take(&mut self.admitting);
+        self.urgent = paths.keys().cloned().collect();
+
         // Also check each path on which this batch releases a lock or cancels a request, because
         // the next waiter may now get the lock.
         let left = leaving.filter_map(|leaving| leaving.path.as_ref());
@@ -217,8 +219,11 @@ impl<W, H, D> QueueState<W, H, D> {
 
         let mut missing = mem::take(&mut self.asked);
         missing.extend(batch.checks.iter().map(|check| check.entry));
-        for status in reply.statuses {
+        for mut status in reply.statuses {
             missing.remove(&status.entry);
+            if reply.omits_holders {
+                self.keep_holder(&mut status);
+            }
             self.apply_status(now, status, &mut outcome, &mut grant);
         }
 
@@ -231,6 +236,18 @@ impl<W, H, D> QueueState<W, H, D> {
 
         outcome.lost = self.requeue(missing);
         outcome
+    }
+
+    /// Completes a status that omits the holder with the holder that the waiter already knows.
+    fn keep_holder(&self, status: &mut Status) {
+        let stage = self.entries.get(&status.entry).map(|entry| &entry.stage);
+        let Some(Stage::Queued { holder: known, .. }) = stage else { return };
+
+        match &mut status.turn {
+            GrantState::Behind { holder, .. } => holder.clone_from(known),
+            GrantState::Blocked => status.turn = GrantState::BlockedBy(known.clone()),
+            GrantState::Granted(_) | GrantState::BlockedBy(_) | GrantState::Disagrees(_) => {}
+        }
     }
 
     fn apply_status(

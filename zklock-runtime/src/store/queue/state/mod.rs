@@ -3,18 +3,21 @@
 //!
 //! This file has the state and its queries. `batch` builds batches and applies replies, `handover`
 //! passes locks between local tasks in FIFO order (G9), and `positions` tracks how far the waiters are
-//! from their turns. Nothing here does I/O or reads a clock, so the tests can run it against a
-//! simulated server.
+//! from their turns. `checks` and `wakeups` spare the server most polls. Nothing here does I/O or reads a
+//! clock, so the tests can run it against a simulated server.
 
 mod batch;
+mod checks;
 mod handover;
 mod positions;
 #[cfg(test)]
 mod tests;
+mod wakeups;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     mem,
+    time::Duration,
 };
 
 pub(super) use self::batch::{Outcome, Refusal};
@@ -54,8 +57,13 @@ pub(super) struct QueueState<W, H, D> {
     pub(super) last_change: Tick,
     /// The paths on which a waiting reader or semaphore request has just got the lock. The requests
     /// behind it may now get the lock too. Each path maps to the number of requests that the next
-    /// batch checks. A path is also listed if its first waiter has found its position at the front.
+    /// batch checks. A path is also listed if its first waiter has found its position at the front, or
+    /// has been woken.
     admitting: BTreeMap<LockPath, usize>,
+    /// The paths that the latest batch has taken from `admitting`.
+    urgent: BTreeSet<LockPath>,
+    /// The paths on which the server is expected to wake the first local waiter.
+    pub(super) paths_with_listener: Vec<LockPath>,
     /// Whether the server may have queue entries of this session that this process does not know
     /// about, for example after a lost reply. The next batch then asks for the server's list.
     needs_reconciliation: bool,
@@ -76,6 +84,8 @@ struct LocalEntries {
     waiting: BTreeSet<i64>,
     /// The time at which an entry last began to wait on the server, or saw the queue move.
     last_move: Option<Tick>,
+    /// The pace of the queue in the latest position, with which the next waiter's estimate starts.
+    pace: Option<Duration>,
 }
 
 /// One entry in the queue of a path. A fair entry has one waiter, while all local unfair waiters of
@@ -147,6 +157,8 @@ impl<W, H, D> QueueState<W, H, D> {
             checked_before: None,
             last_change: Tick::from_nanos(0),
             admitting: BTreeMap::new(),
+            urgent: BTreeSet::new(),
+            paths_with_listener: Vec::new(),
             needs_reconciliation: false,
             oldest: 0,
             next_page: None,

@@ -7,7 +7,7 @@ use crate::{
     store::queue::{
         poll::{self, Wait},
         position::Position,
-        server::{Batch, Check, EntryAhead, PositionQuery},
+        server::{Check, EntryAhead, PositionQuery},
     },
 };
 
@@ -25,6 +25,7 @@ impl<W, H, D> QueueState<W, H, D> {
                 is_shared: entry.kind.is_shared(),
                 since_move: now.since(local.last_move?),
                 position: entry.position(),
+                last_poll_with_listener: self.last_poll_with_listener(entry),
             })
         })
     }
@@ -42,42 +43,37 @@ impl<W, H, D> QueueState<W, H, D> {
             return None;
         }
 
-        if entry.position().is_some_and(|position| !poll::needs_position(position, now)) {
+        if entry.position().is_some_and(|position| !poll::needs_position(position, self.waiting_paths(), now))
+        {
             return None;
         }
+
+        let ticket = entry.position().and_then(Position::first_reader).unwrap_or(ticket);
         Some(PositionQuery { path: check.path.clone(), entry: entry_id, kind: entry.kind, ticket })
-    }
-
-    /// Removes the checks of waiters that are far from their turns from a poll, if it reads their positions.
-    /// A position costs a database a fraction of a status. `deadline` is the earliest end of a call's `wait`.
-    pub(crate) fn skip_distant_checks(&self, batch: &mut Batch, now: Tick, deadline: Tick) {
-        if !batch.joins.is_empty() || !batch.leaves.is_empty() {
-            return;
-        }
-
-        for query in &batch.positions {
-            // An empty `holder` means an entry without a session, which each further status helps to remove.
-            if let Some(entry) = self.entries.get(&query.entry)
-                && let Stage::Queued { holder, checked_at, position: Some(position), .. } = &entry.stage
-                && position.processes_ahead > 0
-                && !holder.is_empty()
-                && !poll::needs_status(now.since(*checked_at), deadline.since(now))
-            {
-                batch.checks.retain(|check| check.entry != query.entry);
-            }
-        }
     }
 
     /// Stores the position of an entry, unless that entry has stopped waiting.
     pub(super) fn apply_position(&mut self, now: Tick, query: &PositionQuery, ahead: &[EntryAhead]) {
         let Some(entry) = self.entries.get_mut(&query.entry) else { return };
-        let Stage::Queued { position, checked_at, .. } = &mut entry.stage else { return };
+        let Stage::Queued { ticket, position, checked_at, .. } = &mut entry.stage else { return };
 
+        // SQLite lists all entries ahead, whatever the query's ticket is.
+        let ahead = &ahead[..ahead.partition_point(|entry| entry.ticket < query.ticket)];
         let mut current = Position::new(query.kind, ahead, now);
         let mut has_moved = false;
+        let local = self.paths.get_mut(&query.path);
         if let Some(earlier) = position {
+            if query.ticket < *ticket {
+                current = current.with_readers_of(earlier);
+            }
             current = current.after(earlier);
             has_moved = current.reached_at != earlier.reached_at;
+        } else if let Some(pace) = local.as_ref().and_then(|local| local.pace) {
+            current.pace = pace;
+        }
+
+        if let Some(local) = local.filter(|_| !current.is_at_front()) {
+            local.pace = Some(current.pace);
         }
 
         if current.is_at_front() && *checked_at < now {
@@ -90,6 +86,12 @@ impl<W, H, D> QueueState<W, H, D> {
         }
     }
 
+    /// Returns whether a local waiter has just seen the queue of `path` move.
+    pub(crate) fn is_moving(&self, path: &LockPath, now: Tick) -> bool {
+        let last_move = self.paths.get(path).and_then(|local| local.last_move);
+        last_move.is_some_and(|time| poll::is_moving(now.since(time)))
+    }
+
     /// Records that an entry has begun to wait on `path`, or has seen its queue move.
     pub(super) fn on_move(&mut self, now: Tick, path: &LockPath) {
         self.last_change = now;
@@ -100,7 +102,7 @@ impl<W, H, D> QueueState<W, H, D> {
 }
 
 impl<W, H> Entry<W, H> {
-    fn position(&self) -> Option<&Position> {
+    pub(super) fn position(&self) -> Option<&Position> {
         match &self.stage {
             Stage::Queued { position, .. } => position.as_deref(),
             Stage::Joining | Stage::Held { .. } => None,

@@ -1,0 +1,186 @@
+//! Wakes a waiter when the queue entry directly ahead of it, its *predecessor*, has been removed.
+//!
+//! MariaDB and MySQL have no notifications. Instead, a *listener* waits for the predecessor's
+//! [entry lock](super::entry_locks) on a connection of its own. A connection can wait for only one lock, so
+//! the listeners serve the nearest turns, and the process polls for its other paths.
+//!
+//! A wakeup only makes the driver ask for the waiter's status. Whatever goes wrong here therefore costs
+//! only time. This file assigns the listeners, and `task` does their I/O.
+
+mod task;
+
+use std::{
+    future::poll_fn,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use sqlx::MySql as Db;
+
+use self::task::{Event, Task};
+use super::entry_locks;
+use crate::{
+    background::clock::Tick,
+    backoff::Backoff,
+    path::LockPath,
+    store::{
+        queue::server::{Batch, GrantState, Predecessor, Reply},
+        sql::options::Options,
+    },
+    token::Ensemble,
+};
+
+/// The most connections that one `Locks` opens for wakeups.
+const MAX_LISTENERS: usize = 2;
+
+/// A process listens once it has begun this many waits, with less than `LONGEST_GAP` between any two. It stops
+/// after a longer gap. An occasional wait, or a standby that waits for days, is not worth a connection.
+const WAITS_IN_A_ROW: u32 = 3;
+const LONGEST_GAP: Duration = Duration::from_secs(5);
+
+/// How long a process opens no listener after one has failed, or has found the server short of connections.
+const FAILURE_PAUSE: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_mins(5));
+
+/// The listeners that belong to one lock connection. Dropping this value closes their connections.
+pub(super) struct Listeners {
+    open: Vec<Listener>,
+    /// The predecessors whose locks were free. If such an entry is still there, it has no lock, for example
+    /// because it belongs to an older release.
+    released: Vec<Predecessor>,
+    waits_in_a_row: u32,
+    last_wait: Tick,
+    pause: Backoff,
+    paused_until: Tick,
+}
+
+struct Listener {
+    task: Task,
+    state: State,
+}
+
+enum State {
+    Connecting,
+    Idle,
+    Waiting(Predecessor),
+}
+
+impl Listeners {
+    pub(super) fn new() -> Self {
+        Self {
+            open: Vec::new(),
+            released: Vec::new(),
+            waits_in_a_row: 0,
+            last_wait: Tick::from_nanos(0),
+            pause: FAILURE_PAUSE,
+            paused_until: Tick::from_nanos(0),
+        }
+    }
+
+    /// Counts `batch` as the start of a wait if it has added an entry behind another one.
+    pub(super) fn on_reply(&mut self, batch: &Batch, reply: &Reply) {
+        let mut behind =
+            reply.statuses.iter().filter(|status| matches!(status.turn, GrantState::Behind { .. }));
+        if !behind.any(|status| batch.joins.iter().any(|join| join.entry == status.entry && !join.is_try)) {
+            return;
+        }
+
+        if self.last_wait.elapsed() >= LONGEST_GAP {
+            self.waits_in_a_row = 0;
+        }
+        self.waits_in_a_row = self.waits_in_a_row.saturating_add(1);
+        self.last_wait = Tick::now();
+    }
+
+    /// Lets the idle listeners wait for some of the `predecessors`, and opens a listener if none is idle.
+    /// Returns the paths for which a listener is waiting.
+    pub(super) fn listen(
+        &mut self,
+        options: &Options<Db>,
+        ensemble: Ensemble,
+        predecessors: &[Predecessor],
+    ) -> Vec<LockPath> {
+        self.released.retain(|released| predecessors.iter().any(|other| other.is_same_entry(released)));
+        let keeps_waiting = self.waits_in_a_row >= WAITS_IN_A_ROW && self.last_wait.elapsed() < LONGEST_GAP;
+
+        let mut paths = Vec::new();
+        for predecessor in predecessors {
+            // A wait cannot be cancelled. If the paths compete for the listeners, a distant turn would
+            // therefore keep one away from several nearer turns.
+            let is_wanted = keeps_waiting
+                && (predecessor.is_in_first_turn || predecessors.len() <= MAX_LISTENERS)
+                && !self.released.iter().any(|released| released.is_same_entry(predecessor));
+
+            if self.keep_waiting(predecessor) || is_wanted && self.start_wait(options, ensemble, predecessor)
+            {
+                paths.push(predecessor.path.clone());
+            }
+        }
+        paths
+    }
+
+    /// Returns whether a listener is already waiting for `predecessor`. That listener then serves the current
+    /// waiter, which differs from the first one if that one has given up.
+    fn keep_waiting(&mut self, predecessor: &Predecessor) -> bool {
+        for listener in &mut self.open {
+            if let State::Waiting(awaited) = &mut listener.state
+                && awaited.is_same_entry(predecessor)
+            {
+                awaited.waiter = predecessor.waiter;
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns whether an idle listener has begun to wait for `predecessor`.
+    fn start_wait(&mut self, options: &Options<Db>, ensemble: Ensemble, predecessor: &Predecessor) -> bool {
+        if let Some(listener) = self.open.iter_mut().find(|listener| matches!(listener.state, State::Idle)) {
+            listener.task.wait_for(entry_locks::name(ensemble, &predecessor.path, predecessor.ticket));
+            listener.state = State::Waiting(predecessor.clone());
+            return true;
+        }
+
+        let is_connecting = self.open.iter().any(|listener| matches!(listener.state, State::Connecting));
+        if !is_connecting && self.open.len() < MAX_LISTENERS && Tick::now() >= self.paused_until {
+            self.open.push(Listener { task: Task::spawn(options.quiet()), state: State::Connecting });
+        }
+        false
+    }
+
+    /// Returns the id of the next waiter whose listener stops waiting, for whatever reason. This method is
+    /// cancel safe.
+    pub(super) async fn wakeup(&mut self) -> i64 {
+        loop {
+            let (index, event) = poll_fn(|context| self.poll_event(context)).await;
+            let state = std::mem::replace(&mut self.open[index].state, State::Idle);
+
+            match event {
+                Event::Connected => self.pause = FAILURE_PAUSE,
+                Event::Released | Event::StillHeld => {}
+                Event::Closed => drop(self.open.remove(index)),
+                Event::Failed => {
+                    self.open.remove(index);
+                    self.paused_until = Tick::now() + self.pause.next_pause();
+                }
+            }
+
+            if let State::Waiting(predecessor) = state {
+                let waiter = predecessor.waiter;
+                if event == Event::Released {
+                    self.released.push(predecessor);
+                }
+                return waiter;
+            }
+        }
+    }
+
+    /// Polls for an event, and returns it with the index of its listener.
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<(usize, Event)> {
+        for (index, listener) in self.open.iter_mut().enumerate() {
+            if let Poll::Ready(event) = listener.task.poll_event(context) {
+                return Poll::Ready((index, event));
+            }
+        }
+        Poll::Pending
+    }
+}

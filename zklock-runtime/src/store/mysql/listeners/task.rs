@@ -1,0 +1,151 @@
+//! The task of one listener, which owns its connection. The driver never waits for this task, so a
+//! connection that hangs cannot delay a heartbeat.
+
+use std::{
+    io,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use sqlx::{
+    AssertSqlSafe, ConnectOptions as _, Connection as _, MySqlConnection, Row as _,
+    mysql::MySqlConnectOptions, raw_sql,
+};
+use tokio::{
+    sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    task::JoinHandle,
+    time::timeout,
+};
+
+use super::super::statements::SETTINGS;
+use crate::{background::clock::Tick, boxed::boxed, observe::log};
+
+/// How long a listener keeps its connection without a wait.
+const IDLE_TIME: Duration = Duration::from_secs(2);
+
+/// The time limit for connecting and for each request. The server ends a wait after a second.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often a listener checks that the server has connections to spare.
+const SPARE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A listener closes its connection if more than this percentage of the allowed connections is in use. The
+/// application's pools grow during a backlog, and a refused connection would fail one of their calls.
+const MAX_USED_PERCENT: i64 = 80;
+
+/// The handle of a listener's task. Dropping it stops the task.
+pub(super) struct Task {
+    names: UnboundedSender<String>,
+    events: UnboundedReceiver<Event>,
+    handle: JoinHandle<()>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Event {
+    Connected,
+    /// The awaited lock is free, or the server has interrupted the wait.
+    Released,
+    /// The wait has reached its time limit.
+    StillHeld,
+    /// The listener has closed its idle connection.
+    Closed,
+    /// The listener has lost its connection, could not open one, or must leave it to others.
+    Failed,
+}
+
+impl Task {
+    pub(super) fn spawn(options: MySqlConnectOptions) -> Self {
+        let (names, name_receiver) = unbounded_channel();
+        let (event_sender, events) = unbounded_channel();
+
+        let handle = tokio::spawn(boxed(async move {
+            match run(options, name_receiver, &event_sender).await {
+                Ok(()) => _ = event_sender.send(Event::Closed),
+                Err(error) => {
+                    log!(debug: %error, "zklock has no connection for wakeups, so its waiters poll instead");
+                }
+            }
+        }));
+        Self { names, events, handle }
+    }
+
+    /// Starts a wait for the named lock `name`. The next event reports the end of that wait.
+    pub(super) fn wait_for(&self, name: String) {
+        let _ = self.names.send(name);
+    }
+
+    pub(super) fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Event> {
+        self.events.poll_recv(context).map(|event| event.unwrap_or(Event::Failed))
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.handle.abort();
+    }
+}
+
+async fn run(
+    options: MySqlConnectOptions,
+    names: UnboundedReceiver<String>,
+    events: &UnboundedSender<Event>,
+) -> sqlx::Result<()> {
+    // A named lock belongs to no database, so the connection needs none of the pool's hooks.
+    let mut connection = in_time(options.connect()).await?;
+    let result = serve(&mut connection, names, events).await;
+
+    // The server logs a warning for a connection that is only dropped.
+    let _ = in_time(connection.close()).await;
+    result
+}
+
+async fn serve(
+    connection: &mut MySqlConnection,
+    mut names: UnboundedReceiver<String>,
+    events: &UnboundedSender<Event>,
+) -> sqlx::Result<()> {
+    in_time(check_spare_connections(connection)).await?;
+    let mut last_check = Tick::now();
+    let _ = events.send(Event::Connected);
+
+    while let Ok(Some(name)) = timeout(IDLE_TIME, names.recv()).await {
+        if last_check.elapsed() >= SPARE_CHECK_INTERVAL {
+            in_time(check_spare_connections(connection)).await?;
+            last_check = Tick::now();
+        }
+        let _ = events.send(in_time(wait_for_release(connection, &name)).await?);
+    }
+    Ok(())
+}
+
+/// Fails if the server is short of connections. It does not report how many of them belong to this account,
+/// so all of them count against the account's limit too.
+async fn check_spare_connections(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+    let text = format!(
+        "{SETTINGS}; SELECT IF(@@max_user_connections > 0, LEAST(@@max_user_connections, @@max_connections), \
+         @@max_connections); SHOW GLOBAL STATUS LIKE 'Threads_connected'"
+    );
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    let [limit, status] = &rows[..] else { return Err(sqlx::Error::RowNotFound) };
+    let allowed: i64 = limit.try_get_unchecked(0)?;
+    let used: i64 = status.try_get_unchecked(1)?;
+
+    if used.saturating_mul(100) > allowed.saturating_mul(MAX_USED_PERCENT) {
+        return Err(io::Error::other(format!("{used} of {allowed} connections are in use")).into());
+    }
+    Ok(())
+}
+
+/// Waits for up to a second, which is the shortest limit that MySQL accepts, until the lock `name` is free.
+async fn wait_for_release(connection: &mut MySqlConnection, name: &str) -> sqlx::Result<Event> {
+    let text = format!("SELECT GET_LOCK('{name}', 1), RELEASE_ALL_LOCKS()");
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+
+    // MariaDB gives NULL for an interrupted wait. A repeated wait could be interrupted again at once.
+    let result: Option<i64> = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked(0)?;
+    Ok(if result == Some(0) { Event::StillHeld } else { Event::Released })
+}
+
+async fn in_time<T>(request: impl Future<Output = sqlx::Result<T>>) -> sqlx::Result<T> {
+    timeout(REQUEST_TIMEOUT, request).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+}
