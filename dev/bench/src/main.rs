@@ -57,10 +57,14 @@ struct Args {
     #[arg(long, value_delimiter = ',', default_value = "skewed,one-key,ten-keys")]
     traffic: Vec<Traffic>,
 
-    /// The calls per second for the stores `arrivals-..`, separated by commas. Without this option, the
-    /// benchmark measures one usual rate, and then searches for the highest one that recovers from a stall.
+    /// The calls per second for the stores `arrivals-..`, separated by commas. Each traffic has a usual
+    /// rate, which is the default.
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rates: Vec<u32>,
+
+    /// Makes the stores `arrivals-..` search for the highest rate that recovers from a stall.
+    #[arg(long, conflicts_with = "rates")]
+    search: bool,
 
     /// Limits the stores `instances-..` and `arrivals-..` to the rows whose names contain this text. The option
     /// can be repeated.
@@ -113,7 +117,7 @@ enum Store {
     InstancesPostgres,
     /// The same in MariaDB.
     InstancesMariadb,
-    /// Payments in PostgreSQL that arrive at a steady rate, and one of which is slow. This takes about 20
+    /// Payments in PostgreSQL that arrive at a steady rate, and one of which is slow. This takes about ten
     /// minutes, and ignores `--workloads` and `--millis`.
     ArrivalsPostgres,
     /// The same in MariaDB.
@@ -126,13 +130,20 @@ enum Store {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let Args { stores, workloads, instances, traffic, rates, row, millis, rounds, child } = Args::parse();
+    let Args { stores, workloads, instances, traffic, rates, search, row, millis, rounds, child } =
+        Args::parse();
     if let Some(Child::Service(service)) = child {
         return service.run().await;
     }
     let plan = Plan { rounds: rounds.into(), time: Duration::from_millis(millis) };
     let rows = Rows(row);
-    let steady = arrivals::Options { traffic: &traffic, rates: &rates, rows: &rows, rounds: rounds.into() };
+    let steady = arrivals::Options {
+        traffic: &traffic,
+        rates: &rates,
+        searches: search,
+        rows: &rows,
+        rounds: rounds.into(),
+    };
     report::print_setup(plan)?;
 
     let mut payments = Summary::default();

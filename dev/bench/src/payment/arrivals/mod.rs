@@ -37,8 +37,10 @@ const CONNECTION_LIMIT: u32 = 700;
 /// What to measure on each database.
 pub(crate) struct Options<'a> {
     pub(crate) traffic: &'a [Traffic],
-    /// The rates to measure. Without any, the benchmark measures the usual rate, and searches for the highest.
+    /// The rates to measure. Without any, the benchmark measures the usual rate of each traffic.
     pub(crate) rates: &'a [u32],
+    /// Whether to search for the highest rates instead.
+    pub(crate) searches: bool,
     pub(crate) rows: &'a Rows,
     pub(crate) rounds: u32,
 }
@@ -134,9 +136,10 @@ async fn measure<I: Instance>(
         for &rate in options.rates {
             print_recovery(database, &services, traffic, rate.into(), options.rounds).await?;
         }
-        if options.rates.is_empty() {
-            print_recovery(database, &services, traffic, traffic.usual_rate(), options.rounds).await?;
+        if options.searches {
             add_highest_rates(database, &services, traffic, options.rounds, summary).await?;
+        } else if options.rates.is_empty() {
+            print_recovery(database, &services, traffic, traffic.usual_rate(), options.rounds).await?;
         }
     }
 
