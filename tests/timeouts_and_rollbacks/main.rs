@@ -9,6 +9,7 @@
 mod mariadb;
 #[cfg(feature = "mysql")]
 mod mysql;
+mod overrun_warning;
 #[cfg(feature = "_all-tests")]
 #[path = "cases/pgbouncer.rs"]
 mod pgbouncer;

@@ -217,8 +217,11 @@ impl Reaper {
             // No code has run under this lock, and none can start now that the lock has ended.
             Phase::Deadline if !due.is_claimed && matches!(hold.state(), State::Ended(_)) => hold.release(),
             Phase::Deadline => {
+                // `overrun` wakes the body, which can end on another thread before the warning is written.
+                let details = overrun_details(hold);
                 if hold.overrun() {
-                    log_overrun(hold);
+                    log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
+                        held = ?hold.held_for(), "the lock was held past its timeout{details}");
                 } else if hold.is_kept() {
                     // The call returned after `take_due` found the lock overdue, and left the lock to
                     // an outer call's transaction.
@@ -311,18 +314,17 @@ impl Reaper {
     }
 }
 
-/// Warns that `hold` has exceeded its `timeout`, and blames the holder's work only if that may be running.
-fn log_overrun(hold: &Hold) {
-    let details = if hold.has_body() && !hold.is_blocking() {
+/// Returns the advice for a `hold` that has exceeded its `timeout`. It blames the holder's work only if that may be
+/// running.
+fn overrun_details(hold: &Hold) -> &'static str {
+    if hold.has_body() && !hold.is_blocking() {
         ", stopping the body; do less work, or increase `timeout`"
     } else if hold.is_blocking() || hold.has_plain_guard() {
         "; do less work, or increase `timeout`"
     } else {
         " while no body was running; the call was probably waiting for a connection or for a server's reply, so \
          check the pool and the servers before you increase `timeout`"
-    };
-    log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(), held = ?hold.held_for(),
-        "the lock was held past its timeout{details}");
+    }
 }
 
 /// Releases the lock without its holder's cooperation, and logs a warning. From now on, another
