@@ -36,11 +36,13 @@ async fn a_reader_leaves_no_files_beside_an_unused_lock_file() {
     finish(site.zklock("ls")).await.expect_code(0);
     allow_only_reading(&site, "shop.db-locks");
 
-    // `doctor` fails only for the file's owner, and root has given the file to another user.
-    let doctor_code = i32::from(!geteuid().is_root());
-    for (args, code) in
-        [("jobs", 1), ("ls", 1), ("show /job", 1), ("doctor", doctor_code), ("run /job -- true", 125)]
-    {
+    // Only root can give the file to another user. The file's owner may list it, but fails in `doctor`.
+    let refusals: &[_] = if geteuid().is_root() {
+        &[("jobs", 1), ("ls", 1), ("show /job", 1), ("doctor", 0), ("run /job -- true", 125)]
+    } else {
+        &[("doctor", 1), ("run /job -- true", 125)]
+    };
+    for &(args, code) in refusals {
         let finished = unprivileged(&site, args).await.expect_code(code);
         assert!(format!("{finished:?}").contains("may not write"), "{finished:?}");
         assert!(
@@ -48,6 +50,17 @@ async fn a_reader_leaves_no_files_beside_an_unused_lock_file() {
             "{args}"
         );
     }
+}
+
+#[tokio::test]
+async fn the_owner_can_list_a_read_only_copy() {
+    let site = Site::new(Store::Sqlite).await;
+    finish(site.run("", "true")).await.expect_code(0);
+    // A listing waits until SQLite has closed the file.
+    finish(site.zklock("ls")).await.expect_code(0);
+    fs::set_permissions(site.file("shop.db-locks"), Permissions::from_mode(0o444)).unwrap();
+
+    unprivileged(&site, "ls").await.expect_code(0);
 }
 
 #[tokio::test]

@@ -25,6 +25,19 @@ pub fn check_sqlite_reader(database: &Path) -> Result<(), Error> {
     Err(Error::Refused { path: None, reason })
 }
 
+/// Does the same as [`check_sqlite_reader`] for a listing, which also works on a file that nobody may write. The
+/// owner of such a file, which is usually a copy, locks out no other user.
+pub(crate) fn check_sqlite_listing(database: &Path) -> Result<(), Error> {
+    #[cfg(any(target_os = "linux", target_vendor = "apple"))]
+    if let Ok(file) = database.metadata()
+        && file.permissions().readonly()
+        && std::os::unix::fs::MetadataExt::uid(&file) == rustix::process::geteuid().as_raw()
+    {
+        return Ok(());
+    }
+    check_sqlite_reader(database)
+}
+
 /// Returns the two files that SQLite keeps beside `database` while it is open in WAL mode.
 pub fn sqlite_wal_files(database: &Path) -> [PathBuf; 2] {
     ["-wal", "-shm"].map(|suffix| {
@@ -36,7 +49,7 @@ pub fn sqlite_wal_files(database: &Path) -> [PathBuf; 2] {
 
 #[cfg(any(target_os = "linux", target_vendor = "apple"))]
 fn can_lock_out_writers(database: &Path) -> bool {
-    use std::os::unix::fs::MetadataExt;
+    use std::{fs::Metadata, os::unix::fs::MetadataExt};
 
     use rustix::{
         fs::{Access, AtFlags, CWD, accessat},
@@ -49,7 +62,9 @@ fn can_lock_out_writers(database: &Path) -> bool {
     let may_only_read = access(Access::READ_OK).is_ok() && access(Access::WRITE_OK) == Err(Errno::ACCESS);
 
     // If root is the only writer, the owner of the two files does not matter.
-    may_only_read && database.metadata().is_ok_and(|file| file.uid() != 0 || file.mode() & GROUP_WRITE != 0)
+    let has_other_writers =
+        |file: Metadata| file.uid() != 0 || file.gid() != 0 && file.mode() & GROUP_WRITE != 0;
+    may_only_read && database.metadata().is_ok_and(has_other_writers)
 }
 
 /// zklock cannot test the permissions on other systems. On Windows, new files inherit those of their folder.

@@ -14,7 +14,7 @@ use crate::{
             server::Server,
         },
         sql::{admin, kinds::KIND},
-        sqlite_access::check_sqlite_reader,
+        sqlite_access::check_sqlite_listing,
     },
 };
 
@@ -29,7 +29,7 @@ impl AdminServer for Sqlite {
     async fn open(&self) -> Result<Connection, Error> {
         let location = self.location.clone().map_err(|reason| Error::Config { reason })?;
         if let Location::File(file) = &location {
-            check_sqlite_reader(file)?;
+            check_sqlite_listing(file)?;
         }
 
         Connection::open(&location, &self.data, false).await.map_err(|error| self.convert(error))
