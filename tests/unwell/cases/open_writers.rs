@@ -2,7 +2,13 @@
 
 use std::time::Duration;
 
-use zklock::{Error, sqlx, zk_lock};
+use futures_util::future::join_all;
+use tokio::sync::Barrier;
+use zklock::{
+    Error, Locks,
+    sqlx::{self, Pool, pool::PoolOptions},
+    zk_lock,
+};
 use zklock_fixtures::{Outcome, Problem, alone, log, soon, until};
 use zklock_testkit::Request;
 
@@ -114,5 +120,68 @@ async fn a_bare_until_commit_in_an_unfenced_call_warns_of_a_known_writer() -> Ou
 
     assert_eq!(report_unfenced(&shop).await?, 1);
     assert_eq!(log::count(&["two functions lock the same template", module_path!()]), 1);
+    Ok(())
+}
+
+#[zk_lock(path = "/account", until_commit, timeout = LONG, locks = locks)]
+async fn check_account(locks: &Locks, entries: Entries<'_>) -> Result<i64, Problem> {
+    Ok(number(entries.0, COUNT).await?)
+}
+
+/// Waits twice at `barrier`, and then needs a second connection.
+#[zk_lock(path = "/import/{id}", timeout = LONG, locks = locks, transactional(pool = pool))]
+async fn import(
+    id: usize,
+    locks: &Locks,
+    pool: &Pool<Database>,
+    barrier: &Barrier,
+    #[tx] tx: &mut Connection,
+) -> Result<i64, Problem> {
+    barrier.wait().await;
+    barrier.wait().await;
+    check_account(locks, Entries(tx)).await
+}
+
+#[tokio::test]
+async fn g04_a_frozen_server_does_not_keep_a_healthy_one_from_checking_its_writers() -> Outcome {
+    const IMPORTS: usize = 6;
+
+    let healthy = Shop::open().await?;
+    healthy.own(0, Then::Succeed).await?;
+    let mut writer = healthy.direct.begin().await?;
+    healthy.call(Form::Joined, &mut writer, 1, Then::Succeed).await?;
+
+    // Each import has a full pool of its own, and all pools lead to one address.
+    let frozen = Shop::open().await?;
+    let mut tenants = Vec::new();
+    for _ in 0..IMPORTS {
+        let options = (*frozen.pool.connect_options()).clone();
+        tenants.push((Locks::memory(), PoolOptions::new().max_connections(1).connect_with(options).await?));
+    }
+
+    let barrier = Barrier::new(IMPORTS + 1);
+    let imports = tenants.iter().enumerate().map(|(id, (locks, pool))| import(id, locks, pool, &barrier));
+    let mut imports = Box::pin(join_all(imports));
+    let freeze = async {
+        barrier.wait().await;
+        let accepted = frozen.proxy.accepted();
+        let requests = [1, 2, 3, 4].map(|nth| frozen.proxy.hold_request(Request::Any, nth));
+        barrier.wait().await;
+
+        for request in &requests {
+            request.fired().await?;
+        }
+        Outcome::Ok(accepted)
+    };
+
+    // The imports are not polled afterwards, so their time limits cannot free anything.
+    let accepted = tokio::select! {
+        accepted = freeze => accepted?,
+        results = &mut imports => panic!("{results:?}"),
+    };
+
+    let refused = report(&healthy, Duration::ZERO, true).await;
+    assert!(matches!(refused, Err(Problem::Lock(Error::Busy { .. }))), "{refused:?}");
+    assert_eq!(frozen.proxy.accepted() - accepted, 4, "one server gets four connections outside its pools");
     Ok(())
 }

@@ -375,6 +375,9 @@ pub trait Driver: sqlx::Database {
         false
     }
 
+    /// Returns a text that is the same for all options which connect to one host and port, socket or file.
+    fn server_address(options: &Options<Self>) -> String;
+
     /// Returns whether two sets of connect options name the same database, judging by the options
     /// alone. Returns `false` if in doubt.
     fn is_same_address(one: &Options<Self>, other: &Options<Self>) -> bool;

@@ -1,7 +1,11 @@
 //! Runs optional statements beside an open transaction, for what that transaction cannot read or write.
+//!
+//! A slow or frozen server keeps its queries running for seconds. Each limit therefore belongs to one pool or one
+//! server, so that the calls on other servers neither wait nor skip their checks.
 
 use std::{
     any::Any,
+    collections::BTreeMap,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -15,17 +19,25 @@ use tokio::sync::Semaphore;
 use crate::{
     boxed::{BoxFuture, boxed, outlined},
     sync::Mutex,
-    transaction::{driver::Driver, pool},
+    transaction::{
+        driver::Driver,
+        pool::{self, state::pool_id},
+    },
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Limits how many of these queries run at a time in the whole process. A limit per pool would let a
-/// service with a pool for each tenant exceed the server's limit on connections.
-static QUERIES: Semaphore = Semaphore::const_new(SPARE_CONNECTIONS as usize);
+/// How many of these queries run at a time for one pool, and outside the pools of one server.
+const MOST_QUERIES: u32 = 4;
 
-/// The size of a [`Spare`] pool, and the time after which it is closed unless a query is using it.
-const SPARE_CONNECTIONS: u32 = 4;
+/// The permits for the queries of each pool, by its [`pool_id`]. Several `Locks` can share a pool.
+static POOLS: InUse<usize, Semaphore> = InUse::new();
+
+/// The state of each server, by its address. A limit for each pool or `Locks` would let a service with one of those
+/// for each tenant exceed the server's limit on connections.
+static SERVERS: InUse<String, Server> = InUse::new();
+
+/// The time after which a [`Spare`] pool is closed, unless a query is using it.
 const SPARE_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The longest wait for a pool that had room. Another task can take that room first, and may then wait for
@@ -74,7 +86,8 @@ pub(crate) async fn run<DB: Driver, T>(
 ) -> Option<T> {
     let limit = remaining.map_or(TIMEOUT, |left| TIMEOUT.min(left / 4));
     let run = async {
-        let _permit = QUERIES.acquire().await.ok()?;
+        let permits = POOLS.get(pool_id(pool), || Semaphore::new(MOST_QUERIES as usize));
+        let _permit = permits.acquire().await.ok()?;
 
         // Never wait for a full pool, whose connections may all be waiting for the caller's lock.
         if let Some(idle) = pool.try_acquire()
@@ -95,7 +108,10 @@ pub(crate) async fn run<DB: Driver, T>(
             return None;
         }
 
-        if let Some(spare) = Spare::of(pool) {
+        let server = SERVERS.get(DB::server_address(&pool.connect_options()), Server::new);
+        let _permit = server.permits.acquire().await.ok()?;
+
+        if let Some(spare) = Spare::of(pool, &server) {
             return run_on(outlined(spare.pool.acquire()).await.ok()?, &work).await.ok()?;
         }
 
@@ -143,29 +159,60 @@ impl<DB: Driver> Drop for Borrowed<DB> {
     }
 }
 
+/// Values that exist only while a query or a spare pool is using them.
+struct InUse<K, V>(Mutex<BTreeMap<K, Weak<V>>>);
+
+impl<K: Ord, V> InUse<K, V> {
+    const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
+    }
+
+    fn get(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
+        let mut values = self.0.lock();
+        if let Some(value) = values.get(&key).and_then(Weak::upgrade) {
+            return value;
+        }
+
+        values.retain(|_, value| value.strong_count() > 0);
+        let value = Arc::new(create());
+        values.insert(key, Arc::downgrade(&value));
+        value
+    }
+}
+
+/// Limits the connections that this process opens to one server outside the application's pools.
+struct Server {
+    permits: Semaphore,
+    /// The server's only [`Spare`] pool, whose idle connections need no permit.
+    spare: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+}
+
+impl Server {
+    fn new() -> Self {
+        Self { permits: Semaphore::new(MOST_QUERIES as usize), spare: Mutex::new(None) }
+    }
+}
+
 /// A short-lived pool that stands in for a full pool.
 struct Spare<DB: sqlx::Database> {
     /// The options of the application's pool, whose address identifies that pool.
     options: Arc<<DB::Connection as Connection>::Options>,
     pool: Pool<DB>,
+    /// Keeps the server's state, so that no other pool opens a second spare pool.
+    _server: Arc<Server>,
 }
 
 impl<DB: sqlx::Database> Spare<DB> {
-    /// Returns `None` while another pool has a spare pool.
-    fn of(original: &Pool<DB>) -> Option<Arc<Self>> {
-        // A process keeps only one spare pool, because a service with a pool or a `Locks` for each tenant
-        // would otherwise exceed the server's limit on connections.
-        static OPEN: Mutex<Option<Weak<dyn Any + Send + Sync>>> = Mutex::new(None);
-
+    /// Returns `None` while another pool has the spare pool of `server`.
+    fn of(original: &Pool<DB>, server: &Arc<Server>) -> Option<Arc<Self>> {
         let options = original.connect_options();
-        let mut open = OPEN.lock();
+        let mut open = server.spare.lock();
         if let Some(spare) = open.as_ref().and_then(Weak::upgrade) {
             return spare.downcast::<Self>().ok().filter(|spare| Arc::ptr_eq(&spare.options, &options));
         }
 
-        let pool =
-            PoolOptions::new().max_connections(SPARE_CONNECTIONS).connect_lazy_with((*options).clone());
-        let spare = Arc::new(Self { options, pool });
+        let pool = PoolOptions::new().max_connections(MOST_QUERIES).connect_lazy_with((*options).clone());
+        let spare = Arc::new(Self { options, pool, _server: server.clone() });
         *open = Some(Arc::<Self>::downgrade(&spare));
         tokio::spawn(boxed(spare.clone().close_later(original.close_event())));
         Some(spare)

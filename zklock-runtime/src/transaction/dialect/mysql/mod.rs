@@ -283,6 +283,13 @@ impl Driver for MySql {
         identity.origin.lock().as_ref().is_some_and(|origin| origin.is_read_only)
     }
 
+    fn server_address(options: &MySqlConnectOptions) -> String {
+        match options.get_socket() {
+            Some(socket) => format!("{}:{}", socket.display(), options.get_port()),
+            None => format!("{}:{}", options.get_host(), options.get_port()),
+        }
+    }
+
     fn is_same_address(one: &MySqlConnectOptions, other: &MySqlConnectOptions) -> bool {
         let address = |options: &MySqlConnectOptions| {
             let socket = options.get_socket().cloned();

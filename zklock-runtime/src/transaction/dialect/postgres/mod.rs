@@ -374,6 +374,13 @@ impl Driver for Postgres {
         identity.is_read_only.load(Ordering::Relaxed)
     }
 
+    fn server_address(options: &PgConnectOptions) -> String {
+        match options.get_socket() {
+            Some(socket) => format!("{}:{}", socket.display(), options.get_port()),
+            None => format!("{}:{}", options.get_host(), options.get_port()),
+        }
+    }
+
     fn is_same_address(one: &PgConnectOptions, other: &PgConnectOptions) -> bool {
         let address = |options: &PgConnectOptions| {
             let socket = options.get_socket().cloned();

@@ -209,6 +209,10 @@ impl Driver for Sqlite {
         Ok(())
     }
 
+    fn server_address(options: &SqliteConnectOptions) -> String {
+        options.get_filename().display().to_string()
+    }
+
     fn is_same_address(one: &SqliteConnectOptions, other: &SqliteConnectOptions) -> bool {
         if !is_shared(one) || !is_shared(other) {
             return false;
