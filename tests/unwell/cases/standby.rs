@@ -1,8 +1,8 @@
 //! Tests commits without a reply on a PostgreSQL server whose synchronous standby is down.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use zklock::{Error, zk_lock};
+use zklock::{Error, sqlx::postgres::PgPoolOptions, zk_lock};
 use zklock_fixtures::{Outcome, Problem, queued, soon, until};
 use zklock_testkit::{Direction, Request};
 
@@ -59,6 +59,34 @@ async fn g12_retry_does_not_replay_a_commit_that_the_standby_lacks() -> Outcome 
         assert!(shop.has(id).await?, "the primary has committed");
         until_waiting(&server, "0").await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_proof_waits_for_a_busy_pool_and_does_not_blame_the_standby() -> Outcome {
+    const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(8);
+
+    let (server, mut shop) = open().await?;
+    let options = PgPoolOptions::new().max_connections(1).acquire_timeout(ACQUIRE_TIMEOUT);
+    shop.pool = options.connect_with((*shop.pool.connect_options()).clone()).await?;
+    let found_record = shop.proxy.hold_request("SHOW synchronous_standby_names", 1);
+
+    // Another task takes the only connection between the second attempt and its proof.
+    let take_connection = async {
+        until_waiting(&server, "1").await?;
+        server.sql(&server.url(), &format!("SELECT pg_terminate_backend(pid) {WAITING}")).await?;
+        found_record.fired().await?;
+
+        let asked = Instant::now();
+        let (connection, ()) = tokio::join!(shop.pool.acquire(), async { found_record.release() });
+        Outcome::Ok((connection?, asked))
+    };
+    let (result, taken) = tokio::join!(soon("the call", pay_with_retry(&shop, 1)), take_connection);
+    let (_connection, asked) = taken?;
+
+    let Err(Problem::Lock(error @ Error::CommitUnknown { .. })) = result else { panic!("{result:?}") };
+    assert!(asked.elapsed() >= ACQUIRE_TIMEOUT, "the proof gave up after {:?}", asked.elapsed());
+    assert!(error.to_string().contains("could not ask the synchronous replicas"), "{error}");
     Ok(())
 }
 

@@ -70,11 +70,10 @@ async fn roll_back<DB: Database>(
     match report {
         Report::Value(ending) => {
             if let Some(proof) = proof
-                && !proof.await
+                && let Err(reason) = proof.await
             {
                 set_replayed(false);
-                let source = Cause::new(replication::NOT_CONFIRMED);
-                let error = Error::CommitUnknown { path: hold.path().clone(), source };
+                let error = Error::CommitUnknown { path: hold.path().clone(), source: Cause::new(reason) };
                 return fail(call, error, false);
             }
 

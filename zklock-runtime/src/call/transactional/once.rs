@@ -72,7 +72,9 @@ pub fn earlier<R, DB: Database>(
 
 /// Returns the proof that must succeed before a call returns the stored result that `tx` has found, if it needs
 /// one. Await the proof after the rollback, because `tx` may have locked the record.
-pub(super) async fn replication_proof<DB: Database>(tx: &mut Tx<'_, DB>) -> Option<BoxFuture<'static, bool>> {
+pub(super) async fn replication_proof<DB: Database>(
+    tx: &mut Tx<'_, DB>,
+) -> Option<BoxFuture<'static, replication::Proof>> {
     let once = tx.claim()?.once.clone();
     if !replication::needs_proof::<DB>(tx.connection().ok()?, &once).await {
         return None;
@@ -136,7 +138,7 @@ pub(super) async fn look_up<DB: Database>(
     let record = finished_record(pool.clone(), states, once.clone(), lookup_time()).await?;
 
     let table = states.of(&pool).tables.names().once;
-    replication::confirm_record(pool, table, once).await.then_some(record)
+    replication::confirm_record(pool, table, once).await.is_ok().then_some(record)
 }
 
 /// Does the same as [`look_up`] for a call in the open transaction on `connection`. `has_snapshot` says

@@ -37,8 +37,8 @@ pub trait Replicas: Driver {
         async { Ok(()) }
     }
 
-    /// Commits a proof, and returns whether the replicas have confirmed it within `limit`. If not, this method ends
-    /// the server's wait from another connection, because the server does not notice a closed socket meanwhile.
+    /// Commits a proof, and returns whether the replicas have confirmed it within `limit`. If not, this method tries
+    /// to end the server's wait from another connection, because the server does not notice a closed socket meanwhile.
     fn commit_proof(
         _connection: Self::Connection,
         _options: &Options<Self>,

@@ -206,16 +206,15 @@ async fn unanswered<DB: Database>(
     }
 
     let outcome = close_and_look_up(&mut transaction).await;
-    let is_confirmed =
-        outcome == Some(CommitOutcome::Committed) && replication::is_replicated(&running).await;
+    let is_committed = outcome == Some(CommitOutcome::Committed);
+    let proof = if is_committed { replication::confirm_commit(&running).await } else { Ok(()) };
     if outcome.is_some() {
         transaction.conclude();
     }
 
     match outcome {
-        Some(CommitOutcome::Committed) if is_confirmed => Ok(()),
         Some(CommitOutcome::Committed) => {
-            Err(unknown(&hold, format!("{source}; {}", replication::NOT_CONFIRMED)))
+            proof.map_err(|reason| unknown(&hold, format!("{source}; {reason}")))
         }
         Some(CommitOutcome::NotCommitted) => {
             running.mark_severed();
