@@ -6,10 +6,14 @@
 mod mariadb;
 #[path = "cases/postgres.rs"]
 mod postgres;
+#[path = "cases/sqlite.rs"]
+mod sqlite;
 
-/// Repeats the MariaDB tests on MySQL, except those that need a server of their own.
+/// Repeats the MariaDB tests on MySQL, except those that need a server of their own. The tests of
+/// `inner_deadlocks` rely on MariaDB, which still shows a deadlock after a statement that uses no table.
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> zklock_fixtures::Outcome {
-    Ok(zklock_testkit::MySql::repeat("mariadb::", &["_replica", "a_backup", "empty_string"]).await?)
+    let skipped = ["_replica", "a_backup", "empty_string", "galera", "inner_deadlocks"];
+    Ok(zklock_testkit::MySql::repeat("mariadb::", &skipped).await?)
 }

@@ -5,7 +5,7 @@ use zklock::{
     sqlx::{self, Row as _},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, patient, soon, until};
+use zklock_fixtures::{Outcome, Problem, empty::mariadb as empty_database, patient, soon, until};
 use zklock_testkit::{Direction, MariaDb as Server, Request};
 
 use self::shop::{Form, LONG, Shop, Then, number, run, write};
@@ -15,6 +15,10 @@ mod checked_pool;
 mod distant;
 mod early_commit;
 mod empty_strings;
+mod galera;
+mod inner;
+mod inner_deadlocks;
+mod inner_failures;
 mod interrupted;
 mod open_writers;
 mod shop;

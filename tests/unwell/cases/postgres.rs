@@ -1,13 +1,15 @@
 use std::time::Duration;
 
 use zklock::{Error, Health, Locks, sqlx};
-use zklock_fixtures::{Outcome, Problem, patient, soon, until};
+use zklock_fixtures::{Outcome, Problem, empty::postgres as empty_database, patient, soon, until};
 use zklock_testkit::{Direction, Postgres as Server, Proxy, Request, Rule};
 
 use self::shop::{Form, Shop, Then};
 
 mod distant;
 mod early_commit;
+mod inner;
+mod inner_failures;
 mod interrupted;
 mod open_writers;
 mod shop;

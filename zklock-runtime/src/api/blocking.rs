@@ -7,7 +7,7 @@ use super::lock::Lock;
 use crate::{
     call::{
         blocking::{self, BlockingCall},
-        chain::{Reentry, note_inner_commits},
+        chain::{Reentry, note_failure},
         granted::Call,
     },
     error::Error,
@@ -89,6 +89,6 @@ impl Lock {
             .map_err(|interrupted| interrupted.error(call.guard.hold()))
             .and_then(|output| call.guard.check().map(|()| output));
         observe::outcome(call.guard.span(), result.as_ref().map_or_else(Error::kind, |_| "released"));
-        result.map_err(note_inner_commits)
+        result.map_err(note_failure)
     }
 }

@@ -3,7 +3,10 @@
 use std::{panic::Location, time::Duration};
 
 use crate::{
-    call::acquire::{Acquiring, LockRequest, Period, Via, Written},
+    call::{
+        acquire::{Acquiring, LockRequest, Period, Via, Written},
+        chain::note_failure,
+    },
     error::Error,
     handle::{guard::Guard, locks::Locks},
     kind::Kind,
@@ -231,7 +234,8 @@ impl Lock {
             template: None,
             skips_max_calls: self.skips_max_calls,
         };
-        let request = LockRequest { locks: self.locks, paths: self.paths?, options: self.options, written };
+        let paths = self.paths.map_err(note_failure)?;
+        let request = LockRequest { locks: self.locks, paths, options: self.options, written };
         if let Some(period) = self.at_least {
             period.check_wait(&request);
         }

@@ -10,7 +10,7 @@ use crate::{
     transaction::{Database, Once, Record},
 };
 use crate::{
-    call::chain::{Frame, OwnedFrame, note_inner_commits},
+    call::chain::{Frame, OwnedFrame, note_failure},
     error::Error,
     handle::guard::Guard,
     observe,
@@ -84,6 +84,6 @@ pub(crate) fn end(call: Call, error: Error) -> BoxFuture<Error> {
         observe::outcome(call.guard.span(), error.kind());
         drop(call);
         locks.wait_for_release(&hold).await;
-        note_inner_commits(error)
+        note_failure(error)
     })
 }

@@ -23,6 +23,9 @@ pub struct Cause {
     pub(super) hides_state: bool,
     /// `true` if this cause comes from `conflict`, and nothing else may have been committed.
     pub(super) is_rolled_back: bool,
+    /// `true` if this cause comes from `after_end`.
+    #[cfg(feature = "sqlx")]
+    follows_end: bool,
     /// `true` if this cause comes from `unencodable`.
     is_unencodable: bool,
     /// `true` if a deferred trigger has refused the data at COMMIT.
@@ -62,6 +65,8 @@ impl Cause {
             is_idempotent: false,
             hides_state: false,
             is_rolled_back: false,
+            #[cfg(feature = "sqlx")]
+            follows_end: false,
             is_unencodable: false,
             is_trigger_refusal: false,
             follows_commit: false,
@@ -116,7 +121,25 @@ impl Cause {
     /// An `Error::TransactionEnded` with this source is retryable.
     #[cfg(feature = "sqlx")]
     pub(crate) fn conflict(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { is_rolled_back: true, ..Self::new(error) }
+        Self::new(error).into_conflict()
+    }
+
+    /// Does the same as [`conflict`](Self::conflict) for an error that is already wrapped.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn into_conflict(self) -> Self {
+        Self { is_rolled_back: true, ..self }
+    }
+
+    /// Wraps the failure of a nested call to join a transaction that had already ended.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn after_end(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self { follows_end: true, ..Self::new(error) }
+    }
+
+    /// Returns whether this cause comes from [`after_end`](Self::after_end).
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn follows_end(&self) -> bool {
+        self.follows_end
     }
 
     /// Wraps the failure of a COMMIT that has not taken effect.

@@ -116,7 +116,6 @@ pub(crate) mod pg {
 /// The error numbers of MySQL and MariaDB, where many different errors share one SQLSTATE.
 pub(crate) mod my {
     /// The row has changed since the snapshot, with `innodb_snapshot_isolation`.
-    #[cfg(feature = "mysql")]
     pub(crate) const RECORD_CHANGED: u16 = 1020;
     /// The credentials are wrong, or the account or a MariaDB server requires TLS.
     #[cfg(feature = "mysql")]
@@ -138,13 +137,13 @@ pub(crate) mod my {
     /// A warning that changes to non-transactional tables could not be rolled back.
     #[cfg(feature = "mysql")]
     pub(crate) const INCOMPLETE_ROLLBACK: u16 = 1196;
-    #[cfg(feature = "mysql")]
     pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
-    #[cfg(feature = "mysql")]
     pub(crate) const DEADLOCK: u16 = 1213;
     /// A function or savepoint does not exist.
     #[cfg(feature = "mysql")]
     pub(crate) const DOES_NOT_EXIST: u16 = 1305;
+    #[cfg(feature = "mysql")]
+    pub(crate) const INTERRUPTED: u16 = 1317;
     #[cfg(feature = "mysql")]
     pub(crate) const TOO_MANY_PREPARED_STATEMENTS: u16 = 1461;
     #[cfg(feature = "mysql")]
@@ -167,6 +166,18 @@ pub(crate) mod my {
         return error.as_database_error()?.try_downcast_ref().map(sqlx::mysql::MySqlDatabaseError::number);
         #[cfg(not(feature = "mysql"))]
         error.as_database_error().and(None)
+    }
+
+    /// Returns the number of the server's error that is `error` or one of its sources.
+    pub(crate) fn number_in(error: &(dyn std::error::Error + 'static)) -> Option<u16> {
+        std::iter::successors(Some(error), |error| error.source())
+            .find_map(|error| number(error.downcast_ref()?))
+    }
+
+    /// Returns whether `error` or one of its sources is a conflict for which the server has rolled back the whole
+    /// transaction.
+    pub(crate) fn is_conflict_in(error: &(dyn std::error::Error + 'static)) -> bool {
+        matches!(number_in(error), Some(DEADLOCK | RECORD_CHANGED))
     }
 
     /// Returns whether the account lacks a privilege for the database (1044), `KILL` (1095), a table
@@ -192,12 +203,15 @@ pub(crate) mod my {
     }
 
     /// Returns whether the same request may succeed when it is repeated. The numbers mean a deadlock
-    /// of named locks (3058), an interruption (1317), a statement timeout on MariaDB (1969) or MySQL
+    /// of named locks (3058), an interruption, a statement timeout on MariaDB (1969) or MySQL
     /// (3024), and a table that was rebuilt meanwhile (1412).
     #[cfg(feature = "mysql")]
     pub(crate) fn is_transient(error: &sqlx::Error) -> bool {
         is_locked(error)
-            || matches!(number(error), Some(DEADLOCK | RECORD_CHANGED | 3058 | 1317 | 1969 | 3024 | 1412))
+            || matches!(
+                number(error),
+                Some(DEADLOCK | RECORD_CHANGED | 3058 | INTERRUPTED | 1969 | 3024 | 1412)
+            )
     }
 
     /// Returns whether `read_only` is set (1290), or the storage engine is in its read-only mode (1836, or

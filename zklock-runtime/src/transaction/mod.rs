@@ -47,7 +47,7 @@ pub(crate) use self::dialect::mysql::release_and_store;
 pub(crate) use self::own::own_lock::Wanted;
 pub(crate) use self::{
     body::source::Origin,
-    driver::{Conflict, connection_id, records::Record},
+    driver::{Conflict, EarlyEnd, connection_id, records::Record},
     errors::{Impossible, failed},
     fence::{adopt, clean_up, row_check::RowStatus, row_wait::RowWait},
     fence_row::Row,

@@ -9,7 +9,7 @@ use std::{
 use sqlx::Transaction;
 
 use super::{
-    driver::{Conflict, Database, GUARD, connection_id},
+    driver::{Database, EarlyEnd, GUARD, connection_id},
     errors::{Impossible, failed},
     joined::{Joined, OuterOwner, kill_switch::KillSwitch},
     limits,
@@ -20,7 +20,11 @@ use super::{
     pool::{state::PoolStates, test_transaction::OuterConnection},
     spec::TxSpec,
 };
-use crate::{boxed::BoxFuture, error::Error, hold::Hold};
+use crate::{
+    boxed::{BoxFuture, boxed},
+    error::Error,
+    hold::Hold,
+};
 
 /// An open transaction. Dropping it starts a rollback in the background.
 pub struct Tx<'a, DB: Database> {
@@ -116,14 +120,33 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// Does the same as [`rollback`](Self::rollback), and also returns the conflict for which the database had
-    /// already rolled back the whole transaction, if there was one.
-    pub(crate) async fn rollback_after_body(mut self) -> (bool, Option<Conflict>) {
+    /// Does the same as [`rollback`](Self::rollback), and also reports whether the transaction had already ended.
+    pub(crate) async fn rollback_after_body(mut self) -> (bool, Option<EarlyEnd>) {
         if let Inner::Joined(joined) = &mut *self.inner {
             return joined.undo_after_error().await;
         }
         let running = self.running().cloned();
-        (self.rollback().await, running.and_then(|running| running.conflict()))
+        (self.rollback().await, running.and_then(|running| running.early_end()))
+    }
+
+    /// Does the same as [`rollback`](Self::rollback) after an `error` of zklock, and also returns the error for the
+    /// caller. That error is a retryable one if a conflict has answered one of zklock's own statements.
+    pub(crate) async fn rollback_after(mut self, error: Error) -> (bool, Error) {
+        let is_conflict = match &mut *self.inner {
+            Inner::Joined(joined) => return boxed(joined.undo_after(error)).await,
+            Inner::Own(Some(transaction)) => transaction.confirm_conflict(&error).await,
+            Inner::Own(None) => false,
+        };
+
+        let error = match error {
+            Error::TransactionEnded { path, source } | Error::NotCommitted { path, source, .. }
+                if is_conflict =>
+            {
+                Error::NotCommitted { path, rolled_back: true, source }
+            }
+            error => error,
+        };
+        (self.rollback().await, error)
     }
 
     /// Makes a rollback after a conflict certain, on which the option `retry` depends. That rollback then

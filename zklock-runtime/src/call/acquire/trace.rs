@@ -57,7 +57,7 @@ impl Trace {
                 span.refused(locks.clock(), asked, &error);
                 #[cfg(feature = "sqlx")]
                 crate::observe::Refusal::keep(span);
-                Err(chain::note_inner_commits(error))
+                Err(chain::note_failure(error))
             }
         }
     }

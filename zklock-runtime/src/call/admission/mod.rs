@@ -88,8 +88,8 @@ pub(crate) trait Attempts: Send {
 
     /// Returns the connection's own limit on the wait for a row, which is `Duration::MAX` if the operator
     /// has set none. Returns `None` if the limit could not be read.
-    fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {
-        Box::pin(async { None })
+    fn lock_timeout(&mut self) -> Reply<'_, Option<Duration>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Waits for up to `limit` for a connection, after [`Attempted::NoConnection`].
@@ -166,7 +166,7 @@ impl Admission {
                     steps.has_connection = route.has_connection();
                     if !knows_lock_timeout
                         && steps.is_extended()
-                        && let Some(limit) = route.lock_timeout().await
+                        && let Some(limit) = route.lock_timeout().await?
                     {
                         knows_lock_timeout = true;
                         steps.limit_extension(limit);

@@ -69,7 +69,7 @@ impl Frame {
 
 /// Marks the `error` of a nested call if a retry of an enclosing transaction would repeat a commit.
 /// Enclosing calls without a transaction do not count, because they commit step by step on purpose.
-pub(crate) fn note_inner_commits(error: Error) -> Error {
+pub(super) fn mark(error: Error) -> Error {
     let is_partly_committed = |body: &Body| {
         body.is_transactional.load(Ordering::Relaxed) && body.may_have_committed.load(Ordering::Acquire)
     };

@@ -15,6 +15,7 @@
 //! - `open_transaction` has the transaction that a call has begun, and `borrowers` the nested calls that
 //!   use it without a savepoint.
 //! - `inner_commits` records that a nested call may have committed a transaction of its own.
+//! - `inner_failure` records that the body may be passing on the error of a nested call.
 //! - `rollback` records whether the writes of a failed body were undone.
 //! - `work_list` has the work that must start after the commit.
 
@@ -23,6 +24,8 @@ pub(crate) mod borrowers;
 mod boundary;
 mod holds;
 mod inner_commits;
+#[cfg(feature = "sqlx")]
+mod inner_failure;
 mod open_transaction;
 mod polling;
 #[cfg(feature = "sqlx")]
@@ -39,20 +42,19 @@ use std::{
 };
 
 pub use self::boundary::Reentry;
-#[cfg(feature = "sqlx")]
-pub(crate) use self::rollback::Rollback;
 pub(crate) use self::{
     boundary::check_reentry,
     holds::Chain,
-    inner_commits::note_inner_commits,
     open_transaction::OpenTransaction,
     polling::{Entered, current, scoped_locks},
 };
 #[cfg(feature = "sqlx")]
-use self::{rollback::RollbackCell, work_list::WorkList};
+pub(crate) use self::{inner_failure::InnerFailure, rollback::Rollback};
+#[cfg(feature = "sqlx")]
+use self::{inner_failure::InnerFailureCell, rollback::RollbackCell, work_list::WorkList};
 #[cfg(feature = "sqlx")]
 use super::transaction_turn::TransactionTurn;
-use crate::{handle::locks::Locks, hold::Hold, sync::Mutex};
+use crate::{error::Error, handle::locks::Locks, hold::Hold, sync::Mutex};
 
 /// One element of a call chain: a locked call or a `Locks::scope`, with a link to the enclosing
 /// frame.
@@ -95,6 +97,8 @@ struct Body {
     releases_on_return: AtomicBool,
     #[cfg(feature = "sqlx")]
     rollback: RollbackCell,
+    #[cfg(feature = "sqlx")]
+    inner_failure: InnerFailureCell,
     /// Makes concurrent `until_commit` calls wait for this call, if they all use one transaction
     /// through shared references.
     #[cfg(feature = "sqlx")]
@@ -205,6 +209,8 @@ impl Body {
             #[cfg(feature = "sqlx")]
             rollback: RollbackCell::default(),
             #[cfg(feature = "sqlx")]
+            inner_failure: InnerFailureCell::default(),
+            #[cfg(feature = "sqlx")]
             turn: Mutex::new(None),
             transaction: Mutex::new(None),
             #[cfg(feature = "sqlx")]
@@ -244,6 +250,14 @@ impl Frame {
             body.just_granted.store(false, Ordering::Relaxed);
         }
     }
+}
+
+/// Prepares the `error` of a failed call for the bodies around that call, which may pass it on as their own.
+pub(crate) fn note_failure(error: Error) -> Error {
+    let error = inner_commits::mark(error);
+    #[cfg(feature = "sqlx")]
+    inner_failure::record(&error);
+    error
 }
 
 impl_debug!(Frame, |frame| enclosing_holds: frame.enclosing_holds());

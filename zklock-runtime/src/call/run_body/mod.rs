@@ -16,7 +16,7 @@ use std::{
 use pin_project_lite::pin_project;
 
 use crate::{
-    call::chain::{Entered, Frame, note_inner_commits},
+    call::chain::{Entered, Frame, note_failure},
     error::{Error, LostReason},
     handle::guard::Guard,
     hold::{Change, Hold, State},
@@ -61,7 +61,7 @@ impl Guard {
         let run = self.supervise(future);
         let hold = self.hold().clone();
         async move {
-            let output = run.await.map_err(|interrupted| note_inner_commits(interrupted.error(&hold)))?;
+            let output = run.await.map_err(|interrupted| note_failure(interrupted.error(&hold)))?;
             hold.check().map_err(|reason| hold.error(reason))?;
             Ok(output)
         }

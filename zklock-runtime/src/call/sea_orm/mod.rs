@@ -118,7 +118,9 @@ async fn lend<'s, DB: SeaOrmDatabase>(
     // for which concurrent calls wait. So visit the outermost call first.
     for call in frame.as_ref().map(|frame| frame.calls_inside(owner)).unwrap_or_default().into_iter().rev() {
         call.borrow_transaction(id, Certainty::Known);
-        crate::call::transactional::engine::engine::<DB>().watch_snapshot(connection, call).await?;
+        let watched =
+            crate::call::transactional::engine::engine::<DB>().watch_snapshot(connection, call).await;
+        watched.map_err(chain::note_failure)?;
     }
     Ok(connection)
 }

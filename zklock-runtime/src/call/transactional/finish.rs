@@ -12,12 +12,12 @@ use super::{
 };
 use crate::{
     boxed::boxed,
-    call::granted::Call,
+    call::{chain::InnerFailure, granted::Call},
     error::{Cause, Error},
     handle::guard::Guard,
     hold::{Certainty, Hold},
     observe::{self, log},
-    transaction::{self, Database, Running, State, Tx, replication},
+    transaction::{self, Database, Running, State, Tx, own::commit::ended},
 };
 
 /// Commits or rolls back. After a success, the lock has been released too.
@@ -52,7 +52,8 @@ async fn roll_back<DB: Database>(
     let has_key = tx.claim().is_some();
     let proof = if end == End::Repeat { replication_proof(&mut tx).await } else { None };
 
-    let mut facts = roll_back_and_collect(tx, hold, error, end).await;
+    let inner_failure = inner_failure(&call, &mut tx);
+    let mut facts = Facts { inner_failure, ..roll_back_and_collect(tx, hold, error, end).await };
     if let Some(running) = running.clone().filter(|running| running.may_have_been_broken())
         && facts.would_report_break()
     {
@@ -85,6 +86,11 @@ async fn roll_back<DB: Database>(
             let error = Error::TransactionEnded { path: hold.path().clone(), source };
             fail(call, error, false)
         }
+        Report::EndedEarly => {
+            let error =
+                ended(hold, "the rollback after the error of an inner call found the transaction gone");
+            fail(call, error, false)
+        }
         Report::Error(error) => {
             if end == End::Repeat {
                 set_replayed(false);
@@ -96,7 +102,16 @@ async fn roll_back<DB: Database>(
     }
 }
 
-/// Rolls back `tx`, and returns all facts except an operator's break.
+/// Returns the failure of an inner call whose error the body may have returned. A call that has joined a transaction of
+/// zklock leaves that question to the call which began the transaction, because that call can prove more.
+fn inner_failure<DB: Database>(call: &Call, tx: &mut Tx<'_, DB>) -> Option<InnerFailure> {
+    let failure = call.frame.inner_failure()?;
+    let has_joined_ours = tx.is_joined()
+        && tx.connection_id().is_some_and(|id| call.frame.with_transaction_on(id, |_, _| ()).is_some());
+    (!has_joined_ours).then_some(failure)
+}
+
+/// Rolls back `tx`, and returns the facts that this rollback reveals.
 async fn roll_back_and_collect<DB: Database>(
     mut tx: Tx<'_, DB>,
     hold: &Arc<Hold>,
@@ -112,8 +127,13 @@ async fn roll_back_and_collect<DB: Database>(
     let has_stale_snapshot = DB::ENDS_ON_CONFLICT && error.is_none() && tx.has_stale_snapshot();
     let stale_read = if has_stale_snapshot { tx.undo_and_check_reads().await } else { None };
 
-    let (is_undone, conflict) =
-        if error.is_none() { tx.rollback_after_body().await } else { (tx.rollback().await, None) };
+    let (is_undone, error, early_end) = if let Some(error) = error {
+        let (is_undone, error) = tx.rollback_after(error).await;
+        (is_undone, Some(error), None)
+    } else {
+        let (is_undone, early_end) = tx.rollback_after_body().await;
+        (is_undone, None, early_end)
+    };
 
     Facts {
         end,
@@ -122,7 +142,8 @@ async fn roll_back_and_collect<DB: Database>(
         has_stale_snapshot,
         stale_read,
         is_undone: is_undone || has_skipped_body,
-        conflict,
+        early_end,
+        inner_failure: None,
         loss: hold.check().err().map(|reason| hold.error(reason)),
         break_error: None,
         undoes_all_tables: DB::UNDOES_ALL,
@@ -222,7 +243,10 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let has_key = tx.claim().is_some();
     let committed = match lost {
         None => after_commit::commit(&call, open.as_ref(), tx).await,
-        Some(error) => Err(transaction::after_rollback(hold, error, tx.rollback().await)),
+        Some(error) => {
+            let (is_undone, error) = boxed(tx.rollback_after(error)).await;
+            Err(transaction::after_rollback(hold, error, is_undone))
+        }
     };
     let Err(mut error) = committed else {
         drop(open);

@@ -20,8 +20,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, AfterConflict, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowStatus,
-        RowWait, Tx, TxSpec, WeakTestTransaction,
+        self, AfterConflict, Database, JoinStart, Once, OuterConnection, OuterOwner, RowStatus, RowWait, Tx,
+        TxSpec, WeakTestTransaction,
     },
 };
 
@@ -56,10 +56,11 @@ pub(super) async fn join<'a, DB: Database>(
     let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || is_manual);
 
     let connection = transaction::connection_id::<DB>(outer);
-    let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, states, owner, once);
+    let after_conflict = if is_manual { after_conflict } else { AfterConflict::End };
+    let outer = OuterConnection::Given(outer);
+    let start = JoinStart::new(outer, call.guard.hold(), spec, states, owner, once, after_conflict);
     let mut start = start.await.map_err(before_the_body)?;
     if is_manual {
-        start.set_after_conflict(after_conflict);
         let is_inner_call = chain::current().is_some_and(|frame| frame.is_in_transaction());
         start.add_kill_switch(is_inner_call).await.map_err(before_the_body)?;
     }
@@ -163,7 +164,7 @@ impl<DB: Database> Attempts for JoinAttempts<'_, '_, DB> {
         Box::pin(self.start.last_writer(may_connect))
     }
 
-    fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {
+    fn lock_timeout(&mut self) -> Reply<'_, Option<Duration>> {
         Box::pin(self.start.lock_timeout())
     }
 }

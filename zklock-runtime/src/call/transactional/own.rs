@@ -19,8 +19,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, Begin, BoxFuture, Connected, Database, Impossible, NotBegun, Once, RowStatus, RowWait, Tx,
-        TxSpec, fence::row_check,
+        self, Begin, Connected, Database, Impossible, NotBegun, Once, RowStatus, RowWait, Tx, TxSpec,
+        fence::row_check,
     },
 };
 
@@ -160,8 +160,9 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
         Box::pin(async move { Ok(row_check::last_writer_beside(pool, rows, may_connect).await) })
     }
 
-    fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {
-        Box::pin(row_check::lock_timeout(self.pool))
+    fn lock_timeout(&mut self) -> Reply<'_, Option<Duration>> {
+        let read = row_check::lock_timeout(self.pool);
+        Box::pin(async move { Ok(read.await) })
     }
 
     fn connect(&mut self, limit: Duration) -> Reply<'_, ()> {

@@ -1,7 +1,11 @@
 //! Decides what a call reports after its rollback (G12). This module does no I/O.
 
 use super::verdict::End;
-use crate::{call::chain::Rollback, error::Error, transaction::Conflict};
+use crate::{
+    call::chain::{InnerFailure, Rollback},
+    error::Error,
+    transaction::{Conflict, EarlyEnd},
+};
 
 /// What a call knows after it has rolled back.
 #[expect(clippy::struct_excessive_bools, reason = "the fields record independent facts")]
@@ -17,8 +21,10 @@ pub(super) struct Facts {
     pub(super) stale_read: Option<Error>,
     /// Whether the rollback has proved that none of the body's writes remains.
     pub(super) is_undone: bool,
-    /// The conflict for which the database had already rolled back.
-    pub(super) conflict: Option<Conflict>,
+    /// Set if the rollback has found that the transaction had already ended.
+    pub(super) early_end: Option<EarlyEnd>,
+    /// The latest failure of an inner call, whose error denies any commit and may be the body's value.
+    pub(super) inner_failure: Option<InnerFailure>,
     /// The error for a lock that was no longer held after the rollback.
     pub(super) loss: Option<Error>,
     /// The error for a lock that an operator has broken.
@@ -41,6 +47,8 @@ pub(super) enum Report {
     Value(Ending),
     /// zklock's error for a stale snapshot, which callers expect even if the server has noticed it first.
     RowChanged,
+    /// zklock's error for a transaction that has ended early, in place of an inner call's error that would hide this.
+    EndedEarly,
     Error(Error),
 }
 
@@ -58,21 +66,39 @@ impl Facts {
         let break_error = if self.would_report_break() { self.break_error.as_ref() } else { None };
         let is_undone =
             self.is_undone || self.undoes_all_tables && break_error.is_some_and(Error::is_rolled_back);
-        let has_conflicted = self.conflict.is_some_and(Conflict::is_confirmed);
+        let has_conflicted = self.conflict().is_some_and(Conflict::is_confirmed);
 
         let report = match break_error.or(self.call_error()).or(self.relevant_loss()) {
             Some(error) => Report::Error(error.clone()),
-            None if self.has_stale_snapshot && self.conflict == Some(Conflict::RowChanged) => {
+            None if self.has_stale_snapshot && self.conflict() == Some(Conflict::RowChanged) => {
                 Report::RowChanged
             }
             None if self.end == End::Repeat => Report::Value(Ending::Repeated),
             None if is_undone => Report::Value(Ending::RolledBack),
             None if has_conflicted => Report::Value(Ending::Conflict),
+            None if self.may_hide_commit() => Report::EndedEarly,
             None => Report::Value(Ending::Unknown),
         };
         let rollback = if is_undone || has_conflicted { Rollback::Certain } else { Rollback::Unconfirmed };
 
         Decision { report, is_undone, rollback }
+    }
+
+    fn conflict(&self) -> Option<Conflict> {
+        self.early_end.and_then(EarlyEnd::conflict)
+    }
+
+    /// Returns whether an inner call's error may hide a commit by the body, given that no rollback is proven.
+    ///
+    /// A sign that the transaction has ended is required. Otherwise every outage, and every temporary table of MySQL,
+    /// would turn a retryable error into a request to check the data.
+    fn may_hide_commit(&self) -> bool {
+        let Some(failure) = self.inner_failure else { return false };
+        match self.early_end {
+            Some(EarlyEnd::CommitBeforeConflict) => true,
+            Some(EarlyEnd::Unexplained | EarlyEnd::Conflict(_)) => failure != InnerFailure::Conflict,
+            Some(EarlyEnd::UnprovenConflict) | None => failure == InnerFailure::AfterEnd,
+        }
     }
 
     /// Returns whether it matters that an operator has broken the lock. A stored result is correct even then.
@@ -84,7 +110,7 @@ impl Facts {
     /// the outdated data may have caused. After a conflict, the body's error is the better explanation.
     pub(super) fn call_error(&self) -> Option<&Error> {
         match &self.stale_read {
-            Some(stale_read) if self.end != End::Repeat && self.conflict.is_none() => Some(stale_read),
+            Some(stale_read) if self.end != End::Repeat && self.conflict().is_none() => Some(stale_read),
             _ => self.error.as_ref(),
         }
     }
@@ -117,7 +143,8 @@ mod tests {
             has_stale_snapshot: false,
             stale_read: None,
             is_undone: false,
-            conflict: None,
+            early_end: None,
+            inner_failure: None,
             loss: None,
             break_error: None,
             undoes_all_tables: true,
@@ -134,9 +161,15 @@ mod tests {
                     facts.stale_read = Some(Error::NotCommitted { path: path(), rolled_back: true, source });
                 }
                 "undone" => facts.is_undone = true,
-                "deadlock" => facts.conflict = Some(Conflict::Deadlock),
-                "row changed" => facts.conflict = Some(Conflict::RowChanged),
-                "hidden conflict" => facts.conflict = Some(Conflict::Unconfirmed),
+                "deadlock" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::Deadlock)),
+                "row changed" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::RowChanged)),
+                "hidden conflict" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::Unconfirmed)),
+                "unproven conflict" => facts.early_end = Some(EarlyEnd::UnprovenConflict),
+                "commit and conflict" => facts.early_end = Some(EarlyEnd::CommitBeforeConflict),
+                "ended" => facts.early_end = Some(EarlyEnd::Unexplained),
+                "inner busy" => facts.inner_failure = Some(InnerFailure::Unrelated),
+                "inner conflict" => facts.inner_failure = Some(InnerFailure::Conflict),
+                "inner after end" => facts.inner_failure = Some(InnerFailure::AfterEnd),
                 "timeout" => {
                     facts.loss =
                         Some(Error::Overrun { path: path(), held: Duration::ZERO, rolled_back: false });
@@ -164,6 +197,17 @@ mod tests {
             (&["old snapshot", "row changed", "lost"], "lost", false, Certain),
             (&["old snapshot", "stale read", "undone"], "not committed", true, Certain),
             (&["old snapshot", "stale read", "deadlock"], "Conflict", false, Certain),
+            (&["ended"], "Unknown", false, Unconfirmed),
+            (&["inner busy"], "Unknown", false, Unconfirmed),
+            (&["inner busy", "undone"], "RolledBack", true, Certain),
+            (&["inner busy", "ended"], "EndedEarly", false, Unconfirmed),
+            (&["inner busy", "hidden conflict"], "EndedEarly", false, Unconfirmed),
+            (&["inner busy", "unproven conflict"], "Unknown", false, Unconfirmed),
+            (&["inner conflict", "ended"], "Unknown", false, Unconfirmed),
+            (&["inner conflict", "commit and conflict"], "EndedEarly", false, Unconfirmed),
+            (&["inner after end"], "EndedEarly", false, Unconfirmed),
+            (&["inner after end", "unproven conflict"], "EndedEarly", false, Unconfirmed),
+            (&["inner after end", "deadlock"], "Conflict", false, Certain),
             (&["error"], "config", false, Unconfirmed),
             (&["error", "undone", "lost"], "config", true, Certain),
             (&["undone", "lost"], "lost", true, Certain),
@@ -184,6 +228,7 @@ mod tests {
             let reported = match decision.report {
                 Report::Value(ending) => format!("{ending:?}"),
                 Report::RowChanged => "RowChanged".to_owned(),
+                Report::EndedEarly => "EndedEarly".to_owned(),
                 Report::Error(error) => error.kind().to_owned(),
             };
             let decided = (&*reported, decision.is_undone, decision.rollback);

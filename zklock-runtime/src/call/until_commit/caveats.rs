@@ -40,13 +40,24 @@ pub(super) async fn warn(
     }
     #[cfg(feature = "mysql")]
     if let Backend::MySql(connection) = tx.connection() {
-        use crate::transaction::pool::idle_limit::{IdleLimit as _, UNLIMITED};
+        use crate::transaction::{
+            joined::conflict::keep_failing,
+            limits::RESTORE_TIMEOUT,
+            pool::idle_limit::{IdleLimit as _, UNLIMITED},
+        };
+
         let limit = call.guard.remaining().unwrap_or_default();
-        // If the connection has failed, the caller's next statement reports that.
+        // If the connection or its transaction has failed, the caller's next statement reports that.
         match tokio::time::timeout(limit, sqlx::MySql::idle_limit(connection)).await {
             Ok(Ok(limit)) if limit < UNLIMITED => _ = caveats.settle(Caveat::TimeoutCannotFree),
             Ok(Ok(_)) => {}
-            Ok(Err(_)) | Err(_) => return,
+            Ok(Err(error)) => {
+                let _ =
+                    tokio::time::timeout(RESTORE_TIMEOUT, keep_failing::<sqlx::MySql>(connection, &error))
+                        .await;
+                return;
+            }
+            Err(_) => return,
         }
     }
     caveats.warn(Caveat::TimeoutCannotFree, path);

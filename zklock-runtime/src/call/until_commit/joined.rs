@@ -10,7 +10,7 @@ use crate::{
         granted::{Call, end},
         transactional::{acquire, begin::begin},
     },
-    error::{Cause, Error},
+    error::{Cause, Error, code::my},
     hold::Certainty,
     transaction::{
         AfterConflict, BoxFuture, Database, Impossible, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
@@ -77,10 +77,14 @@ pub(super) async fn claim<DB: Database>(
                 tx.rollback().await;
                 return Err(failed(call.guard.hold(), "the database did not answer in time"));
             };
-            marked.map_err(|error| Error::Database {
-                path: once.first_path.clone(),
-                source: Cause::new(error),
-            })?;
+            if let Err(error) = marked {
+                let error = Error::Database { path: once.first_path.clone(), source: Cause::new(error) };
+                return Err(if my::is_conflict_in(&error) {
+                    tx.rollback_after(error).await.1
+                } else {
+                    error
+                });
+            }
             None
         }
         _ => return Err(crate::call::transactional::once::nested(once)),

@@ -52,7 +52,7 @@ pub(crate) fn lock(
     )]
     purpose: Purpose,
 ) -> BoxFuture<'_, Result<Call, Error>> {
-    Box::pin(async move {
+    let lock = async move {
         let path = request.paths.first();
         let kind = request.options.kind;
         if !matches!(kind, Kind::Fair | Kind::Unfair | Kind::Write) {
@@ -99,7 +99,8 @@ pub(crate) fn lock(
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
         caveats::warn(&call, tx, has_timeout, template).await;
         Ok(call)
-    })
+    };
+    Box::pin(async move { lock.await.map_err(chain::note_failure) })
 }
 
 async fn take_turn(request: &LockRequest, transaction: usize) -> Result<TransactionTurn, Error> {

@@ -10,7 +10,10 @@ use super::{joined, wait_for_turn};
 use crate::transaction::{TimeLeft, until_commit::once as on_postgres};
 #[cfg(feature = "mysql")]
 use crate::transaction::{
-    joined::{conflict::roll_back_and_detect, kill_switch::KillSwitch},
+    joined::{
+        conflict::{replace_and_confirm, roll_back_and_detect},
+        kill_switch::KillSwitch,
+    },
     limits::until_after,
     release_and_store,
 };
@@ -26,7 +29,7 @@ use crate::{
     },
     error::{
         Cause, Error,
-        code::{INTERRUPTIONS, pg},
+        code::{INTERRUPTIONS, my, pg},
     },
     handle::locks::Locks,
     observe,
@@ -67,7 +70,9 @@ pub(crate) async fn claim<R>(
 ) -> Result<ControlFlow<R, ClaimedKey>, Error> {
     let failed = |error: SqlError| error.before_the_body(&once.first_path);
     let savepoint = Savepoint::of(call);
-    savepoint.set(tx).await.map_err(failed)?;
+    if let Err(error) = savepoint.set(tx).await {
+        return Err(explain_conflict(call, tx, failed(error)).await);
+    }
 
     let (key, record) = match insert(call, tx, &once).await {
         Ok((key, None)) => {
@@ -77,12 +82,18 @@ pub(crate) async fn claim<R>(
         Ok((key, Some(record))) => (key, record),
         Err(error) => {
             let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
-            within(call, limit, savepoint.roll_back(tx)).await;
-            return Err(error);
+            return Err(match within(call, limit, savepoint.roll_back(tx)).await {
+                Some(Err(cleanup)) if my::is_conflict_in(&cleanup) => {
+                    explain_conflict(call, tx, failed(cleanup)).await
+                }
+                _ => error,
+            });
         }
     };
 
-    savepoint.release(tx).await.map_err(failed)?;
+    if let Err(error) = savepoint.release(tx).await {
+        return Err(explain_conflict(call, tx, failed(error)).await);
+    }
     let value = replayed(&once, &record, answers, key.is_mysql)?;
     observe::outcome(call.guard.span(), "repeated");
     Ok(ControlFlow::Break(value))
@@ -193,7 +204,10 @@ pub(crate) async fn finish<R>(
                     observe::outcome(call.guard.span(), outcome);
                     Ok(value)
                 }
-                Err(error) => Err(end(call, error).await),
+                Err(error) => {
+                    let error = explain_conflict(&call, tx, error).await;
+                    Err(end(call, error).await)
+                }
             };
         }
         Ok(value) => {
@@ -207,19 +221,34 @@ pub(crate) async fn finish<R>(
         Err(error) => error,
     };
 
-    let is_undone = matches!(within(&call, ROLLBACK_TIME, key.savepoint.return_to(tx)).await, Some(Ok(())));
-    if is_undone
-        && let Some(Err(cleanup)) = within(&call, ROLLBACK_TIME, key.savepoint.release(tx)).await
-        && may_have_aborted(&cleanup)
-    {
-        let error = interrupted(call.guard.hold(), cleanup);
-        return Err(end(call, error).await);
-    }
-
-    // On MySQL, a rollback spares the tables that have no transactions.
-    let is_undone = is_undone && !key.is_mysql && !call.frame.may_have_committed();
-    let error = if is_undone { error.with_rolled_back(true) } else { error.with_possible_commits() };
+    let error = key.undo_after(&call, tx, error).await;
     Err(end(call, error).await)
+}
+
+/// Returns `error`, unless it is a conflict that has answered one of zklock's own statements, as on Galera. The
+/// transaction is gone then, so this function refuses its later writes, and returns an error that says so.
+#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only InnoDB has such conflicts"))]
+fn explain_conflict<'a>(
+    call: &'a Call,
+    tx: &'a mut dyn DynTransaction,
+    error: Error,
+) -> BoxFuture<'a, Error> {
+    Box::pin(async move {
+        #[cfg(feature = "mysql")]
+        if my::is_conflict_in(&error)
+            && let Backend::MySql(connection) = tx.connection()
+            && let Error::Database { path, source }
+            | Error::NotCommitted { path, source, .. }
+            | Error::TransactionEnded { path, source } = error.clone()
+        {
+            let hold = call.guard.hold();
+            let is_undone = until_after(hold, RESTORE_TIMEOUT, replace_and_confirm(connection, hold)).await;
+            let is_undone = is_undone == Some(true) && !call.frame.may_have_committed();
+            let source = if is_undone { source.into_conflict() } else { source };
+            return Error::TransactionEnded { path, source };
+        }
+        error
+    })
 }
 
 /// Awaits `step` for at most `limit`. A blocking call has no Tokio runtime, so this uses zklock's own timers.
@@ -232,12 +261,40 @@ async fn within<T>(call: &Call, limit: Duration, step: impl Future<Output = T>) 
     }
 }
 
-/// Returns whether a cleanup that has failed with `error` leaves an open transaction that must not commit.
+/// Returns whether a cleanup that has failed with `error` leaves a transaction that must not commit.
 fn may_have_aborted(error: &SqlError) -> bool {
-    error.sqlstate().is_some_and(|code| INTERRUPTIONS.contains(&code) || code == pg::IN_FAILED_TRANSACTION)
+    my::is_conflict_in(error)
+        || error
+            .sqlstate()
+            .is_some_and(|code| INTERRUPTIONS.contains(&code) || code == pg::IN_FAILED_TRANSACTION)
 }
 
 impl ClaimedKey {
+    /// Undoes the claim and the writes of the body after an `error` of zklock, and returns the error for the caller.
+    async fn undo_after(&self, call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
+        if my::is_conflict_in(&error) {
+            return explain_conflict(call, tx, error).await;
+        }
+
+        let returned = within(call, ROLLBACK_TIME, self.savepoint.return_to(tx)).await;
+        let is_undone = matches!(returned, Some(Ok(())));
+        let failed_cleanup = if is_undone {
+            within(call, ROLLBACK_TIME, self.savepoint.release(tx))
+                .await
+                .and_then(Result::err)
+                .filter(may_have_aborted)
+        } else {
+            returned.and_then(Result::err).filter(|error| my::is_conflict_in(error))
+        };
+        if let Some(cleanup) = failed_cleanup {
+            return explain_conflict(call, tx, interrupted(call.guard.hold(), cleanup)).await;
+        }
+
+        // On MySQL, a rollback spares the tables that have no transactions.
+        let is_undone = is_undone && !self.is_mysql && !call.frame.may_have_committed();
+        if is_undone { error.with_rolled_back(true) } else { error.with_possible_commits() }
+    }
+
     /// Undoes the claim and the writes of a body that has returned its own error, and returns the outcome for the
     /// call's span. The caller may go on after the body's error, so an interrupted rollback must replace that error.
     async fn undo_failed_body(
@@ -251,8 +308,9 @@ impl ClaimedKey {
         if let Backend::MySql(connection) = tx.connection() {
             let has_conflicted = roll_back_and_detect(connection, &self.savepoint.0, hold);
             match until_after(hold, RESTORE_TIMEOUT, Box::pin(has_conflicted)).await {
-                Some(true) => return Ok("deadlock"),
-                Some(false) => {}
+                Some(Ok(true)) => return Ok("deadlock"),
+                Some(Ok(false)) => {}
+                Some(Err(conflict)) => return Err(interrupted(hold, conflict)),
                 None => self.kill_if_stuck(connection).await,
             }
         }
@@ -360,7 +418,9 @@ impl Savepoint {
     async fn return_to(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
         let text = format!("ROLLBACK TO SAVEPOINT {}", self.0);
         match tx.query(&text, &[]).await {
-            Err(error) if error.sqlstate().is_some() => tx.query(&text, &[]).await.map(drop),
+            Err(error) if error.sqlstate().is_some() && !my::is_conflict_in(&error) => {
+                tx.query(&text, &[]).await.map(drop)
+            }
             reply => reply.map(drop),
         }
     }

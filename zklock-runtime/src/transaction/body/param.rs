@@ -11,7 +11,7 @@ use crate::{
     error::{Cause, Error, code::is_interruption},
     hold::Hold,
     transaction::{
-        driver::{Database, drain},
+        driver::{Database, drain, innermost_savepoint},
         errors::Impossible,
         joined::conflict,
         limits,
@@ -168,6 +168,10 @@ impl<DB: Database> Nested<'_, DB> {
             return Err(not_committed(hold, error));
         }
 
+        if conflict::refuse_writes::<DB>(transaction, &error).await {
+            return Err(ended(hold, error));
+        }
+
         match probe_savepoint::<DB>(transaction, savepoint, Some(&error)).await {
             SavepointState::Intact => {
                 Err(undone::<DB>(transaction, hold, IgnoredFailure::Error(error)).await)
@@ -215,11 +219,6 @@ async fn release<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<
     let savepoint = innermost_savepoint::<DB>(connection);
     DB::release(connection, &savepoint).await?;
     DB::pop_savepoint(connection, &savepoint).await
-}
-
-fn innermost_savepoint<DB: Database>(connection: &DB::Connection) -> String {
-    let around = DB::TransactionManager::get_transaction_depth(connection).saturating_sub(1);
-    format!("_sqlx_savepoint_{around}")
 }
 
 macro_rules! connection {

@@ -58,6 +58,37 @@ impl Conflict {
     }
 }
 
+/// What a rollback has learned about a transaction that had already ended, so that its savepoint was gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EarlyEnd {
+    /// The connection's last error shows this conflict, and the fence row shows that the body had not committed.
+    Conflict(Conflict),
+    /// The last error confirms a conflict, but no fence row shows whether the body had committed before.
+    UnprovenConflict,
+    /// The last error shows a conflict, but the fence row shows that the body had committed before.
+    CommitBeforeConflict,
+    /// Nothing shows a conflict, so the body has probably committed.
+    Unexplained,
+}
+
+impl EarlyEnd {
+    /// Combines the connection's last error, `conflict`, with the `outcome` that the fence row shows.
+    pub(crate) fn after(conflict: Conflict, outcome: CommitOutcome) -> Self {
+        match outcome {
+            CommitOutcome::NotCommitted => Self::Conflict(conflict),
+            CommitOutcome::Committed => Self::CommitBeforeConflict,
+            _ if conflict.is_confirmed() => Self::UnprovenConflict,
+            _ => Self::Unexplained,
+        }
+    }
+
+    /// Returns the conflict for which the database has rolled back the transaction. That does not prove that nothing
+    /// was committed, because the body may have ignored an earlier conflict.
+    pub(crate) fn conflict(self) -> Option<Conflict> {
+        if let Self::Conflict(conflict) = self { Some(conflict) } else { None }
+    }
+}
+
 /// The future of a database operation, which may move between threads.
 #[allow(unreachable_pub, reason = "Rust 1.94 overlooks its use in the results of public traits")]
 pub trait SqlFuture<T>: Future<Output = sqlx::Result<T>> + Send {}
@@ -282,6 +313,12 @@ pub trait Driver: sqlx::Database {
     /// Logs a warning if the server is one of several writers of a cluster. Errors are ignored.
     fn warn_about_cluster(_connection: &mut Self::Connection) -> impl Future<Output = ()> + Send {
         async {}
+    }
+
+    /// Returns whether the transaction runs on a cluster that can roll it back between any two statements. Such a
+    /// transaction has [suspended `autocommit`](Self::suspend_autocommit) from its start.
+    fn is_on_cluster(_identity: &Self::Identity) -> bool {
+        false
     }
 
     /// Returns whether the server has any non-transactional user tables. Writes to them survive a
@@ -556,6 +593,12 @@ pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize
         }
     }
     DB::TransactionManager::get_transaction_depth(connection) <= depth
+}
+
+/// Returns the name that sqlx has given to the savepoint of its innermost nested transaction.
+pub(crate) fn innermost_savepoint<DB: Database>(connection: &DB::Connection) -> String {
+    let around = DB::TransactionManager::get_transaction_depth(connection).saturating_sub(1);
+    format!("_sqlx_savepoint_{around}")
 }
 
 /// Returns whether the server's `message` names `savepoint`, and not a longer name:

@@ -8,15 +8,19 @@
 //! call looks like a savepoint, so callers go on after its error. Such a call therefore makes the next statement
 //! fail. No state of the server fails COMMIT without also failing ROLLBACK, so `until_commit` does not do that: it
 //! stands for `SELECT .. FOR UPDATE`, after whose deadlock the caller's rollback succeeds.
+//!
+//! On Galera, a conflict can answer any statement, even a SAVEPOINT. No step may therefore drop the error of its
+//! statement. It must either fail its call, or put the error back with [`keep_failing`].
 
 use std::sync::Arc;
 
 use uuid::Uuid;
 
 use crate::{
+    boxed::boxed,
     hold::Hold,
     transaction::{
-        driver::{CommitOutcome, Conflict, Database},
+        driver::{CommitOutcome, Database, EarlyEnd},
         fence_row::Row,
         own::savepoint::{SavepointState, probe_savepoint_with_retries},
     },
@@ -31,19 +35,34 @@ pub(crate) enum AfterConflict {
     End,
 }
 
-/// Puts back an `error` that an earlier call has left for the application's COMMIT, and that the first statement
-/// of a later call has received instead. Returns whether it was such an error.
-pub(crate) async fn keep_failing<DB: Database>(connection: &mut DB::Connection, error: &sqlx::Error) -> bool {
-    let is_for_commit = DB::ENDS_ON_CONFLICT && (DB::is_conflict(error) || DB::is_no_savepoint(error, ""));
-    if is_for_commit {
+/// Makes the next statement fail with `error` too, if that error says that the transaction has ended. It is either a
+/// new conflict, or an error that an earlier call has left for the application's COMMIT.
+pub(crate) async fn keep_failing<DB: Database>(connection: &mut DB::Connection, error: &sqlx::Error) {
+    let is_conflict = refuse_writes::<DB>(connection, error).await;
+    if is_conflict || DB::ENDS_ON_CONFLICT && DB::is_no_savepoint(error, "") {
         // Each dropped savepoint may have left an error of its own, which would take the place of the reply.
-        while DB::fail_next_statement(connection, DB::is_conflict(error))
+        while DB::fail_next_statement(connection, is_conflict)
             .await
             .is_err_and(|error| DB::is_no_savepoint(&error, ""))
         {}
     }
-    is_for_commit
 }
+
+/// Returns whether `error`, the connection's latest, is a conflict that has ended the transaction. If so, this
+/// function replaces that transaction.
+pub(crate) async fn refuse_writes<DB: Database>(
+    connection: &mut DB::Connection,
+    error: &sqlx::Error,
+) -> bool {
+    let is_conflict = DB::ENDS_ON_CONFLICT && DB::is_conflict(error);
+    if is_conflict {
+        boxed(roll_back_or_replace::<DB>(connection, NO_SAVEPOINT)).await;
+    }
+    is_conflict
+}
+
+/// The name of a savepoint that is never set, so that a probe undoes nothing.
+const NO_SAVEPOINT: &str = "zklock_none";
 
 /// Probes `savepoint` with a rollback, and replaces the transaction if a conflict has ended it. After a failed body,
 /// call this before any statement that would overwrite the body's last error.
@@ -56,8 +75,8 @@ pub(crate) async fn roll_back_or_replace<DB: Database>(connection: &mut DB::Conn
     }
 }
 
-/// Replaces the transaction of a joined call after a conflict has removed the call's `savepoint`. Returns that
-/// conflict if the row in `fence_table` proves that the body had not committed before.
+/// Replaces the transaction of a joined call after a conflict has removed the call's `savepoint`. The row in
+/// `fence_table` shows whether the body had committed before.
 ///
 /// sqlx is going to roll back to `savepoint`, so the replacement gets a savepoint of that name. Without one, the
 /// caller's next statement fails. That is intended if a write may have survived, because that statement may be COMMIT.
@@ -67,13 +86,13 @@ pub(crate) async fn replace_lost_transaction<DB: Database>(
     hold: &Arc<Hold>,
     fence_table: Option<Arc<str>>,
     after_conflict: AfterConflict,
-) -> Option<Conflict> {
+) -> Option<EarlyEnd> {
     let conflict = DB::last_conflict(connection).await.ok()??;
     let is_fenced = fence_table.is_some();
     if let Some(table) = fence_table
         && !is_fence_undone::<DB>(connection, hold, table).await
     {
-        return None;
+        return Some(EarlyEnd::after(conflict, CommitOutcome::Unknown));
     }
 
     if conflict.is_confirmed() {
@@ -82,7 +101,10 @@ pub(crate) async fn replace_lost_transaction<DB: Database>(
             DB::fail_next_statement(connection, true).await.ok()?;
         }
     }
-    is_fenced.then_some(conflict)
+    Some(EarlyEnd::after(
+        conflict,
+        if is_fenced { CommitOutcome::NotCommitted } else { CommitOutcome::Unknown },
+    ))
 }
 
 /// Returns whether the fence row lacks the token that a joined call under `hold` has written to it. The body
@@ -100,19 +122,37 @@ async fn is_fence_undone<DB: Database>(
     })
 }
 
-/// Rolls back to `savepoint` for a call with `until_commit` and `once`. Returns `true` if a
-/// conflict has already rolled back the whole transaction, which this function does not replace.
+/// Rolls back to `savepoint` for a call with `until_commit` and `once`. Returns `true` if a conflict in the body has
+/// already rolled back the whole transaction, which this function does not replace. Fails with a conflict that the
+/// body has not seen.
 #[cfg(feature = "mysql")]
 pub(crate) async fn roll_back_and_detect(
     connection: &mut sqlx::MySqlConnection,
     savepoint: &str,
     hold: &Arc<Hold>,
-) -> bool {
+) -> sqlx::Result<bool> {
     use sqlx::MySql;
 
     use crate::transaction::{driver::Driver, pool::tables::TABLE};
 
-    probe_savepoint_with_retries::<MySql>(connection, savepoint).await == SavepointState::Gone
+    let state = match MySql::probe(connection, savepoint).await {
+        Ok(()) => SavepointState::Intact,
+        Err(error) if MySql::is_conflict(&error) => return Err(error),
+        Err(error) if MySql::is_no_savepoint(&error, savepoint) => SavepointState::Gone,
+        Err(_) => probe_savepoint_with_retries::<MySql>(connection, savepoint).await,
+    };
+
+    Ok(state == SavepointState::Gone
         && matches!(MySql::last_conflict(connection).await, Ok(Some(conflict)) if conflict.is_confirmed())
-        && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await
+        && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await)
+}
+
+/// Replaces the transaction after a conflict has answered a statement of a call with `until_commit` and `once`.
+/// Returns whether the fence row of `hold` proves that the body had not committed before.
+#[cfg(feature = "mysql")]
+pub(crate) async fn replace_and_confirm(connection: &mut sqlx::MySqlConnection, hold: &Arc<Hold>) -> bool {
+    use crate::transaction::pool::tables::TABLE;
+
+    roll_back_or_replace::<sqlx::MySql>(connection, NO_SAVEPOINT).await;
+    is_fence_undone::<sqlx::MySql>(connection, hold, TABLE.into()).await
 }

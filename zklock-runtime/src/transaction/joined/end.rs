@@ -12,13 +12,16 @@ use tokio::time::timeout;
 use super::{Joined, conflict};
 use crate::{
     boxed::boxed,
-    error::{Error, code::is_interruption},
+    error::{
+        Error,
+        code::{is_interruption, my},
+    },
     transaction::{
-        driver::{Conflict, Database, drain, unwind},
+        driver::{Conflict, Database, EarlyEnd, drain, unwind},
         limits,
         own::{
             commit::{IgnoredFailure, ended, interrupted, undone},
-            savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
+            savepoint::{SavepointState, probe_nested, probe_savepoint, undo_to},
         },
         stale_reads::stale_read_error,
     },
@@ -35,7 +38,7 @@ impl<DB: Database> Joined<'_, DB> {
             return Err(hold.error(reason).with_rolled_back(self.undo().await));
         }
         if let Some(error) = self.stale_read_error().await {
-            let is_undone = self.undo().await;
+            let (is_undone, error) = boxed(self.undo_after(error)).await;
             return Err(if is_undone { error } else { error.with_possible_commits() });
         }
 
@@ -51,6 +54,9 @@ impl<DB: Database> Joined<'_, DB> {
         };
         match released {
             Ok(cleanup) => cleanup.map_err(|error| interrupted(&hold, error)),
+            Err(IgnoredFailure::Error(error)) if my::is_conflict_in(&error) => {
+                Err(boxed(self.undo_after(ended(&hold, error))).await.1)
+            }
             Err(error) => Err(self.explain_failed_release(error).await),
         }
     }
@@ -95,12 +101,56 @@ impl<DB: Database> Joined<'_, DB> {
         self.roll_back(self.patience.for_pending_reply()).await.0
     }
 
-    /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also returns the conflict
-    /// that has rolled back the outer transaction, if there was one.
-    pub(crate) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
+    /// Does the same as [`undo`](Self::undo) after an `error` of zklock, and also returns the error for the caller.
+    /// If a conflict has answered one of zklock's own statements, that error tells the caller to begin again.
+    pub(crate) async fn undo_after(&mut self, error: Error) -> (bool, Error) {
+        if !my::is_conflict_in(&error) {
+            return (self.undo().await, error);
+        }
+
+        // After a failed nested BEGIN, sqlx queues a rollback to this call's savepoint, whose error would hide the
+        // conflict. The body has not run in that case, so it cannot have written anything since.
+        if let Error::Database { .. } = error {
+            let replace = async {
+                drain::<DB>(&mut self.connection).await?;
+                DB::replace_transaction(&mut self.connection, Conflict::Deadlock, None).await
+            };
+            let _ = timeout(limits::RESTORE_TIMEOUT, replace).await;
+        }
+
+        let (is_undone, early_end) = self.undo_after_error().await;
+        let is_confirmed = match early_end {
+            Some(EarlyEnd::Conflict(conflict)) => conflict.is_confirmed(),
+            // An unfenced call joins only transactions of zklock, whose own rollback looks for an earlier commit.
+            Some(EarlyEnd::UnprovenConflict) => self.fence_table.is_none(),
+            Some(EarlyEnd::CommitBeforeConflict | EarlyEnd::Unexplained) | None => false,
+        };
+
+        match error {
+            Error::Database { path, source }
+            | Error::NotCommitted { path, source, .. }
+            | Error::TransactionEnded { path, source }
+                if is_confirmed =>
+            {
+                (true, Error::TransactionEnded { path, source: source.into_conflict() })
+            }
+            error => {
+                // The caller's next statement must fail. With an open savepoint, the rollback in `Drop` fails it.
+                if !self.open {
+                    let fail = DB::fail_next_statement(&mut self.connection, false);
+                    let _ = timeout(limits::RESTORE_TIMEOUT, fail).await;
+                }
+                (is_undone, error)
+            }
+        }
+    }
+
+    /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also reports whether the
+    /// outer transaction had already ended.
+    pub(crate) async fn undo_after_error(&mut self) -> (bool, Option<EarlyEnd>) {
         let limit = self.patience.for_pending_undo::<DB>(&self.hold);
         let (is_undone, state) = self.roll_back(limit).await;
-        if !DB::ENDS_ON_CONFLICT || state != SavepointState::Gone {
+        if state != SavepointState::Gone {
             return (is_undone, None);
         }
 
@@ -112,11 +162,11 @@ impl<DB: Database> Joined<'_, DB> {
             self.fence_table.clone(),
             self.after_conflict,
         ));
-        let Ok(conflict) = timeout(limits::RESTORE_TIMEOUT, replace).await else {
+        let Ok(early_end) = timeout(limits::RESTORE_TIMEOUT, replace).await else {
             self.kill_if_stuck().await;
-            return (false, None);
+            return (false, Some(EarlyEnd::Unexplained));
         };
-        (false, conflict)
+        (false, Some(early_end.unwrap_or(EarlyEnd::Unexplained)))
     }
 
     /// Rolls back to the savepoint, unless an earlier statement is still running after `pending_limit`.
@@ -135,9 +185,10 @@ impl<DB: Database> Joined<'_, DB> {
             // `unwind` rolls back nested transactions that the user's function left open. If it
             // cannot, the result is `false`, and `Drop` rolls them back later.
             if unwind::<DB>(&mut self.connection, self.outer_depth + 1) {
-                state = probe_savepoint_with_retries::<DB>(&mut self.connection, &savepoint).await;
+                (state, is_undone) = undo_to::<DB>(&mut self.connection, &savepoint).await?;
+            } else {
+                state = probe_nested::<DB>(&mut self.connection).await;
             }
-            is_undone = state == SavepointState::Intact && DB::has_undone_all(&mut self.connection).await?;
 
             if is_undone && self.stale_since.take().is_some() {
                 DB::stop_watching(&mut self.connection).await?;

@@ -57,9 +57,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     // On the other databases, a read in the transaction would fix its snapshot or lock a gap.
     let Some(pool) = pool else { return Ok(None) };
     let location = DB::location(connection).await;
-    if let Err(error) = &location
-        && !is_ours
-    {
+    if let Err(error) = &location {
         keep_failing::<DB>(connection, error).await;
     }
     let Ok(Some(location)) = location else { return Ok(None) };

@@ -108,7 +108,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
         outer_owner: OuterOwner<DB>,
         once: Option<Arc<Once>>,
     ) -> Result<Self, Error> {
-        JoinStart::new(connection, hold, spec, states, outer_owner, once).await?.finish().await
+        let after_conflict = conflict::AfterConflict::End;
+        JoinStart::new(connection, hold, spec, states, outer_owner, once, after_conflict)
+            .await?
+            .finish()
+            .await
     }
 
     /// Returns the nesting depth of the transaction to join, and fails if there is none.

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{
     Joined, OuterOwner,
-    conflict::{AfterConflict, keep_failing},
+    conflict::{AfterConflict, keep_failing, refuse_writes},
     kill_switch::KillSwitch,
     unfenced::UnfencedRows,
 };
@@ -26,7 +26,7 @@ use crate::{
         fence_row::Row,
         limits,
         once_key::Once,
-        own::{abort::Running, commit::ended},
+        own::abort::Running,
         patience::Patience,
         pool::{
             state::{PoolState, PoolStates},
@@ -63,6 +63,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         states: &PoolStates,
         outer_owner: OuterOwner<DB>,
         once: Option<Arc<Once>>,
+        after_conflict: AfterConflict,
     ) -> Result<Self, Error> {
         let outer_depth = Joined::<DB>::outer_depth(&mut connection, hold).await?;
         hold.check().map_err(|reason| hold.error(reason))?;
@@ -70,7 +71,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         let sent = Tick::now();
         tokio::select! {
             biased;
-            result = set_savepoint::<DB>(&mut connection, hold, matches!(outer_owner, OuterOwner::Manual(_))) => result?,
+            result = set_savepoint::<DB>(&mut connection, hold, &outer_owner) => result?,
             reason = limits::over(hold) => return Err(hold.error(reason)),
         }
         let patience = Patience::new(sent.elapsed());
@@ -91,7 +92,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             kill_switch: None,
             server_table: None,
             may_insert: true,
-            after_conflict: AfterConflict::End,
+            after_conflict,
             state: states.of_joined(pool.as_ref()),
             pool,
         };
@@ -131,18 +132,20 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         };
 
         if DB::LOCKS_GAPS && !spec.unfenced {
-            start.has_rows = tokio::select! {
+            let has_rows = tokio::select! {
                 biased;
-                has_rows = start.create_rows() => has_rows?,
+                has_rows = start.create_rows() => has_rows,
                 reason = limits::over(hold) => return Err(hold.error(reason)),
             };
+            match has_rows {
+                Ok(has_rows) => start.has_rows = has_rows,
+                Err(error) => {
+                    start.give_up(&error).await;
+                    return Err(error);
+                }
+            }
         }
         Ok(start)
-    }
-
-    /// Chooses what a conflict does to a transaction that the application has begun.
-    pub(crate) fn set_after_conflict(&mut self, after_conflict: AfterConflict) {
-        self.joined.after_conflict = after_conflict;
     }
 
     /// Lets the call end a connection of the application that would hang.
@@ -361,9 +364,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     /// Returns the connection's limit on each wait at a row, if the server replies in time.
-    pub(crate) async fn lock_timeout(&mut self) -> Option<Duration> {
+    pub(crate) async fn lock_timeout(&mut self) -> Result<Option<Duration>, Error> {
         let read = DB::lock_timeout(&mut self.joined.connection);
-        tokio::time::timeout(limits::RESTORE_TIMEOUT, read).await.ok()?.ok()
+        match tokio::time::timeout(limits::RESTORE_TIMEOUT, read).await {
+            Ok(Ok(limit)) => Ok(Some(limit)),
+            Ok(Err(error)) if DB::is_conflict(&error) => Err(self.joined.to_error(error)),
+            Ok(Err(_)) | Err(_) => Ok(None),
+        }
     }
 
     /// Continues under a new grant of the same paths.
@@ -452,24 +459,35 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 }
 
-/// Sets the savepoint of a call under `hold`. `is_manual` says that the application has begun the transaction.
+/// Sets the savepoint of a call under `hold`, in a transaction that `owner` has begun.
 async fn set_savepoint<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Hold,
-    is_manual: bool,
+    owner: &OuterOwner<DB>,
 ) -> Result<(), Error> {
     let Err(error) = DB::savepoint(connection).await else { return Ok(()) };
-    if is_manual && keep_failing::<DB>(connection, &error).await && DB::is_conflict(&error) {
-        return Err(Error::TransactionEnded { path: hold.path().clone(), source: Cause::conflict(error) });
+    if let OuterOwner::Manual(_) = owner {
+        keep_failing::<DB>(connection, &error).await;
+    } else {
+        refuse_writes::<DB>(connection, &error).await;
     }
 
-    // If the server has ended the caller's transaction, that transaction may have been committed, so the error must
-    // not invite a retry.
-    match error {
-        sqlx::Error::BeginFailed => Err(ended(hold, "the caller's transaction had ended before this call")),
-        error if DB::is_no_savepoint(&error, "") => Err(ended(hold, error)),
-        error => Err(failed(hold, error)),
-    }
+    let path = hold.path().clone();
+    let source = match error {
+        error if DB::ENDS_ON_CONFLICT && DB::is_conflict(&error) => {
+            return Err(Error::TransactionEnded { path, source: Cause::conflict(error) });
+        }
+        sqlx::Error::BeginFailed => Cause::after_end("the caller's transaction had ended before this call"),
+        error if DB::is_no_savepoint(&error, "") => Cause::after_end(error),
+        error => return Err(failed(hold, error)),
+    };
+
+    // The transaction may have been committed, or rolled back after a deadlock. If zklock has begun it, the outer
+    // call's rollback finds out which, and replaces this error unless a retry is safe.
+    Err(match owner {
+        OuterOwner::Ours(_) => Error::Database { path, source },
+        OuterOwner::Manual(_) | OuterOwner::Test => Error::TransactionEnded { path, source },
+    })
 }
 
 /// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows

@@ -19,7 +19,7 @@ use crate::{
     path::LockPath,
     sync::{Mutex, wait_until},
     transaction::{
-        driver::{Conflict, Database, Options},
+        driver::{Database, EarlyEnd, Options},
         fence_row::Row,
         patience::Patience,
         pool::state::PoolState,
@@ -69,8 +69,8 @@ struct End {
     is_severed: bool,
     /// zklock has seen a sign that the body committed writes, which an idempotency key may not cover.
     may_be_partial: bool,
-    /// Set if the transaction had already been rolled back when the body ended.
-    conflict: Option<Conflict>,
+    /// Set if the rollback has found that the transaction had already ended.
+    early: Option<EarlyEnd>,
     /// An abort has found that the server was replaced or does not respond.
     is_server_gone: bool,
 }
@@ -174,14 +174,13 @@ impl<DB: Database> Running<DB> {
         self.end.lock().may_be_partial = true;
     }
 
-    pub(crate) fn set_conflict(&self, conflict: Option<Conflict>) {
-        self.end.lock().conflict = conflict;
+    pub(crate) fn set_early_end(&self, early_end: EarlyEnd) {
+        self.end.lock().early = Some(early_end);
     }
 
-    /// Returns the conflict for which the database has rolled this transaction back. That does not
-    /// prove that nothing was committed, because the body may have ignored an earlier one.
-    pub(crate) fn conflict(&self) -> Option<Conflict> {
-        self.end.lock().conflict
+    /// Returns `None` unless the rollback has found that the transaction had already ended.
+    pub(crate) fn early_end(&self) -> Option<EarlyEnd> {
+        self.end.lock().early
     }
 
     /// Returns whether a call with an idempotency key may be repeated after it has failed with `error`.

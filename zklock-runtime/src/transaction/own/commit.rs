@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `Ok` | The check succeeded. COMMIT then got a reply without an error, or `lost_commit` found the commit, also on the synchronous replicas. |
 //! | not committed, after COMMIT | The check succeeded. COMMIT then got an error that `Driver::is_refusal` lists, or `lost_commit` found the rollback. |
-//! | not committed, before COMMIT | zklock never sent COMMIT. `rolled_back` also needs a proof from `rollback`, or the one in `unchecked`. |
+//! | not committed, before COMMIT | zklock never sent COMMIT. `rolled_back` also needs a proof from `rollback` or `conflict`, or the one in `unchecked`. |
 
 use std::{fmt, future::Future, pin::pin, sync::Arc, time::Duration};
 
@@ -144,8 +144,11 @@ async fn run<DB: Database>(
         },
         Err(Failed::Known(error)) => error,
         Err(Failed::Cut(source)) => {
-            let _ = reply.send(Err(unchecked(transaction, source).await));
-            return;
+            if !transaction.confirm_conflict(&*source).await {
+                let _ = reply.send(Err(unchecked(transaction, source).await));
+                return;
+            }
+            not_committed(&hold, source)
         }
     };
 

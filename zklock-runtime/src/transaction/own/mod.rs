@@ -5,7 +5,7 @@
 //!    `own_lock` may already have done all that while acquiring the lock.
 //! 2. `commit` checks that the guard `savepoint` still exists and that the lock is still held, and sends COMMIT. If
 //!    the reply is lost, `lost_commit` looks up the outcome, and `replication` waits for the synchronous replicas.
-//!    `commit_work` reports lost `after_commit` work.
+//!    `commit_work` reports lost `after_commit` work, and `conflict` proves a rollback by a cluster.
 //! 3. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the transaction from a second
 //!    connection. The reaper does the same when a body overruns its `timeout`. If the connection has failed, `broken`
 //!    finds out whether an operator broke the lock.
@@ -19,6 +19,7 @@ pub(super) mod begin;
 pub(super) mod broken;
 pub(crate) mod commit;
 pub(crate) mod commit_work;
+mod conflict;
 pub(super) mod lost_commit;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod own_lock;

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::{
     abort::Running,
     lost_commit,
-    savepoint::{SavepointState, probe_savepoint_with_retries},
+    savepoint::{SavepointState, probe_nested, undo_to},
     transaction::{OwnTransaction, Phase},
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
     error::code::is_interruption,
     hold::Hold,
     transaction::{
-        driver::{CommitOutcome, Conflict, Database, GUARD, drain, unwind},
+        driver::{CommitOutcome, Database, EarlyEnd, GUARD, drain, unwind},
         limits,
     },
 };
@@ -171,8 +171,8 @@ impl<DB: Database> OwnTransaction<DB> {
         }
 
         // A guard savepoint or a conflict can only have been found in a reply that was read correctly.
-        let has_read_own_reply =
-            needs_warning_check || self.phase == Phase::Certain || self.running.conflict().is_some();
+        let has_conflict = self.running.early_end().and_then(EarlyEnd::conflict).is_some();
+        let has_read_own_reply = needs_warning_check || self.phase == Phase::Certain || has_conflict;
         if check != Check::Nothing && !has_read_own_reply {
             timer.run::<DB, _>(patience.for_statements(), check_replies(connection, &self.running)).await?;
         }
@@ -222,29 +222,29 @@ async fn check_guard<DB: Database>(
     running: &Running<DB>,
 ) -> sqlx::Result<bool> {
     // On InnoDB, the rollback of a nested transaction could take long, and its error would hide a conflict.
-    if !DB::ENDS_ON_CONFLICT && !unwind::<DB>(connection, 1) {
-        return Ok(false);
-    }
+    let (state, is_undone) = if DB::ENDS_ON_CONFLICT || unwind::<DB>(connection, 1) {
+        undo_to::<DB>(connection, GUARD).await?
+    } else {
+        (probe_nested::<DB>(connection).await, false)
+    };
 
-    match probe_savepoint_with_retries::<DB>(connection, GUARD).await {
-        SavepointState::Intact => DB::has_undone_all(connection).await,
-        SavepointState::Gone => {
-            running.set_conflict(find_conflict(connection, running).await);
-            Ok(false)
+    if state == SavepointState::Gone {
+        // This fact must survive a timeout during the next statements.
+        running.set_early_end(EarlyEnd::Unexplained);
+        if let Ok(Some(conflict)) = DB::last_conflict(connection).await {
+            running.set_early_end(EarlyEnd::after(conflict, read_outcome(connection, running).await));
         }
-        SavepointState::Unknown => Ok(false),
     }
+    Ok(is_undone)
 }
 
-/// Returns why the transaction was rolled back, or `None` if the body may have committed it instead.
-async fn find_conflict<DB: Database>(
-    connection: &mut DB::Connection,
-    running: &Running<DB>,
-) -> Option<Conflict> {
-    let row = running.rows().next()?;
-    let conflict = DB::last_conflict(connection).await.ok()??;
-    let stored = DB::read_row(connection, &row.table, &row.key).await.ok()??;
-    (row.commit_outcome(&stored) == CommitOutcome::NotCommitted).then_some(conflict)
+/// Returns what the first fence row shows about a transaction that has ended.
+async fn read_outcome<DB: Database>(connection: &mut DB::Connection, running: &Running<DB>) -> CommitOutcome {
+    let Some(row) = running.rows().next() else { return CommitOutcome::Unknown };
+    match DB::read_row(connection, &row.table, &row.key).await {
+        Ok(Some(stored)) => row.commit_outcome(&stored),
+        Ok(None) | Err(_) => CommitOutcome::Unknown,
+    }
 }
 
 /// Fails if `connection` misreads its replies, because its reply to ROLLBACK would then prove nothing.

@@ -1,6 +1,6 @@
 //! Uses a savepoint to check whether the open transaction is still the one that zklock began.
 
-use crate::transaction::driver::Database;
+use crate::transaction::driver::{Database, innermost_savepoint};
 
 /// Returns whether `error` reports a missing savepoint other than `savepoint`. If so, the caller
 /// should send its statement again.
@@ -61,4 +61,34 @@ pub(crate) async fn probe_savepoint_with_retries<DB: Database>(
         }
     }
     probe_savepoint::<DB>(connection, savepoint, None).await
+}
+
+/// Rolls back to `savepoint`. Returns its state, and whether none of the writes after it can remain.
+pub(crate) async fn undo_to<DB: Database>(
+    connection: &mut DB::Connection,
+    savepoint: &str,
+) -> sqlx::Result<(SavepointState, bool)> {
+    loop {
+        let state = probe_savepoint_with_retries::<DB>(connection, savepoint).await;
+        if state != SavepointState::Intact {
+            return Ok((state, false));
+        }
+
+        match DB::has_undone_all(connection).await {
+            // A cluster has rolled the transaction back since the probe, so the next probe finds no savepoint.
+            Err(error) if DB::is_conflict(&error) => {}
+            is_undone => return Ok((state, is_undone?)),
+        }
+    }
+}
+
+/// Finds out whether a transaction has ended, although sqlx still counts a nested one. That happens on SQLite if the
+/// rollback of the nested transaction has failed. The result is never [`SavepointState::Intact`], because nothing
+/// outside the nested transaction is undone.
+pub(crate) async fn probe_nested<DB: Database>(connection: &mut DB::Connection) -> SavepointState {
+    let innermost = innermost_savepoint::<DB>(connection);
+    match probe_savepoint::<DB>(connection, &innermost, None).await {
+        SavepointState::Gone => SavepointState::Gone,
+        SavepointState::Intact | SavepointState::Unknown => SavepointState::Unknown,
+    }
 }

@@ -47,6 +47,9 @@ pub struct PoolState {
     pub(crate) has_reported_foreign_row: AtomicBool,
     /// Whether a call has asked the server if it belongs to a cluster.
     pub(crate) has_checked_cluster: AtomicBool,
+    /// Whether the server is a node of Galera, once a transaction has asked.
+    #[cfg(feature = "mysql")]
+    pub(crate) is_galera: OnceLock<bool>,
     pub(crate) next_fence_sweep: Mutex<Option<Tick>>,
     pub(crate) last_once_sweep: Mutex<Option<Tick>>,
     pub(crate) shortage: Shortage,

@@ -14,7 +14,7 @@ use crate::{
         driver::{Database, snapshots::Visibility},
         fence::list::ROWS_PER_MESSAGE,
         fence_row::Row,
-        joined::{JoinStart, OuterOwner, create_ahead},
+        joined::{JoinStart, OuterOwner, conflict::AfterConflict, create_ahead},
         pool::{state::PoolState, test_transaction::OuterConnection},
         spec::TxSpec,
     },
@@ -217,7 +217,9 @@ impl<DB: Database> Detector<'_, DB> {
         let connection = OuterConnection::Given(connection);
         let owner = OuterOwner::Ours(self.outer.pool().clone());
 
-        let mut start = JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None).await?;
+        let mut start =
+            JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None, AfterConflict::End)
+                .await?;
         if unfenced {
             start.read_rows(self.outer, access == Access::ReadBeforeCommit);
         }

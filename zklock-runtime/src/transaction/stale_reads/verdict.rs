@@ -117,6 +117,7 @@ impl CheckError {
 /// Replaces the errors that would tell the caller that the body has not run.
 pub(super) fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
     match error {
+        Error::Database { path, source } if source.follows_end() => Error::TransactionEnded { path, source },
         Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
         error @ Error::Fenced { .. } => not_committed(hold, error),
         error => error,

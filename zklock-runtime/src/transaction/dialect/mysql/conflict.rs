@@ -74,7 +74,13 @@ fn listed_conflict(codes: &[u16]) -> Option<String> {
         return None;
     }
 
-    // Only a call with `retry` sets this variable. Other calls keep the errors that release 0.1.6 gave them.
+    // Galera interrupts the running statement of a transaction that it rolls back.
+    if codes == [my::INTERRUPTED, my::DEADLOCK] {
+        return Some(my::DEADLOCK.to_string());
+    }
+
+    // Only a call with `retry` or on Galera sets this variable. Other calls keep the errors that release 0.1.6
+    // gave them.
     let mut conditions = vec!["@zklock_autocommit IS NOT NULL".to_owned()];
     let code = match codes.iter().find(|code| [my::DEADLOCK, my::RECORD_CHANGED].contains(code)) {
         Some(&code) if codes == [code] || codes == [code, code] => return None,

@@ -5,6 +5,7 @@
 //! writes to non-transactional tables survive a rollback; both cases are detected and reported
 //! (G12). `snapshot` detects stale reads in joined transactions, and `message` keeps MariaDB from ending
 //! such a transaction because of zklock's own rows. `echo` detects a connection that misreads its replies.
+//! `cluster` turns `autocommit` off on a node of Galera.
 //!
 //! The statements run in the application's `sql_mode`. They write an empty value as `X''`, because MariaDB's
 //! mode `EMPTY_STRING_IS_NULL` turns `''` into NULL.
@@ -22,7 +23,7 @@ use uuid::Uuid;
 pub(crate) use self::once::release_and_store;
 use self::{
     message::NO_SNAPSHOT_CHECK,
-    settings::{RESTORE, RESTORE_AUTOCOMMIT, SUSPEND_AUTOCOMMIT, set_limits},
+    settings::{RESTORE, RESTORE_AUTOCOMMIT, SUSPEND_AUTOCOMMIT},
 };
 use crate::{
     background::clock::Tick,
@@ -38,6 +39,7 @@ use crate::{
 };
 
 mod abort;
+mod cluster;
 mod conflict;
 mod echo;
 mod fence;
@@ -55,6 +57,7 @@ mod snapshot;
 /// `KILL` may be on its way.
 #[derive(Debug)]
 pub struct Identity {
+    state: Arc<PoolState>,
     origin: Mutex<Option<ServerInfo>>,
     /// A transaction that takes its own lock inserts a temporary row that names the holder. This is
     /// the statement that deletes that row before COMMIT.
@@ -64,7 +67,7 @@ pub struct Identity {
     release_gates: Mutex<String>,
     /// Whether `snapshot::start_counting` has turned statement profiling on.
     is_profiling: Mutex<bool>,
-    /// Whether `suspend_autocommit` may have changed that setting.
+    /// Whether zklock may have turned `autocommit` off.
     has_suspended_autocommit: Mutex<bool>,
     /// The value of [`Limits::row_wait`].
     row_wait: Mutex<Option<Duration>>,
@@ -111,8 +114,9 @@ impl Driver for MySql {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
-    fn identity(_: Uuid, _: MayRun, _: &Arc<PoolState>) -> Identity {
+    fn identity(_: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {
         Identity {
+            state: state.clone(),
             origin: Mutex::new(None),
             delete_label: Mutex::new(None),
             release_gates: Mutex::default(),
@@ -131,7 +135,7 @@ impl Driver for MySql {
         *identity.origin.lock() = None;
         *identity.delete_label.lock() = None;
         *identity.row_wait.lock() = limits.row_wait;
-        let mut text = set_limits(limits);
+        let mut text = identity.settings(connection, limits).await?;
         if let Some(isolation) = limits.isolation {
             // With `autocommit = 0`, the previous statement has implicitly begun a transaction,
             // inside which `SET TRANSACTION` is refused. COMMIT ends that transaction.
@@ -237,6 +241,10 @@ impl Driver for MySql {
         }
     }
 
+    fn is_on_cluster(identity: &Identity) -> bool {
+        identity.is_on_galera()
+    }
+
     async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
         // MariaDB gives a versioned table a type of its own. A table that cannot be opened shows no
         // engine.
@@ -248,8 +256,11 @@ impl Driver for MySql {
     }
 
     async fn suspend_autocommit(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
-        *identity.has_suspended_autocommit.lock() = true;
-        raw_sql(SUSPEND_AUTOCOMMIT).execute(connection).await.map(drop)
+        // A second suspension would overwrite the saved value.
+        if std::mem::replace(&mut *identity.has_suspended_autocommit.lock(), true) {
+            return Ok(());
+        }
+        raw_sql(AssertSqlSafe(format!("SET {SUSPEND_AUTOCOMMIT}"))).execute(connection).await.map(drop)
     }
 
     async fn last_conflict(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {

@@ -25,7 +25,7 @@ use sqlx::{
 };
 use sqlx_core::transaction::TransactionManager;
 
-use super::{Hex, IDENTIFY, ServerInfo, fence::insert_row, once, set_limits, update};
+use super::{Hex, IDENTIFY, ServerInfo, fence::insert_row, once, update};
 use crate::{
     background::clock::Tick,
     error::code::my,
@@ -46,9 +46,10 @@ impl OwnLock for MySql {
         attempt: &Attempt<'_, Self>,
     ) -> sqlx::Result<TakeOutcome> {
         let &Attempt { targets, expected, limits, .. } = attempt;
+        let settings = attempt.identity.settings(connection, limits).await?;
         let since = Tick::now();
         let creation: String = targets.iter().filter(|target| target.is_new).map(create_rows).collect();
-        let start = format!("{}; {}{creation}", set_limits(limits), enter_gates(attempt));
+        let start = format!("{settings}; {}{creation}", enter_gates(attempt));
 
         let mut rows = match lock(connection, &start, attempt).await {
             Err(error)

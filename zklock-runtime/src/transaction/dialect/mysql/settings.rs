@@ -22,10 +22,10 @@ pub(super) const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock
                        SESSION max_statement_time = @zklock_statement */\
                        /*!50708 , SESSION max_execution_time = @zklock_statement */";
 
-/// Turns `autocommit` off. Unlike turning it on, this does not end the open transaction.
-pub(super) const SUSPEND_AUTOCOMMIT: &str = "SET @zklock_autocommit = @@autocommit, SESSION autocommit = 0";
+/// The assignments that turn `autocommit` off. Unlike turning it on, this does not end the open transaction.
+pub(super) const SUSPEND_AUTOCOMMIT: &str = "@zklock_autocommit = @@autocommit, SESSION autocommit = 0";
 
-/// The assignments for [`RESTORE`] that undo [`SUSPEND_AUTOCOMMIT`], even if that statement was never sent.
+/// The assignments for [`RESTORE`] that undo [`SUSPEND_AUTOCOMMIT`], even if that was never sent.
 /// Without `+ 0`, MariaDB would pass on the text `ON`, which counts as false.
 pub(super) const RESTORE_AUTOCOMMIT: &str = ", SESSION autocommit = IF(COALESCE(@zklock_autocommit, @@autocommit + 0), 'ON', 'OFF'), @zklock_autocommit = NULL";
 

@@ -236,7 +236,7 @@ async fn watch(connection: &mut MySqlConnection, also_set: &str, limit: RowLimit
 
 /// Returns whether a statement about profiling has failed because the server does not offer it.
 fn lacks_profiling(error: &sqlx::Error) -> bool {
-    error.as_database_error().is_some() && !is_interruption(error)
+    error.as_database_error().is_some() && !is_interruption(error) && !MySql::is_conflict(error)
 }
 
 /// Returns whether a SELECT may have read from the transaction's snapshot since the counters in

@@ -96,7 +96,8 @@ impl Abort for MySql {
     ///
     /// - The fence row shows the commit, and the COMMIT is no longer running on this server.
     /// - The fence row shows the rollback on the original server, also after a restart, and that server
-    ///   has no non-transactional tables.
+    ///   has no non-transactional tables. A node of Galera proves no rollback, because it may have been cut off
+    ///   after the other nodes received the commit.
     async fn resolve(
         options: &Options<Self>,
         identity: &Identity,
@@ -128,6 +129,8 @@ impl Abort for MySql {
             *identity.needs_replica.lock() = needs_replica;
         } else if outcome.is_some() && Self::has_nontransactional_tables(&mut connection).await? {
             outcome = Some(CommitOutcome::MaybePartial);
+        } else if identity.is_on_galera() {
+            outcome = None;
         }
 
         let _ = connection.close().await;

@@ -1,0 +1,329 @@
+//! Tests calls on a node of Galera. DDL does not wait for open transactions there, but rolls them back, and the
+//! conflict answers whichever request comes next.
+
+use anyhow::Result;
+use tokio::sync::OnceCell;
+use zklock::{
+    Error, Locks, is_retryable, may_have_committed,
+    sqlx::{self, MySql, MySqlPool, Transaction, mysql::MySqlPoolOptions},
+    zk_lock,
+};
+use zklock_fixtures::with_long_limits;
+use zklock_testkit::{MariaDb, Proxy, Request, Rule};
+
+use super::{
+    Connection,
+    inner::{Inner, Order, copies, create_tables, insert},
+};
+
+struct Bank {
+    locks: Locks,
+    /// The pool behind the proxy.
+    pool: MySqlPool,
+    direct: MySqlPool,
+    proxy: Proxy,
+}
+
+/// The transaction in which a transfer runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outer {
+    /// The body ignores the errors of one statement and of its inner call.
+    Careless,
+    /// The call has `retry`, and its body returns every error.
+    WithRetry,
+    /// The same as `WithRetry`, but with `once` and a nested `Transaction`.
+    WithRetryAndOnce,
+    /// The application begins the transaction, and goes on after an error of the inner call.
+    Application,
+}
+
+/// What happens to the inner call, apart from the migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Situation {
+    Success,
+    Declined,
+    LockHeld,
+    /// The key of `once` has a stored result.
+    Repeat,
+    /// Another holder of the inner lock has committed since the transaction's snapshot.
+    OldSnapshot,
+}
+
+/// A debit of the entry `id`, an optional inner call, and a credit of the entry `-id`.
+#[derive(Clone, Copy, Debug)]
+struct Transfer {
+    id: i64,
+    outer: Outer,
+    inner: Option<(Inner, Situation)>,
+}
+
+impl Bank {
+    async fn open(stores_locks: bool) -> Result<Self> {
+        static NODE: OnceCell<MariaDb> = OnceCell::const_new();
+
+        let node = NODE.get_or_try_init(|| MariaDb::builder().galera().start()).await?;
+        let url = node.create_database("galera").await?;
+        let direct = create_tables(&url).await?;
+        let proxy = Proxy::start(&url).await?;
+        let pool = MySqlPoolOptions::new().connect(&proxy.url(&url)).await?;
+        let locks = with_long_limits(if stores_locks { &url } else { "memory:" }).pool(pool.clone()).await?;
+        Ok(Self { locks, pool, direct, proxy })
+    }
+
+    /// Repeats `transfer` with a migration before its first request, before its second one, and so on.
+    async fn migrate_before_each_request(
+        &self,
+        mut transfer: Transfer,
+        wrong: &mut Vec<String>,
+    ) -> Result<i64> {
+        for nth in 1.. {
+            transfer.id += 1;
+            let request = self.proxy.hold_request(Request::Any, nth);
+            let result = self.with_migration_at(&request, self.transfer(transfer)).await?;
+
+            let debits = copies(&self.direct, transfer.id).await?;
+            let credits = copies(&self.direct, -transfer.id).await?;
+            if !is_true(transfer, &result, debits, credits) {
+                let result = result.map_err(|error| error.to_string());
+                wrong.push(format!(
+                    "{transfer:?}, request {nth}: {debits} debits, {credits} credits, {result:?}"
+                ));
+            }
+            if !request.has_fired() {
+                break;
+            }
+        }
+        Ok(transfer.id)
+    }
+
+    /// Awaits `call`, and alters the table of the entries while the proxy holds `request`.
+    async fn with_migration_at<T>(&self, request: &Rule, call: impl Future<Output = T>) -> Result<T> {
+        let mut call = Box::pin(call);
+        let migration = async {
+            request.fired().await?;
+            sqlx::raw_sql("ALTER TABLE entries COMMENT 'migrated'").execute(&self.direct).await?;
+            anyhow::Ok(())
+        };
+
+        let finished = tokio::select! {
+            result = &mut call => Some(result),
+            migrated = migration => migrated.map(|()| None)?,
+        };
+        request.release();
+        Ok(match finished {
+            Some(result) => result,
+            None => call.await,
+        })
+    }
+
+    async fn transfer(&self, transfer: Transfer) -> Result<()> {
+        match transfer.outer {
+            Outer::Careless => Box::pin(self.careless(transfer)).await,
+            Outer::WithRetry => Box::pin(self.with_retry(transfer)).await,
+            Outer::WithRetryAndOnce => Box::pin(self.with_retry_and_once(transfer)).await,
+            Outer::Application => Box::pin(self.in_application(transfer)).await,
+        }
+    }
+
+    #[zk_lock(path = "/transfer", locks = self.locks, transactional)]
+    async fn careless(&self, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
+        insert(tx, transfer.id).await?;
+        let _ = sqlx::raw_sql("DO 0").execute(&mut *tx).await;
+        let _ = self.call_inner(transfer, tx).await;
+        Ok(insert(tx, -transfer.id).await?)
+    }
+
+    #[zk_lock(path = "/transfer", retry = 1, locks = self.locks, transactional)]
+    async fn with_retry(&self, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
+        self.careful_body(transfer, tx).await
+    }
+
+    #[zk_lock(path = "/transfer", once = "{transfer.id}", retry = 1, locks = self.locks, transactional)]
+    async fn with_retry_and_once(
+        &self,
+        transfer: Transfer,
+        #[tx] tx: &mut Transaction<'_, MySql>,
+    ) -> Result<()> {
+        self.careful_body(transfer, tx).await
+    }
+
+    async fn careful_body(&self, transfer: Transfer, tx: &mut Connection) -> Result<()> {
+        insert(tx, transfer.id).await?;
+        self.call_inner(transfer, tx).await?;
+        Ok(insert(tx, -transfer.id).await?)
+    }
+
+    async fn in_application(&self, transfer: Transfer) -> Result<()> {
+        let mut tx = self.pool.begin().await?;
+        insert(&mut tx, transfer.id).await?;
+        let _ = self.call_inner(transfer, &mut tx).await;
+
+        insert(&mut tx, -transfer.id).await?;
+        Ok(tx.commit().await?)
+    }
+
+    async fn call_inner(&self, transfer: Transfer, tx: &mut Connection) -> Result<()> {
+        let Some((inner, situation)) = transfer.inner else { return Ok(()) };
+        let order = Order {
+            locks: &self.locks,
+            name: if situation == Situation::LockHeld { "held" } else { "free" },
+            id: if situation == Situation::Repeat { 0 } else { transfer.id },
+            is_declined: situation == Situation::Declined,
+        };
+
+        if situation == Situation::OldSnapshot {
+            let mut other = self.direct.begin().await?;
+            Inner::Joined.call(order, &mut other).await?;
+            if let Err(error) = sqlx::raw_sql("SELECT * FROM entries LIMIT 1").execute(&mut *tx).await {
+                // The application would not go on after a conflict in a statement of its own.
+                sqlx::raw_sql("START TRANSACTION READ ONLY").execute(tx).await?;
+                return Err(error.into());
+            }
+            other.commit().await?;
+        }
+        inner.call(order, tx).await
+    }
+}
+
+/// Returns whether `result` is right for a transfer that has committed these numbers of entries.
+fn is_true(transfer: Transfer, result: &Result<()>, debits: usize, credits: usize) -> bool {
+    let must_succeed = matches!(transfer.outer, Outer::WithRetry | Outer::WithRetryAndOnce);
+    match result {
+        Ok(()) => (debits, credits) == (1, 1),
+        Err(_) => (debits, credits) == (0, 0) && !must_succeed,
+    }
+}
+
+/// Puts the migration before each request of each of the transfers with an `inner` call.
+async fn check(bank: &Bank, outer: Outer, inner: &[Option<(Inner, Situation)>]) -> Result<()> {
+    let _holder = bank.locks.mutex("/inner/held").timeout(None).acquire().await?;
+    let mut first = bank.direct.begin().await?;
+    if let Some(Some((inner, _))) = inner.first() {
+        // This stores the result for `Situation::Repeat`.
+        inner.call(Order { locks: &bank.locks, name: "free", id: 0, is_declined: false }, &mut first).await?;
+    }
+    first.commit().await?;
+
+    let mut id = 0;
+    let mut wrong = Vec::new();
+    for &inner in inner {
+        id = bank.migrate_before_each_request(Transfer { id, outer, inner }, &mut wrong).await?;
+    }
+
+    assert!(wrong.is_empty(), "{} of {id} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
+    Ok(())
+}
+
+fn every_inner_call() -> Vec<Option<(Inner, Situation)>> {
+    Inner::ALL.into_iter().map(|inner| Some((inner, Situation::Success))).chain([None]).collect()
+}
+
+#[tokio::test]
+async fn g12_no_write_commits_after_a_conflict_that_the_body_has_ignored() -> Result<()> {
+    check(&Bank::open(false).await?, Outer::Careless, &every_inner_call()).await?;
+    check(&Bank::open(true).await?, Outer::Careless, &[None]).await
+}
+
+#[tokio::test]
+async fn retry_repeats_a_conflict_at_any_request() -> Result<()> {
+    check(&Bank::open(false).await?, Outer::WithRetry, &every_inner_call()).await?;
+    check(&Bank::open(false).await?, Outer::WithRetryAndOnce, &[None]).await?;
+    check(&Bank::open(true).await?, Outer::WithRetry, &[None]).await?;
+    check(&Bank::open(true).await?, Outer::WithRetryAndOnce, &[None]).await
+}
+
+#[tokio::test]
+async fn g12_a_call_does_not_hide_a_conflict_from_the_application() -> Result<()> {
+    use Situation::{Declined, LockHeld, OldSnapshot, Repeat, Success};
+
+    let with_once = [Success, Declined, LockHeld, Repeat];
+    let calls = [
+        (Inner::Joined, &[Success, Declined, OldSnapshot][..]),
+        (Inner::JoinedOnce, &with_once),
+        (Inner::UntilCommit, &[Success, OldSnapshot]),
+        (Inner::UntilCommitOnce, &with_once),
+    ];
+    for (inner, situations) in calls {
+        let calls: Vec<_> = situations.iter().map(|&situation| Some((inner, situation))).collect();
+        check(&Bank::open(false).await?, Outer::Application, &calls).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_the_check_of_the_idle_limit_does_not_hide_a_conflict() -> Result<()> {
+    let bank = Bank::open(false).await?;
+    let transfer =
+        Transfer { id: 1, outer: Outer::Application, inner: Some((Inner::UntilCommit, Situation::Success)) };
+
+    // Each `Locks` sends this request only until it has got one reply.
+    let request = bank.proxy.hold_request("@@idle_write_transaction_timeout", 1);
+    let result = bank.with_migration_at(&request, bank.transfer(transfer)).await?;
+
+    assert!(request.has_fired() && result.is_err());
+    assert_eq!(copies(&bank.direct, -1).await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_the_wait_for_a_fence_row_does_not_hide_a_conflict() -> Result<()> {
+    let bank = Bank::open(false).await?;
+    let mut writer = bank.direct.begin().await?;
+    bank.locks.mutex("/account").until_commit(&mut writer).await?;
+
+    let mut tx = bank.pool.begin().await?;
+    insert(&mut tx, 1).await?;
+    let request = bank.proxy.hold_request("CAST(@@innodb_lock_wait_timeout", 1);
+    let lock = bank.locks.mutex("/account").wait(std::time::Duration::from_millis(1));
+    let credit = lock.transaction_on(&mut tx, async |tx: &mut Connection| anyhow::Ok(insert(tx, -1).await?));
+    let commit = async {
+        request.fired().await?;
+        anyhow::Ok(writer.commit().await?)
+    };
+
+    let (result, committed) = tokio::join!(bank.with_migration_at(&request, credit), commit);
+    committed?;
+    assert!(result?.is_err_and(|error| is_retryable(&*error)));
+    assert_eq!(copies(&bank.direct, -1).await?, 0);
+    Ok(())
+}
+
+/// A node that is cut off shows no commit either, although the other nodes may have received one.
+#[tokio::test]
+async fn g12_a_lookup_proves_only_a_commit() -> Result<()> {
+    for stores_locks in [false, true] {
+        let bank = Bank::open(stores_locks).await?;
+        let transfer = |id| bank.transfer(Transfer { id, outer: Outer::Careless, inner: None });
+        transfer(1).await?;
+
+        let reply = bank.proxy.swallow_reply(Request::Commit, 1);
+        transfer(2).await?;
+        assert!(reply.has_fired());
+
+        bank.proxy.drop_request(Request::Commit, 1);
+        let Err(error) = transfer(3).await else { panic!("a dropped COMMIT has succeeded") };
+        assert!(matches!(error.downcast_ref(), Some(Error::CommitUnknown { .. })), "{error}");
+        assert!(may_have_committed(&*error) && !is_retryable(&*error), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_connection_returns_to_its_pool_with_autocommit() -> Result<()> {
+    for stores_locks in [false, true] {
+        let bank = Bank::open(stores_locks).await?;
+        for (id, outer) in [(1, Outer::Careless), (2, Outer::WithRetry)] {
+            bank.transfer(Transfer { id, outer, inner: None }).await?;
+        }
+
+        let mut connections = Vec::new();
+        for _ in 0..bank.pool.options().get_max_connections() {
+            connections.push(bank.pool.acquire().await?);
+        }
+        for connection in &mut connections {
+            insert(connection, 3).await?;
+        }
+        assert_eq!(copies(&bank.direct, 3).await?, connections.len());
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! The ways to take a lock inside a transaction.
+
+use anyhow::{Result, ensure};
+use zklock::{
+    Locks,
+    sqlx::{self, AssertSqlSafe, Pool, Transaction},
+    zk_lock,
+};
+
+use super::{Connection, Database};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Inner {
+    Joined,
+    /// A joined call with `once`, whose body gets a nested `Transaction`.
+    JoinedOnce,
+    UntilCommit,
+    UntilCommitOnce,
+    Mutex,
+    Reader,
+    /// A call with a bare `until_commit`, whose connection is hidden in an argument.
+    Hidden,
+    Guard,
+}
+
+/// The arguments of an inner call, which locks the path `/inner/{name}`.
+#[derive(Clone, Copy)]
+pub(super) struct Order<'a> {
+    pub(super) locks: &'a Locks,
+    pub(super) name: &'a str,
+    /// The key for `once`.
+    pub(super) id: i64,
+    /// Whether the body returns an error of its own.
+    pub(super) is_declined: bool,
+}
+
+impl Inner {
+    pub(super) const ALL: [Self; 8] = [
+        Self::Joined,
+        Self::JoinedOnce,
+        Self::UntilCommit,
+        Self::UntilCommitOnce,
+        Self::Mutex,
+        Self::Reader,
+        Self::Hidden,
+        Self::Guard,
+    ];
+
+    pub(super) async fn call(self, order: Order<'_>, tx: &mut Connection) -> Result<()> {
+        match self {
+            Self::Joined => Box::pin(joined(order, tx)).await,
+            Self::JoinedOnce => Box::pin(joined_once(order, tx)).await,
+            Self::UntilCommit => Box::pin(until_commit(order, tx)).await,
+            Self::UntilCommitOnce => Box::pin(until_commit_once(order, tx)).await,
+            Self::Mutex => Box::pin(mutex(order, tx)).await,
+            Self::Reader => Box::pin(reader(order, tx)).await,
+            Self::Hidden => Box::pin(hidden(order, Hidden(tx))).await,
+            Self::Guard => {
+                let lock = order.locks.mutex(format!("/inner/{}", order.name));
+                Ok(lock.wait(std::time::Duration::ZERO).acquire().await?.release().await?)
+            }
+        }
+    }
+}
+
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional(pool = outer))]
+async fn joined(order: Order<'_>, outer: &mut Connection, #[tx] _tx: &mut Connection) -> Result<()> {
+    order.result()
+}
+
+#[zk_lock(path = "/inner/{order.name}", once = "{order.id}", wait = "0s", locks = order.locks, transactional(pool = outer))]
+async fn joined_once(
+    order: Order<'_>,
+    outer: &mut Connection,
+    #[tx] _tx: &mut Transaction<'_, Database>,
+) -> Result<()> {
+    order.result()
+}
+
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", timeout = "2m", locks = order.locks, until_commit = tx)]
+async fn until_commit(order: Order<'_>, tx: &mut Connection) -> Result<()> {
+    order.result()
+}
+
+#[zk_lock(path = "/inner/{order.name}", once = "{order.id}", wait = "0s", locks = order.locks, until_commit = tx)]
+async fn until_commit_once(order: Order<'_>, tx: &mut Connection) -> Result<()> {
+    order.result()
+}
+
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks)]
+async fn mutex(order: Order<'_>, _tx: &mut Connection) -> Result<()> {
+    order.result()
+}
+
+#[zk_lock(path = "/inner/{order.name}", read, wait = "0s", locks = order.locks)]
+async fn reader(order: Order<'_>, _tx: &mut Connection) -> Result<()> {
+    order.result()
+}
+
+struct Hidden<'a>(#[expect(dead_code, reason = "the body sends no statement")] &'a mut Connection);
+
+#[zk_lock(path = "/inner/{order.name}", until_commit, wait = "0s", locks = order.locks)]
+async fn hidden(order: Order<'_>, _tx: Hidden<'_>) -> Result<()> {
+    order.result()
+}
+
+impl Order<'_> {
+    fn result(self) -> Result<()> {
+        ensure!(!self.is_declined, "declined");
+        Ok(())
+    }
+}
+
+/// Connects to the empty database at `url`, and creates the table `entries` and zklock's tables.
+pub(super) async fn create_tables(url: &str) -> Result<Pool<Database>> {
+    let pool = Pool::<Database>::connect(url).await?;
+    let fence = zklock::fence_table_sql::<Database>();
+    let once = zklock::once_table_sql::<Database>();
+    let tables = format!("CREATE TABLE entries (id int); {fence}; {once}");
+    sqlx::raw_sql(AssertSqlSafe(tables)).execute(&pool).await?;
+    Ok(pool)
+}
+
+pub(super) async fn insert(tx: &mut Connection, id: i64) -> sqlx::Result<()> {
+    sqlx::raw_sql(AssertSqlSafe(format!("INSERT INTO entries VALUES ({id})"))).execute(tx).await.map(drop)
+}
+
+/// Returns how often the entry `id` has been committed.
+pub(super) async fn copies(pool: &Pool<Database>, id: i64) -> sqlx::Result<usize> {
+    let select = format!("SELECT id FROM entries WHERE id = {id}");
+    Ok(sqlx::raw_sql(AssertSqlSafe(select)).fetch_all(pool).await?.len())
+}

@@ -1,0 +1,8 @@
+use zklock::sqlx;
+use zklock_fixtures::empty::sqlite as empty_database;
+
+mod inner;
+mod inner_failures;
+
+type Database = sqlx::Sqlite;
+type Connection = sqlx::SqliteConnection;

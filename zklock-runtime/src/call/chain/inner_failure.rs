@@ -1,0 +1,58 @@
+//! Records that a nested call has failed with an error which denies any commit.
+//!
+//! The nested call cannot know whether the body around it has already committed, for example through DDL. That body
+//! may return the error, and its caller would then repeat the committed writes (G12). The rollback of the enclosing
+//! call learns whether the transaction has survived, and `rollback_result` replaces the body's error if it has not.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use super::{Frame, current};
+use crate::error::{Error, code::my};
+
+/// What the error of a nested call says about the transaction of an enclosing call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InnerFailure {
+    /// The error says nothing about the transaction, as with `Error::Busy`.
+    Unrelated,
+    /// The call has met a conflict or a lock timeout, for which InnoDB may have rolled the transaction back.
+    Conflict,
+    /// The transaction had already ended when the call tried to join it.
+    AfterEnd,
+}
+
+impl InnerFailure {
+    const ALL: [Self; 3] = [Self::Unrelated, Self::Conflict, Self::AfterEnd];
+
+    fn of(error: &Error) -> Self {
+        match error {
+            Error::Database { source, .. } if source.follows_end() => Self::AfterEnd,
+            Error::TransactionEnded { .. } => Self::Conflict,
+            _ if my::is_conflict_in(error) || my::number_in(error) == Some(my::LOCK_WAIT_TIMEOUT) => {
+                Self::Conflict
+            }
+            _ => Self::Unrelated,
+        }
+    }
+}
+
+/// An `Option<InnerFailure>` that is small enough not to enlarge a frame. Zero stands for `None`.
+#[derive(Default)]
+pub(super) struct InnerFailureCell(AtomicU8);
+
+/// Records in all enclosing calls that a nested call has failed with `error`.
+pub(super) fn record(error: &Error) {
+    let Some(frame) = current().filter(|_| !error.may_have_committed()) else { return };
+
+    let failure = InnerFailure::of(error);
+    for body in frame.bodies() {
+        body.inner_failure.0.store(failure as u8 + 1, Ordering::Release);
+    }
+}
+
+impl Frame {
+    /// Returns the latest failure of a call that was nested in this body.
+    pub(in crate::call) fn inner_failure(&self) -> Option<InnerFailure> {
+        let stored = self.as_body()?.inner_failure.0.load(Ordering::Acquire);
+        InnerFailure::ALL.into_iter().find(|&failure| failure as u8 + 1 == stored)
+    }
+}

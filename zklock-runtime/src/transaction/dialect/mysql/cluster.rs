@@ -1,0 +1,58 @@
+//! Prepares a transaction for a node of Galera.
+//!
+//! Such a node rolls back an open transaction at any time, if DDL or another node needs its locks. The conflict then
+//! answers the next request of any kind. With `autocommit`, the writes after an ignored conflict would commit one by
+//! one. If the conflict falls between two statements of one message, MariaDB 10.11 can even run the rest of that
+//! message without reporting an error. Every transaction on a node therefore runs without `autocommit`.
+//!
+//! Other servers keep `autocommit`, because turning it off would make `SET autocommit = 1` commit a body's writes.
+//! `tests/unwell/cases/galera.rs` puts a conflict before each request.
+
+use sqlx::{MySqlConnection, Row as _, raw_sql};
+
+use super::{
+    Identity,
+    settings::{SUSPEND_AUTOCOMMIT, set_limits},
+};
+use crate::{
+    error::code::{is_outage, my},
+    transaction::driver::Limits,
+};
+
+impl Identity {
+    /// Returns the SET statement that precedes the transaction. The first transaction of a pool asks the server
+    /// whether it is a node of Galera.
+    pub(super) async fn settings(
+        &self,
+        connection: &mut MySqlConnection,
+        limits: Limits,
+    ) -> sqlx::Result<String> {
+        if self.state.is_galera.get().is_none() {
+            let is_galera = is_galera(connection).await?;
+            self.state.is_galera.get_or_init(|| is_galera);
+        }
+
+        let settings = set_limits(limits);
+        if !self.is_on_galera() {
+            return Ok(settings);
+        }
+        *self.has_suspended_autocommit.lock() = true;
+        Ok(format!("{settings}, {SUSPEND_AUTOCOMMIT}"))
+    }
+
+    pub(super) fn is_on_galera(&self) -> bool {
+        self.state.is_galera.get() == Some(&true)
+    }
+}
+
+async fn is_galera(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+    // `@@wsrep_on` would be an error on MySQL, and on a MariaDB that was built without Galera.
+    let rows = match raw_sql("SHOW GLOBAL VARIABLES LIKE 'wsrep_on'").fetch_all(connection).await {
+        // A server that always rejects this query is still usable.
+        Err(error @ sqlx::Error::Database(_)) if !my::is_transient(&error) && !is_outage(&error) => {
+            Vec::new()
+        }
+        rows => rows?,
+    };
+    Ok(rows.iter().any(|row| row.try_get_unchecked::<&str, _>(1).is_ok_and(|value| value == "ON")))
+}
