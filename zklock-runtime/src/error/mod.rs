@@ -168,6 +168,9 @@ pub enum Error {
     /// call also gets this error if its connection failed and zklock cannot rule these cases out.
     /// Check the data before you retry.
     ///
+    /// This error replaces the body's own error if a nested call has failed too, because the error of that
+    /// call would invite a retry.
+    ///
     /// On MariaDB and MySQL, a nested call also gets this error if the database rolls back the outer
     /// transaction while the call waits for its lock, as after a deadlock, or because the body wrote from a
     /// snapshot that is older than the lock. That error is retryable.
