@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `Ok` | The check succeeded. COMMIT then got a reply without an error, or `lost_commit` found the commit, also on the synchronous replicas. |
 //! | not committed, after COMMIT | The check succeeded. COMMIT then got an error that `Driver::is_refusal` lists, or `lost_commit` found the rollback. |
-//! | not committed, before COMMIT | zklock never sent COMMIT. `rolled_back` also needs a proof from `rollback`, or the one in `unchecked`. |
+//! | not committed, before COMMIT | zklock never sent COMMIT. `rolled_back` also needs a proof from `rollback` or `conflict`, or the one in `unchecked`. |
 
 use std::{fmt, future::Future, pin::pin, sync::Arc, time::Duration};
 
@@ -144,8 +144,11 @@ async fn run<DB: Database>(
         },
         Err(Failed::Known(error)) => error,
         Err(Failed::Cut(source)) => {
-            let _ = reply.send(Err(unchecked(transaction, source).await));
-            return;
+            if !transaction.confirm_conflict(&*source).await {
+                let _ = reply.send(Err(unchecked(transaction, source).await));
+                return;
+            }
+            not_committed(&hold, source)
         }
     };
 
@@ -206,16 +209,15 @@ async fn unanswered<DB: Database>(
     }
 
     let outcome = close_and_look_up(&mut transaction).await;
-    let is_confirmed =
-        outcome == Some(CommitOutcome::Committed) && replication::is_replicated(&running).await;
+    let is_committed = outcome == Some(CommitOutcome::Committed);
+    let proof = if is_committed { replication::confirm_commit(&running).await } else { Ok(()) };
     if outcome.is_some() {
         transaction.conclude();
     }
 
     match outcome {
-        Some(CommitOutcome::Committed) if is_confirmed => Ok(()),
         Some(CommitOutcome::Committed) => {
-            Err(unknown(&hold, format!("{source}; {}", replication::NOT_CONFIRMED)))
+            proof.map_err(|reason| unknown(&hold, format!("{source}; {reason}")))
         }
         Some(CommitOutcome::NotCommitted) => {
             running.mark_severed();
