@@ -12,7 +12,8 @@ groups:
           summary: "{{ $labels.instance }} cannot acquire locks."
           runbook: docs/operating/runbook.md#the-store-is-down
 
-      # This rule lists the normal outcomes, so that any other outcome counts as a failure.
+      # This rule lists the normal outcomes, so that any other outcome counts as a failure. Its second
+      # half ends the alert once calls succeed again, so that a short outage does not page after its end.
       - alert: ZklockCallsAreFailing
         expr: >
           sum by (job, namespace, function) (rate(zklock_calls_total{
@@ -20,6 +21,12 @@ groups:
           }[5m]))
           / sum by (job, namespace, function) (rate(zklock_calls_total[5m]))
           > 0.05
+          unless
+          sum by (job, namespace, function) (rate(zklock_calls_total{
+            outcome=~"committed|released|joined|repeated|closed|rolled back|dropped|invalid path|invalid key|key reused"
+          }[2m]))
+          / sum by (job, namespace, function) (rate(zklock_calls_total[2m]))
+          >= 0.95
         for: 5m
         labels:
           severity: page
@@ -27,16 +34,39 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.function }} fail."
           runbook: docs/operating/runbook.md#calls-are-failing
 
-      # This rule catches a body that keeps failing, and a function that is called too rarely for the
-      # rule above. It skips calls without a template, because dropping a guard is a normal release.
+      # A counter first appears with a value, which `increase` leaves out. The next two rules therefore count
+      # a new counter in full. A counter is new if it did not exist in the hour before the window, or if a
+      # scrape in the window had `zklock_ready` but not the counter, as after a restart.
+      - record: zklock:calls:increase10m
+        expr: >
+          zklock_calls_total and (
+            (zklock_calls_total unless last_over_time(zklock_calls_total[1h] offset 10m))
+            or count_over_time(zklock_calls_total[10m])
+              < ignoring (function, template, outcome) group_left count_over_time(zklock_ready[10m])
+          )
+          unless zklock_calls_total < increase(zklock_calls_total[10m])
+          or increase(zklock_calls_total[10m])
+
+      - record: zklock:calls:increase1h
+        expr: >
+          zklock_calls_total and (
+            (zklock_calls_total unless last_over_time(zklock_calls_total[1h] offset 1h))
+            or count_over_time(zklock_calls_total[1h])
+              < ignoring (function, template, outcome) group_left count_over_time(zklock_ready[1h])
+          )
+          unless zklock_calls_total < increase(zklock_calls_total[1h])
+          or increase(zklock_calls_total[1h])
+
+      # This rule catches a body that keeps failing, and a function that is called too rarely for
+      # ZklockCallsAreFailing. It skips calls without a template, because dropping a guard is a normal release.
       - alert: ZklockFewCallsSucceed
         expr: >
           (
-            sum by (job, namespace, function) (increase(zklock_calls_total{
+            sum by (job, namespace, function) (zklock:calls:increase1h{
               template!="", outcome!~"committed|released|joined|repeated|closed"
-            }[1h])) > 2.5
+            }) > 2.5
           )
-          / sum by (job, namespace, function) (increase(zklock_calls_total[1h]))
+          / sum by (job, namespace, function) (zklock:calls:increase1h)
           > 0.5
         for: 5m
         labels:
@@ -45,15 +75,9 @@ groups:
           summary: "Most calls to {{ $labels.function }} in the last hour did not succeed."
           runbook: docs/operating/runbook.md#calls-are-failing
 
-      # In the next two rules, the second half catches the first such call, whose counter did not exist
-      # before. It looks back for an hour, so that a failed scrape does not make an old counter look new.
       - alert: ZklockCallsAreInterrupted
         expr: >
-          increase(zklock_calls_total{outcome=~"overrun|lost|fenced|unknown|commit unknown|transaction ended"}[10m]) > 0
-          or (
-            zklock_calls_total{outcome=~"overrun|lost|fenced|unknown|commit unknown|transaction ended"}
-            unless last_over_time(zklock_calls_total[1h] offset 10m)
-          )
+          zklock:calls:increase10m{outcome=~"overrun|lost|fenced|unknown|commit unknown|transaction ended"} > 0
         labels:
           severity: warning
         annotations:
@@ -62,11 +86,7 @@ groups:
 
       - alert: ZklockSetupIsWrong
         expr: >
-          increase(zklock_calls_total{outcome=~"foreign fence|refused|config|backend|fence table|wrong kind|nested transaction|not installed"}[10m]) > 0
-          or (
-            zklock_calls_total{outcome=~"foreign fence|refused|config|backend|fence table|wrong kind|nested transaction|not installed"}
-            unless last_over_time(zklock_calls_total[1h] offset 10m)
-          )
+          zklock:calls:increase10m{outcome=~"foreign fence|refused|config|backend|fence table|wrong kind|nested transaction|not installed"} > 0
         labels:
           severity: warning
         annotations:

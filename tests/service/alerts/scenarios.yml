@@ -178,3 +178,118 @@ tests:
       - expr: *firing
         eval_time: 41m
         exp_samples: [{ labels: '{alertname="ZklockJobHasNeverSucceeded"}', value: 1 }]
+
+  - name: the first overrun after a restart
+    interval: 1m
+    input_series:
+      - series: zklock_ready{job="shop"}
+        values: '1x90 stale 1x38'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="committed"}
+        values: '0+100x130'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="overrun"}
+        values: '_x5 1x85 stale _x19 1x18'
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 105m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 113m
+        exp_samples: [{ labels: '{alertname="ZklockCallsAreInterrupted"}', value: 1 }]
+      - expr: *firing
+        eval_time: 125m
+        exp_samples: []
+
+  - name: the first refusal after a restart
+    interval: 1m
+    input_series:
+      - series: zklock_ready{job="shop"}
+        values: '1x90 stale 1x38'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="committed"}
+        values: '0+100x130'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="refused"}
+        values: '_x5 1x85 stale _x19 1x18'
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 113m
+        exp_samples: [{ labels: '{alertname="ZklockSetupIsWrong"}', value: 1 }]
+
+  - name: an old overrun and a failed scrape of a running process
+    interval: 1m
+    input_series:
+      - series: zklock_ready{job="shop"}
+        values: '1x90 stale 1x38'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="committed"}
+        values: '0+100x130'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="overrun"}
+        values: '_x5 1x85 stale 1x38'
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 95m
+        exp_samples: []
+
+  - name: a batch fails between two scrapes
+    interval: 1m
+    input_series:
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="rolled back"}
+        values: '_x10 500x120'
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 55m
+        exp_samples: [{ labels: '{alertname="ZklockFewCallsSucceed"}', value: 1 }]
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: []
+
+  - name: one call fails on each of three instances
+    interval: 1m
+    input_series:
+      - series: zklock_calls_total{job="shop", instance="a", function="pay", template="/orders/{id}", outcome="rolled back"}
+        values: '_x10 1x50'
+      - series: zklock_calls_total{job="shop", instance="b", function="pay", template="/orders/{id}", outcome="rolled back"}
+        values: '_x20 1x50'
+      - series: zklock_calls_total{job="shop", instance="c", function="pay", template="/orders/{id}", outcome="rolled back"}
+        values: '_x30 1x50'
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 29m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 41m
+        exp_samples: [{ labels: '{alertname="ZklockFewCallsSucceed"}', value: 1 }]
+
+  - name: three calls fail after a restart, as they did before
+    interval: 1m
+    input_series:
+      - series: zklock_ready{job="shop"}
+        values: '1x90 stale 1x38'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="rolled back"}
+        values: '_x5 3x85 stale _x9 3x28'
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 85m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 110m
+        exp_samples: [{ labels: '{alertname="ZklockFewCallsSucceed"}', value: 1 }]
+
+  - name: an outage of 90 seconds has ended
+    interval: 15s
+    input_series:
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="committed"}
+        values: '0+25x120 3000x5 3025+25x80'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="unavailable"}
+        values: '0x120 50+50x5 300x80'
+    promql_expr_test:
+      - expr: max_over_time(ALERTS{alertstate="firing"}[20m])
+        eval_time: 45m
+        exp_samples: []
+
+  - name: a function that is called every three minutes always fails
+    interval: 1m
+    input_series:
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="database"}
+        values: '1x2 2x2 3x2 4x2 5x2 6x2 7x2'
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="ZklockCallsAreFailing"}', value: 1 }, { labels: '{alertname="ZklockFewCallsSucceed"}', value: 1 }]
