@@ -129,3 +129,28 @@ async fn metrics_are_labelled_by_function_and_template() {
     assert!(!text.contains("/orders/47"), "{text}");
     drop(guard);
 }
+
+#[tokio::test]
+async fn the_process_is_ready_while_all_of_its_open_locks_are() {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&recorder);
+    let is_ready = || recorder.handle().render().lines().any(|line| line == "zklock_ready 1");
+    let observer = MetricsObserver::new();
+    let builder = |url: &str| Locks::builder(url).observer(observer.clone());
+
+    let folder = Folder::create("ready").unwrap();
+    let unreachable = format!("sqlite:{}?mode=rwc", folder.path().join("missing/shop.db").display());
+    let connecting = builder(&unreachable).connect_lazy().unwrap();
+    let staying = builder("memory:").await.unwrap();
+    assert!(!is_ready(), "a ready `Locks` hides one that is not");
+    connecting.close().await;
+    assert!(is_ready());
+
+    drop(builder("memory:").await.unwrap());
+    assert!(is_ready());
+    builder("memory:").await.unwrap().shutdown(Duration::ZERO).await;
+    assert!(is_ready());
+
+    staying.close().await;
+    assert!(!is_ready());
+}

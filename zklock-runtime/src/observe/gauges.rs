@@ -12,7 +12,7 @@ use std::{
 
 use ::metrics::{counter, gauge, with_recorder};
 
-use super::log;
+use super::{Health, log};
 use crate::sync::Mutex;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
@@ -20,7 +20,17 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 /// The gauges of all observers in this process. They share one table, because several `Locks` add to
 /// the same series.
 #[derive(Debug, Default)]
-pub(super) struct Gauges(Mutex<HashMap<Series, f64>>);
+pub(super) struct Gauges {
+    values: Mutex<HashMap<Series, f64>>,
+    /// The `Locks` that are open, by the id of their observer.
+    open: Mutex<HashMap<u64, Readiness>>,
+}
+
+#[derive(Debug)]
+struct Readiness {
+    recorder: usize,
+    is_ready: bool,
+}
 
 /// The address of the recorder, which can differ between threads, and a gauge's name and labels.
 type Series = (usize, &'static str, Vec<Label>);
@@ -64,14 +74,30 @@ impl Gauges {
     pub(super) fn update(&self, name: &'static str, labels: &[Label], change: impl FnOnce(f64) -> f64) {
         let labels = labels.to_vec();
         let gauge = gauge!(name, &labels);
-        let mut values = self.0.lock();
+        let mut values = self.values.lock();
         let value = values.entry((recorder(), name, labels)).or_default();
         *value = change(*value);
         gauge.set(*value);
     }
 
+    /// Records the `health` of the `Locks` of the observer `id`. The gauge `name` becomes 1 if a `Locks` is
+    /// open and all open ones are ready, and 0 otherwise.
+    pub(super) fn update_readiness(&self, name: &'static str, id: u64, health: Health) {
+        let recorder = recorder();
+        let mut open = self.open.lock();
+        if matches!(health, Health::ShuttingDown | Health::Closed) {
+            open.remove(&id);
+        } else {
+            open.insert(id, Readiness { recorder, is_ready: health.is_ready() });
+        }
+
+        let states = open.values().filter(|locks| locks.recorder == recorder).map(|locks| locks.is_ready);
+        let are_all_ready = states.reduce(|one, other| one && other).unwrap_or(false);
+        self.update(name, &[], |_| are_all_ready.into());
+    }
+
     fn refresh(&self) {
-        for ((owner, name, labels), value) in &*self.0.lock() {
+        for ((owner, name, labels), value) in &*self.values.lock() {
             if *owner == recorder() {
                 gauge!(*name, labels).set(*value);
             }

@@ -1,6 +1,12 @@
 //! An observer that records to the `metrics` crate.
 
-use std::{sync::Arc, time::UNIX_EPOCH};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::UNIX_EPOCH,
+};
 
 use ::metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, histogram};
 
@@ -30,7 +36,9 @@ const JOB_SUCCESS: &str = "zklock_job_last_success_timestamp_seconds";
 /// | `zklock_job_last_success_timestamp_seconds` | gauge | `function`, `template` |
 ///
 /// [The manual](../zklock/manual/operating/monitoring/index.html) explains the metrics, and has
-/// alert rules for them.
+/// alert rules for them. Give each `Locks` its own observer or its own clone, so that `zklock_ready` can
+/// tell them apart.
+///
 /// A thread writes the gauges four times a second, so that an exporter does not drop them as idle.
 ///
 /// ```
@@ -42,10 +50,12 @@ const JOB_SUCCESS: &str = "zklock_job_last_success_timestamp_seconds";
 /// let locks = Locks::builder("memory:").observer(MetricsObserver::new()).await?;
 /// # Ok::<_, zklock::Error>(()) }).unwrap();
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct MetricsObserver {
     gauges: Arc<Gauges>,
+    /// Identifies the `Locks` that owns this observer, which its events do not name.
+    id: u64,
 }
 
 impl MetricsObserver {
@@ -72,7 +82,19 @@ impl MetricsObserver {
         // Publish the counter with a value of zero now. Prometheus detects an increase only between
         // two samples, so it would otherwise miss the first lost session.
         counter!(SESSIONS_LOST).increment(0);
-        Self { gauges: Gauges::shared(SESSIONS_LOST) }
+        Self::with_gauges(Gauges::shared(SESSIONS_LOST))
+    }
+
+    fn with_gauges(gauges: Arc<Gauges>) -> Self {
+        // The counter is process-wide, like the gauges.
+        static IDS: AtomicU64 = AtomicU64::new(0);
+        Self { gauges, id: IDS.fetch_add(1, Ordering::Relaxed) }
+    }
+}
+
+impl Clone for MetricsObserver {
+    fn clone(&self) -> Self {
+        Self::with_gauges(self.gauges.clone())
     }
 }
 
@@ -113,7 +135,7 @@ impl Observer for MetricsObserver {
                 counter!(CALLS, &[function, template, ("outcome", outcome)]).increment(1);
             }
             Event::SessionLost => counter!(SESSIONS_LOST).increment(1),
-            Event::HealthChanged { health } => self.gauges.update(READY, &[], |_| health.is_ready().into()),
+            Event::HealthChanged { health } => self.gauges.update_readiness(READY, self.id, health),
             Event::LeadershipChanged { function, is_leader, .. } => {
                 add(LEADER, &[("function", function)], if is_leader { 1 } else { -1 });
             }
