@@ -89,3 +89,53 @@ async fn a_byte_order_mark_is_skipped_on_zookeeper() {
     let server = SecuredZooKeeper::start().await.unwrap();
     expect_skipped_marks(&server.url(""), &server.certificates).await;
 }
+
+/// Returns a new private key in the forms in which tools and secret stores show one.
+fn forms_of_a_key(site: &Site, algorithm: &str) -> Vec<String> {
+    let run = |script: &str| {
+        let output = Command::new("sh").args(["-c", script]).current_dir(site.file("")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+    };
+    run(&format!("openssl genpkey {algorithm} -out key.pem"));
+
+    // Each length of the text before the BEGIN line gives that line another encoding.
+    let scripts = [
+        "echo 'Bag Attributes' | cat - key.pem | openssl base64 -A",
+        "echo 'Bag Attributes:' | cat - key.pem | openssl base64 -A",
+        "echo 'Bag Attributes: ' | cat - key.pem | openssl base64 -A",
+        "openssl base64 -A -in key.pem | openssl base64 -A",
+        "grep -v -- ----- key.pem",
+        "openssl pkey -in key.pem -outform DER | od -An -v -tx1 | tr -d ' \\n'",
+    ];
+    scripts.map(run).into()
+}
+
+#[tokio::test]
+async fn no_form_of_a_private_key_is_printed() {
+    let site = Site::new(Store::Sqlite).await;
+    let files = Certificates::create().unwrap();
+    let redis = Redis::start_with_tls(files.file("server.pem").as_ref(), files.file("server.key").as_ref())
+        .await
+        .unwrap();
+    let postgres = SecuredPostgres::start().await.unwrap();
+
+    // ZooKeeper's files are read before the first connection, so that address needs no server of its own.
+    let [ca, certificate] = ["ca.pem", "client.pem"].map(|name| files.file(name));
+    let addresses = [
+        format!("rediss://localhost:{}?ca={ca}&tls_cert={certificate}&tls_key=", redis.port()),
+        format!("zk://localhost:{}?tls_ca={ca}&tls_cert={certificate}&tls_key=", redis.port()),
+        postgres.url().replace(&postgres.certificates.file("client.key"), ""),
+    ];
+
+    for algorithm in ["-algorithm ED25519", "-algorithm EC -pkeyopt ec_paramgen_curve:P-256"] {
+        for key in forms_of_a_key(&site, algorithm) {
+            let escaped = key.replace('+', "%2B").replace('=', "%3D").replace('\n', "%0A");
+            for address in &addresses {
+                let finished = finish_typed(&site, "jobs --url {}", &format!("{address}{escaped}")).await;
+                assert!(!finished.stderr.contains(&key[key.len() - 24..key.len() - 8]), "{finished:?}");
+                finished.expect_code(1).expect_message("not its content");
+            }
+        }
+    }
+}

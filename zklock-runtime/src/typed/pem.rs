@@ -1,14 +1,37 @@
 //! Handles files of certificates and keys as editors and other tools save them.
 
+use std::path::Path;
+
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Returns `true` if `value`, which should be the path of a PEM file, is the content of such a file. A message
-/// must not repeat that value, because it may be a private key.
+/// Returns `true` if `value`, which should be the path of a PEM file, is the content of such a file in any
+/// encoding. A message must not repeat that value, because it may be a private key.
 pub fn is_pem_content(value: &str) -> bool {
     /// The start of a BEGIN line in base64, which is how Kubernetes shows a secret.
     const ENCODED_BEGIN: &str = "LS0tLS1CRUdJT";
 
-    value.contains("-----BEGIN") || value.contains(ENCODED_BEGIN)
+    value.contains("-----BEGIN")
+        || value.contains(ENCODED_BEGIN)
+        || may_be_encoded_key(value) && !Path::new(value).exists()
+}
+
+/// Returns `true` if `value` looks more like a key in base64 or in hexadecimal than like a path.
+fn may_be_encoded_key(value: &str) -> bool {
+    /// A longer value counts as content, however it starts.
+    const LONGEST_PATH: usize = 255;
+    /// The length of a 256-bit key in base64.
+    const SHORTEST_KEY: usize = 43;
+
+    // Tools break the text into lines, and the parser of an address turns `+` into a blank.
+    let is_encoding = |c: char| c.is_ascii_alphanumeric() || c.is_ascii_whitespace() || "+/=-_:".contains(c);
+    let is_key = |run: &str| {
+        let is_base64 = run.contains(char::is_uppercase) && run.contains(char::is_lowercase);
+        let is_hexadecimal = run.chars().filter(char::is_ascii_alphabetic).all(|c| c.is_ascii_hexdigit());
+        run.len() >= SHORTEST_KEY && (is_base64 || is_hexadecimal)
+    };
+
+    value.len() > LONGEST_PATH
+        || !value.starts_with(['/', '.', '~']) && value.split(|c| !is_encoding(c)).any(is_key)
 }
 
 /// Removes the byte order mark from the start of each line. A bundle has one mark for each file that was
@@ -50,6 +73,18 @@ mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
+
+    #[test]
+    fn the_path_of_a_missing_file_is_not_taken_for_a_key() {
+        for path in [
+            "/Users/Ann/Library/Application Support/Shop/Certificates/client-key",
+            "../Secrets/Production/PaymentService/Certificates/client.key",
+            "config/secrets/production-2/payment-service/tls/client.key",
+            r"C:\ProgramData\PaymentService\Production\Certificates\client.key",
+        ] {
+            assert!(!is_pem_content(path), "{path}");
+        }
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig {

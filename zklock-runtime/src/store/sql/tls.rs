@@ -89,9 +89,9 @@ pub fn malformed_tls_file(options: &dyn Any) -> Option<String> {
 /// Returns a message if `error` comes from reading one of the TLS files in `options`. sqlx reports
 /// that like a network error, without the name of the file.
 fn unreadable_file(options: &dyn Any, error: &io::Error) -> Option<String> {
-    use io::ErrorKind::{IsADirectory, NotFound, PermissionDenied};
+    use io::ErrorKind::{InvalidFilename, IsADirectory, NotFound, PermissionDenied};
 
-    if !matches!(error.kind(), IsADirectory | NotFound | PermissionDenied) {
+    if !matches!(error.kind(), InvalidFilename | IsADirectory | NotFound | PermissionDenied) {
         return None;
     }
 
