@@ -141,6 +141,28 @@ async fn doctor_names_nodes_that_admit_only_their_creator() {
 }
 
 #[tokio::test]
+async fn doctor_names_readable_nodes_that_have_kept_an_old_password() {
+    const NEW: &str = "shop:new";
+    const ACL: &str = "auth::cdrwa,world:anyone:r";
+    let tenant = Tenant::new(&[SHOP], "?acl=chroot").await;
+    tenant.set_acl(&[SHOP], "", ACL).await;
+    tenant.zklock(SHOP, JOB).await.expect_code(0);
+    let report = tenant.doctor(SHOP).await;
+    assert!(!report.contains("acl:"), "{report}");
+
+    tenant.set_acl(&[SHOP, NEW], "", ACL).await;
+    for login in [SHOP, NEW] {
+        let report = tenant.doctor(login).await;
+        let names_job = |line: &str| line.contains("lock out") && line.contains("/jobs/report");
+        assert!(report.lines().any(names_job), "{login}: {report}");
+    }
+
+    tenant.set_acl(&[SHOP, NEW], "-R", ACL).await;
+    let report = tenant.doctor(NEW).await;
+    assert!(!report.contains("acl:"), "{report}");
+}
+
+#[tokio::test]
 async fn a_masked_acl_and_a_missing_chroot_are_refused() {
     let mut tenant = Tenant::new(&[SHOP], "/missing?acl=chroot").await;
     tenant.zklock(SHOP, JOB).await.expect_code(125).expect_message("does not exist");

@@ -84,7 +84,8 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
 /// locks work and the difference may be intended.
 pub(super) async fn check_acls(report: &mut Report, store: &Store) {
     const ADVICE: &str = "Unless that is intended, add the option acl=chroot to the address of every service \
-                          and command, and then run `setAcl -R` on the chroot in zkCli.sh.";
+                          and command, and then run `setAcl -R` on the chroot in zkCli.sh. That needs \
+                          a login that these nodes still admit, so after a change of password, log in with both.";
 
     let Ok(builder) = store.builder() else { return };
     match tokio::time::timeout(super::TIME_LIMIT / 4, zookeeper_acl_differences(&builder)).await {

@@ -5,11 +5,18 @@ use zookeeper_client as zk;
 use super::{is_open, masked_user};
 use crate::{
     error::Error,
-    store::zookeeper::{config::Config, errors::request_failed},
+    store::zookeeper::{
+        config::Config,
+        errors::request_failed,
+        session::ensemble::{NODE, chroot_id::PINNED},
+    },
 };
 
 /// The number of nodes that are checked.
 const MAX_NODES: usize = 1000;
+
+/// The number of nodes that are named for each kind of difference.
+const NAMED_NODES: usize = 5;
 
 /// Compares the nodes below the chroot with the chroot, level by level, and describes each kind of
 /// difference. `root` must have no chroot.
@@ -18,6 +25,8 @@ pub(crate) async fn differences(root: &zk::Client, config: &Config) -> Result<Ve
     let (expected, _) =
         root.get_acl(chroot).await.map_err(|error| request_failed(config, "READ", chroot, error))?;
     let is_protected = !is_open(&expected);
+    // zklock creates this node read-only for every client, and never changes it.
+    let pinned = format!("{NODE}/{PINNED}");
 
     let mut open = Vec::new();
     let mut closed = Vec::new();
@@ -31,6 +40,7 @@ pub(crate) async fn differences(root: &zk::Client, config: &Config) -> Result<Ve
         for (node, reply) in level.iter().zip(replies) {
             match reply.await {
                 Ok((found, _)) if is_protected && is_open(&found) => open.push(node.clone()),
+                Ok(_) if node.ends_with(&pinned) => {}
                 Ok((found, _)) if expected.iter().all(|entry| admits(&found, entry)) => {}
                 Ok(_) | Err(zk::Error::NoAuth) => closed.push(node.clone()),
                 Err(zk::Error::NoNode) => {}
@@ -49,8 +59,10 @@ pub(crate) async fn differences(root: &zk::Client, config: &Config) -> Result<Ve
         (open, "open nodes, which any client can change although the chroot is protected"),
         (closed, "nodes that lock out clients which the chroot admits, as `Acl::Creator` does"),
     ] {
-        differences
-            .extend(nodes.first().map(|first| format!("{kind}: {}, such as \"{first}\"", nodes.len())));
+        if !nodes.is_empty() {
+            let named = nodes[..nodes.len().min(NAMED_NODES)].join("\", \"");
+            differences.push(format!("{kind}: {}, such as \"{named}\"", nodes.len()));
+        }
     }
 
     if is_protected && left == 0 {
@@ -80,16 +92,27 @@ pub(crate) async fn children(
     Ok(paths)
 }
 
-/// Returns whether `entries` grant anything to the identity in `wanted`. A masked digest matches
-/// every digest of its user.
+/// Returns whether `entries` grant the identity in `wanted` each permission that it has there, and that a
+/// lock can need.
 fn admits(entries: &[zk::Acl], wanted: &zk::Acl) -> bool {
+    let needed =
+        [zk::Permission::READ, zk::Permission::WRITE, zk::Permission::CREATE, zk::Permission::DELETE];
+    let is_granted = |permission| {
+        entries.iter().any(|entry| entry.permission().has(permission) && applies_to(entry, wanted))
+    };
+    needed.into_iter().filter(|&permission| wanted.permission().has(permission)).all(is_granted)
+}
+
+/// Returns whether `entry` may apply to the identity in `wanted`, which is an entry of the chroot.
+///
+/// The server masks the digests for a client without the ADMIN permission, and a masked digest may be any
+/// digest of its user. However, a masked `entry` that grants ADMIN cannot be the one of this client's login.
+fn applies_to(entry: &zk::Acl, wanted: &zk::Acl) -> bool {
     let masks = |masked: &zk::Acl, other: &zk::Acl| {
         other.id().split_once(':').is_some_and(|(user, _)| masked_user(masked) == Some(user))
     };
-    entries.iter().any(|entry| {
-        entry.scheme() == "world"
-            || entry.auth_id() == wanted.auth_id()
-            || masks(entry, wanted)
-            || masks(wanted, entry)
-    })
+    entry.scheme() == "world"
+        || entry.auth_id() == wanted.auth_id()
+        || masks(wanted, entry)
+        || masks(entry, wanted) && !entry.permission().has(zk::Permission::ADMIN)
 }

@@ -16,7 +16,7 @@ use crate::{
 /// A child which records that services use this id, so that they keep it when another tenant
 /// creates an id at the root. Releases up to 0.1.3 switch to the root's id, so an id node with
 /// neither this child nor a stamp may be a leftover. A pinned copy still yields to the same id at the root.
-const PINNED: &str = "pinned";
+pub(crate) const PINNED: &str = "pinned";
 
 /// The start of a stamp's name.
 const STAMP: &str = "copy-";

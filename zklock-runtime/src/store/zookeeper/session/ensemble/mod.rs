@@ -4,7 +4,7 @@
 //! copy if the root's id becomes unreadable, is deleted, or is replaced by another tenant's. The copy
 //! is never written back, because an operator deletes the root's id on purpose after a restore.
 
-mod chroot_id;
+pub(crate) mod chroot_id;
 
 use uuid::Uuid;
 use zookeeper_client as zk;
