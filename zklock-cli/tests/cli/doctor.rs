@@ -1,6 +1,7 @@
 //! `doctor`.
 
 use serde_json::Value;
+use zklock::sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, PgConnection, raw_sql};
 use zklock_testkit::{MariaDb, PgBouncer, Postgres, Redis, ZooKeeper};
 
 use crate::{
@@ -12,6 +13,7 @@ use crate::{
 on_every_store!(a_store_in_use_has_no_problems);
 on_stores!([postgres = Postgres, mariadb = MariaDb]: leftovers_and_missing_rights_are_reported);
 on_stores!([postgres = Postgres, mariadb = MariaDb]: missing_rights_on_the_fence_and_once_tables_are_reported);
+on_stores!([postgres = Postgres, mariadb = MariaDb]: a_locked_table_is_named);
 
 /// Runs `doctor` on `url`, and returns each finding as `level check: message`.
 async fn findings(site: &Site, url: &str) -> Vec<String> {
@@ -100,6 +102,61 @@ async fn missing_rights_on_the_fence_and_once_tables_are_reported(store: Store) 
     let grants: String = report.lines().filter(|line| line.trim_start().starts_with("GRANT")).collect();
     sql(store, &site, &grants).await;
     assert!(!findings(&site, &url).await.iter().any(|line| line.contains("table-rights")));
+}
+
+async fn a_locked_table_is_named(store: Store) {
+    let site = Site::new(store).await;
+    sql(store, &site, &finish(site.zklock("schema")).await.expect_code(0).stdout).await;
+    let reader = read_only_url(store, &site).await;
+    let elsewhere = format!("sqlite:shop.db --database {}", site.url);
+
+    for (table, url) in
+        [("zklock_session", &site.url), ("zklock_fence", &reader), ("zklock_once", &elsewhere)]
+    {
+        // These are the locks of `CLUSTER` and of `mariadb-dump`.
+        let found = if store == Store::Postgres {
+            let mut tool = PgConnection::connect(&site.url).await.unwrap();
+            raw_sql(AssertSqlSafe(format!("BEGIN; LOCK TABLE {table}"))).execute(&mut tool).await.unwrap();
+            let found = findings(&site, url).await;
+            raw_sql("ROLLBACK").execute(&mut tool).await.unwrap();
+            found
+        } else {
+            let mut tool = MySqlConnection::connect(&site.url).await.unwrap();
+            raw_sql(AssertSqlSafe(format!("LOCK TABLES {table} READ LOCAL")))
+                .execute(&mut tool)
+                .await
+                .unwrap();
+            let found = findings(&site, url).await;
+            raw_sql("UNLOCK TABLES").execute(&mut tool).await.unwrap();
+            found
+        };
+
+        expect(&found, &[&format!("error locked-tables: {table} is locked")]);
+        assert_eq!(found.len(), 1, "{found:#?}");
+    }
+}
+
+#[tokio::test]
+async fn the_schemas_with_once_records_are_listed() {
+    let site = Site::new(Store::Postgres).await;
+    let table = zklock::once_table_sql::<zklock::sqlx::Postgres>();
+    let record =
+        "INSERT INTO zklock_once (template, once_key, function_name, path) VALUES ('/a', 'k', 'f', '/a')";
+    sql(Store::Postgres, &site, &format!("{table}; {record}")).await;
+    assert!(!findings(&site, &site.url).await.iter().any(|line| line.contains("once-records")));
+
+    for (schema, rows) in [("\"Acme's\"", record), ("unused", "")] {
+        let create = format!("CREATE SCHEMA {schema}; SET search_path = {schema}; {table}; {rows}");
+        sql(Store::Postgres, &site, &create).await;
+    }
+    let note = "note once-records: schemas whose zklock_once has records: Acme's, public";
+    for url in [site.url.clone(), format!("sqlite:shop.db --database {}", site.url)] {
+        let found = findings(&site, &url).await;
+        assert!(found.iter().any(|line| line == note), "{found:#?}");
+    }
+
+    let reader = read_only_url(Store::Postgres, &site).await;
+    expect(&findings(&site, &reader).await, &["note once-records: not checked: this role may not read"]);
 }
 
 #[tokio::test]

@@ -5,7 +5,9 @@
 
 mod blocked;
 mod fence;
+mod locked_tables;
 mod mysql;
+mod once_records;
 mod postgres;
 mod privileges;
 mod redis;
@@ -18,6 +20,7 @@ mod zookeeper;
 use std::{fmt::Write, process::ExitCode, time::Duration};
 
 use serde_json::json;
+use zklock::Admin;
 
 use self::report::{Level, Report};
 use super::Context;
@@ -48,37 +51,65 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     let database =
         args.database.as_deref().filter(|url| !url.is_empty()).map(Database::of_fence_table).transpose()?;
 
-    let mut report = Report::default();
-    let listed = admin.list("/", None, 1).await;
-    let is_reachable = !matches!(listed, Err(zklock::Error::Unavailable { .. }));
-
     let store = &context.store;
-    let database = database.as_ref();
-    if is_reachable
-        && tokio::time::timeout(TIME_LIMIT, check(&mut report, store.url()?, store, database)).await.is_err()
-    {
-        report.unreachable(format_args!("the checks did not finish within {TIME_LIMIT:?}"));
+    let url = store.url()?;
+    let own = Database::at(url);
+    let target = Target { store, url, admin: &admin, own: own.as_ref(), database: database.as_ref() };
+
+    // The listing and most checks would wait for a locked table, and then blame the connection.
+    let mut report = Report::default();
+    let listing = async { Ok(admin.list("/", None, 1).await.map(drop)) };
+    match tokio::try_join!(listing, locked_tables::check([target.own, target.database])) {
+        Ok((listed, ())) => check_all(&mut report, target, listed).await,
+        Err(locked) => locked.add_to(&mut report),
     }
 
-    if listed.is_ok() && is_zookeeper(store.url()?) {
-        zookeeper::check_acls(&mut report, store).await;
+    report.findings.sort_by_key(|finding| finding.level);
+    context.output.result(&text(&report), &json!(report))?;
+
+    let is_healthy = report.findings.iter().all(|finding| finding.level < Level::Warning);
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(code::FAILED) })
+}
+
+/// The servers that the command checks.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    store: &'a Store,
+    url: &'a str,
+    admin: &'a Admin,
+    /// The lock store, if it is an SQL database.
+    own: Option<&'a Database>,
+    /// The value of `--database`.
+    database: Option<&'a Database>,
+}
+
+/// Runs the checks that are possible after a listing of the locks with the result `listed`.
+async fn check_all(report: &mut Report, target: Target<'_>, listed: Result<(), zklock::Error>) {
+    let Target { store, url, admin, own, database } = target;
+    let is_reachable = !matches!(listed, Err(zklock::Error::Unavailable { .. }));
+    if is_reachable && tokio::time::timeout(TIME_LIMIT, check(report, url, store, database)).await.is_err() {
+        // A dump may have begun after the first check for locked tables.
+        match locked_tables::check([own, database]).await {
+            Ok(()) => report.unreachable(format_args!("the checks did not finish within {TIME_LIMIT:?}")),
+            Err(locked) => return locked.add_to(report),
+        }
     }
 
-    let own = Database::at(store.url()?);
+    if listed.is_ok() && is_zookeeper(url) {
+        zookeeper::check_acls(report, store).await;
+    }
+
     if listed.is_ok()
-        && tokio::time::timeout(
-            TIME_LIMIT / 4,
-            blocked::check(&mut report, &admin, database.or(own.as_ref())),
-        )
-        .await
-        .is_err()
+        && tokio::time::timeout(TIME_LIMIT / 4, blocked::check(report, admin, database.or(own)))
+            .await
+            .is_err()
     {
         report.skipped("blocked-path", "listing all locks took too long");
     }
 
     let has_reported = |check| report.findings.iter().any(|finding| finding.check == check);
     match listed {
-        Ok(_) => report.add(Level::Ok, "list", "the locks can be listed", ""),
+        Ok(()) => report.add(Level::Ok, "list", "the locks can be listed", ""),
         Err(error) if !is_reachable => report.unreachable(error),
         Err(_) if has_reported("tables") || has_reported("connection") => {}
         Err(error) => {
@@ -92,12 +123,6 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
             report.add(level, "list", format_args!("the locks cannot be listed: {error}"), "");
         }
     }
-
-    report.findings.sort_by_key(|finding| finding.level);
-    context.output.result(&text(&report), &json!(report))?;
-
-    let is_healthy = report.findings.iter().all(|finding| finding.level < Level::Warning);
-    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(code::FAILED) })
 }
 
 async fn check(report: &mut Report, url: &str, store: &Store, database: Option<&Database>) {
@@ -118,6 +143,7 @@ async fn check(report: &mut Report, url: &str, store: &Store, database: Option<&
 
     if let Some(data) = database.or(Database::at(url).as_ref()) {
         triggers::check(report, data).await;
+        once_records::check(report, data).await;
     }
 }
 

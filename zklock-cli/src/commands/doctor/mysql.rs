@@ -8,7 +8,7 @@ use super::{
 };
 
 /// Each lock table, with one of its columns.
-const TABLES: [(&str, &str); 6] = [
+pub(super) const TABLES: [(&str, &str); 6] = [
     ("zklock_line", "path"),
     ("zklock_path", "path"),
     ("zklock_permits", "path"),
@@ -162,7 +162,7 @@ impl Login {
     }
 }
 
-fn error_number(error: &sqlx::Error) -> Option<u16> {
+pub(super) fn error_number(error: &sqlx::Error) -> Option<u16> {
     error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>().map(MySqlDatabaseError::number)
 }
 

@@ -85,7 +85,9 @@ const CHECKS: &[Check] = &[
                 WHERE relname IN ('zklock_line', 'zklock_fence', 'zklock_once') AND relkind IN ('r', 'p') \
                 GROUP BY relname HAVING count(*) > 1 ORDER BY relname",
         advice: "Processes that find different tables do not share all their locks. If they write the same data, stop \
-                 them, drop the extra tables, and give all roles a `search_path` that finds the remaining ones.",
+                 them, drop the extra tables, and give all roles a `search_path` that finds the remaining ones. Copy the \
+                 rows of an extra `zklock_once` first, or its keys can run again. \"Merging the tables of tenants\" in \
+                 the manual has a script.",
     },
     Check {
         level: Level::Warning,
