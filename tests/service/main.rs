@@ -21,4 +21,6 @@ mod spans;
 mod spring;
 mod support;
 mod testing;
+#[cfg(feature = "_all-tests")]
+mod traces;
 mod workers;

@@ -85,9 +85,7 @@ async fn each_call_records_its_outcome_in_its_span() -> Outcome {
     let _subscriber = tracing_subscriber::registry().with(seen.clone()).set_default();
     let locks = Locks::builder("memory:").pool(pool().await?).connect().await?;
     let are = |expected: &[&str]| {
-        let mut outcomes = std::mem::take(&mut *seen.0.lock().unwrap());
-        // A guard may record the same outcome twice.
-        outcomes.dedup();
+        let outcomes = std::mem::take(&mut *seen.0.lock().unwrap());
         assert_eq!(outcomes, expected);
     };
 

@@ -136,8 +136,8 @@ impl Timeline {
         self.0.past.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records `step` for the call that holds `token`. zklock logs an exceeded `timeout` outside of
-    /// the call's span, so the fencing token is the only link to the call.
+    /// Records `step` for the call that holds `token`. zklock's warnings about a `timeout` name
+    /// the fencing token of the call.
     fn emit_for_token(&self, token: &str, step: Step) {
         let call =
             self.past().iter().find(|event| event.step == Step::Holds && event.detail == token).cloned();

@@ -33,7 +33,10 @@ pub struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(guard: Guard, just_granted: bool) -> Self {
+    pub(crate) fn new(mut guard: Guard, just_granted: bool) -> Self {
+        // A plain guard does not do this, because it can outlive the request that has acquired it.
+        guard.fall_back_on_current_span();
+
         // Link this call to its enclosing locked calls now, not at the first poll of the user's
         // function. The code that begins the transaction runs before that poll, and must see the
         // transactions of the enclosing calls.
@@ -81,6 +84,9 @@ pub(crate) fn end(call: Call, error: Error) -> BoxFuture<Error> {
     Box::pin(async move {
         let hold = call.guard.hold().clone();
         let locks = call.guard.locks().clone();
+        if matches!(error, Error::Busy { .. }) {
+            call.guard.span().waited_in_vain();
+        }
         observe::outcome(call.guard.span(), error.kind());
         drop(call);
         locks.wait_for_release(&hold).await;

@@ -6,7 +6,6 @@ use std::{
 };
 
 use crate::{
-    background::clock::Tick,
     error::{Error, LostReason},
     handle::locks::Locks,
     hold::Hold,
@@ -49,16 +48,16 @@ pub struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(hold: Arc<Hold>, locks: Locks, span: impl Into<CallSpan>) -> Self {
-        Self { hold, locks, span: span.into() }
+    /// Creates a further guard for a lock, which is not reported as a call.
+    pub(crate) fn new(hold: Arc<Hold>, locks: Locks) -> Self {
+        Self { hold, locks, span: CallSpan::default() }
     }
 
-    /// Creates the guard for a granted lock, and reports the grant to the tracing span. `asked` is
-    /// the time of the request. The guard is created first, so that the lock is released if a
-    /// tracing subscriber panics.
-    pub(crate) fn granted(hold: Arc<Hold>, locks: Locks, span: CallSpan, asked: Tick) -> Self {
-        let mut guard = Self::new(hold, locks, span);
-        guard.span.granted(&guard.hold, asked);
+    /// Creates the guard for a granted lock, and reports the grant to the tracing span. The guard is
+    /// created first, so that the lock is released if a tracing subscriber panics.
+    pub(crate) fn granted(hold: Arc<Hold>, locks: Locks, span: CallSpan) -> Self {
+        let guard = Self { hold, locks, span };
+        guard.span.granted(&guard.hold);
         guard
     }
 
@@ -293,7 +292,7 @@ impl Guard {
     #[cfg(feature = "sqlx")]
     pub(crate) fn continue_with(&mut self, hold: Arc<Hold>) {
         self.hold = hold;
-        self.span.granted_again(&self.hold);
+        self.span.granted(&self.hold);
     }
 
     pub(crate) fn hold(&self) -> &Arc<Hold> {
@@ -306,6 +305,11 @@ impl Guard {
 
     pub(crate) fn span(&self) -> &CallSpan {
         &self.span
+    }
+
+    /// See [`CallSpan::fall_back_on_current`].
+    pub(crate) fn fall_back_on_current_span(&mut self) {
+        self.span.fall_back_on_current(&self.hold);
     }
 }
 

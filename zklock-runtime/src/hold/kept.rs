@@ -140,10 +140,12 @@ impl Hold {
     /// Logs the remedy if the end of this lock fails a transaction that may not need the lock.
     pub(super) fn warn_of_guess(&self, reason: LostReason) {
         if self.affected_keepers(reason).iter().any(|(_, certainty)| *certainty == Certainty::Guessed) {
-            log!(warn: function = self.function, path = %self.path, %reason,
-                "an inner lock has ended, so the outer transaction cannot commit. zklock kept the lock because \
-                an argument could contain the connection; if the function never uses that connection, give \
-                it `until_commit = false`");
+            self.span().in_scope(|| {
+                log!(warn: function = self.function, path = %self.path, %reason,
+                    "an inner lock has ended, so the outer transaction cannot commit. zklock kept the lock \
+                    because an argument could contain the connection; if the function never uses that \
+                    connection, give it `until_commit = false`");
+            });
         }
     }
 

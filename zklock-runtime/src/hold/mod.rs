@@ -62,6 +62,7 @@ use crate::{
     background::clock::{Clock, Tick},
     error::LostReason,
     kind::Kind,
+    observe::SharedSpan,
     options::LockOptions,
     path::LockPath,
     sync::Mutex,
@@ -242,6 +243,18 @@ impl Hold {
 
     pub(crate) fn set_period_start(&self, start: SystemTime) {
         self.slot.lock().work().period_start = Some(start);
+    }
+
+    /// Returns the span in which to log about this lock. It is empty once the call and its tasks have ended.
+    pub(crate) fn span(&self) -> SharedSpan {
+        self.slot.lock().work.as_ref().map(|work| work.span.upgrade()).unwrap_or_default()
+    }
+
+    pub(crate) fn set_span(&self, span: &SharedSpan) {
+        if !span.is_empty() {
+            self.slot.lock().work().span = span.downgrade();
+            self.list_parts().iter().for_each(|part| part.set_span(span));
+        }
     }
 
     pub(crate) fn kind(&self) -> Kind {

@@ -14,7 +14,10 @@ use super::{
     Hold,
     kept::{InnerLoss, Keeper},
 };
-use crate::error::{Cause, Error};
+use crate::{
+    error::{Cause, Error},
+    observe::WeakSpan,
+};
 
 /// Aborts a transaction from a task that does not own its connection.
 pub(crate) trait Stop: Send + Sync {
@@ -55,6 +58,8 @@ pub(super) struct Work {
     pub(super) lost_in_period: Option<Arc<Notify>>,
     /// The period of the job that runs under this lock. Few locks have one, so it is not in `Hold` either.
     pub(super) period_start: Option<std::time::SystemTime>,
+    /// The span of the call. It is not in `Hold` either, so that a program without a subscriber pays nothing.
+    pub(super) span: WeakSpan,
 }
 
 /// An open transaction that keeps a lock from being released.

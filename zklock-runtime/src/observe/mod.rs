@@ -1,6 +1,7 @@
 //! Observability. This module only reads state and never changes it.
 //!
 //! - `span` reports each call to `tracing` and to the user's `observer`.
+//! - `shared_span` carries that span to the reaper and to the tasks of the call.
 //! - `refusal` delays that report for a `once` call that may still return a stored result.
 //! - `metrics` is an observer for the crate of that name, and `gauges` keeps its gauges current.
 //! - `health` has the states for a readiness probe.
@@ -15,6 +16,7 @@ mod metrics;
 mod observer;
 #[cfg(feature = "sqlx")]
 mod refusal;
+mod shared_span;
 mod span;
 mod throttle;
 
@@ -32,7 +34,8 @@ pub use self::{
     observer::{CallInfo, Event, Observer},
 };
 pub(crate) use self::{
-    span::{CallSpan, outcome},
+    shared_span::{SharedSpan, WeakSpan},
+    span::{CallSpan, Observed, outcome},
     throttle::Throttle,
 };
 pub(crate) use crate::logging::{log, tell};

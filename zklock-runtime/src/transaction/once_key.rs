@@ -1,6 +1,10 @@
 //! Builds a call's idempotency key from its templates and arguments.
 
-use std::{fmt::Display, sync::OnceLock, time::Duration};
+use std::{
+    fmt::Display,
+    sync::{OnceLock, atomic::AtomicBool},
+    time::Duration,
+};
 
 use sha2::{Digest, Sha256};
 
@@ -37,6 +41,8 @@ pub struct Once {
     /// The value of PostgreSQL's setting `role` when the key was claimed.
     #[cfg(feature = "postgres")]
     pub(crate) role: crate::sync::Mutex<String>,
+    /// Whether the `search_path` of the connection that claimed the key did not lead to the key's table.
+    pub(crate) is_table_off_path: AtomicBool,
 }
 
 /// The `once` options of an attribute, which the macro emits as a constant.
@@ -148,6 +154,7 @@ impl Once {
         Self {
             #[cfg(feature = "postgres")]
             role: crate::sync::Mutex::default(),
+            is_table_off_path: AtomicBool::new(false),
             proof_limit: OnceLock::new(),
             template: stored(template),
             key: stored(key),

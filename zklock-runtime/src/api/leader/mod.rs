@@ -4,8 +4,6 @@ mod stall;
 
 use std::{any::type_name, error::Error as StdError, sync::Arc, time::Duration};
 
-use tracing::Span;
-
 use crate::{
     backoff::Backoff,
     error::{Error, LostReason},
@@ -218,7 +216,7 @@ fn reenter(hold: &Arc<Hold>, locks: &Locks) -> Result<Guard, Error> {
     hold.check().map_err(|reason| hold.error(reason))?;
     let again = Hold::nested(hold, OPTIONS);
     locks.reaper().watch(&again);
-    Ok(Guard::new(again, locks.clone(), Span::none()))
+    Ok(Guard::new(again, locks.clone()))
 }
 
 impl_debug!(Term, |term| path: term.path(), token: term.fencing_token(), is_leading: term.is_leading());

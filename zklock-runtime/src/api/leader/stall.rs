@@ -95,8 +95,10 @@ impl Watchdog {
     }
 
     fn log(&self, stalled: Duration, consequence: &str) {
-        log!(error: path = %self.hold.path(), token = %self.hold.token(), ?stalled,
-            "the leader's task is not being polled (the runtime hangs, or the work blocks the thread); \
-            {consequence}");
+        self.hold.span().in_scope(|| {
+            log!(error: path = %self.hold.path(), token = %self.hold.token(), ?stalled,
+                "the leader's task is not being polled (the runtime hangs, or the work blocks the thread); \
+                {consequence}");
+        });
     }
 }

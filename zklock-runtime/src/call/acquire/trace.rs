@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     handle::{guard::Guard, locks::Locks},
     hold::Hold,
-    observe::{CallInfo, CallSpan},
+    observe::{CallInfo, CallSpan, Observed},
 };
 
 /// The tracing span and start time of one lock request.
@@ -26,13 +26,11 @@ impl Trace {
     /// call has finished.
     pub(crate) fn start(request: &LockRequest, permit: Option<CallPermit>) -> Self {
         let LockRequest { locks, paths, options, written } = request;
-        let mut span = CallSpan::new(paths, options);
-        if let Some(permit) = permit {
-            span.keep(permit);
-        }
-        if let Some(observer) = locks.observer() {
-            span.observe(observer, CallInfo::new(paths.first(), options, written.template), locks.clock());
-        }
+        let observed = locks.observer().map(|observer| Observed {
+            observer: observer.clone(),
+            call: CallInfo::new(paths.first(), options, written.template),
+        });
+        let span = CallSpan::start(paths, options, locks.clock(), permit, observed);
 
         let is_try = options.wait == Some(Duration::ZERO);
         Self { span, asked: locks.clock().now(), is_try, timeout_is_default: written.timeout_is_default }
@@ -45,7 +43,7 @@ impl Trace {
                 if !timeout_is_default {
                     hold.mark_timeout_as_written();
                 }
-                Ok(Guard::granted(hold, locks, span, asked))
+                Ok(Guard::granted(hold, locks, span))
             }
             Err(mut error) => {
                 // The deadline counts from `asked`. A store starts to measure later, so it can report
@@ -54,7 +52,7 @@ impl Trace {
                     *waited = locks.clock().elapsed(asked);
                 }
 
-                span.refused(locks.clock(), asked, &error);
+                span.refused(&error);
                 #[cfg(feature = "sqlx")]
                 crate::observe::Refusal::keep(span);
                 Err(chain::note_inner_commits(error))

@@ -6,8 +6,6 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use tracing::Span;
-
 use super::{Body, Frame, OpenTransaction};
 use crate::{
     handle::guard::Guard,
@@ -89,7 +87,7 @@ impl Frame {
             // Concurrent calls can re-enter a lock that the transaction keeps, so make them wait for this call.
             hold.take_turn();
 
-            open.keep(owner, Guard::new(kept.clone(), locks.clone(), Span::none()), certainty);
+            open.keep(owner, Guard::new(kept.clone(), locks.clone()), certainty);
             open.borrowers.push(Borrower {
                 hold: hold.clone(),
                 kept,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{Frame, current};
-use crate::{sync::Mutex, transaction::BoxFuture};
+use crate::{observe::SharedSpan, sync::Mutex, transaction::BoxFuture};
 
 /// The work that depends on the writes of one call.
 pub(crate) struct WorkList {
@@ -29,8 +29,13 @@ pub(crate) struct WorkState {
     pub(crate) is_uncertain: bool,
 }
 
-/// A registered future, which returns a message if it fails.
-pub(crate) type Work = BoxFuture<'static, Option<String>>;
+/// One future that a body has registered.
+pub(crate) struct Work {
+    /// This future returns a message if the work fails.
+    pub(crate) future: BoxFuture<'static, Option<String>>,
+    /// The span in which the body has registered the work.
+    pub(crate) span: SharedSpan,
+}
 
 impl WorkList {
     /// Returns the list of the innermost call that runs on `connection` or refuses all work.

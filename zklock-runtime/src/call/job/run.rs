@@ -102,6 +102,8 @@ impl JobRun {
             if has_succeeded {
                 let last_success = Some(self.record.start_time());
                 locks.notify(&Event::JobChecked { call: &self.info, last_success });
+            } else {
+                self.guard().span().job_failed();
             }
 
             observe::outcome(self.guard().span(), "released");

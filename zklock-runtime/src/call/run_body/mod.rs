@@ -178,7 +178,7 @@ impl<'a> Supervisor<'a> {
     /// Polls `body` if the lock is still held. Returns `Some` if the body had to be stopped.
     fn poll(&mut self, context: &mut Context<'_>, body: PollOrDrop<'_>) -> Option<Interrupted> {
         let guard = self.guard.0;
-        let _entered = guard.span().enter();
+        let _entered = guard.span().enter_body();
         let hold = guard.hold();
 
         // If the lock was granted during the current poll, the body's first poll skips the deadline

@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use tracing::Span;
 use uuid::Uuid;
 
 use super::*;
@@ -45,7 +44,7 @@ fn unwatched(timeout: Option<Duration>, lease: Arc<Lease>) -> Guard {
         attempt: Uuid::new_v4(),
         lease,
     };
-    Guard::new(Hold::new(grant, Box::new(NoContender)), Locks::memory(), Span::none())
+    Guard::new(Hold::new(grant, Box::new(NoContender)), Locks::memory())
 }
 
 /// Polls a body once, calls `meanwhile`, and polls again. Asserts that the second poll stops the

@@ -26,7 +26,7 @@ use crate::{
     },
     error::Error,
     handle::guard::Guard,
-    observe::log,
+    observe::{SharedSpan, log},
     sync::Mutex,
     transaction::{
         AfterConflict, BoxFuture, Database, Once, Origin, Tx, TxSpec, after_rollback, connection_id,
@@ -74,8 +74,11 @@ pub(crate) fn set_orm_savepoint<DB: Database>(connection: &DB::Connection, is_sa
     }
 }
 
-/// Adds `work` to the list of the innermost call that runs on `connection`.
-pub(crate) async fn register<DB: Database>(connection: &mut DB::Connection, work: Work) -> Result<(), Error> {
+/// Adds `future` to the list of the innermost call that runs on `connection`.
+pub(crate) async fn register<DB: Database>(
+    connection: &mut DB::Connection,
+    future: BoxFuture<'static, Option<String>>,
+) -> Result<(), Error> {
     // On SQLite, the depth is too high until a dropped savepoint has been rolled back. If the
     // connection has failed, the commit reports that.
     let _ = DB::settle(connection).await;
@@ -94,6 +97,7 @@ pub(crate) async fn register<DB: Database>(connection: &mut DB::Connection, work
         ));
     }
 
+    let work = Work { future, span: SharedSpan::current() };
     list.state.lock().work.push(work);
     Ok(())
 }
@@ -125,8 +129,10 @@ pub(super) fn commit<'a, DB: Database>(
     }
 
     let path = call.guard.path().clone();
+    let function = call.guard.hold().function();
+    let token = call.guard.fencing_token();
     let locks = call.guard.locks();
-    let tracked = locks.work_ledger().track(path.clone(), locks.delay_shutdown());
+    let tracked = locks.work_ledger().track(path.clone(), call.guard.hold().span(), locks.delay_shutdown());
     let kept = open.into_iter().flat_map(|open| &open.joined);
     let holds: Vec<_> = kept.chain([&call.guard]).map(Guard::hold).cloned().collect();
     let background = locks.background().clone();
@@ -144,17 +150,23 @@ pub(super) fn commit<'a, DB: Database>(
             () = background.sleep_until(background.clock().now() + limit) => {}
         }
 
-        for work in work {
-            if let Some(error) = run(work).await {
-                log!(warn: %path, error, "a transaction was committed, but its `after_commit` work failed");
-            }
+        for Work { future, span } in work {
+            let child = span.start_after_commit();
+            let Some(error) = child.clone().boxed(run(future)).await else { continue };
+
+            // The subscriber may have filtered out the child, but not the warning.
+            let span = if child.is_empty() { span } else { child };
+            span.in_scope(|| {
+                log!(warn: function, %path, %token, error,
+                    "a transaction was committed, but its `after_commit` work failed");
+            });
         }
     }))
 }
 
 /// Runs `work`, and returns a message if it fails or panics. The work gets no task of its own, because
 /// the runtime could end between that task's last poll and the record that the work has finished.
-async fn run(mut work: Work) -> Option<String> {
+async fn run(mut work: BoxFuture<'static, Option<String>>) -> Option<String> {
     poll_fn(|context| {
         catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))).unwrap_or_else(|panic| {
             let message = panic.downcast_ref::<String>().map(String::as_str);

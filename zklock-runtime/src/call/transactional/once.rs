@@ -113,6 +113,7 @@ pub(crate) async fn abandon<R, DB: Database>(
     answers: &Answers<R>,
 ) -> Result<R, Error> {
     let Some(repeats) = call.repeats.take() else { return Err(end(call, error).await) };
+    call.guard.span().waited_in_vain();
     let result = replayed(&repeats.0, &repeats.1, answers, DB::COMMITS_BY_DDL);
     crate::observe::outcome(call.guard.span(), result.as_ref().map_or_else(Error::kind, |_| "repeated"));
     result

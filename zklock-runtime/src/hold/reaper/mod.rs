@@ -25,7 +25,6 @@ use crate::{
         clock::{Clock, Tick},
         thread::Background,
     },
-    boxed::boxed,
     error::LostReason,
     hold::{Hold, Overseer, State},
     observe::log,
@@ -293,7 +292,7 @@ impl Reaper {
             None => force_release(hold),
             Some(transaction) => {
                 let hold = hold.clone();
-                self.background.spawn(boxed(async move {
+                self.background.spawn(hold.span().boxed(async move {
                     // The transaction has already logged why the abort failed. The failure is an
                     // error only if the user's function may still use the transaction.
                     if let Err(error) = transaction.stop().await
@@ -381,7 +380,8 @@ async fn run(reaper: Arc<Reaper>) {
         let (due, next) = reaper.take_due();
         for entry in &due {
             // Reaping calls foreign wakers. If one panics, the reaper must keep running.
-            if panic::catch_unwind(AssertUnwindSafe(|| reaper.reap(entry))).is_err() {
+            let reap = || entry.hold.span().in_scope(|| reaper.reap(entry));
+            if panic::catch_unwind(AssertUnwindSafe(reap)).is_err() {
                 log!(error: path = %entry.hold.path(), "a waker panicked; this is a bug in the async runtime \
                     or in a custom future");
             }

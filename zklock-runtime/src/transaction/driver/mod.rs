@@ -403,6 +403,10 @@ pub trait Driver: sqlx::Database {
 
 /// The operations on a transaction that run on a separate connection.
 pub trait Abort: Driver {
+    /// The reason to log if [`stop`](Self::stop) returns `false`.
+    const NOT_STOPPED: &'static str =
+        "the transaction was not found; the server has probably restarted or been replaced";
+
     /// Cancels the transaction's running statement from a separate connection, and leaves the
     /// transaction open. The cancellation may arrive late and hit another statement, so the
     /// transaction's connection must not return to the pool afterwards.

@@ -61,6 +61,12 @@ pub trait Records: Driver {
         async { Ok(None) }
     }
 
+    /// Returns whether the `search_path` that `connection` had at its login leads to `table`. The connection
+    /// is in a transaction, and keeps its present `search_path`.
+    fn login_finds(_connection: &mut Self::Connection, _table: &str) -> impl SqlFuture<bool> {
+        async { Ok(true) }
+    }
+
     /// Writes the serialized result `answer` to the record of the idempotency key.
     ///
     /// If the transaction has already ended or failed, this method must not overwrite another

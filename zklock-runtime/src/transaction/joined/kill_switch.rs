@@ -11,9 +11,8 @@ use tokio::{runtime::Handle, time::timeout};
 use uuid::Uuid;
 
 use crate::{
-    boxed::boxed,
     error::{Cause, code::is_interruption},
-    observe::log,
+    observe::{SharedSpan, log},
     transaction::{
         driver::{Database, drain},
         patience::Patience,
@@ -72,7 +71,7 @@ impl<DB: Database> KillSwitch<DB> {
     pub(super) async fn prepare_claim(self: &Arc<Self>, connection: &mut DB::Connection) -> sqlx::Result<()> {
         connection.flush().await?;
 
-        let mut on_drop = KillOnDrop(Some(self.clone()));
+        let mut on_drop = KillOnDrop(Some((self.clone(), SharedSpan::current())));
         let prepared = DB::prepare_claim(connection).await;
         on_drop.0 = None;
         prepared
@@ -111,14 +110,14 @@ impl<DB: Database> KillSwitch<DB> {
     }
 }
 
-struct KillOnDrop<DB: Database>(Option<Arc<KillSwitch<DB>>>);
+struct KillOnDrop<DB: Database>(Option<(Arc<KillSwitch<DB>>, SharedSpan)>);
 
 impl<DB: Database> Drop for KillOnDrop<DB> {
     fn drop(&mut self) {
-        if let Some(kill_switch) = self.0.take()
+        if let Some((kill_switch, span)) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(boxed(async move { kill_switch.kill().await }));
+            runtime.spawn(span.boxed(async move { kill_switch.kill().await }));
         }
     }
 }

@@ -151,6 +151,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
 
         match once::claim::<DB>(&mut self.connection, None, None, records, once).await {
             Ok(claim) => {
+                if let Some(claim) = &claim {
+                    let checked = self.state.check_once_table::<DB>(&mut self.connection, claim).await;
+                    checked.map_err(|error| self.to_error(error))?;
+                }
                 self.claim = claim;
                 Ok(true)
             }

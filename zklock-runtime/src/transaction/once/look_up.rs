@@ -16,7 +16,7 @@ use tokio::{
 use super::UNFINISHED;
 use crate::{
     background::clock::Tick,
-    boxed::boxed,
+    observe::SharedSpan,
     transaction::{
         driver::{Database, records::Record},
         limits::RESTORE_TIMEOUT,
@@ -44,7 +44,7 @@ pub(crate) async fn finished_record<DB: Database>(
 
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
-    let task = Handle::try_current().ok()?.spawn(boxed(async move {
+    let task = Handle::try_current().ok()?.spawn(SharedSpan::current().boxed(async move {
         let asked = Tick::now();
         let mut connection = state
             .shortage

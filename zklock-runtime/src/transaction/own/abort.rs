@@ -12,10 +12,9 @@ use uuid::Uuid;
 
 use crate::{
     background::thread::Background,
-    boxed::boxed,
     error::{Cause, Error, code::is_outage},
     hold::{Hold, Stop},
-    observe::log,
+    observe::{SharedSpan, log},
     path::LockPath,
     sync::{Mutex, wait_until},
     transaction::{
@@ -218,7 +217,7 @@ impl<DB: Database> Running<DB> {
         }
 
         let running = self.clone();
-        let task = self.background.handle().spawn(boxed(async move {
+        let task = self.background.handle().spawn(SharedSpan::current().boxed(async move {
             let options = running.options();
             let cancel = DB::cancel(&options, &running.identity);
             tokio::time::timeout(running.patience().with_login(CANCEL_TIMEOUT), cancel).await
@@ -244,10 +243,11 @@ impl<DB: Database> Running<DB> {
             end.forced.then(|| {
                 DB::interrupt(&self.identity);
                 let running = self.clone();
-                self.background.handle().spawn(boxed(async move {
+                self.background.handle().spawn(SharedSpan::current().boxed(async move {
                     let options = running.options();
                     let stop = DB::stop(&options, &running.identity, running.row.as_ref());
-                    let stopped = tokio::time::timeout(running.patience().with_login(STOP_TIMEOUT), stop).await;
+                    let stopped =
+                        tokio::time::timeout(running.patience().with_login(STOP_TIMEOUT), stop).await;
 
                     let is_gone = match &stopped {
                         Ok(Ok(is_found)) => !is_found,
@@ -258,9 +258,7 @@ impl<DB: Database> Running<DB> {
 
                     match stopped {
                         Ok(Ok(true)) => Ok(()),
-                        Ok(Ok(false)) => Err(Cause::new(
-                            "the transaction was not found; the server has probably restarted or been replaced",
-                        )),
+                        Ok(Ok(false)) => Err(Cause::new(DB::NOT_STOPPED)),
                         Ok(Err(error)) => Err(Cause::new(error)),
                         Err(_) => Err(Cause::new("timed out while aborting the transaction")),
                     }
@@ -282,7 +280,8 @@ impl<DB: Database> Running<DB> {
                     log!(warn: path = %running.path, %source,
                         "a transaction could not be ended from outside (zklock tried to abort it over a \
                          separate connection). The transaction may keep its row locks until the database \
-                         times it out; check that zklock can connect to the database");
+                         times it out; unless `source` names another cause, check that zklock can connect to \
+                         the database");
                 }
             })
         }

@@ -80,7 +80,7 @@ pub(crate) async fn commit<DB: Database>(transaction: Box<OwnTransaction<DB>>) -
         return Err(hold.error(reason).with_rolled_back(undone));
     }
     let runtime = transaction.handle().clone();
-    let response = RunToCompletion::new(runtime, |reply| run(transaction, reply)).await;
+    let response = RunToCompletion::new(runtime, |reply| run(transaction, reply)).in_span(hold.span()).await;
     response.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
 }
 
@@ -105,7 +105,10 @@ pub(crate) async fn commit_and_spawn<DB: Database>(
         let _ = reply.send(committed);
     });
 
-    response.await.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
+    response
+        .in_span(hold.span())
+        .await
+        .unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
 }
 
 pub(crate) fn spawn_work(tracked: Arc<TrackedWork>, work: impl Future<Output = ()> + Send + 'static) {

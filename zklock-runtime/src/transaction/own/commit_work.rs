@@ -5,7 +5,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{observe::log, path::LockPath, sync::Mutex};
+use crate::{
+    observe::{SharedSpan, log},
+    path::LockPath,
+    sync::Mutex,
+};
 
 /// The work that the transactions of one `Locks` owe.
 #[derive(Default)]
@@ -14,7 +18,7 @@ pub(crate) struct WorkLedger(Mutex<Entries>);
 #[derive(Default)]
 struct Entries {
     last_id: u64,
-    owed: BTreeMap<u64, (LockPath, Commit)>,
+    owed: BTreeMap<u64, (LockPath, SharedSpan, Commit)>,
     has_lost_work: bool,
 }
 
@@ -28,10 +32,15 @@ pub(super) enum Commit {
 impl WorkLedger {
     /// Starts to track the work of a transaction that is about to commit. The result keeps `shutdown_delay`
     /// until it has recorded any loss, so `shutdown` cannot miss that loss.
-    pub(crate) fn track(self: &Arc<Self>, path: LockPath, shutdown_delay: Arc<()>) -> TrackedWork {
+    pub(crate) fn track(
+        self: &Arc<Self>,
+        path: LockPath,
+        span: SharedSpan,
+        shutdown_delay: Arc<()>,
+    ) -> TrackedWork {
         let mut entries = self.0.lock();
         entries.last_id += 1;
-        TrackedWork { ledger: self.clone(), id: entries.last_id, path, _shutdown_delay: shutdown_delay }
+        TrackedWork { ledger: self.clone(), id: entries.last_id, path, span, _shutdown_delay: shutdown_delay }
     }
 
     pub(crate) fn has_lost_work(&self) -> bool {
@@ -41,10 +50,12 @@ impl WorkLedger {
     /// Logs the work that the process would lose by exiting now. An exit need not drop that work.
     pub(crate) fn warn_of_unfinished_work(&self) {
         let owed = self.0.lock().owed.clone();
-        for (path, _) in owed.values() {
-            log!(warn: %path, transactions = owed.len(),
-                "the `Locks` was closed before all `after_commit` work had finished, and that work is lost if \
-                the process exits now; call `shutdown` with enough time to wait for it");
+        for (path, span, _) in owed.values() {
+            span.in_scope(|| {
+                log!(warn: %path, transactions = owed.len(),
+                    "the `Locks` was closed before all `after_commit` work had finished, and that work is lost \
+                    if the process exits now; call `shutdown` with enough time to wait for it");
+            });
         }
     }
 }
@@ -54,12 +65,13 @@ pub(crate) struct TrackedWork {
     ledger: Arc<WorkLedger>,
     id: u64,
     path: LockPath,
+    span: SharedSpan,
     _shutdown_delay: Arc<()>,
 }
 
 impl TrackedWork {
     pub(super) fn owe(&self, commit: Commit) {
-        self.ledger.0.lock().owed.insert(self.id, (self.path.clone(), commit));
+        self.ledger.0.lock().owed.insert(self.id, (self.path.clone(), self.span.clone(), commit));
     }
 
     /// Records that the work has run, or that its transaction has not committed.
@@ -71,7 +83,7 @@ impl TrackedWork {
 impl Drop for TrackedWork {
     fn drop(&mut self) {
         let mut entries = self.ledger.0.lock();
-        let Some((path, commit)) = entries.owed.remove(&self.id) else { return };
+        let Some((path, span, commit)) = entries.owed.remove(&self.id) else { return };
         entries.has_lost_work = true;
         drop(entries);
 
@@ -87,6 +99,6 @@ impl Drop for TrackedWork {
                  that runs until `shutdown` returns (see docs/guides/servers.md)"
             }
         };
-        log!(error: %path, "{message}");
+        span.in_scope(|| log!(error: %path, "{message}"));
     }
 }

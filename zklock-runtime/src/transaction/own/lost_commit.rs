@@ -6,8 +6,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::abort::Running;
 use crate::{
-    boxed::boxed,
-    observe::log,
+    observe::{SharedSpan, log},
     transaction::{
         driver::{CommitOutcome, Database},
         fence_row::{Row, Stored},
@@ -55,7 +54,7 @@ async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) ->
     rows.first()?;
 
     let task_running = running.clone();
-    let task = running.background().handle().spawn(boxed(async move {
+    let task = running.background().handle().spawn(SharedSpan::current().boxed(async move {
         let options = task_running.options();
         let deadline = Instant::now() + task_running.patience().with_login(QUERY_TIMEOUT);
 

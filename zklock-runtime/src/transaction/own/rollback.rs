@@ -47,14 +47,14 @@ const TIMEOUT_IN_PROCESS: Duration = Duration::from_secs(5);
 pub(crate) async fn roll_back<DB: Database>(transaction: Box<OwnTransaction<DB>>) -> bool {
     let handle = transaction.handle.clone();
     // A join error means that the runtime has shut down. The transaction's `Drop` has then aborted it.
-    handle.spawn(boxed(transaction.roll_back(Check::Writes))).await.unwrap_or(false)
+    handle.spawn(transaction.hold().span().boxed(transaction.roll_back(Check::Writes))).await.unwrap_or(false)
 }
 
 /// Rolls back a transaction whose body has not run, and whose statements have all returned. Dropping
 /// the caller does not cancel the rollback.
 pub(crate) async fn clean_up<DB: Database>(transaction: Box<OwnTransaction<DB>>) {
     let handle = transaction.handle.clone();
-    let _ = handle.spawn(boxed(transaction.roll_back(Check::Nothing))).await;
+    let _ = handle.spawn(transaction.hold().span().boxed(transaction.roll_back(Check::Nothing))).await;
 }
 
 /// Starts a rollback without waiting for it.
@@ -62,7 +62,7 @@ pub(crate) fn roll_back_in_background<DB: Database>(transaction: Box<OwnTransact
     let handle = transaction.handle.clone();
     // Nothing needs to wait for the task, because `transaction` keeps the lock from being released
     // until the rollback has finished.
-    drop(handle.spawn(boxed(transaction.roll_back(Check::Connection))));
+    drop(handle.spawn(transaction.hold().span().boxed(transaction.roll_back(Check::Connection))));
 }
 
 /// What a rollback checks before it sends ROLLBACK.
@@ -117,7 +117,7 @@ impl<DB: Database> OwnTransaction<DB> {
             self.cut();
         } else if verify && DB::ENDS_ON_CONFLICT && self.hold().check().is_err() {
             // The caller releases the lock next, and the grace period may be too short to restore MySQL's settings.
-            self.handle.clone().spawn(boxed(self.give_back()));
+            self.handle.clone().spawn(self.hold().span().boxed(self.give_back()));
         } else {
             self.give_back().await;
         }

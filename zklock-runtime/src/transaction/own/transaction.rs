@@ -15,7 +15,6 @@ use super::{
 };
 use crate::{
     backoff::Backoff,
-    boxed::boxed,
     error::Error,
     hold::{Attached, Hold, Stop},
     observe::log,
@@ -191,7 +190,7 @@ impl<DB: Database> Drop for OwnTransaction<DB> {
 
         let running = self.running.clone();
         let hold = self.hold.clone();
-        self.running.background().handle().spawn(boxed(async move {
+        self.running.background().handle().spawn(hold.span().boxed(async move {
             let until = tokio::time::Instant::now() + ABORT_RETRY_PERIOD;
             let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
             while let Err(error) = running.stop().await {

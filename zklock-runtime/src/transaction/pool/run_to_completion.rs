@@ -12,6 +12,7 @@ use tokio::{
 };
 
 use super::watched_task::spawn_watched;
+use crate::observe::SharedSpan;
 
 /// A future whose work runs to completion even if the future is dropped.
 ///
@@ -43,6 +44,12 @@ impl<T> RunToCompletion<T> {
     {
         let (sender, reply) = oneshot::channel();
         Self { work: Some(Box::pin(work(sender))), reply, runtime, watcher: None }
+    }
+
+    /// Makes the work run inside `span`, also after this future has been dropped.
+    pub(crate) fn in_span(mut self, span: SharedSpan) -> Self {
+        self.work = self.work.take().map(|work| span.instrument(work));
+        self
     }
 
     /// Makes a drop of this future continue the work with [`spawn_watched`].

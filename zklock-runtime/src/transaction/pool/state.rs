@@ -39,6 +39,8 @@ pub struct PoolState {
     pub(crate) lock_tables: LockTables,
     /// Whether a call has claimed a `once` key, which shows that `zklock_once` existed.
     pub(crate) had_once_table: AtomicBool,
+    /// Whether a call has asked if the `search_path` of the login leads to `zklock_once`.
+    pub(crate) has_checked_login_path: AtomicBool,
     /// Whether an unfenced call has tried to create `zklock_fence`.
     pub(crate) has_tried_fence_table: AtomicBool,
     /// Whether an inner lock has found that it cannot write to `zklock_fence`.

@@ -116,8 +116,8 @@ impl Tables {
                 let schema = found.once.as_ref().or(found.new.as_ref());
                 log!(warn: schema, other_schemas, "services that use zklock's tables in other schemas do not \
                     share `once` keys with this process, so a key can run once in each schema. If they write \
-                    the same data, keep one `zklock_fence` and one `zklock_once`, in a schema that is on \
-                    every `search_path`");
+                    the same data, or if one pool serves several tenants, keep one `zklock_fence` and one \
+                    `zklock_once`, in a schema that is on every `search_path`");
             }
             self.remember(found);
         }

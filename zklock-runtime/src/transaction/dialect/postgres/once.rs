@@ -1,6 +1,6 @@
 //! The PostgreSQL statements for `once` records.
 
-use std::{fmt::Write, time::Duration};
+use std::{fmt::Write, sync::atomic::Ordering, time::Duration};
 
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, query, raw_sql};
 
@@ -8,6 +8,7 @@ use super::{
     Identity,
     advance::{self, Query},
     fence::SWEEP_SETTINGS,
+    function::Literal,
     plans::FRESH_PLAN,
     sync::out_of_sync,
 };
@@ -52,7 +53,8 @@ impl Records for Postgres {
                 {
                     return Ok(Claimed::Refused);
                 }
-                query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {OUTCOME}", insert(table, 0, ""))))
+                let text = format!("WITH claimed AS ({}) SELECT {}", insert(table, 0, ""), outcome(table));
+                query(AssertSqlSafe(text))
             }
         };
 
@@ -66,6 +68,7 @@ impl Records for Postgres {
             (None, _) => {}
         }
         *once.role.lock() = claimed.try_get("claimed_as")?;
+        once.is_table_off_path.store(claimed.try_get("is_off_path")?, Ordering::Relaxed);
         Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })
     }
 
@@ -94,6 +97,19 @@ impl Records for Postgres {
         let mut tx = connection.begin().await?;
         let record = Self::read_record(&mut tx, table, once).await?;
         tx.commit().await.map(|()| record)
+    }
+
+    async fn login_finds(connection: &mut PgConnection, table: &str) -> sqlx::Result<bool> {
+        // The default is the value from the URL, the role, the database or the server, in that order.
+        let text = format!(
+            "SAVEPOINT zklock_login_path; SET LOCAL search_path TO DEFAULT; SELECT {}; \
+             ROLLBACK TO SAVEPOINT zklock_login_path; RELEASE SAVEPOINT zklock_login_path",
+            off_path_column(table)
+        );
+        match &raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?[..] {
+            [row] => row.try_get("is_off_path").map(|is_off_path: bool| !is_off_path),
+            _ => Err(out_of_sync()),
+        }
     }
 
     async fn store_result(
@@ -263,7 +279,8 @@ fn escaped(json: &str) -> String {
 /// was new. `parameters` is the number of parameters that `first` uses.
 fn claim_after(first: &str, parameters: usize, table: &str) -> String {
     let insert = insert(table, parameters, " FROM told");
-    format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {OUTCOME}, {PLANNER} FROM told")
+    let outcome = outcome(table);
+    format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {outcome}, {PLANNER} FROM told")
 }
 
 fn bind(claim: Query, once: &Once) -> Query {
@@ -286,8 +303,17 @@ fn insert(table: &str, before: usize, from: &str) -> String {
     )
 }
 
-/// The result columns of a claim.
-const OUTCOME: &str = "EXISTS (SELECT FROM claimed) AS is_first, current_setting('role') AS claimed_as";
+/// Returns the result columns of a claim in `table`.
+fn outcome(table: &str) -> String {
+    let off_path = off_path_column(table);
+    format!("EXISTS (SELECT FROM claimed) AS is_first, current_setting('role') AS claimed_as, {off_path}")
+}
+
+/// Returns a result column that is true if the `search_path` leads to another `zklock_once` than `table`, or
+/// to none.
+fn off_path_column(table: &str) -> String {
+    format!("pg_table_is_visible(to_regclass({})) IS FALSE AS is_off_path", Literal(table))
+}
 
 /// A result column that disables sequential scans if the idempotency key already has a record. The
 /// call reads that record next, and at SERIALIZABLE a scan would conflict with every other write to

@@ -71,9 +71,15 @@ pub(crate) fn not_ready<DB: Database>(hold: &Hold, error: NotReady) -> Error {
                 Table::Fence => ("zklock_fence", "transaction", DB::FENCE_TABLE),
                 Table::Once => ("zklock_once", "`once` call", DB::ONCE_TABLE),
             };
+            // On PostgreSQL, a pool keeps the schema in which its first call has found the table.
+            let restart = if DB::HAS_FUNCTION {
+                "if the table has moved or its schema was dropped, restart the service, and otherwise "
+            } else {
+                ""
+            };
             Error::config(format!(
-                "the table `{name}` is missing{why}, so the {call} under lock \"{}\" did not start; create \
-                 it once with: {definition}",
+                "the table `{name}` is missing{why}, so the {call} under lock \"{}\" did not start; \
+                 {restart}create it once with: {definition}",
                 hold.path()
             ))
         }

@@ -98,6 +98,7 @@ impl<DB: Database> Begin<DB> {
         let background = self.background.handle().clone();
 
         let work = RunToCompletion::new(Handle::current(), |reply| self.run(connected, wrap, reply));
+        let work = work.in_span(hold.span());
         // On MySQL, the reaper cannot abort the transaction until this work has read the id of the
         // connection. If the runtime stops polling before that, only dropping the work frees the fence rows.
         let begun = if DB::IN_PROCESS { work } else { work.watched_by(background) }.await;
@@ -162,10 +163,11 @@ impl<DB: Database> Begin<DB> {
         let setup = async {
             match start {
                 Start::Begun { is_key_claimed } => {
-                    Ok(self.continue_begun(&mut transaction, &names.once, is_key_claimed).await?)
+                    self.continue_begun(&mut transaction, &names.once, is_key_claimed).await?;
                 }
-                Start::Fresh => self.start(&mut transaction, &names.once).await,
+                Start::Fresh => self.start(&mut transaction, &names.once).await?,
             }
+            self.check_once_table(&mut transaction).await.map_err(NotBegun::from)
         };
 
         let begun = tokio::select! {
@@ -232,6 +234,12 @@ impl<DB: Database> Begin<DB> {
         };
         transaction.claim = Some(claim);
         Ok(())
+    }
+
+    /// Warns if other processes may store the call's `once` key in another table.
+    async fn check_once_table(&self, transaction: &mut OwnTransaction<DB>) -> Result<(), Error> {
+        let (connection, Some(claim)) = transaction.connection_and_claim()? else { return Ok(()) };
+        self.state.check_once_table::<DB>(connection, claim).await.map_err(|error| self.to_error(error))
     }
 
     /// Converts a failed statement's error. If the lock has timed out or was lost, that is the

@@ -22,6 +22,10 @@ use crate::{
 };
 
 impl Abort for MySql {
+    const NOT_STOPPED: &'static str = "the server did not show whether the transaction has ended. That takes \
+        a direct connection to the server process that began the transaction, and on MySQL also version 8.0.22 or \
+        newer with `performance_schema = ON`";
+
     async fn cancel(options: &Options<Self>, identity: &Identity) -> sqlx::Result<bool> {
         let Some(origin) = identity.origin.lock().clone() else { return Ok(false) };
         let mut connection = connect(options).await?;

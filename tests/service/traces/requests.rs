@@ -1,0 +1,215 @@
+//! Everything that is logged for a call belongs to the trace of its request, and that trace ends.
+
+use std::{
+    future::pending,
+    thread,
+    time::{Duration, SystemTime},
+};
+
+use futures_util::FutureExt as _;
+use tracing::{Instrument as _, Subscriber, info_span, span::Id};
+use tracing_subscriber::{Layer, layer::Context, prelude::*};
+use zklock::{
+    Locks, TestClock,
+    sqlx::{self, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_fixtures::{Outcome, PATIENCE, Pause, alone, pause};
+use zklock_testkit::Postgres;
+
+use super::exporter::{Exported, has_event};
+use crate::support::soon;
+
+async fn locks_in_postgres() -> Outcome<Locks> {
+    let url = Postgres::shared().await?.create_database("traces").await?;
+    Ok(Locks::database(PgPool::connect(&url).await?).default_timeout(PATIENCE).await?)
+}
+
+#[zk_lock(path = "/pay", once, keep = "1d", locks = locks, transactional)]
+async fn pay(locks: &Locks, pause: Pause, #[tx] tx: &mut PgConnection) -> Outcome {
+    let mail = async {
+        pause.here().await;
+        tracing::info!("mailing");
+        Err::<(), _>("connection refused")
+    };
+    Ok(zklock::after_commit(tx, mail).await?)
+}
+
+#[tokio::test]
+async fn work_after_the_commit_has_its_own_span_in_the_trace() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info");
+    let locks = locks_in_postgres().await?;
+    let (pause, mut mail) = pause();
+
+    pay(&locks, pause).instrument(info_span!("request")).await?;
+    mail.reached().await?;
+    let resumed = SystemTime::now();
+    mail.go_on();
+
+    let [request, call] = [exported.span("request").await, exported.span("/pay").await];
+    let work = exported.span("after_commit").await;
+    assert_eq!(work.span_context.trace_id(), request.span_context.trace_id());
+    assert!(has_event(&work, &["mailing"]) && has_event(&work, &["work failed", "function", "token"]));
+    assert!(request.end_time <= resumed && call.end_time <= resumed && work.end_time >= resumed);
+    Ok(())
+}
+
+#[tokio::test]
+async fn failed_work_is_reported_in_the_request_if_the_spans_of_zklock_are_filtered_out() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info,zklock=warn");
+    let locks = locks_in_postgres().await?;
+    let (pause, mut mail) = pause();
+    mail.go_on();
+
+    pay(&locks, pause).instrument(info_span!("request")).await?;
+    assert!(has_event(&exported.span("request").await, &["work failed"]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn work_that_is_unfinished_at_the_close_is_reported_in_its_call() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info");
+    let locks = locks_in_postgres().await?;
+    let (pause, mut mail) = pause();
+
+    pay(&locks, pause).await?;
+    mail.reached().await?;
+    locks.close().await;
+    mail.go_on();
+
+    assert!(has_event(&exported.span("/pay").await, &["before all `after_commit` work had finished"]));
+    Ok(())
+}
+
+#[zk_lock(path = "/{name}", locks = locks, transactional)]
+async fn fail(locks: &Locks, name: &str, pause: Pause, #[tx] tx: &mut PgConnection) -> Outcome {
+    sqlx::raw_sql("SELECT 1").execute(tx).await?;
+    pause.here().await;
+    Err("declined".into())
+}
+
+#[tokio::test]
+async fn the_rollback_of_a_failed_or_dropped_call_is_in_its_span() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info,sqlx::query=debug");
+    let locks = locks_in_postgres().await?;
+
+    let (body, mut paused) = pause();
+    paused.go_on();
+    fail(&locks, "failed", body).await.unwrap_err();
+    assert!(has_event(&exported.span("/failed").await, &["ROLLBACK"]));
+
+    let (body, mut paused) = pause();
+    let dropped = tokio::select! {
+        result = fail(&locks, "dropped", body) => panic!("the call has returned {result:?}"),
+        reached = paused.reached() => reached.map(|()| SystemTime::now())?,
+    };
+
+    // sqlx does not log a queued ROLLBACK, but it logs the statements with which zklock checks the connection.
+    assert!(exported.span("/dropped").await.events.iter().any(|event| event.timestamp >= dropped));
+    Ok(())
+}
+
+#[zk_lock(path = ["/a", "/b"], timeout = "5s", locks = locks)]
+async fn hang(locks: &Locks) -> Outcome {
+    pending().await
+}
+
+/// Stops polling a call in the span `request` until the reaper has released its locks.
+async fn overrun_in_request() -> Outcome {
+    let locks = Locks::builder("memory:").test_clock(&TestClock::new()).await?;
+    let mut call = Box::pin(hang(&locks).instrument(info_span!("request")));
+    assert!(call.as_mut().now_or_never().is_none());
+
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(call.await.is_err());
+    Ok(())
+}
+
+const REAPER_MESSAGES: [&str; 3] = ["held past its timeout", "does not yield", "released by force"];
+
+#[tokio::test(start_paused = true)]
+async fn the_reaper_logs_in_the_span_of_the_call() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info");
+    overrun_in_request().await?;
+
+    let call = exported.span("zk_lock").await;
+    assert_eq!(call.parent_span_id, exported.span("request").await.span_context.span_id());
+    assert!(REAPER_MESSAGES.iter().all(|message| has_event(&call, &[message])), "{call:?}");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_reaper_logs_in_the_request_if_the_span_of_the_call_is_filtered_out() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info,zklock=warn");
+    overrun_in_request().await?;
+
+    let request = exported.span("request").await;
+    assert!(REAPER_MESSAGES.iter().all(|message| has_event(&request, &[message])), "{request:?}");
+    Ok(())
+}
+
+#[zk_lock(path = "/report", once_per = "366d", timeout = "1h", locks = locks)]
+async fn report(locks: &Locks) -> Outcome {
+    Ok(())
+}
+
+/// The first request starts the store's tasks and the sweeps, and leaves a lock behind.
+#[tokio::test]
+async fn no_lasting_task_keeps_the_request_open() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info");
+    let (pause, mut mail) = pause();
+    mail.go_on();
+
+    let request = async {
+        let locks = locks_in_postgres().await?;
+        pay(&locks, pause).await?;
+        report(&locks).await?;
+        drop(locks.mutex("/period").at_least(Duration::from_hours(1)).acquire().await?);
+        Outcome::Ok(locks)
+    };
+    let _locks = Box::pin(request).instrument(info_span!("request")).await?;
+
+    exported.span("request").await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g06_a_subscriber_that_panics_on_entering_a_span_does_not_stop_the_reaper() -> Outcome {
+    struct Panics;
+    impl<S: Subscriber> Layer<S> for Panics {
+        fn on_enter(&self, _: &Id, _: Context<'_, S>) {
+            assert_ne!(thread::current().name(), Some("zklock"), "the subscriber panics on purpose");
+        }
+    }
+
+    if !alone() {
+        return Ok(());
+    }
+    tracing_subscriber::registry().with(Panics).init();
+    let locks = Locks::builder("memory:").grace(Duration::from_millis(10)).await?;
+
+    let _kept = locks.mutex("/a").timeout(Duration::from_millis(10)).acquire().await?;
+    let _next = soon(locks.mutex("/a").wait(None).timeout(None).acquire()).await?;
+    Ok(())
+}
