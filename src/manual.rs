@@ -44,6 +44,7 @@ pub mod guides {
         retries: "guides/retries.md",
         servers: "guides/servers.md",
         jobs: "guides/jobs.md",
+        tenants: "guides/tenants.md",
         blocking: "guides/blocking.md" ["_all-tests", "diesel-2"],
         leaders: "guides/leaders.md",
         shared_locks: "guides/shared-locks.md",

@@ -1,4 +1,5 @@
-//! Tests of the manual's page on production, and of its advice for bodies.
+//! Tests of the manual's pages on production and on tenants, and of its advice for bodies.
 
 mod bodies;
 mod production;
+mod tenants;

@@ -1,0 +1,136 @@
+//! The code of `docs/guides/tenants.md`. Only the visibility differs.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, postgres::PgPoolOptions};
+use tokio::sync::Semaphore;
+use zklock::{Locks, zk_lock};
+
+pub(crate) async fn connect(url: &str) -> Result<(PgPool, Locks)> {
+    let pool = PgPoolOptions::new().max_connections(20).acquire_timeout(Duration::from_secs(2));
+    let pool = pool.connect(url).await?;
+    let locks = Locks::database(pool.clone()).default_timeout(Duration::from_secs(10)).migrate(false).await?;
+    Ok((pool, locks))
+}
+
+/// Adds `cents` to an account, and returns its new balance.
+async fn add(tx: &mut PgConnection, account: i64, cents: u32) -> Result<i64> {
+    let update = sqlx::query_scalar("UPDATE accounts SET cents = cents + $1 WHERE id = $2 RETURNING cents");
+    update.bind(i64::from(cents)).bind(account).fetch_optional(tx).await?.context("no such account")
+}
+
+/// Selects the tenant's schema until the transaction ends.
+async fn select_schema(tx: &mut PgConnection, tenant: u32) -> Result<()> {
+    let path = format!("tenant_{tenant}, public");
+    sqlx::query("SELECT set_config('search_path', $1, true)").bind(path).execute(tx).await?;
+    Ok(())
+}
+
+#[zk_lock(path = "/tenants/{tenant}/sign-up", once, locks = locks, transactional)]
+pub(crate) async fn sign_up(locks: &Locks, tenant: u32, #[tx] tx: &mut PgConnection) -> Result<()> {
+    let create = format!(
+        "CREATE SCHEMA tenant_{tenant}
+            CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint NOT NULL)
+            CREATE TABLE invoices (created timestamptz NOT NULL DEFAULT now())"
+    );
+    sqlx::query(AssertSqlSafe(create)).execute(&mut *tx).await?;
+
+    select_schema(tx, tenant).await?;
+    sqlx::query("INSERT INTO accounts VALUES (1, 0)").execute(tx).await?;
+    Ok(())
+}
+
+#[zk_lock(
+    path = "/tenants/{tenant}/accounts/{account}",
+    once = "{tenant} {account} {key}",
+    same = "{cents}",
+    keep = "30d",
+    name = "deposit",
+    retry = 3,
+    locks = locks,
+    transactional
+)]
+pub(crate) async fn deposit_in_schema(
+    locks: &Locks,
+    tenant: u32,
+    account: i64,
+    key: &str,
+    cents: u32,
+    #[tx] tx: &mut PgConnection,
+) -> Result<i64> {
+    select_schema(tx, tenant).await?;
+    add(tx, account, cents).await
+}
+
+#[zk_lock(
+    path = "/tenants/{tenant}/accounts/{account}",
+    once = "{tenant} {account} {key}",
+    same = "{cents}",
+    keep = "30d",
+    name = "deposit",
+    retry = 3,
+    locks = locks,
+    transactional
+)]
+pub(crate) async fn deposit_in_row(
+    locks: &Locks,
+    tenant: u32,
+    account: i64,
+    key: &str,
+    cents: u32,
+    #[tx] tx: &mut PgConnection,
+) -> Result<i64> {
+    let select = sqlx::query("SELECT set_config('app.tenant', $1, true)").bind(tenant.to_string());
+    select.execute(&mut *tx).await?;
+    add(tx, account, cents).await
+}
+
+pub(crate) struct Tenant {
+    pub(crate) id: u32,
+    pub(crate) pool: PgPool,
+    /// Limits the tenant's open calls.
+    pub(crate) permits: Semaphore,
+}
+
+impl Tenant {
+    pub(crate) fn open(id: u32, url: &str) -> Result<Self> {
+        let pool = PgPoolOptions::new().max_connections(4).acquire_timeout(Duration::from_secs(2));
+        Ok(Self { id, pool: pool.connect_lazy(url)?, permits: Semaphore::new(16) })
+    }
+
+    pub(crate) async fn deposit(&self, locks: &Locks, account: i64, key: &str, cents: u32) -> Result<i64> {
+        let _permit = self.permits.try_acquire().context("this tenant has too many open requests")?;
+        deposit_in_database(locks, &self.pool, self.id, account, key, cents).await
+    }
+}
+
+#[zk_lock(
+    path = "/tenants/{tenant}/accounts/{account}",
+    once = "{tenant} {account} {key}",
+    same = "{cents}",
+    keep = "30d",
+    name = "deposit",
+    retry = 3,
+    locks = locks,
+    transactional(pool = pool)
+)]
+async fn deposit_in_database(
+    locks: &Locks,
+    pool: &PgPool,
+    tenant: u32,
+    account: i64,
+    key: &str,
+    cents: u32,
+    #[tx] tx: &mut PgConnection,
+) -> Result<i64> {
+    add(tx, account, cents).await
+}
+
+#[zk_lock(path = "/tenants/{tenant}/jobs/bill", once_per = "1d", timeout = "10m", locks = locks)]
+pub(crate) async fn bill(locks: &Locks, pool: &PgPool, tenant: u32) -> Result<()> {
+    let mut tx = pool.begin().await?;
+    select_schema(&mut tx, tenant).await?;
+    sqlx::query("INSERT INTO invoices DEFAULT VALUES").execute(&mut *tx).await?;
+    Ok(tx.commit().await?)
+}

@@ -1,0 +1,157 @@
+//! Setups in which instances can keep different `zklock_once` tables, with their warning and their repair.
+
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, postgres::PgPoolOptions};
+use zklock::{Locks, zk_lock};
+use zklock_fixtures::{Outcome, PATIENCE, log};
+use zklock_testkit::Postgres;
+
+use super::{blocks, migrated, transaction_tables};
+
+const UPGRADING: &str = include_str!("../../../docs/operating/upgrading.md");
+
+tokio::task_local! {
+    /// The `search_path` that the pool's hooks set for the current request.
+    static PATH: String;
+}
+
+async fn set_path(connection: &mut PgConnection) -> sqlx::Result<()> {
+    let path = PATH.try_with(String::clone).unwrap_or_else(|_| "public".to_owned());
+    sqlx::query("SELECT set_config('search_path', $1, false)").bind(path).execute(connection).await.map(drop)
+}
+
+async fn instance_with_hooks(url: &str) -> Outcome<Locks> {
+    let options = PgPoolOptions::new()
+        .after_connect(|connection, _| Box::pin(set_path(connection)))
+        .before_acquire(|connection, _| Box::pin(async { set_path(connection).await.map(|()| true) }));
+    Ok(Locks::database(options.connect(url).await?).default_timeout(PATIENCE).await?)
+}
+
+/// Returns the id of the payment.
+#[zk_lock(path = "/{tenant}/payments", once = "{tenant} {key}", locks = locks, transactional)]
+async fn pay(locks: &Locks, tenant: &str, key: &str, #[tx] tx: &mut PgConnection) -> Outcome<i64> {
+    Ok(sqlx::query_scalar("INSERT INTO payments DEFAULT VALUES RETURNING id").fetch_one(tx).await?)
+}
+
+/// Pays through a pool with hooks. `rest` follows the tenant's schema on the path.
+async fn pay_with_path(locks: &Locks, tenant: &str, rest: &str, key: &str) -> Outcome<i64> {
+    PATH.scope(format!("{tenant}{rest}"), Box::pin(pay(locks, tenant, key))).await
+}
+
+/// Creates a schema with a table of payments, and runs `more` in it.
+async fn add_tenant(url: &str, tenant: &str, more: &str) -> Outcome {
+    let text = format!(
+        "CREATE SCHEMA {tenant}; SET search_path = {tenant}; CREATE TABLE payments (id bigserial); {more}"
+    );
+    Postgres::shared().await?.sql(url, &text).await?;
+    Ok(())
+}
+
+fn warnings(tenant: &str) -> Vec<String> {
+    log::lines_with(&["a `once` key can run twice", &format!("/{tenant}/")])
+}
+
+#[tokio::test]
+async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged() -> Outcome {
+    log::start();
+    let server = Postgres::shared().await?;
+    let url = migrated(server).await?;
+    for tenant in ["tenant_a", "tenant_b"] {
+        add_tenant(&url, tenant, &transaction_tables()).await?;
+    }
+
+    let [one, other] = [instance_with_hooks(&url).await?, instance_with_hooks(&url).await?];
+    assert_eq!(pay_with_path(&one, "tenant_a", ", public", "twice").await?, 1);
+    assert_eq!(pay_with_path(&other, "tenant_b", ", public", "once").await?, 1);
+    assert_eq!(pay_with_path(&other, "tenant_a", ", public", "twice").await?, 2);
+    assert_eq!(pay_with_path(&other, "tenant_a", ", public", "once").await?, 3);
+    let [warning] = &warnings("tenant_a")[..] else { panic!("{:?}", warnings("tenant_a")) };
+    assert!(warning.contains("tenant_b.zklock_once") && warning.contains("`public`"), "{warning}");
+    tokio::join!(one.close(), other.close());
+
+    // The second run stands for a repeat after an interruption.
+    let [merge, find_doubles] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
+    server.sql(&url, merge).await?;
+    server.sql(&url, merge).await?;
+    let doubles = server.sql(&url, find_doubles).await?;
+    assert!(doubles.lines().count() == 1 && doubles.contains("tenant_a twice"), "{doubles}");
+
+    let [one, other] = [instance_with_hooks(&url).await?, instance_with_hooks(&url).await?];
+    assert_eq!(pay_with_path(&one, "tenant_b", ", public", "once").await?, 1);
+    assert_eq!(pay_with_path(&other, "tenant_a", ", public", "once").await?, 3);
+    assert_eq!(pay_with_path(&one, "tenant_a", ", public", "new").await?, 4);
+    assert_eq!(pay_with_path(&other, "tenant_a", ", public", "new").await?, 4);
+    assert_eq!(warnings("tenant_a").len(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_hook_that_keeps_public_on_the_path_is_safe_even_if_the_first_tenant_is_dropped() -> Outcome {
+    log::start();
+    let server = Postgres::shared().await?;
+    let url = migrated(server).await?;
+    add_tenant(&url, "leaving", "").await?;
+    add_tenant(&url, "staying", "").await?;
+
+    let [one, other] = [instance_with_hooks(&url).await?, instance_with_hooks(&url).await?];
+    assert_eq!(pay_with_path(&one, "leaving", ", public", "a").await?, 1);
+    assert_eq!(pay_with_path(&other, "staying", ", public", "a").await?, 1);
+    assert_eq!(pay_with_path(&other, "leaving", ", public", "a").await?, 1);
+
+    server.sql(&url, "DROP SCHEMA leaving CASCADE").await?;
+    assert_eq!(pay_with_path(&one, "staying", ", public", "a").await?, 1);
+
+    // This path lacks the pool's table, but the login's path leads to it. The body still gets its own path.
+    assert_eq!(pay_with_path(&one, "staying", "", "b").await?, 2);
+    assert_eq!([warnings("leaving").len(), warnings("staying").len()], [0, 0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restart_cures_a_pool_whose_tables_were_dropped_with_a_tenant() -> Outcome {
+    log::start();
+    let server = Postgres::shared().await?;
+    let url = server.create_database("dropped").await?;
+    add_tenant(&url, "first", "").await?;
+    add_tenant(&url, "second", "").await?;
+
+    let locks = instance_with_hooks(&url).await?;
+    pay_with_path(&locks, "first", "", "a").await?;
+    pay_with_path(&locks, "second", "", "a").await?;
+    assert_eq!(warnings("second").len(), 1);
+
+    server.sql(&url, "DROP SCHEMA first CASCADE").await?;
+    let error = pay_with_path(&locks, "second", "", "b").await.unwrap_err();
+    assert!(error.to_string().contains("restart the service"), "{error}");
+    assert_eq!(pay_with_path(&instance_with_hooks(&url).await?, "second", "", "b").await?, 2);
+    Ok(())
+}
+
+#[zk_lock(path = "/{tenant}/orders", locks = locks, transactional)]
+async fn order(locks: &Locks, tenant: &str, first: &str, #[tx] tx: &mut PgConnection) -> Outcome<i64> {
+    sqlx::raw_sql(AssertSqlSafe(first)).execute(&mut *tx).await?;
+    pay_joined(locks, tenant, tx).await
+}
+
+#[zk_lock(path = "/{tenant}/payments", once, locks = locks, transactional(pool = outer))]
+async fn pay_joined(
+    locks: &Locks,
+    tenant: &str,
+    outer: &mut PgConnection,
+    #[tx] tx: &mut PgConnection,
+) -> Outcome<i64> {
+    Ok(sqlx::query_scalar("INSERT INTO payments DEFAULT VALUES RETURNING id").fetch_one(tx).await?)
+}
+
+#[tokio::test]
+async fn a_joined_call_reports_a_new_table_in_front_of_that_of_its_pool() -> Outcome {
+    log::start();
+    let url = migrated(Postgres::shared().await?).await?;
+    let pool = PgPool::connect(&format!("{url}?options=-c%20search_path=late,public")).await?;
+    let locks = Locks::builder("memory:").pool(pool).default_timeout(PATIENCE).await?;
+
+    let sign_up =
+        format!("CREATE SCHEMA late; CREATE TABLE payments (id bigserial); {}", transaction_tables());
+    assert_eq!(order(&locks, "late", &sign_up).await?, 1);
+    assert_eq!(warnings("late").len(), 1);
+    Ok(())
+}
