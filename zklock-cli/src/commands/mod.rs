@@ -14,6 +14,8 @@ mod show;
 
 use std::process::ExitCode;
 
+use rustix::{fs::Mode, process::umask};
+
 use crate::{
     failure::{Failure, code},
     output::Output,
@@ -49,6 +51,11 @@ pub(crate) struct Context {
 
 impl Command {
     pub(crate) async fn execute(self, context: &Context) -> Result<ExitCode, Failure> {
+        // `run` keeps its umask, because its job inherits it.
+        if matches!(self, Self::Ls(_) | Self::Show(_) | Self::Break(_) | Self::Doctor(_) | Self::Jobs(_)) {
+            unmask_group_permissions();
+        }
+
         match self {
             Self::Ls(args) => ls::execute(&args, context).await,
             Self::Show(args) => show::execute(&args, context).await,
@@ -67,4 +74,13 @@ impl Command {
     pub(crate) fn general_failure_code(&self) -> u8 {
         if matches!(self, Self::Run(_)) { code::RUN_FAILED } else { code::FAILED }
     }
+}
+
+/// Lets SQLite create its `-wal` and `-shm` files with their final permissions, which are those of the lock file.
+///
+/// SQLite 3.54 creates each file under the umask, and only then calls `fchmod`. A service that opens the file of
+/// another user between those two steps could not write it, and would fail with "readonly database".
+fn unmask_group_permissions() {
+    let usual = umask(Mode::RWXO);
+    umask(usual - Mode::RWXG);
 }

@@ -8,7 +8,7 @@ use std::{
 use rustix::process::geteuid;
 use zklock::sqlx::{self, Connection, SqliteConnection};
 
-use crate::support::{BINARY, Finished, Site, Store, finish};
+use crate::support::{BINARY, Finished, Running, Site, Store, finish};
 
 /// Runs `zklock ARGS` without root's power to ignore the permissions of files.
 async fn unprivileged(site: &Site, args: &str) -> Finished {
@@ -43,6 +43,8 @@ async fn a_reader_leaves_no_files_beside_an_unused_lock_file() {
     {
         let finished = unprivileged(&site, args).await.expect_code(code);
         assert!(format!("{finished:?}").contains("may not write"), "{finished:?}");
+        // Without the folder's group, the files that a listing creates would lock the services out.
+        assert!(format!("{finished:?}").contains("chmod g+rwxs"), "{finished:?}");
         assert!(
             !site.file("shop.db-locks-wal").exists() && !site.file("shop.db-locks-shm").exists(),
             "{args}"
@@ -85,4 +87,21 @@ async fn doctor_and_run_name_a_wal_file_that_the_service_may_not_write() {
     let report = unprivileged(&site, "doctor").await.expect_code(1).stdout;
     assert!(report.contains("error    rights") && report.contains("shop.db-locks-wal"), "{report}");
     unprivileged(&site, "run /job -- true").await.expect_code(125).expect_message("`-wal`");
+}
+
+/// The files that a listing creates must be writable for the service's group from their first moment.
+#[tokio::test]
+async fn a_listing_does_not_mask_the_permissions_of_the_group_but_a_job_does() {
+    let site = Site::new(Store::Sqlite).await;
+    let with_umask = |args: &str| {
+        let mut command = site.command("sh");
+        command.args(["-c", &format!("umask 027; exec '{BINARY}' {args}")]);
+        command
+    };
+    assert_eq!(finish(with_umask("run /job -- sh -c umask")).await.expect_code(0).stdout, "0027\n");
+
+    let mut listing = Running::start(with_umask("--json ls --watch"));
+    listing.line().await;
+    let status = fs::read_to_string(format!("/proc/{}/status", listing.id().as_raw_nonzero())).unwrap();
+    assert!(status.contains("Umask:\t0007"), "{status}");
 }

@@ -18,8 +18,9 @@ pub fn check_sqlite_reader(database: &Path) -> Result<(), Error> {
 
     let reason = format!(
         "this user may not write {}, and no other process has that file open. Opening it would leave `-wal` and \
-         `-shm` files that lock out its writers. Run this as the file's owner, or let this user's group write \
-         the file",
+         `-shm` files that lock out its writers. Run this as the file's owner. Or stop the services, add this \
+         user to their group, give the folder and its files that group, and run `chmod g+rwxs` on the folder and \
+         `chmod g+rw` on the files",
         shown(&database.to_string_lossy())
     );
     Err(Error::Refused { path: None, reason })
