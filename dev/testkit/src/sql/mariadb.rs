@@ -1,6 +1,6 @@
 use std::env;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::OnceCell;
 
@@ -112,7 +112,11 @@ impl MariaDbBuilder {
             match server.start().await {
                 Ok(()) => {
                     let url = format!("mysql://root@127.0.0.1:{}/mysql", server.port());
-                    return Ok(MariaDb { url, client, server: Some(server) });
+                    let started = MariaDb { url, client, server: Some(server) };
+                    if self.options.iter().any(|option| option == "--wsrep-on") {
+                        started.wait_for_cluster().await?;
+                    }
+                    return Ok(started);
                 }
                 Err(error) if attempts < 5 && port_was_taken(&error) => {}
                 Err(error) => return Err(error),
@@ -264,6 +268,27 @@ impl MariaDb {
         let server = self.ours()?;
         server.process().end(Signal::Terminate, Duration::from_mins(1)).await?;
         server.start().await
+    }
+
+    /// Waits until a node of Galera accepts statements, which can be later than its first connections.
+    async fn wait_for_cluster(&self) -> Result<(), Error> {
+        const DEADLINE: Duration = Duration::from_mins(1);
+
+        let start = Instant::now();
+        while !self
+            .sql(&self.url, "SHOW STATUS LIKE 'wsrep_ready'")
+            .await
+            .is_ok_and(|row| row.ends_with("ON"))
+        {
+            if start.elapsed() > DEADLINE {
+                return Err(Error::Deadline {
+                    waited_for: "the node of Galera to be ready".into(),
+                    waited: DEADLINE,
+                });
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
     }
 
     fn ours(&self) -> Result<&Server, Error> {
