@@ -87,9 +87,12 @@ async fn roll_back<DB: Database>(
             fail(call, error, false)
         }
         Report::EndedEarly => {
-            let error =
-                ended(hold, "the rollback after the error of an inner call found the transaction gone");
-            fail(call, error, false)
+            // Only the caller's error changes. To an operator, this is still a failed body with an unknown outcome.
+            observe_rollback(&call, Ending::Unknown);
+            Step::Failed(ended(
+                hold,
+                "the rollback after the error of an inner call found the transaction gone",
+            ))
         }
         Report::Error(error) => {
             if end == End::Repeat {
@@ -164,7 +167,7 @@ async fn break_error<DB: Database>(
     transaction::break_error(running, guard.path(), admin, error).await
 }
 
-/// Reports a rollback after which the call returns its body's own error or a stored result.
+/// Reports a rollback that follows the body's own error or a stored result.
 fn observe_rollback(call: &Call, ending: Ending) {
     let outcome = match ending {
         Ending::Repeated => "repeated",
@@ -175,7 +178,7 @@ fn observe_rollback(call: &Call, ending: Ending) {
                  transaction; a retry is safe, unless the body continued after an earlier database error");
             "deadlock"
         }
-        // The caller still gets the body's error, because that often explains why.
+        // The caller usually still gets the body's error, because that often explains why.
         Ending::Unknown => {
             log!(warn: path = %all_paths(call), function = call.guard.hold().function(),
                 "the body failed, and the rollback of its transaction could not be confirmed; some \
