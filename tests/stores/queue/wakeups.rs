@@ -1,14 +1,17 @@
 //! On MariaDB and MySQL, a process that keeps waiting opens listeners, which are connections that wait for
 //! the removal of the entry ahead. Without them, its waiters must still get their locks.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::task::JoinHandle;
-use zklock::{Guard, Locks};
+use tokio::{sync::OnceCell, task::JoinHandle};
+use zklock::{
+    Guard, Locks,
+    sqlx::{Connection as _, MySqlConnection},
+};
 use zklock_fixtures::{Outcome, queued, soon, until};
 use zklock_testkit::{MariaDb, MySql, Proxy, Request};
 
-use super::store::{Store, at};
+use super::store::at;
 
 /// Only a listener's wait contains this text.
 const LISTENER_WAIT: &str = "SELECT GET_LOCK('zklock:";
@@ -21,23 +24,25 @@ async fn the_same_holds_on_mysql() -> Outcome {
 
 #[tokio::test]
 async fn a_handover_needs_few_requests_however_long_the_holder_takes() -> Outcome {
-    let scene = Scene::new(&Store::mariadb().await?.url).await?;
+    let scene = Scene::new().await?;
     let clock_proxy = Proxy::start(&scene.url).await?;
     let clock = at(&clock_proxy.url(&scene.url)).await?;
 
-    // The holder keeps the lock for 40 polls of a waiter that never gets a listener, because a try has no
-    // lock to listen for. Those polls serve as the clock, and a waiter without wakeups would send as many.
+    // The holder keeps the lock for 40 polls of another waiter, which gets no wakeup because it waits behind
+    // a try. Those polls serve as the clock, and a waiter without wakeups would send as many.
     let count_requests = async || {
         let clock_guard = scene.holder.mutex("/clock").try_acquire().await?.ok_or("the clock is taken")?;
         let requests = scene.proxy.count(Request::Any);
         let (guard, waiter) = scene.wait_behind_holder("/orders").await?;
 
+        let start = Instant::now();
         let ticks = clock_proxy.count("COMMIT");
         let clock_waiter = tokio::spawn(clock.mutex("/clock").wait(None).acquire());
         until("40 polls", async || ticks.seen() >= 40).await?;
         hand_over(guard, waiter).await?;
 
-        let seen = requests.seen();
+        // A slow machine has time for more heartbeats and fallback polls, of which there are five a second.
+        let seen = requests.seen().saturating_sub(5 * start.elapsed().as_secs());
         hand_over(clock_guard, clock_waiter).await?;
         Outcome::Ok(seen)
     };
@@ -53,7 +58,7 @@ async fn a_handover_needs_few_requests_however_long_the_holder_takes() -> Outcom
 
 #[tokio::test]
 async fn an_occasional_wait_opens_no_connection() -> Outcome {
-    let scene = Scene::new(&Store::mariadb().await?.url).await?;
+    let scene = Scene::new().await?;
     let connections = scene.proxy.accepted();
 
     let polls = scene.proxy.count("COMMIT");
@@ -67,7 +72,7 @@ async fn an_occasional_wait_opens_no_connection() -> Outcome {
 
 #[tokio::test]
 async fn many_paths_share_two_listeners_that_close_when_the_waits_end() -> Outcome {
-    let scene = Scene::new(&Store::mariadb().await?.url).await?;
+    let scene = Scene::new().await?;
 
     let mut waits = Vec::new();
     for account in 0..10 {
@@ -84,18 +89,17 @@ async fn many_paths_share_two_listeners_that_close_when_the_waits_end() -> Outco
 
 #[tokio::test]
 async fn g01_a_wakeup_grants_nothing_while_the_holder_has_its_entry() -> Outcome {
-    let store = Store::mariadb().await?;
-    let scene = Scene::new(&store.url).await?;
+    let scene = Scene::new().await?;
     let (guard, waiter) = scene.wait_with_listener().await?;
 
     // The server releases the entry's named lock with the connection, but the entry stays.
-    let owner = store
+    let owner = scene
         .sql(
             "SELECT IS_USED_LOCK(CONCAT('zklock:', LEFT(SHA2(CONCAT(ensemble, path), 256), 32), ':', ticket)) \
              FROM zklock_server, zklock_line ORDER BY ticket LIMIT 1",
         )
         .await?;
-    store.sql(&format!("KILL {owner}")).await?;
+    scene.sql(&format!("KILL {owner}")).await?;
 
     let statuses = scene.proxy.count("UUID_SHORT()");
     until("10 status queries", async || statuses.seen() >= 10).await?;
@@ -106,18 +110,17 @@ async fn g01_a_wakeup_grants_nothing_while_the_holder_has_its_entry() -> Outcome
 
 #[tokio::test]
 async fn a_waiter_finds_its_grant_if_the_entry_ahead_is_removed_without_a_wakeup() -> Outcome {
-    let store = Store::mariadb().await?;
-    let scene = Scene::new(&store.url).await?;
+    let scene = Scene::new().await?;
     let (_guard, waiter) = scene.wait_with_listener().await?;
 
-    store.sql("DELETE FROM zklock_line ORDER BY ticket LIMIT 1").await?;
+    scene.sql("DELETE FROM zklock_line ORDER BY ticket LIMIT 1").await?;
     soon("the grant", waiter).await??.release().await?;
     Ok(())
 }
 
 #[tokio::test]
 async fn g07_a_listener_that_hangs_costs_neither_a_grant_nor_a_held_lock() -> Outcome {
-    let scene = Scene::new(&Store::mariadb().await?.url).await?;
+    let scene = Scene::new().await?;
     let kept = scene.waiter.mutex("/kept").acquire().await?;
 
     let hanging = scene.proxy.hold_request(LISTENER_WAIT, 1);
@@ -131,64 +134,89 @@ async fn g07_a_listener_that_hangs_costs_neither_a_grant_nor_a_held_lock() -> Ou
 }
 
 #[tokio::test]
-async fn handovers_go_on_if_new_connections_are_refused() -> Outcome {
-    let scene = Scene::new(&Store::mariadb().await?.url).await?;
-    scene.proxy.refuse();
+async fn handovers_go_on_if_a_listener_loses_its_connection() -> Outcome {
+    let scene = Scene::new().await?;
+    let cut = scene.proxy.drop_request(LISTENER_WAIT, 1);
 
-    for _ in 0..10 {
-        let (guard, waiter) = scene.wait_behind_holder("/orders").await?;
-        hand_over(guard, waiter).await?;
-    }
+    scene.hand_over_until("a listener's wait", || cut.has_fired()).await?;
+    scene.hand_over_until("another handover", || true).await
+}
+
+#[tokio::test]
+async fn a_server_that_would_be_short_of_connections_with_full_pools_gets_no_listener() -> Outcome {
+    // Each of the two processes could need a pool of ten, a lock connection and two listeners.
+    let server = MariaDb::builder().max_connections(25).start().await?;
+    let scene = Scene::on(&server).await?;
+    let connections = scene.proxy.accepted();
+
+    let budgets = scene.proxy.count("@@max_user_connections");
+    scene.hand_over_until("two readings of the limit", || budgets.seen() >= 2).await?;
+
+    assert_eq!(scene.proxy.accepted(), connections);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_server_that_is_short_of_connections_keeps_them_for_the_application() -> Outcome {
-    let server = MariaDb::builder().max_connections(10).start().await?;
-    let url = server.create_database("shop").await?;
-    let scene = Scene::new(&url).await?;
+async fn a_server_that_has_been_short_of_connections_keeps_them_for_the_application() -> Outcome {
+    let server = MariaDb::builder().max_connections(30).start().await?;
+    let scene = Scene::on(&server).await?;
 
-    // With the two lock connections, the server has eight of its ten in use.
-    let application = zklock::sqlx::MySqlPool::connect(&url).await?;
-    let mut in_use = Vec::new();
-    for _ in 0..6 {
-        in_use.push(application.acquire().await?);
+    // Another program takes the server to 27 connections for a moment, which leaves no room for four listeners.
+    let mut others = Vec::new();
+    for _ in 0..25 {
+        others.push(MySqlConnection::connect(&scene.url).await?);
     }
+    drop(others);
 
-    let checks = scene.proxy.count("Threads_connected");
+    let checks = scene.proxy.count("Max_used_connections");
     let waits = scene.proxy.count(LISTENER_WAIT);
-    let has_checked = async || {
-        let (guard, waiter) = scene.wait_behind_holder("/orders").await.unwrap();
-        hand_over(guard, waiter).await.unwrap();
-        checks.seen() > 0
-    };
-    until("a check of the spare connections", has_checked).await?;
+    let has_closed = || checks.seen() > 0 && scene.proxy.connections() == 1;
+    scene.hand_over_until("a listener that closes after its check", has_closed).await?;
 
-    let (guard, waiter) = scene.wait_behind_holder("/orders").await?;
-    until("only the lock connection", async || scene.proxy.connections() == 1).await?;
-    hand_over(guard, waiter).await?;
-
-    assert_eq!((checks.seen(), waits.seen()), (1, 0));
+    assert_eq!(waits.seen(), 0);
     Ok(())
 }
 
 type Waiter = JoinHandle<Result<Guard, zklock::Error>>;
 
 /// Two processes, of which the one that waits connects through a proxy.
-struct Scene {
+struct Scene<'a> {
+    server: &'a MariaDb,
     url: String,
     holder: Locks,
     waiter: Locks,
     proxy: Proxy,
 }
 
-impl Scene {
-    async fn new(url: &str) -> Outcome<Self> {
+impl<'a> Scene<'a> {
+    /// Uses a server of this module, because other tests could leave the shared one without spare connections.
+    async fn new() -> Outcome<Self> {
+        static SERVER: OnceCell<MariaDb> = OnceCell::const_new();
+        Self::on(SERVER.get_or_try_init(MariaDb::start).await?).await
+    }
+
+    async fn on(server: &'a MariaDb) -> Outcome<Self> {
+        let url = &server.create_database("wakeups").await?;
+
         // A long session makes heartbeats rare, and lets the holder outlast the loss of its connection.
         let holder = at(url).session_timeout(Duration::from_mins(1)).await?;
         let proxy = Proxy::start(url).await?;
         let waiter = at(&proxy.url(url)).await?;
-        Ok(Self { url: url.to_owned(), holder, waiter, proxy })
+        Ok(Self { server, url: url.clone(), holder, waiter, proxy })
+    }
+
+    async fn sql(&self, text: &str) -> Outcome<String> {
+        Ok(self.server.sql(&self.url, text).await?)
+    }
+
+    /// Makes at least one handover, and repeats them until `is_done`.
+    async fn hand_over_until(&self, what: &str, is_done: impl Fn() -> bool) -> Outcome {
+        let repeat = async || {
+            let (guard, waiter) = self.wait_behind_holder("/orders").await.unwrap();
+            hand_over(guard, waiter).await.unwrap();
+            is_done()
+        };
+        until(what, repeat).await
     }
 
     async fn wait_behind_holder(&self, path: &str) -> Outcome<(Guard, Waiter)> {

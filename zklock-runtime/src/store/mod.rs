@@ -153,7 +153,7 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns whether a waiter of this process has just seen the queue of a path move.
+    /// Returns whether a waiter of this process has just seen the front of a path's queue change.
     #[cfg(feature = "sqlx")]
     fn has_moving_queue(&self, _path: &LockPath) -> bool {
         false

@@ -30,9 +30,13 @@ const LONGEST_BLOCKED_GRANT: Duration = Duration::from_millis(2500);
 /// calls would wait for each other.
 const UNLOCK_AFTER: Duration = Duration::from_millis(500);
 
-/// The longest time for which a call in a moving queue skips its watches. A queue also moves when waiters give
-/// up, so the holder may be waiting for the call all the same.
+/// The longest time for which a call in a moving queue skips its watches. A queue also moves when its first
+/// waiter gives up, so the holder may be waiting for the call all the same.
 const LONGEST_UNWATCHED: Duration = Duration::from_secs(2);
+
+/// A call skips no watch if less of its `wait` remains. It needs that time for the pause before the next
+/// watch, and for the server to find a deadlock during that watch (G10).
+const TIME_TO_FIND_DEADLOCK: Duration = Duration::from_millis(2500);
 
 /// The state of one call in the admission loop. Dropping it removes the call's queue entries.
 pub(super) struct Steps {
@@ -341,15 +345,16 @@ impl Steps {
         }
 
         let limit = self.decide(Visit::start_watch)?;
-        if due < self.unwatched_until && self.is_in_moving_queue() {
+        if due < self.unwatched_until && self.is_in_moving_queue() && self.remaining() > TIME_TO_FIND_DEADLOCK
+        {
             return None;
         }
         self.unwatched_until = due + LONGEST_UNWATCHED;
         Some(limit)
     }
 
-    /// Returns whether the call still awaits the first grant of its only path, and that path keeps passing to
-    /// new holders. A holder that waits for the call would stop the queue. The check for such a deadlock
+    /// Returns whether the call still awaits the first grant of its only path, and the front of that queue
+    /// keeps changing. A holder that waits for the call would stop the queue. The check for such a deadlock
     /// reads all locks of the server, which many waiters would do several times for each handover.
     fn is_in_moving_queue(&self) -> bool {
         let paths = &self.admission.request.paths;

@@ -73,8 +73,8 @@ pub(super) async fn run(connection: &mut MySqlConnection, text: String) -> sqlx:
     run_and_release(connection, text, RELEASE_ALL).await
 }
 
-/// Does the same as [`run`], but ends the message with the statement `release`, if there is one. An error releases all
-/// named locks.
+/// Does the same as [`run`], but ends the message with the statement `release`, if there is one. An error
+/// releases all named locks.
 pub(super) async fn run_and_release(
     connection: &mut MySqlConnection,
     text: String,

@@ -53,8 +53,8 @@ impl EntryLocks {
         )
     }
 
-    /// Returns the statement that follows the COMMIT of `batch`, if one is needed. It releases all named locks, except those of
-    /// the entries that stay in their queues.
+    /// Returns the statement that follows the COMMIT of `batch`, if one is needed. It releases all named
+    /// locks, except those of the entries that stay in their queues.
     pub(super) fn release(&self, ensemble: Ensemble, batch: &Batch) -> String {
         let keeps_none = self.locked_joins(batch).next().is_none()
             && self.names.keys().all(|entry| batch.leaves.contains(entry));

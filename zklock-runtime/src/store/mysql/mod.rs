@@ -127,6 +127,7 @@ impl Server for MySql {
         let ensemble = connection.ensemble;
         let timeout = connection.statement_timeout;
         let take_entry_locks = connection.entry_locks.take(session, ensemble, batch);
+        let budget_query = connection.listeners.budget_query(batch);
         let release = connection.entry_locks.release(ensemble, batch);
         let ask = |leaves: &[i64]| {
             // Positions alone need no transaction and no settings, because a wrong one costs only time.
@@ -135,7 +136,7 @@ impl Server for MySql {
                 text = statements::begin_with_timeout(timeout);
             }
             statements::batch(&mut text, session, ensemble, batch, leaves);
-            text + &take_entry_locks
+            text + &take_entry_locks + &budget_query
         };
 
         let rows = match run_and_release(&mut connection.inner, ask(&batch.leaves), &release).await {
@@ -179,6 +180,7 @@ impl Server for MySql {
                 statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(row)?),
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
                 statements::HEARTBEAT => reply.heartbeats.push(heartbeat(row)?),
+                statements::BUDGET => connection.listeners.on_budget(row),
                 _ => {}
             }
         }

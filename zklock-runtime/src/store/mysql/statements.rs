@@ -38,6 +38,7 @@ pub(super) const RUN: i64 = 5;
 pub(super) const PATH: i64 = 6;
 pub(super) const FREE_PATH: i64 = 7;
 pub(super) const AHEAD: i64 = 8;
+pub(super) const BUDGET: i64 = 9;
 pub(super) const CLOCK: i64 = 20;
 pub(super) const UNFINISHED: i64 = 21;
 

@@ -78,7 +78,9 @@ async fn g08_a_batch_that_keeps_entry_locks_keeps_no_deciding_lock() {
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn a_listener_reports_the_removal_of_its_predecessor_and_does_not_wait_for_it_again() {
-    let url = MariaDb::shared().await.unwrap().create_database("wakeups").await.unwrap();
+    // Other tests could use so many connections of a shared server that it spares none.
+    let server = MariaDb::start().await.unwrap();
+    let url = server.create_database("wakeups").await.unwrap();
     let mut holder = Process::connect(&url).await;
     let mut waiter = Process::connect(&url).await;
     let ticket = holder.join(1, Kind::Fair).await;

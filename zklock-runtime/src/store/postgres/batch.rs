@@ -220,9 +220,7 @@ fn check(
 /// Returns an SQL expression for the name of the transaction that has the advisory lock `v.key`. The name
 /// comes from `pg_locks`, whose cost grows with the number of connections.
 fn holder_name(batch: &Batch, connection: &Connection) -> String {
-    if batch.may_omit_holders {
-        "NULL::text".to_owned()
-    } else if connection.sees_holders {
+    if connection.sees_holders && !batch.may_omit_holders {
         format!(
             "(SELECT concat_ws(' in ', h.identity, h.function) FROM ({HOLDERS}) h WHERE h.key = v.key LIMIT 1)"
         )

@@ -198,11 +198,7 @@ impl Server for Postgres {
         let rows = connection.execute(text, &statements).await?;
 
         // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
-        let mut reply = Reply {
-            is_expired: batch.heartbeat.is_some(),
-            omits_holders: batch.may_omit_holders,
-            ..Reply::default()
-        };
+        let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
         let mut has_run = true;
         for row in rows {
             match row.try_get::<i32, _>(0)? {
@@ -237,7 +233,9 @@ impl Server for Postgres {
             return Ok(Reply { is_expired: true, ..Reply::default() });
         }
 
-        if reply.statuses.iter().any(|status| matches!(status.turn, GrantState::BlockedBy(_))) {
+        // This reads `pg_locks` too. An expired holder stops its queue, so a later status will name it.
+        let is_blocked = reply.statuses.iter().any(|status| matches!(status.turn, GrantState::BlockedBy(_)));
+        if is_blocked && !batch.may_omit_holders {
             connection.terminate_expired_holders().await?;
         }
         Ok(reply)

@@ -16,6 +16,8 @@ const FASTEST_PACE: Duration = Duration::from_millis(2);
 /// entries of one process pass the lock on in memory, and readers or the holders of a semaphore share it.
 #[derive(Debug)]
 pub(super) struct Position {
+    /// The ticket of the first entry in the queue, unless that is the waiter itself.
+    pub(super) front: Option<i64>,
     /// The last ticket of each turn that must end before the waiter gets the lock.
     turns: Vec<i64>,
     /// The number of processes that wait ahead, including those that will share the lock with this waiter.
@@ -54,6 +56,7 @@ impl Position {
             .map(|first| Readers { first_ticket: first.ticket, processes: count_processes(sharers) });
 
         Self {
+            front: ahead.first().map(|entry| entry.ticket),
             turns: turns.iter().filter_map(|turn| turn.last()).map(|entry| entry.ticket).collect(),
             processes_ahead: count_processes(&ahead[holders..]),
             readers,

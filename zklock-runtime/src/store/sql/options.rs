@@ -40,6 +40,15 @@ impl<DB: sqlx::Database> Options<DB> {
         }
     }
 
+    /// Returns the most connections that the pool opens. Without a pool, this is sqlx's default.
+    #[cfg(feature = "mysql")]
+    pub(in crate::store) fn max_connections(&self) -> u32 {
+        match self {
+            Self::Own(_) => sqlx::pool::PoolOptions::<DB>::new().get_max_connections(),
+            Self::OfPool(pool) => pool.options().get_max_connections(),
+        }
+    }
+
     /// Opens a connection on which the pool's `after_connect` hook has run, or returns `None` if
     /// there is no pool. The connection shows where the pool's own connections look for tables.
     ///

@@ -4,9 +4,11 @@
 //! [entry lock](super::entry_locks) on a connection of its own. A connection can wait for only one lock, so
 //! the listeners serve the nearest turns, and the process polls for its other paths.
 //!
-//! A wakeup only makes the driver ask for the waiter's status. Whatever goes wrong here therefore costs
-//! only time. This file assigns the listeners, and `task` does their I/O.
+//! A wakeup only makes the driver ask for the waiter's status. A listener that fails therefore costs only
+//! time. This file assigns the listeners, `task` does their I/O, and `budget` keeps them from taking
+//! connections that the application needs.
 
+mod budget;
 mod task;
 
 use std::{
@@ -15,9 +17,12 @@ use std::{
     time::Duration,
 };
 
-use sqlx::MySql as Db;
+use sqlx::{MySql as Db, mysql::MySqlRow};
 
-use self::task::{Event, Task};
+use self::{
+    budget::Budget,
+    task::{Event, Task},
+};
 use super::entry_locks;
 use crate::{
     background::clock::Tick,
@@ -41,6 +46,9 @@ const LONGEST_GAP: Duration = Duration::from_secs(5);
 /// How long a process opens no listener after one has failed, or has found the server short of connections.
 const FAILURE_PAUSE: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_mins(5));
 
+/// How often a process that keeps waiting reads its [`Budget`].
+const BUDGET_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The listeners that belong to one lock connection. Dropping this value closes their connections.
 pub(super) struct Listeners {
     open: Vec<Listener>,
@@ -49,6 +57,8 @@ pub(super) struct Listeners {
     released: Vec<Predecessor>,
     waits_in_a_row: u32,
     last_wait: Tick,
+    budget: Option<Budget>,
+    next_budget: Tick,
     pause: Backoff,
     paused_until: Tick,
 }
@@ -71,9 +81,26 @@ impl Listeners {
             released: Vec::new(),
             waits_in_a_row: 0,
             last_wait: Tick::from_nanos(0),
+            budget: None,
+            next_budget: Tick::from_nanos(0),
             pause: FAILURE_PAUSE,
             paused_until: Tick::from_nanos(0),
         }
+    }
+
+    /// Returns the query for the budget if `batch` should read it, and otherwise an empty string.
+    pub(super) fn budget_query(&self, batch: &Batch) -> String {
+        let is_due = self.keeps_waiting() && batch.concerns_grants() && Tick::now() >= self.next_budget;
+        if is_due { Budget::query() } else { String::new() }
+    }
+
+    pub(super) fn on_budget(&mut self, row: &MySqlRow) {
+        self.budget = Budget::read(row);
+        self.next_budget = Tick::now() + BUDGET_INTERVAL;
+    }
+
+    fn keeps_waiting(&self) -> bool {
+        self.waits_in_a_row >= WAITS_IN_A_ROW && self.last_wait.elapsed() < LONGEST_GAP
     }
 
     /// Counts `batch` as the start of a wait if it has added an entry behind another one.
@@ -86,6 +113,7 @@ impl Listeners {
 
         if self.last_wait.elapsed() >= LONGEST_GAP {
             self.waits_in_a_row = 0;
+            self.budget = None;
         }
         self.waits_in_a_row = self.waits_in_a_row.saturating_add(1);
         self.last_wait = Tick::now();
@@ -100,7 +128,7 @@ impl Listeners {
         predecessors: &[Predecessor],
     ) -> Vec<LockPath> {
         self.released.retain(|released| predecessors.iter().any(|other| other.is_same_entry(released)));
-        let keeps_waiting = self.waits_in_a_row >= WAITS_IN_A_ROW && self.last_wait.elapsed() < LONGEST_GAP;
+        let keeps_waiting = self.keeps_waiting();
 
         let mut paths = Vec::new();
         for predecessor in predecessors {
@@ -134,6 +162,12 @@ impl Listeners {
 
     /// Returns whether an idle listener has begun to wait for `predecessor`.
     fn start_wait(&mut self, options: &Options<Db>, ensemble: Ensemble, predecessor: &Predecessor) -> bool {
+        let Some(highest_peak) =
+            self.budget.and_then(|budget| budget.highest_peak(options.max_connections()))
+        else {
+            return false;
+        };
+
         if let Some(listener) = self.open.iter_mut().find(|listener| matches!(listener.state, State::Idle)) {
             listener.task.wait_for(entry_locks::name(ensemble, &predecessor.path, predecessor.ticket));
             listener.state = State::Waiting(predecessor.clone());
@@ -142,7 +176,10 @@ impl Listeners {
 
         let is_connecting = self.open.iter().any(|listener| matches!(listener.state, State::Connecting));
         if !is_connecting && self.open.len() < MAX_LISTENERS && Tick::now() >= self.paused_until {
-            self.open.push(Listener { task: Task::spawn(options.quiet()), state: State::Connecting });
+            self.open.push(Listener {
+                task: Task::spawn(options.quiet(), highest_peak),
+                state: State::Connecting,
+            });
         }
         false
     }

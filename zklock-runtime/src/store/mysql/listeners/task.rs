@@ -29,10 +29,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a listener checks that the server has connections to spare.
 const SPARE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A listener closes its connection if more than this percentage of the allowed connections is in use. The
-/// application's pools grow during a backlog, and a refused connection would fail one of their calls.
-const MAX_USED_PERCENT: i64 = 80;
-
 /// The handle of a listener's task. Dropping it stops the task.
 pub(super) struct Task {
     names: UnboundedSender<String>,
@@ -54,12 +50,13 @@ pub(super) enum Event {
 }
 
 impl Task {
-    pub(super) fn spawn(options: MySqlConnectOptions) -> Self {
+    /// Starts a listener, which ends once the server has had more than `highest_peak` connections.
+    pub(super) fn spawn(options: MySqlConnectOptions, highest_peak: u64) -> Self {
         let (names, name_receiver) = unbounded_channel();
         let (event_sender, events) = unbounded_channel();
 
         let handle = tokio::spawn(boxed(async move {
-            match run(options, name_receiver, &event_sender).await {
+            match run(options, highest_peak, name_receiver, &event_sender).await {
                 Ok(()) => _ = event_sender.send(Event::Closed),
                 Err(error) => {
                     log!(debug: %error, "zklock has no connection for wakeups, so its waiters poll instead");
@@ -87,12 +84,13 @@ impl Drop for Task {
 
 async fn run(
     options: MySqlConnectOptions,
+    highest_peak: u64,
     names: UnboundedReceiver<String>,
     events: &UnboundedSender<Event>,
 ) -> sqlx::Result<()> {
     // A named lock belongs to no database, so the connection needs none of the pool's hooks.
     let mut connection = in_time(options.connect()).await?;
-    let result = serve(&mut connection, names, events).await;
+    let result = serve(&mut connection, highest_peak, names, events).await;
 
     // The server logs a warning for a connection that is only dropped.
     let _ = in_time(connection.close()).await;
@@ -101,16 +99,17 @@ async fn run(
 
 async fn serve(
     connection: &mut MySqlConnection,
+    highest_peak: u64,
     mut names: UnboundedReceiver<String>,
     events: &UnboundedSender<Event>,
 ) -> sqlx::Result<()> {
-    in_time(check_spare_connections(connection)).await?;
+    in_time(check_spare_connections(connection, highest_peak)).await?;
     let mut last_check = Tick::now();
     let _ = events.send(Event::Connected);
 
     while let Ok(Some(name)) = timeout(IDLE_TIME, names.recv()).await {
         if last_check.elapsed() >= SPARE_CHECK_INTERVAL {
-            in_time(check_spare_connections(connection)).await?;
+            in_time(check_spare_connections(connection, highest_peak)).await?;
             last_check = Tick::now();
         }
         let _ = events.send(in_time(wait_for_release(connection, &name)).await?);
@@ -118,20 +117,19 @@ async fn serve(
     Ok(())
 }
 
-/// Fails if the server is short of connections. It does not report how many of them belong to this account,
-/// so all of them count against the account's limit too.
-async fn check_spare_connections(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-    let text = format!(
-        "{SETTINGS}; SELECT IF(@@max_user_connections > 0, LEAST(@@max_user_connections, @@max_connections), \
-         @@max_connections); SHOW GLOBAL STATUS LIKE 'Threads_connected'"
-    );
+/// Fails if the server has had more than `highest_peak` connections at once. The server does not report how many
+/// of them belonged to this account, so all of them count against the account's limit too.
+///
+/// The lock connection does not ask for this figure, because the statement waits for several mutexes of the server.
+async fn check_spare_connections(connection: &mut MySqlConnection, highest_peak: u64) -> sqlx::Result<()> {
+    let text = format!("{SETTINGS}; SHOW GLOBAL STATUS LIKE 'Max_used_connections'");
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-    let [limit, status] = &rows[..] else { return Err(sqlx::Error::RowNotFound) };
-    let allowed: i64 = limit.try_get_unchecked(0)?;
-    let used: i64 = status.try_get_unchecked(1)?;
+    let peak: u64 = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked(1)?;
 
-    if used.saturating_mul(100) > allowed.saturating_mul(MAX_USED_PERCENT) {
-        return Err(io::Error::other(format!("{used} of {allowed} connections are in use")).into());
+    if peak > highest_peak {
+        return Err(
+            io::Error::other(format!("the server has had {peak} connections, and can spare none")).into()
+        );
     }
     Ok(())
 }

@@ -40,6 +40,10 @@ pub(crate) struct Batch {
     /// The existing entries whose status is requested. New entries always get a status.
     pub(crate) checks: Vec<Check>,
     /// Whether the statuses need not name a transaction that holds a path.
+    #[cfg_attr(
+        not(feature = "postgres"),
+        allow(dead_code, reason = "the name is expensive only on PostgreSQL")
+    )]
     pub(crate) may_omit_holders: bool,
     /// Asks which of this session's queue entries exist in a range of ids, so that the process can
     /// compare them with its own list.
@@ -119,8 +123,6 @@ pub(crate) struct Reply {
     /// The statuses of the entries that the batch added or checked. If such an entry is missing
     /// from this list, it is not in the queue.
     pub(crate) statuses: Vec<Status>,
-    /// Whether the server has made use of [`Batch::may_omit_holders`].
-    pub(crate) omits_holders: bool,
     /// The reply to each [`PositionQuery`], by the id of its entry.
     pub(crate) ahead: HashMap<i64, Vec<EntryAhead>>,
     /// The ids of this session's queue entries that exist in the range that `Batch::reconcile`

@@ -219,11 +219,8 @@ impl<W, H, D> QueueState<W, H, D> {
 
         let mut missing = mem::take(&mut self.asked);
         missing.extend(batch.checks.iter().map(|check| check.entry));
-        for mut status in reply.statuses {
+        for status in reply.statuses {
             missing.remove(&status.entry);
-            if reply.omits_holders {
-                self.keep_holder(&mut status);
-            }
             self.apply_status(now, status, &mut outcome, &mut grant);
         }
 
@@ -236,18 +233,6 @@ impl<W, H, D> QueueState<W, H, D> {
 
         outcome.lost = self.requeue(missing);
         outcome
-    }
-
-    /// Completes a status that omits the holder with the holder that the waiter already knows.
-    fn keep_holder(&self, status: &mut Status) {
-        let stage = self.entries.get(&status.entry).map(|entry| &entry.stage);
-        let Some(Stage::Queued { holder: known, .. }) = stage else { return };
-
-        match &mut status.turn {
-            GrantState::Behind { holder, .. } => holder.clone_from(known),
-            GrantState::Blocked => status.turn = GrantState::BlockedBy(known.clone()),
-            GrantState::Granted(_) | GrantState::BlockedBy(_) | GrantState::Disagrees(_) => {}
-        }
     }
 
     fn apply_status(
@@ -303,16 +288,21 @@ impl<W, H, D> QueueState<W, H, D> {
         }
 
         let mut has_moved = true;
+        let mut has_reached_front = false;
         let mut position = None;
         if let Stage::Queued { ahead: old_ahead, holder: old_holder, position: known, .. } = &mut entry.stage
         {
             has_moved = *old_ahead != ahead || *old_holder != holder;
+            has_reached_front = old_ahead.is_some() && ahead.is_none();
             position = known.take();
         }
         entry.stage = Stage::Queued { ticket, ahead, holder, checked_at: now, position };
 
         if has_moved {
             self.on_move(now, &path);
+        }
+        if has_reached_front {
+            self.on_new_front(now, &path);
         }
         self.update_behind(&path);
     }

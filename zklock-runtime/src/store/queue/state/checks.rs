@@ -80,8 +80,8 @@ impl<W, H, D> QueueState<W, H, D> {
         }
     }
 
-    /// Returns whether the statuses in `batch` may leave out the holders. Only `Error::Busy` shows a
-    /// holder, and in a moving queue the next one follows before any `wait` ends.
+    /// Returns whether the statuses in `batch` may call a holder just "a transaction". In a moving queue,
+    /// its name would be out of date before a waiter's `Error::Busy` could show it.
     pub(crate) fn may_omit_holders(&self, batch: &Batch, now: Tick, deadline: Tick) -> bool {
         let is_moving = |check: &Check| self.is_moving(&check.path, now);
         batch.joins.is_empty()

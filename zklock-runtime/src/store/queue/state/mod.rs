@@ -84,6 +84,8 @@ struct LocalEntries {
     waiting: BTreeSet<i64>,
     /// The time at which an entry last began to wait on the server, or saw the queue move.
     last_move: Option<Tick>,
+    /// The time at which a waiter last saw another entry at the front of the queue.
+    last_new_front: Option<Tick>,
     /// The pace of the queue in the latest position, with which the next waiter's estimate starts.
     pace: Option<Duration>,
 }

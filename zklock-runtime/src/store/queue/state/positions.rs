@@ -61,6 +61,7 @@ impl<W, H, D> QueueState<W, H, D> {
         let ahead = &ahead[..ahead.partition_point(|entry| entry.ticket < query.ticket)];
         let mut current = Position::new(query.kind, ahead, now);
         let mut has_moved = false;
+        let mut has_new_front = false;
         let local = self.paths.get_mut(&query.path);
         if let Some(earlier) = position {
             if query.ticket < *ticket {
@@ -68,6 +69,7 @@ impl<W, H, D> QueueState<W, H, D> {
             }
             current = current.after(earlier);
             has_moved = current.reached_at != earlier.reached_at;
+            has_new_front = current.front != earlier.front;
         } else if let Some(pace) = local.as_ref().and_then(|local| local.pace) {
             current.pace = pace;
         }
@@ -84,12 +86,22 @@ impl<W, H, D> QueueState<W, H, D> {
         if has_moved {
             self.on_move(now, &query.path);
         }
+        if has_new_front {
+            self.on_new_front(now, &query.path);
+        }
     }
 
-    /// Returns whether a local waiter has just seen the queue of `path` move.
+    /// Returns whether a local waiter has just seen the front of the queue of `path` change. Waiters that
+    /// come and go further back do not count, because they also do so behind a holder that is stuck.
     pub(crate) fn is_moving(&self, path: &LockPath, now: Tick) -> bool {
-        let last_move = self.paths.get(path).and_then(|local| local.last_move);
-        last_move.is_some_and(|time| poll::is_moving(now.since(time)))
+        let last_new_front = self.paths.get(path).and_then(|local| local.last_new_front);
+        last_new_front.is_some_and(|time| poll::is_moving(now.since(time)))
+    }
+
+    pub(super) fn on_new_front(&mut self, now: Tick, path: &LockPath) {
+        if let Some(local) = self.paths.get_mut(path) {
+            local.last_new_front = Some(now);
+        }
     }
 
     /// Records that an entry has begun to wait on `path`, or has seen its queue move.

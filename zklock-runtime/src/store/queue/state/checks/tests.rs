@@ -41,6 +41,8 @@ fn a_wakeup_asks_only_for_the_status_of_its_own_waiter() {
 fn every_waiter_gets_a_status_with_the_holder_when_a_wait_is_about_to_end() {
     let mut process = Process::waiting_for(&["/a", "/b"], Kind::Fair);
     process.queues.paths_with_listener = vec![path("/a")];
+    process.queues.on_new_front(process.now, &path("/a"));
+    process.queues.on_new_front(process.now, &path("/b"));
     let deadline = process.now + Duration::from_millis(400);
 
     let batch = process.next_batch(true, deadline);
@@ -49,18 +51,24 @@ fn every_waiter_gets_a_status_with_the_holder_when_a_wait_is_about_to_end() {
 }
 
 #[test]
-fn a_status_without_the_holder_keeps_the_known_one_until_the_queue_stands_still() {
+fn g10_a_queue_moves_only_while_its_front_changes() {
     let mut process = Process::waiting_for(&["/a"], Kind::Fair);
-    process.queues.on_wakeup(1);
-    let batch = process.next_batch(false, Tick::NEVER);
+    let is_moving = |process: &Process| process.queues.is_moving(&path("/a"), process.now);
+
+    process.queues.wait(&path("/a"), Kind::Fair, false, "test", ());
+    process.now = process.now + Duration::from_millis(100);
+    process.send_batch(true);
+    assert!(!is_moving(&process));
+
+    process.front += 1;
+    process.now = process.now + Duration::from_millis(100);
+    let batch = process.send_batch(true);
+    assert!(is_moving(&process));
     assert!(process.queues.may_omit_holders(&batch, process.now, Tick::NEVER));
 
-    let statuses = vec![Status { entry: 1, ticket: TICKET, turn: GrantState::Blocked }];
-    process.apply(&batch, Reply { statuses, omits_holders: true, ..Reply::default() });
-    assert_eq!(process.queues.other_holder(&path("/a")).as_deref(), Some("the holder"));
-
-    let later = process.now + Duration::from_millis(400);
-    assert!(!process.queues.may_omit_holders(&batch, later, Tick::NEVER));
+    process.now = process.now + Duration::from_millis(400);
+    process.send_batch(true);
+    assert!(!is_moving(&process));
 }
 
 #[test]
@@ -100,13 +108,15 @@ fn checked_entries(batch: &Batch) -> Vec<i64> {
 struct Process {
     queues: QueueState<(), (), ()>,
     kind: Kind,
+    /// The ticket of the first entry in each queue.
+    front: i64,
     now: Tick,
 }
 
 impl Process {
     /// Returns a process that has just read the position of its waiter on each of the `paths`.
     fn waiting_for(paths: &[&str], kind: Kind) -> Self {
-        let mut process = Self { queues: QueueState::new(), kind, now: Tick::from_nanos(0) };
+        let mut process = Self { queues: QueueState::new(), kind, front: 1, now: Tick::from_nanos(0) };
         for text in paths {
             process.queues.wait(&path(text), kind, false, "test", ());
         }
@@ -122,7 +132,7 @@ impl Process {
         batch
     }
 
-    /// Sends a batch to a server on which nothing moves, and returns that batch.
+    /// Sends a batch to a server that grants nothing, and returns that batch.
     fn send_batch(&mut self, polls: bool) -> Batch {
         let batch = self.next_batch(polls, Tick::NEVER);
         let mut reply = Reply::default();
@@ -138,7 +148,7 @@ impl Process {
             kind: if ticket == 1 { Kind::Write } else { self.kind },
         };
         for query in &batch.positions {
-            reply.ahead.insert(query.entry, (1..query.ticket).map(entry).collect());
+            reply.ahead.insert(query.entry, (self.front..query.ticket).map(entry).collect());
         }
 
         self.apply(&batch, reply);
