@@ -6,8 +6,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use futures_util::FutureExt as _;
-use tracing::{Instrument as _, Subscriber, info_span, span::Id};
+use futures_util::{FutureExt as _, future::BoxFuture};
+use tracing::{Instrument as _, Subscriber, info_span, instrument::WithSubscriber as _, span::Id};
 use tracing_subscriber::{Layer, layer::Context, prelude::*};
 use zklock::{
     Locks, TestClock,
@@ -87,6 +87,69 @@ async fn work_that_is_unfinished_at_the_close_is_reported_in_its_call() -> Outco
     mail.go_on();
 
     assert!(has_event(&exported.span("/pay").await, &["before all `after_commit` work had finished"]));
+    Ok(())
+}
+
+/// Registers the batch that follows it as its work, until none is `left`.
+#[zk_lock(path = "/batches/{left}", locks = locks, transactional)]
+async fn run_batch(locks: &Locks, left: u32, last: Pause, #[tx] tx: &mut PgConnection) -> Outcome {
+    fn next(locks: Locks, left: u32, last: Pause) -> BoxFuture<'static, Outcome> {
+        Box::pin(async move {
+            if left == 0 {
+                last.here().await;
+                return Ok(());
+            }
+            run_batch(&locks, left - 1, last).await
+        })
+    }
+    Ok(zklock::after_commit(tx, next(locks.clone(), left, last)).await?)
+}
+
+#[tokio::test]
+async fn a_chain_of_work_does_not_keep_the_request_open() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info");
+    let locks = locks_in_postgres().await?;
+    let (last, mut paused) = pause();
+
+    run_batch(&locks, 3, last).instrument(info_span!("request")).await?;
+    paused.reached().await?;
+
+    let request = exported.span("request").await;
+    assert_ne!(exported.span("/batches/1").await.span_context.trace_id(), request.span_context.trace_id());
+    paused.go_on();
+    Ok(())
+}
+
+#[tokio::test]
+async fn all_work_runs_if_the_call_has_a_subscriber_of_its_own() -> Outcome {
+    #[zk_lock(path = "/pay", locks = locks, transactional)]
+    async fn pay_and_notify(locks: &Locks, pauses: [Pause; 2], #[tx] tx: &mut PgConnection) -> Outcome {
+        for pause in pauses {
+            let work = async move {
+                pause.here().await;
+                Outcome::Ok(())
+            };
+            zklock::after_commit(&mut *tx, work).await?;
+        }
+        Ok(())
+    }
+
+    if !alone() {
+        return Ok(());
+    }
+    tracing_subscriber::registry().init();
+    let locks = locks_in_postgres().await?;
+    let (mail, mut mailing) = pause();
+    let (webhook, mut calling) = pause();
+
+    pay_and_notify(&locks, [mail, webhook]).with_subscriber(tracing_subscriber::registry()).await?;
+    mailing.reached().await?;
+    mailing.go_on();
+    calling.reached().await?;
+    calling.go_on();
     Ok(())
 }
 

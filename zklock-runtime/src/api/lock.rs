@@ -364,6 +364,7 @@ impl Lock {
         let finish = move |result: Result<Guard, Error>| {
             let guard = result.map_err(|error| error.with_period(period))?;
             guard.hold().mark_as_plain_guard();
+            guard.span().end_wait();
             guard.keep_at_least(period);
             Ok(guard)
         };

@@ -10,7 +10,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use tracing::Span;
+use tracing::{Dispatch, Span, dispatcher::with_default};
 
 use super::tell;
 use crate::boxed::{BoxFuture, boxed};
@@ -20,11 +20,11 @@ use crate::boxed::{BoxFuture, boxed};
 /// Unlike the methods of `tracing`, those of this type catch a panic of the subscriber, which must not
 /// skip a rollback or a release.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedSpan(Option<Arc<Span>>);
+pub(crate) struct SharedSpan(Option<Arc<OpenSpan>>);
 
 impl SharedSpan {
     pub(crate) fn new(span: Span) -> Self {
-        Self((!span.is_disabled()).then(|| Arc::new(span)))
+        Self((!span.is_disabled()).then(|| Arc::new(OpenSpan(span))))
     }
 
     /// Returns the span that this thread has entered last.
@@ -44,13 +44,12 @@ impl SharedSpan {
 
     /// Runs `work` inside the span.
     pub(crate) fn in_scope<T>(&self, work: impl FnOnce() -> T) -> T {
+        let Some(OpenSpan(span)) = self.0.as_deref() else { return work() };
         let mut entered = None;
-        if let Some(span) = &self.0 {
-            tell(|| entered = Some(span.enter()));
-        }
+        tell(|| entered = Some(span.enter()));
 
         let output = work();
-        tell(|| drop(entered));
+        drop_with(subscriber_of(span), entered);
         output
     }
 
@@ -66,14 +65,24 @@ impl SharedSpan {
 
     /// Starts a child span for `after_commit` work. Entering the parent instead would add the work to the
     /// parent's duration.
+    ///
+    /// If other such work has made the call, `is_chained` is set, and the new span starts a trace of its own. A
+    /// chain of batches would otherwise nest its spans without a limit, and closing them would overflow the stack.
     #[cfg(feature = "sqlx")]
-    pub(crate) fn start_after_commit(&self) -> Self {
-        let Some(parent) = &self.0 else { return Self::default() };
+    pub(crate) fn start_after_commit(&self, is_chained: bool) -> Self {
+        let Some(OpenSpan(parent)) = self.0.as_deref() else { return Self::default() };
 
         // The id of the parent is valid only in the parent's subscriber, which may not be this thread's.
-        let start = |(id, subscriber): (&tracing::Id, &tracing::Dispatch)| {
-            let create = || tracing::info_span!(target: "zklock", parent: id, "after_commit");
-            Self::new(tracing::dispatcher::with_default(subscriber, create))
+        let start = |(id, subscriber): (&tracing::Id, &Dispatch)| {
+            let parent = (!is_chained).then(|| id.clone());
+            let span = with_default(
+                subscriber,
+                || tracing::info_span!(target: "zklock", parent: parent, "after_commit"),
+            );
+            if is_chained {
+                span.follows_from(id);
+            }
+            Self::new(span)
         };
         let mut child = None;
         tell(|| child = parent.with_subscriber(start));
@@ -81,9 +90,35 @@ impl SharedSpan {
     }
 }
 
+/// A span that any thread may close.
+#[derive(Debug)]
+struct OpenSpan(Span);
+
+impl Drop for OpenSpan {
+    fn drop(&mut self) {
+        let span = std::mem::replace(&mut self.0, Span::none());
+        let subscriber = subscriber_of(&span);
+        drop_with(subscriber, span);
+    }
+}
+
+fn subscriber_of(span: &Span) -> Option<Dispatch> {
+    span.with_subscriber(|(_, subscriber)| subscriber.clone())
+}
+
+/// Drops `value`, which can close a span, while that span's `subscriber` is the default of this thread. In
+/// tracing-subscriber 0.3.24, the registry's `DataInner::clear` releases the parent through the thread's default,
+/// and that may be another subscriber. `tests/service/traces` has a call with a subscriber of its own.
+fn drop_with(subscriber: Option<Dispatch>, value: impl Sized) {
+    tell(|| match subscriber {
+        Some(subscriber) => with_default(&subscriber, || drop(value)),
+        None => drop(value),
+    });
+}
+
 /// A handle to a span that does not keep the span open.
 #[derive(Debug, Default)]
-pub(crate) struct WeakSpan(Weak<Span>);
+pub(crate) struct WeakSpan(Weak<OpenSpan>);
 
 impl WeakSpan {
     /// Returns an empty handle if the call and its tasks have ended.

@@ -132,6 +132,13 @@ impl CallSpan {
         Some(report.span.enter())
     }
 
+    /// Records the final `wait` of a plain guard, which may be kept for days.
+    pub(crate) fn end_wait(&self) {
+        if let Some(report) = self.report() {
+            tell(|| report.record_wait());
+        }
+    }
+
     /// Reports a grant. If the call has given up an earlier grant, the time since then counts as waiting, and
     /// the observer gets no second `Granted`.
     pub(crate) fn granted(&self, hold: &Hold) {

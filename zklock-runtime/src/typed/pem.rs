@@ -30,8 +30,9 @@ fn may_be_encoded_key(value: &str) -> bool {
         run.len() >= SHORTEST_KEY && (is_base64 || is_hexadecimal)
     };
 
-    value.len() > LONGEST_PATH
-        || !value.starts_with(['/', '.', '~']) && value.split(|c| !is_encoding(c)).any(is_key)
+    let is_path =
+        value.starts_with(['/', '.', '~']) || [".crt", ".key", ".pem"].iter().any(|end| value.ends_with(end));
+    value.len() > LONGEST_PATH || !is_path && value.split(|c| !is_encoding(c)).any(is_key)
 }
 
 /// Removes the byte order mark from the start of each line. A bundle has one mark for each file that was
@@ -79,6 +80,8 @@ mod tests {
         for path in [
             "/Users/Ann/Library/Application Support/Shop/Certificates/client-key",
             "../Secrets/Production/PaymentService/Certificates/client.key",
+            "Secrets/Production/PaymentService/Certificates/client.key",
+            "C:/ProgramData/PaymentService/Production/Certificates/client.pem",
             "config/secrets/production-2/payment-service/tls/client.key",
             r"C:\ProgramData\PaymentService\Production\Certificates\client.key",
         ] {

@@ -35,6 +35,8 @@ pub(crate) struct Work {
     pub(crate) future: BoxFuture<'static, Option<String>>,
     /// The span in which the body has registered the work.
     pub(crate) span: SharedSpan,
+    /// Whether other `after_commit` work has made the call that registered this work.
+    pub(crate) is_chained: bool,
 }
 
 impl WorkList {

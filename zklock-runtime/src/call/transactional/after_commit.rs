@@ -34,6 +34,11 @@ use crate::{
     },
 };
 
+tokio::task_local! {
+    /// This value is set while `after_commit` work is being polled.
+    static IN_WORK: ();
+}
+
 /// Begins or joins the transaction for a body, and gives `call` a list if zklock will learn whether
 /// the body's writes are committed. `is_nested` says that the body gets a nested `sqlx::Transaction`.
 pub(crate) async fn begin_with_list<'a, DB: Database>(
@@ -97,7 +102,7 @@ pub(crate) async fn register<DB: Database>(
         ));
     }
 
-    let work = Work { future, span: SharedSpan::current() };
+    let work = Work { future, span: SharedSpan::current(), is_chained: IN_WORK.try_with(|()| ()).is_ok() };
     list.state.lock().work.push(work);
     Ok(())
 }
@@ -150,9 +155,9 @@ pub(super) fn commit<'a, DB: Database>(
             () = background.sleep_until(background.clock().now() + limit) => {}
         }
 
-        for Work { future, span } in work {
-            let child = span.start_after_commit();
-            let Some(error) = child.clone().boxed(run(future)).await else { continue };
+        for Work { future, span, is_chained } in work {
+            let child = span.start_after_commit(is_chained);
+            let Some(error) = child.clone().boxed(IN_WORK.scope((), run(future))).await else { continue };
 
             // The subscriber may have filtered out the child, but not the warning.
             let span = if child.is_empty() { span } else { child };
