@@ -13,7 +13,7 @@ groups:
           runbook: docs/operating/runbook.md#the-store-is-down
 
       # This rule lists the normal outcomes, so that any other outcome counts as a failure. Its second
-      # half ends the alert once calls succeed again, so that a short outage does not page after its end.
+      # half keeps one short outage from paging after its end, unless calls were also failing before it.
       - alert: ZklockCallsAreFailing
         expr: >
           sum by (job, namespace, function) (rate(zklock_calls_total{
@@ -21,12 +21,19 @@ groups:
           }[5m]))
           / sum by (job, namespace, function) (rate(zklock_calls_total[5m]))
           > 0.05
-          unless
-          sum by (job, namespace, function) (rate(zklock_calls_total{
-            outcome=~"committed|released|joined|repeated|closed|rolled back|dropped|invalid path|invalid key|key reused"
-          }[2m]))
-          / sum by (job, namespace, function) (rate(zklock_calls_total[2m]))
-          >= 0.95
+          unless (
+            sum by (job, namespace, function) (rate(zklock_calls_total{
+              outcome=~"committed|released|joined|repeated|closed|rolled back|dropped|invalid path|invalid key|key reused"
+            }[2m]))
+            / sum by (job, namespace, function) (rate(zklock_calls_total[2m]))
+            >= 0.95
+            unless
+            sum by (job, namespace, function) (rate(zklock_calls_total{
+              outcome=~"committed|released|joined|repeated|closed|rolled back|dropped|invalid path|invalid key|key reused"
+            }[5m] offset 5m))
+            / sum by (job, namespace, function) (rate(zklock_calls_total[5m] offset 5m))
+            < 0.95
+          )
         for: 5m
         labels:
           severity: page

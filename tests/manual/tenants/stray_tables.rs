@@ -1,6 +1,9 @@
 //! Setups in which instances can keep different `zklock_once` tables, with their warning and their repair.
 
-use sqlx::{AssertSqlSafe, PgConnection, PgPool, postgres::PgPoolOptions};
+use sqlx::{
+    AssertSqlSafe, PgConnection, PgPool,
+    postgres::{PgConnectOptions, PgPoolOptions},
+};
 use zklock::{Locks, zk_lock};
 use zklock_fixtures::{Outcome, PATIENCE, log};
 use zklock_testkit::Postgres;
@@ -69,7 +72,7 @@ async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged()
     tokio::join!(one.close(), other.close());
 
     // The second run stands for a repeat after an interruption.
-    let [merge, find_doubles] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
+    let [_, merge, find_doubles] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
     server.sql(&url, merge).await?;
     server.sql(&url, merge).await?;
     let doubles = server.sql(&url, find_doubles).await?;
@@ -81,6 +84,63 @@ async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged()
     assert_eq!(pay_with_path(&one, "tenant_a", ", public", "new").await?, 4);
     assert_eq!(pay_with_path(&other, "tenant_a", ", public", "new").await?, 4);
     assert_eq!(warnings("tenant_a").len(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_tenant_with_all_tables_of_its_own_keeps_its_converted_keys_and_its_jobs() -> Outcome {
+    const INSERT: &str = "INSERT INTO payments DEFAULT VALUES RETURNING id";
+
+    #[zk_lock(path = "/accounts/{account}", once = "{key}", name = "pay", locks = locks, transactional)]
+    async fn old_pay(locks: &Locks, account: i64, key: &str, #[tx] tx: &mut PgConnection) -> Outcome<i64> {
+        Ok(sqlx::query_scalar(INSERT).fetch_one(tx).await?)
+    }
+
+    #[zk_lock(path = "/tenants/{tenant}/accounts/{account}", once = "{tenant} {key}", name = "pay", locks = locks, transactional)]
+    async fn new_pay(
+        locks: &Locks,
+        tenant: u32,
+        account: i64,
+        key: &str,
+        #[tx] tx: &mut PgConnection,
+    ) -> Outcome<i64> {
+        Ok(sqlx::query_scalar(INSERT).fetch_one(tx).await?)
+    }
+
+    #[zk_lock(path = "/tenants/7/bill", once_per = "366d", timeout = "5m", locks = locks)]
+    async fn bill(locks: &Locks, runs: &mut u32) -> Outcome {
+        *runs += 1;
+        Ok(())
+    }
+
+    let server = Postgres::shared().await?;
+    let url = migrated(server).await?;
+    let tables = format!("{}; {}", zklock::lock_tables_sql::<sqlx::Postgres>(), transaction_tables());
+    add_tenant(&url, "tenant_7", &tables).await?;
+    let connect = async |path: &str| {
+        let options = url.parse::<PgConnectOptions>()?.options([("search_path", path)]);
+        Outcome::Ok(Locks::database(PgPool::connect_with(options).await?).default_timeout(PATIENCE).await?)
+    };
+
+    let key = r"a key with \ in it";
+    let mut runs = 0;
+    let old = connect("tenant_7").await?;
+    assert_eq!(Box::pin(old_pay(&old, 1, key)).await?, 1);
+    Box::pin(bill(&old, &mut runs)).await?;
+    old.close().await;
+
+    let [convert, merge, _] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
+    server.sql(&url, convert).await?;
+    server.sql(&url, merge).await?;
+
+    let new = connect("tenant_7,public").await?;
+    assert_eq!(Box::pin(new_pay(&new, 7, 1, key)).await?, 1);
+    assert_eq!(Box::pin(new_pay(&new, 7, 1, "another key")).await?, 2);
+    Box::pin(bill(&new, &mut runs)).await?;
+    assert_eq!(runs, 1);
+
+    let tables = "SELECT tablename FROM pg_tables WHERE schemaname = 'tenant_7'";
+    assert_eq!(server.sql(&url, tables).await?, "payments");
     Ok(())
 }
 

@@ -284,6 +284,18 @@ tests:
         eval_time: 45m
         exp_samples: []
 
+  - name: all calls fail for one minute in every four
+    interval: 1m
+    input_series:
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="committed"}
+        values: '0 0 100 200 300 300 400 500 600 600 700 800 900 900 1000 1100 1200 1200 1300 1400 1500'
+      - series: zklock_calls_total{job="shop", function="pay", template="/orders/{id}", outcome="database"}
+        values: '0 100 100 100 100 200 200 200 200 300 300 300 300 400 400 400 400 500 500 500 500'
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="ZklockCallsAreFailing"}', value: 1 }]
+
   - name: a function that is called every three minutes always fails
     interval: 1m
     input_series:
