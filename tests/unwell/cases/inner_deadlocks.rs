@@ -136,3 +136,22 @@ async fn g12_a_deadlock_before_a_busy_lock_does_not_hide_an_early_commit() -> Re
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn g12_the_lock_wait_timeout_of_an_inner_call_does_not_hide_an_early_commit() -> Result<()> {
+    #[zk_lock(path = "/payment", locks = locks, transactional)]
+    async fn pay(locks: &Locks, #[tx] tx: &mut Connection) -> Result<()> {
+        insert(tx, 1).await?;
+        sqlx::raw_sql("COMMIT; SET SESSION innodb_lock_wait_timeout = 1; BEGIN").execute(&mut *tx).await?;
+        Inner::Mutex.call(Order { locks, name: "written", id: 1, is_declined: false }, tx).await
+    }
+
+    let Bank { pool, locks, .. } = Bank::open().await?;
+    let mut writer = pool.begin().await?;
+    locks.mutex("/inner/written").timeout(None).until_commit(&mut writer).await?;
+
+    let Err(error) = Box::pin(pay(&locks)).await else { panic!("the inner call has passed the writer") };
+    assert!(!is_retryable(&*error) && may_have_committed(&*error), "{error}");
+    assert_eq!(copies(&pool, 1).await?, 1);
+    Ok(())
+}

@@ -199,6 +199,40 @@ async fn g12_a_locked_fence_row_does_not_hide_an_early_commit() -> Result<()> {
 }
 
 #[tokio::test]
+async fn g12_a_handled_inner_error_does_not_replace_the_error_of_a_body_that_has_rolled_back() -> Result<()> {
+    async fn body(locks: &Locks, tx: &mut Connection) -> Result<()> {
+        insert(tx, 1).await?;
+        assert!(locks.mutex("/optional").try_acquire().await?.is_none());
+
+        sqlx::raw_sql("ROLLBACK").execute(tx).await?;
+        anyhow::bail!("declined")
+    }
+
+    #[zk_lock(path = "/payment", locks = locks, transactional)]
+    async fn own(locks: &Locks, #[tx] tx: &mut Connection) -> Result<()> {
+        body(locks, tx).await
+    }
+
+    #[zk_lock(path = "/payment", locks = locks, transactional(pool = outer))]
+    async fn joining(locks: &Locks, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<()> {
+        body(locks, tx).await
+    }
+
+    let (url, _owner) = empty_database().await?;
+    let pool = create_tables(&url).await?;
+    let locks = &with_long_limits("memory:").pool(pool.clone()).await?;
+    let _holder = locks.mutex("/optional").timeout(None).acquire().await?;
+
+    assert_eq!(Box::pin(own(locks)).await.unwrap_err().to_string(), "declined");
+
+    let mut connection = pool.acquire().await?;
+    connection.close_on_drop();
+    let mut tx = sqlx::Connection::begin(&mut *connection).await?;
+    assert_eq!(Box::pin(joining(locks, &mut tx)).await.unwrap_err().to_string(), "declined");
+    Ok(())
+}
+
+#[tokio::test]
 async fn g12_a_refused_inner_call_does_not_hide_an_early_commit() -> Result<()> {
     check(Failure::LocksClosed).await?;
     check(Failure::InvalidPath).await

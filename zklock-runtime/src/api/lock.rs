@@ -5,7 +5,7 @@ use std::{panic::Location, time::Duration};
 use crate::{
     call::{
         acquire::{Acquiring, LockRequest, Period, Via, Written},
-        chain::note_failure,
+        chain::record_failure,
     },
     error::Error,
     handle::{guard::Guard, locks::Locks},
@@ -234,7 +234,7 @@ impl Lock {
             template: None,
             skips_max_calls: self.skips_max_calls,
         };
-        let paths = self.paths.map_err(note_failure)?;
+        let paths = self.paths.map_err(record_failure)?;
         let request = LockRequest { locks: self.locks, paths, options: self.options, written };
         if let Some(period) = self.at_least {
             period.check_wait(&request);

@@ -38,7 +38,7 @@ pub fn wait_for_writers(call: &mut Call) -> super::Boxed<'_, Result<(), Error>> 
     use crate::call::transactional::{errors::before_the_body, open_writers};
 
     Box::pin(async move {
-        open_writers::wait_for_writers(call).await.map_err(before_the_body).map_err(chain::note_failure)
+        open_writers::wait_for_writers(call).await.map_err(before_the_body).map_err(chain::record_failure)
     })
 }
 
@@ -208,6 +208,6 @@ fn watch<'a, DB: Database>(
 ) -> super::Boxed<'a, Result<(), Error>> {
     Box::pin(async move {
         let watched = crate::call::transactional::engine::engine::<DB>().borrow(call, connection).await;
-        watched.map_err(crate::call::transactional::errors::before_the_body).map_err(chain::note_failure)
+        watched.map_err(crate::call::transactional::errors::before_the_body).map_err(chain::record_failure)
     })
 }

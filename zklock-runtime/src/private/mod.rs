@@ -79,7 +79,7 @@ pub use crate::{
 use crate::{
     call::{
         acquire::{Acquiring, LockRequest, Period, Written},
-        chain::note_failure,
+        chain::record_failure,
         granted::end,
     },
     error::Error,
@@ -292,8 +292,8 @@ impl Spec {
         locks: Option<&Locks>,
         paths: Result<Paths, Error>,
     ) -> Result<LockRequest, Error> {
-        let paths = paths.map_err(note_failure)?;
-        let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok).map_err(note_failure)?;
+        let paths = paths.map_err(record_failure)?;
+        let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok).map_err(record_failure)?;
 
         let defaults = locks.defaults();
         let timeout = self.timeout.or(defaults.timeout);

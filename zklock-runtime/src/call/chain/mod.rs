@@ -254,7 +254,12 @@ impl Frame {
 
 /// Prepares the `error` of a failed call for the bodies around that call, which may pass it on as their own.
 pub(crate) fn note_failure(error: Error) -> Error {
-    let error = inner_commits::mark(error);
+    record_failure(inner_commits::mark(error))
+}
+
+/// Does the same as [`note_failure`], but leaves `error` as it is. The mark of an earlier commit in an enclosing
+/// call would also end the `retry` of a call in between, which that commit does not concern.
+pub(crate) fn record_failure(error: Error) -> Error {
     #[cfg(feature = "sqlx")]
     inner_failure::record(&error);
     error

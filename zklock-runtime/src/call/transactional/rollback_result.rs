@@ -91,13 +91,16 @@ impl Facts {
     /// Returns whether an inner call's error may hide a commit by the body, given that no rollback is proven.
     ///
     /// A sign that the transaction has ended is required. Otherwise every outage, and every temporary table of MySQL,
-    /// would turn a retryable error into a request to check the data.
+    /// would turn a retryable error into a request to check the data. If the fence row was rolled back, the body's error
+    /// stays too, because the body may have handled the inner error, and its own error then explains the rollback.
     fn may_hide_commit(&self) -> bool {
         let Some(failure) = self.inner_failure else { return false };
         match self.early_end {
-            Some(EarlyEnd::CommitBeforeConflict) => true,
-            Some(EarlyEnd::Unexplained | EarlyEnd::Conflict(_)) => failure != InnerFailure::Conflict,
-            Some(EarlyEnd::UnprovenConflict) | None => failure == InnerFailure::AfterEnd,
+            Some(EarlyEnd::Committed) => true,
+            Some(EarlyEnd::Unexplained) => failure != InnerFailure::Conflict,
+            Some(EarlyEnd::Conflict(_) | EarlyEnd::UnprovenConflict | EarlyEnd::RolledBack) | None => {
+                failure == InnerFailure::AfterEnd
+            }
         }
     }
 
@@ -165,7 +168,8 @@ mod tests {
                 "row changed" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::RowChanged)),
                 "hidden conflict" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::Unconfirmed)),
                 "unproven conflict" => facts.early_end = Some(EarlyEnd::UnprovenConflict),
-                "commit and conflict" => facts.early_end = Some(EarlyEnd::CommitBeforeConflict),
+                "committed" => facts.early_end = Some(EarlyEnd::Committed),
+                "fence undone" => facts.early_end = Some(EarlyEnd::RolledBack),
                 "ended" => facts.early_end = Some(EarlyEnd::Unexplained),
                 "inner busy" => facts.inner_failure = Some(InnerFailure::Unrelated),
                 "inner conflict" => facts.inner_failure = Some(InnerFailure::Conflict),
@@ -201,10 +205,12 @@ mod tests {
             (&["inner busy"], "Unknown", false, Unconfirmed),
             (&["inner busy", "undone"], "RolledBack", true, Certain),
             (&["inner busy", "ended"], "EndedEarly", false, Unconfirmed),
-            (&["inner busy", "hidden conflict"], "EndedEarly", false, Unconfirmed),
+            (&["inner busy", "hidden conflict"], "Unknown", false, Unconfirmed),
+            (&["inner busy", "fence undone"], "Unknown", false, Unconfirmed),
+            (&["inner after end", "fence undone"], "EndedEarly", false, Unconfirmed),
             (&["inner busy", "unproven conflict"], "Unknown", false, Unconfirmed),
             (&["inner conflict", "ended"], "Unknown", false, Unconfirmed),
-            (&["inner conflict", "commit and conflict"], "EndedEarly", false, Unconfirmed),
+            (&["inner conflict", "committed"], "EndedEarly", false, Unconfirmed),
             (&["inner after end"], "EndedEarly", false, Unconfirmed),
             (&["inner after end", "unproven conflict"], "EndedEarly", false, Unconfirmed),
             (&["inner after end", "deadlock"], "Conflict", false, Certain),

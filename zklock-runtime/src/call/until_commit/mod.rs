@@ -100,7 +100,7 @@ pub(crate) fn lock(
         caveats::warn(&call, tx, has_timeout, template).await;
         Ok(call)
     };
-    Box::pin(async move { lock.await.map_err(chain::note_failure) })
+    Box::pin(async move { lock.await.map_err(chain::record_failure) })
 }
 
 async fn take_turn(request: &LockRequest, transaction: usize) -> Result<TransactionTurn, Error> {

@@ -65,9 +65,12 @@ pub(crate) enum EarlyEnd {
     Conflict(Conflict),
     /// The last error confirms a conflict, but no fence row shows whether the body had committed before.
     UnprovenConflict,
-    /// The last error shows a conflict, but the fence row shows that the body had committed before.
-    CommitBeforeConflict,
-    /// Nothing shows a conflict, so the body has probably committed.
+    /// The fence row shows that the body has committed.
+    Committed,
+    /// Nothing shows a conflict, but the fence row shows that the transaction was rolled back. The writes that
+    /// followed may have been committed one by one.
+    RolledBack,
+    /// Nothing shows how the transaction has ended, so the body may have committed it.
     Unexplained,
 }
 
@@ -76,7 +79,7 @@ impl EarlyEnd {
     pub(crate) fn after(conflict: Conflict, outcome: CommitOutcome) -> Self {
         match outcome {
             CommitOutcome::NotCommitted => Self::Conflict(conflict),
-            CommitOutcome::Committed => Self::CommitBeforeConflict,
+            CommitOutcome::Committed => Self::Committed,
             _ if conflict.is_confirmed() => Self::UnprovenConflict,
             _ => Self::Unexplained,
         }

@@ -87,7 +87,10 @@ pub(crate) async fn replace_lost_transaction<DB: Database>(
     fence_table: Option<Arc<str>>,
     after_conflict: AfterConflict,
 ) -> Option<EarlyEnd> {
-    let conflict = DB::last_conflict(connection).await.ok()??;
+    let Some(conflict) = DB::last_conflict(connection).await.ok()? else {
+        return is_fence_undone::<DB>(connection, hold, fence_table?).await.then_some(EarlyEnd::RolledBack);
+    };
+
     let is_fenced = fence_table.is_some();
     if let Some(table) = fence_table
         && !is_fence_undone::<DB>(connection, hold, table).await

@@ -123,7 +123,7 @@ impl<DB: Database> Joined<'_, DB> {
             Some(EarlyEnd::Conflict(conflict)) => conflict.is_confirmed(),
             // An unfenced call joins only transactions of zklock, whose own rollback looks for an earlier commit.
             Some(EarlyEnd::UnprovenConflict) => self.fence_table.is_none(),
-            Some(EarlyEnd::CommitBeforeConflict | EarlyEnd::Unexplained) | None => false,
+            Some(EarlyEnd::Committed | EarlyEnd::RolledBack | EarlyEnd::Unexplained) | None => false,
         };
 
         match error {

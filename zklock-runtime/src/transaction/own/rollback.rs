@@ -231,19 +231,30 @@ async fn check_guard<DB: Database>(
     if state == SavepointState::Gone {
         // This fact must survive a timeout during the next statements.
         running.set_early_end(EarlyEnd::Unexplained);
-        if let Ok(Some(conflict)) = DB::last_conflict(connection).await {
-            running.set_early_end(EarlyEnd::after(conflict, read_outcome(connection, running).await));
-        }
+        running.set_early_end(explain_end(connection, running).await);
     }
     Ok(is_undone)
 }
 
-/// Returns what the first fence row shows about a transaction that has ended.
-async fn read_outcome<DB: Database>(connection: &mut DB::Connection, running: &Running<DB>) -> CommitOutcome {
-    let Some(row) = running.rows().next() else { return CommitOutcome::Unknown };
-    match DB::read_row(connection, &row.table, &row.key).await {
-        Ok(Some(stored)) => row.commit_outcome(&stored),
-        Ok(None) | Err(_) => CommitOutcome::Unknown,
+/// Finds out from the connection's last error and from the first fence row how the transaction has ended.
+async fn explain_end<DB: Database>(connection: &mut DB::Connection, running: &Running<DB>) -> EarlyEnd {
+    let Ok(conflict) = DB::last_conflict(connection).await else { return EarlyEnd::Unexplained };
+
+    let mut outcome = CommitOutcome::Unknown;
+    if let Some(row) = running.rows().next() {
+        match DB::read_row(connection, &row.table, &row.key).await {
+            Ok(Some(stored)) => outcome = row.commit_outcome(&stored),
+            // The rollback has removed a new row. That is too weak a proof for the retry after a conflict.
+            Ok(None) if conflict.is_none() => outcome = CommitOutcome::NotCommitted,
+            Ok(None) | Err(_) => {}
+        }
+    }
+
+    match (conflict, outcome) {
+        (Some(conflict), outcome) => EarlyEnd::after(conflict, outcome),
+        (None, CommitOutcome::Committed) => EarlyEnd::Committed,
+        (None, CommitOutcome::NotCommitted) => EarlyEnd::RolledBack,
+        (None, _) => EarlyEnd::Unexplained,
     }
 }
 

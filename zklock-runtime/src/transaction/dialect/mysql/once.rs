@@ -157,7 +157,15 @@ impl Records for MySql {
         pending_result: &PendingResult,
     ) -> sqlx::Result<sqlx::Result<()>> {
         let PendingResult { once, answer, .. } = pending_result;
-        store_after(connection, &identity.closing_statements(), once, answer).await
+        let closing = identity.closing_statements();
+
+        // Galera could drop a conflict that falls between the check and the write. The write would then create the
+        // record in a new transaction, and COMMIT would store the key without the body's writes.
+        if identity.is_on_galera() {
+            echo::release_checked(connection, &closing).await?;
+            return Ok(store_large(connection, once, answer).await);
+        }
+        store_after(connection, &closing, once, answer).await
     }
 
     async fn expire(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<()> {
