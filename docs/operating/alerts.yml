@@ -13,7 +13,8 @@ groups:
           runbook: docs/operating/runbook.md#the-store-is-down
 
       # This rule lists the normal outcomes, so that any other outcome counts as a failure. Its second
-      # half keeps one short outage from paging after its end, unless calls were also failing before it.
+      # half keeps one short outage from paging after its end, unless more than 5 % of the calls also
+      # failed 5 to 10 minutes ago.
       - alert: ZklockCallsAreFailing
         expr: >
           sum by (job, namespace, function) (rate(zklock_calls_total{

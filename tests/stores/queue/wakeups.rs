@@ -144,7 +144,7 @@ async fn handovers_go_on_if_a_listener_loses_its_connection() -> Outcome {
 
 #[tokio::test]
 async fn a_server_that_would_be_short_of_connections_with_full_pools_gets_no_listener() -> Outcome {
-    // Each of the two processes could need a pool of ten, a lock connection and two listeners.
+    // Each of the two processes could need a pool of ten, two connections of its own and two listeners.
     let server = MariaDb::builder().max_connections(25).start().await?;
     let scene = Scene::on(&server).await?;
     let connections = scene.proxy.accepted();

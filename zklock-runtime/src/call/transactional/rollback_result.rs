@@ -93,6 +93,7 @@ impl Facts {
     /// A sign that the transaction has ended is required. Otherwise every outage, and every temporary table of MySQL,
     /// would turn a retryable error into a request to check the data. If the fence row was rolled back, the body's error
     /// stays too, because the body may have handled the inner error, and its own error then explains the rollback.
+    /// That does not apply if the inner call has itself found the transaction ended.
     fn may_hide_commit(&self) -> bool {
         let Some(failure) = self.inner_failure else { return false };
         match self.early_end {

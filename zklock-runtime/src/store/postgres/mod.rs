@@ -233,7 +233,8 @@ impl Server for Postgres {
             return Ok(Reply { is_expired: true, ..Reply::default() });
         }
 
-        // This reads `pg_locks` too. An expired holder stops its queue, so a later status will name it.
+        // This reads `pg_locks` too. A later status names an expired holder, once the front of its queue
+        // has stopped changing.
         let is_blocked = reply.statuses.iter().any(|status| matches!(status.turn, GrantState::BlockedBy(_)));
         if is_blocked && !batch.may_omit_holders {
             connection.terminate_expired_holders().await?;

@@ -229,7 +229,8 @@ async fn check_guard<DB: Database>(
     };
 
     if state == SavepointState::Gone {
-        // This fact must survive a timeout during the next statements.
+        // These facts must survive a timeout during the next statements.
+        running.mark_partial();
         running.set_early_end(EarlyEnd::Unexplained);
         running.set_early_end(explain_end(connection, running).await);
     }
@@ -244,8 +245,8 @@ async fn explain_end<DB: Database>(connection: &mut DB::Connection, running: &Ru
     if let Some(row) = running.rows().next() {
         match DB::read_row(connection, &row.table, &row.key).await {
             Ok(Some(stored)) => outcome = row.commit_outcome(&stored),
-            // The rollback has removed a new row. That is too weak a proof for the retry after a conflict.
-            Ok(None) if conflict.is_none() => outcome = CommitOutcome::NotCommitted,
+            // The rollback has removed a new row. On InnoDB, the row was committed before the transaction began.
+            Ok(None) if !DB::ENDS_ON_CONFLICT => outcome = CommitOutcome::NotCommitted,
             Ok(None) | Err(_) => {}
         }
     }

@@ -35,10 +35,11 @@ impl Budget {
     }
 
     /// Returns the most connections that the server may have had, so that all listeners still fit. Returns
-    /// `None` if they would not fit beside a lock connection and a pool of `pool_size` in each process.
+    /// `None` if they would not fit beside a pool of `pool_size`, a lock connection and a connection for jobs in
+    /// each process.
     pub(super) fn highest_peak(self, pool_size: u32) -> Option<u64> {
         let remaining = self.limit.checked_sub(self.processes * MAX_LISTENERS as u64)?;
-        (self.processes * (u64::from(pool_size) + 1) <= remaining).then_some(remaining)
+        (self.processes * (u64::from(pool_size) + 2) <= remaining).then_some(remaining)
     }
 }
 
@@ -49,8 +50,8 @@ mod tests {
     #[test]
     fn listeners_get_only_the_connections_that_full_pools_leave() {
         assert_eq!(Budget { limit: 151, processes: 10 }.highest_peak(10), Some(131));
-        assert_eq!(Budget { limit: 56, processes: 4 }.highest_peak(11), Some(48));
-        assert_eq!(Budget { limit: 55, processes: 4 }.highest_peak(11), None);
+        assert_eq!(Budget { limit: 60, processes: 4 }.highest_peak(11), Some(52));
+        assert_eq!(Budget { limit: 59, processes: 4 }.highest_peak(11), None);
         assert_eq!(Budget { limit: 5, processes: 4 }.highest_peak(1), None);
     }
 }

@@ -158,12 +158,8 @@ impl Records for MySql {
     ) -> sqlx::Result<sqlx::Result<()>> {
         let PendingResult { once, answer, .. } = pending_result;
         let closing = identity.closing_statements();
-
-        // Galera could drop a conflict that falls between the check and the write. The write would then create the
-        // record in a new transaction, and COMMIT would store the key without the body's writes.
-        if identity.is_on_galera() {
-            echo::release_checked(connection, &closing).await?;
-            return Ok(store_large(connection, once, answer).await);
+        if identity.is_on_galera() && answer.len() <= MAX_IN_VARIABLE {
+            return store_on_galera(connection, &closing, once, answer).await;
         }
         store_after(connection, &closing, once, answer).await
     }
@@ -345,6 +341,32 @@ async fn store_after(
         echo::check(connection).await?;
     }
     Ok(Ok(()))
+}
+
+/// Does the same as [`store_after`], but in two messages. Galera could drop a conflict that falls between two
+/// statements of one message. The upsert would then create the record in a new transaction, and COMMIT would store
+/// the key without the body's writes.
+async fn store_on_galera(
+    connection: &mut MySqlConnection,
+    first: &[String],
+    once: &Once,
+    answer: &str,
+) -> sqlx::Result<sqlx::Result<()>> {
+    bind(connection, once, answer).await?;
+    echo::release_checked(connection, first).await?;
+
+    let text = format!(
+        "UPDATE zklock_once SET answer = CONVERT(@zklock_result USING utf8mb4) \
+         WHERE template = {} AND once_key = @zklock_key",
+        Hex(once.template.as_bytes())
+    );
+    match raw_sql(AssertSqlSafe(text)).execute(connection).await {
+        Ok(stored) if stored.rows_affected() == 1 => Ok(Ok(())),
+        Ok(_) => Ok(Err(not_written())),
+        // The conflict has undone the check, so the caller must find out what remains.
+        Err(error) if my::is_conflict_in(&error) => Err(error),
+        Err(error) => Ok(Err(error)),
+    }
 }
 
 /// Writes a large result to the record. The size is checked first, because the server closes a
