@@ -33,7 +33,7 @@ struct Process {
 }
 
 impl Process {
-    /// Parses the text of `/proc/ID/stat`, which proc_pid_stat(5) describes.
+    /// Parses the text of `/proc/ID/stat`, which `proc_pid_stat(5)` describes.
     fn parse(stat: &str) -> Option<Self> {
         // The program's name is in parentheses, and can contain any character.
         let (id, _) = stat.split_once(' ')?;
