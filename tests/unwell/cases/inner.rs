@@ -1,5 +1,8 @@
 //! The ways to take a lock inside a transaction.
-#![allow(clippy::used_underscore_binding, reason = "the attribute uses the connections that the bodies ignore")]
+#![allow(
+    clippy::used_underscore_binding,
+    reason = "the attribute uses the connections that the bodies ignore"
+)]
 
 use anyhow::{Result, ensure};
 use zklock::{
