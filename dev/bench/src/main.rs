@@ -124,7 +124,7 @@ enum Store {
     ArrivalsMariadb,
     /// The same in the MySQL that `MYSQL_BIN` names.
     ArrivalsMysql,
-    /// The same in SQLite.
+    /// The same in SQLite, which has one writer at a time. This measures one key, and ignores `--traffic`.
     ArrivalsSqlite,
 }
 

@@ -67,13 +67,17 @@ pub(crate) async fn mysql(options: &Options<'_>, summary: &mut Summary) -> anyho
     measure::<OnMariaDb>("MySQL", create_database, options, summary).await
 }
 
+/// Measures only one key, because SQLite runs one writer at a time whatever the keys are. The other kinds of
+/// traffic exceed its capacity, so that even the hand-written payments fail with "database is locked".
 pub(crate) async fn sqlite(options: &Options<'_>, summary: &mut Summary) -> anyhow::Result<()> {
     let folder = Folder::create("bench")?;
     let create_database = async || {
         let number = std::fs::read_dir(folder.path())?.count();
         create_sqlite_file(&folder.path().join(format!("{number}.db"))).await
     };
-    measure::<OnSqlite>("SQLite", create_database, options, summary).await
+
+    let options = Options { traffic: &[Traffic::OneKey], ..*options };
+    measure::<OnSqlite>("SQLite", create_database, &options, summary).await
 }
 
 /// The instances behind one row of the tables.
