@@ -4,6 +4,9 @@ use super::ZooKeeper;
 use super::wire::Session;
 use crate::error::Error;
 
+/// How long one attempt waits for the server to confirm that it has closed the session.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Expires another client's session by attaching to it with its id and password and then closing
 /// it. The server deletes the session's ephemeral nodes at once, and the original client finds out
 /// when it reconnects.
@@ -39,9 +42,13 @@ pub async fn expire_session(connect_string: &str, session_id: i64, password: &[u
                 Err(error) => return Err(error),
             };
             has_asked = true;
-            match session.close().await {
-                Err(error) if is_owner_reconnected(&error) => {}
-                closed => return closed,
+            match tokio::time::timeout(CLOSE_TIMEOUT, session.close()).await {
+                Ok(Err(error)) if is_owner_reconnected(&error) => {}
+                Ok(closed) => return closed,
+                // The request of an earlier attempt can close the session after this attempt has
+                // attached. The server then drops our request and leaves the connection open (see
+                // `ZooKeeperServer.submitRequestNow` in 3.8.0), so only a new attempt finds out.
+                Err(_) => {}
             }
         }
     };
@@ -85,4 +92,26 @@ fn password_of(session_id: i64) -> [u8; 16] {
         part.copy_from_slice(&state.to_le_bytes()[2..6]);
     }
     password
+}
+
+#[cfg(test)]
+mod tests {
+    use zookeeper_client::Client;
+
+    use super::*;
+    use crate::proxy::{Op, Proxy};
+
+    #[tokio::test]
+    async fn a_close_without_a_reply_is_repeated() {
+        let server = ZooKeeper::shared().await.unwrap();
+        // A detached client leaves its session open, and does not compete for it after it is dropped.
+        let owner = Client::connector().with_session_timeout(Duration::from_mins(1)).with_detached();
+        let id = owner.connect(server.connect_string()).await.unwrap().session_id().0;
+
+        let proxy = Proxy::start(server.connect_string()).await.unwrap();
+        let unanswered = proxy.hold_request(Op::CloseSession, 1);
+        expire_session(&proxy.addr().to_string(), id, &password_of(id)).await.unwrap();
+        assert!(unanswered.has_fired());
+        assert!(server.expire_session(id).await.is_err(), "the session still exists");
+    }
 }
