@@ -1,7 +1,9 @@
 use std::{pin::Pin, sync::atomic::AtomicUsize};
 
-use super::*;
-use crate::{error::Error, token::Ensemble};
+use zklock_testkit::wait_until;
+
+use super::{reaper::Reaper, *};
+use crate::{background::thread::Background, error::Error, token::Ensemble};
 
 /// A contender that counts how often it is released.
 #[derive(Debug)]
@@ -20,6 +22,16 @@ struct Quiet;
 impl Stop for Quiet {
     fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), crate::error::Cause>> + Send>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+}
+
+/// A transaction whose aborts never end. It counts how many have started.
+struct Hanging(AtomicUsize);
+
+impl Stop for Hanging {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), crate::error::Cause>> + Send>> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        Box::pin(std::future::pending())
     }
 }
 
@@ -57,6 +69,23 @@ fn g06_the_store_is_not_blamed_if_the_lease_expired_only_after_the_deadline() {
     lease.confirm(Tick::from_nanos(hold.deadline().as_nanos() + 1));
     while lease.verdict(Tick::now()).is_none() {}
     assert_eq!(hold.loss(), Some(LostReason::Overrun));
+}
+
+#[tokio::test]
+async fn g06_the_reaper_releases_a_lock_although_the_abort_of_its_transaction_hangs() {
+    const SOON: Duration = Duration::from_secs(30);
+
+    let background = Background::start().unwrap();
+    let reaper = Reaper::start(&background, Duration::from_millis(20));
+    let timeout = Some(Duration::ZERO);
+    let (hold, released) = hold_of(Lease::unlimited(), "/a", LockOptions { timeout, ..options() });
+    let aborts = Arc::new(Hanging(AtomicUsize::new(0)));
+    let transaction: Arc<dyn Stop> = aborts.clone();
+    let _attached = hold.attach(&transaction);
+
+    reaper.watch(&hold);
+    wait_until(SOON, "the abort", async || aborts.0.load(Ordering::SeqCst) > 0).await.unwrap();
+    wait_until(SOON, "the release", async || released.load(Ordering::SeqCst) == 1).await.unwrap();
 }
 
 #[test]
@@ -173,7 +202,7 @@ mod cut_off {
     use std::time::Duration;
 
     use super::*;
-    use crate::{background::thread::Background, transaction::reconnected};
+    use crate::transaction::reconnected;
 
     fn down() -> Arc<Lease> {
         let lease = Lease::unlimited();
