@@ -3,6 +3,7 @@ use zklock_fixtures::Outcome;
 use zklock_testkit::PgBouncer;
 
 mod bank;
+mod expiry_race;
 mod first_calls;
 mod joined;
 mod keys;

@@ -30,7 +30,9 @@ on_each_database!(
     an_abort_after_the_commit_is_not_an_error,
     a_begin_that_waits_for_the_fence_ends_with_its_hold,
     a_runtime_shutdown_ends_its_transactions,
-    a_runtime_shutdown_ends_its_statements,
+    a_runtime_shutdown_ends_its_statements;
+    except_on_sqlite:
+    g06_a_connection_is_not_reused_after_a_cancellation,
 );
 
 // These tests skip SQLite, where a second transaction waits at BEGIN and never reaches the fence
@@ -171,6 +173,27 @@ async fn a_rollback_during_a_statement_is_confirmed<DB: TestDatabase>() {
         released.released().await;
         lab.assert_clean(2).await;
     }
+}
+
+/// A cancellation can reach its connection late, and would then hit a statement of the next user.
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+async fn g06_a_connection_is_not_reused_after_a_cancellation<DB: TestDatabase>() {
+    let own_id = if DB::LOCKS_GAPS {
+        "SELECT CAST(CONNECTION_ID() AS SIGNED)"
+    } else {
+        "SELECT pg_backend_pid()::int8"
+    };
+    let lab = Lab::<DB>::new().await;
+    let (hold, _) = lab.hold("/a");
+    let mut tx = lab.begin(&hold).await.unwrap();
+    let cancelled = DB::select_number(connection(&mut tx), own_id).await.unwrap();
+
+    // No statement is running, so the rollback has no other reason to close the connection.
+    soon(tx.running().unwrap().cancel()).await;
+    soon(tx.rollback()).await;
+
+    let mut next = soon(lab.pool.acquire()).await.unwrap();
+    assert_ne!(DB::select_number(&mut next, own_id).await.unwrap(), cancelled, "the connection is back");
 }
 
 async fn a_panic_rolls_back<DB: TestDatabase>() {

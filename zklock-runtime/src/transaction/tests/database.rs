@@ -59,6 +59,13 @@ pub(super) trait TestDatabase: Database {
         connection: &mut Self::Connection,
         text: &'static str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
+
+    /// Runs a query that returns one 64-bit integer.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    fn select_number(
+        connection: &mut Self::Connection,
+        text: &'static str,
+    ) -> impl Future<Output = sqlx::Result<i64>> + Send;
 }
 
 macro_rules! common {
@@ -85,6 +92,11 @@ macro_rules! common {
 
         async fn run(connection: &mut $connection, text: &'static str) -> sqlx::Result<()> {
             raw_sql(text).execute(connection).await.map(drop)
+        }
+
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        async fn select_number(connection: &mut $connection, text: &'static str) -> sqlx::Result<i64> {
+            query_scalar(text).fetch_one(connection).await
         }
     };
 }

@@ -197,16 +197,28 @@ async fn a_row_that_vanished_is_created_again<DB: TestDatabase>() {
 
 async fn a_cleaned_up_path_rejects_stale_tokens<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
-    let (stale, _) = lab.hold("/a");
-    let (stale_elsewhere, _) = lab.hold("/never-written");
+    pass(&lab, "/older").await;
+    let [stale, stale_elsewhere, latecomer] = ["/a", "/never-written", "/late"].map(|path| lab.hold(path).0);
     pass(&lab, "/a").await;
-    assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap(), 1);
+    let clean_up_row = async |path: &str| {
+        lab.age_fence_row(path).await;
+        assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::from_hours(1))).await.unwrap(), 1);
+    };
+
+    clean_up_row("/a").await;
     for hold in [&stale, &stale_elsewhere] {
         let error = lab.begin(hold).await.unwrap_err();
         assert!(matches!(error, Error::Fenced { .. }), "{error}");
     }
-    // The floor must not move down when the deleted rows have no higher token.
-    assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap(), 2);
+
+    // The token of this row is below all others, and the floor must not fall to it. Only a path
+    // without a row shows the floor.
+    clean_up_row("/older").await;
+    let error = lab.begin(&latecomer).await.expect_err("the floor has fallen");
+    assert!(matches!(error, Error::Fenced { .. }), "{error}");
+
+    // The refused calls have left rows with the floor's own token.
+    assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap(), 3);
     let error = lab.begin(&stale).await.unwrap_err();
     assert!(matches!(error, Error::Fenced { .. }), "{error}");
     pass(&lab, "/a").await;

@@ -132,6 +132,14 @@ impl<DB: TestDatabase> Lab<DB> {
         DB::run(&mut connection, "DELETE FROM t WHERE id <> 0").await.unwrap();
     }
 
+    /// Makes the fence row of `path` look as if it had not been written for years.
+    pub(super) async fn age_fence_row(&self, path: &str) {
+        let long_ago = if DB::IN_PROCESS { "0" } else { "'2001-01-01'" };
+        let update = format!("UPDATE zklock_fence SET updated_at = {long_ago} WHERE path = '{path}'");
+        let mut connection = self.beside.acquire().await.unwrap();
+        DB::run(&mut connection, update.leak()).await.unwrap();
+    }
+
     /// Returns whether the shared row is unlocked at this moment.
     pub(super) async fn is_free(&self) -> bool {
         let mut connection = self.beside.acquire().await.unwrap();

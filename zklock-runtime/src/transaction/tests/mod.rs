@@ -6,7 +6,10 @@ mod lab;
 
 mod cancelled;
 mod ended;
+mod expired;
 mod fenced;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod floor;
 mod join;
 mod lost_commit;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
