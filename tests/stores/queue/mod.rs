@@ -11,6 +11,7 @@ mod outage;
 mod positions;
 mod redis;
 mod restore;
+mod revival;
 mod scale;
 pub(crate) mod store;
 mod stuck;

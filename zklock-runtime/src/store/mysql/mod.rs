@@ -442,7 +442,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::store::sql::position_tests;
+    use crate::store::{queue::revival_tests, sql::position_tests};
 
     #[tokio::test]
     #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
@@ -453,6 +453,17 @@ mod tests {
         let options = Options::Own(Arc::new(url.parse().unwrap()));
         let server = MySql { options, migrate: true, location: OnceLock::new() };
         position_tests::lists_the_front_of_a_queue(server).await;
+    }
+
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn g01_a_removal_spares_a_session_that_has_revived_on_mariadb() {
+        let server = zklock_testkit::MariaDb::shared().await.unwrap();
+        let url = server.create_database("revival").await.unwrap();
+
+        let options = Options::Own(Arc::new(url.parse().unwrap()));
+        let server = MySql { options, migrate: true, location: OnceLock::new() };
+        revival_tests::spares_a_session_that_has_revived(server).await;
     }
 
     /// A server that restarts within the second in which it started would repeat its `UUID_SHORT()`

@@ -414,7 +414,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::store::sql::position_tests;
+    use crate::store::{queue::revival_tests, sql::position_tests};
 
     #[tokio::test]
     #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
@@ -424,5 +424,15 @@ mod tests {
 
         let options = Options::Own(Arc::new(url.parse().unwrap()));
         position_tests::lists_the_front_of_a_queue(Postgres::new(options, true)).await;
+    }
+
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn g01_a_removal_spares_a_session_that_has_revived() {
+        let server = zklock_testkit::Postgres::shared().await.unwrap();
+        let url = server.create_database("revival").await.unwrap();
+
+        let options = Options::Own(Arc::new(url.parse().unwrap()));
+        revival_tests::spares_a_session_that_has_revived(Postgres::new(options, true)).await;
     }
 }

@@ -33,6 +33,8 @@ mod position;
 mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;
+#[cfg(test)]
+pub(super) mod revival_tests;
 pub(super) mod server;
 mod session;
 mod shared;

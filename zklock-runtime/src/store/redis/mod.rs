@@ -405,7 +405,20 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::*;
-    use crate::Locks;
+    use crate::{Locks, store::queue::revival_tests};
+
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn g01_a_removal_spares_a_session_that_has_revived() {
+        let server = zklock_testkit::Redis::shared().await.unwrap();
+        let url = server.new_database();
+        server.backdate(&url).unwrap();
+
+        let address = Arc::new(address::parse(&url).unwrap());
+        let lease = Duration::from_mins(1);
+        let store = Redis { address, lease, connect_until: Tick::NEVER, last_cause: LastCause::default() };
+        revival_tests::spares_a_session_that_has_revived(store).await;
+    }
 
     #[tokio::test]
     #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]

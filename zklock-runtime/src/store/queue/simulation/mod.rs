@@ -9,6 +9,7 @@
 
 mod checks;
 mod server;
+mod slow_link;
 
 use std::{
     collections::HashSet,
@@ -154,16 +155,7 @@ impl Simulation {
     /// Runs one process until its task is aborted, which stands for a kill.
     async fn process(self, index: usize) {
         let server = Arc::new(Link { simulation: self.clone(), process: index });
-        let settings = Settings {
-            lease: SESSION_TIMEOUT,
-            connect_timeout: SESSION_TIMEOUT,
-            identity: "process".into(),
-            outage_wait: None,
-            migrate: true,
-            is_idle: false,
-            watched_path: None,
-            last_cause: crate::store::last_cause::LastCause::default(),
-        };
+        let settings = settings();
         let (session, connection) = loop {
             match OwnSession::start(&*server, &settings).await {
                 Ok(started) => break started,
@@ -233,6 +225,19 @@ impl Simulation {
             sleep(if is_calm { hold_for.min(Duration::from_millis(3)) } else { hold_for }).await;
             drop(call);
         }
+    }
+}
+
+fn settings() -> Settings {
+    Settings {
+        lease: SESSION_TIMEOUT,
+        connect_timeout: SESSION_TIMEOUT,
+        identity: "process".into(),
+        outage_wait: None,
+        migrate: true,
+        is_idle: false,
+        watched_path: None,
+        last_cause: crate::store::last_cause::LastCause::default(),
     }
 }
 

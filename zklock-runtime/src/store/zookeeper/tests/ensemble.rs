@@ -52,6 +52,9 @@ async fn a_holder_on_an_isolated_follower_stops_before_the_next_grant() {
 
 /// A leader that has lost its followers keeps answering requests that need no quorum. Meanwhile the
 /// followers elect a new leader, which lets another client take the lock.
+///
+/// A holder's heartbeats soon queue behind a write that needs the quorum. Only an idle session keeps
+/// getting replies, and so shows that replies alone do not extend a lease.
 #[tokio::test]
 async fn a_holder_on_an_isolated_leader_stops_before_the_next_grant() {
     // The leader takes twenty seconds to notice that it is isolated.
@@ -63,9 +66,22 @@ async fn a_holder_on_an_isolated_leader_stops_before_the_next_grant() {
         Peer::within(Config { session_timeout: SESSION, ..config }, 3 * SOON).await.unwrap()
     };
     let (peer, other) = (connect(&[leader], "a").await, connect(&followers, "b").await);
+    let idle = connect(&[leader], "c").await;
     let holds = [peer.lock("/a").await, peer.lock_unfair("/p").await];
     let next = [other.start(fair("/a", 6 * SOON)), other.start(unfair("/p", 6 * SOON))];
     until("one is queued", async || ensemble.member(leader).children("/a").await.unwrap().len() == 2).await;
+
+    let held = peer.session().unwrap();
+    let unused = idle.session().unwrap();
+    ensemble.isolate(leader);
+    let isolated = Tick::now();
+    until("the isolated leader has answered", async || unused.last_confirmed() > isolated + SESSION / 2)
+        .await;
+    for session in [unused, held] {
+        let lasts = session.lease.valid_until().since(isolated);
+        assert!(lasts < SESSION, "a lease lasts for {lasts:?} without a quorum");
+    }
+
     ensemble.desert(leader).unwrap();
     for (hold, next) in holds.iter().zip(next) {
         let next = within(6 * SOON, next).await.unwrap().unwrap();

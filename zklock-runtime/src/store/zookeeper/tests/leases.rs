@@ -114,6 +114,32 @@ async fn a_late_connect_reply_does_not_extend_the_lease() {
     is_in_time(&session, back);
 }
 
+/// The server may have received a heartbeat as soon as it was sent.
+#[tokio::test]
+async fn g01_a_heartbeat_counts_from_its_request_however_late_its_reply_is() {
+    const DELAY: Duration = Duration::from_millis(300);
+
+    let (server, chroot) = chroot("slow-replies").await;
+    let proxy = Proxy::start(server.connect_string()).await.unwrap();
+    let peer = Peer::connect(&chroot.via(proxy.addr()).url(), "a").await;
+    let _hold = peer.lock("/a").await;
+    let session = peer.session().unwrap();
+    let longest = session.timeout * 3 / 4;
+
+    proxy.delay(DELAY, Direction::ToClient);
+    let slowed = Tick::now();
+    until("a slow heartbeat extends the lease", async || session.lease.valid_until() > slowed + longest)
+        .await;
+    assert!(session.lease.valid_until().remaining() + DELAY <= longest, "the lease counts from a reply");
+    assert!(session.last_confirmed().elapsed() >= DELAY, "a heartbeat counts from its reply");
+
+    // A reconnect has a heartbeat of its own.
+    proxy.cut();
+    let cut = Tick::now();
+    until("the new connection is confirmed", async || session.last_confirmed() > cut).await;
+    assert!(session.last_confirmed().elapsed() >= DELAY, "a reconnect counts from its reply");
+}
+
 /// Otherwise a lock acquired right after the connect could be lost before the first heartbeats
 /// count.
 #[tokio::test]
