@@ -2,7 +2,8 @@
 //! without an error.
 //!
 //! Each test adds a `BENCHMARK` to a statement. That function keeps the server busy until the statement's time
-//! limit, and unlike `SLEEP`, it raises no error.
+//! limit, and unlike `SLEEP`, it raises no error. Its expression sets `@stalled`, which proves that the time limit
+//! has hit the intended place.
 
 use std::future::poll_fn;
 
@@ -18,11 +19,14 @@ use crate::store::queue::server::{Check, Join, MAX_AHEAD, PositionQuery};
 /// A number of iterations that `BENCHMARK` never finishes.
 const ENDLESS: u64 = 1 << 50;
 
+/// The expression that `BENCHMARK` repeats.
+const MARK: &str = "@stalled := 1";
+
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_the_removal_of_orphans_keeps_the_entry_of_a_live_holder() {
     let mut store = HeldLock::new().await;
-    let stalled = format!("zklock_line l WHERE BENCHMARK(l.ticket * {ENDLESS}, 1) = 0 AND");
+    let stalled = format!("zklock_line l WHERE BENCHMARK(l.ticket * {ENDLESS}, {MARK}) = 0 AND");
     store.interrupt(&statements::remove_orphans(&path()), "zklock_line l WHERE", &stalled).await;
     assert_eq!(store.queue().await, [HOLDER]);
 }
@@ -32,7 +36,7 @@ async fn g01_the_removal_of_orphans_keeps_the_entry_of_a_live_holder() {
 async fn g01_no_request_gets_ahead_of_the_holder_after_its_counter_was_lost() {
     let mut store = HeldLock::new().await;
     store.run("UPDATE zklock_line SET ticket = 100; DELETE FROM zklock_ticket; ").await;
-    let (text, stalled) = (store.text(&request(2)), format!("GREATEST(BENCHMARK({ENDLESS}, 1),"));
+    let (text, stalled) = (store.text(&request(2)), format!("GREATEST(BENCHMARK({ENDLESS}, {MARK}),"));
     store.interrupt(&text, "GREATEST(0,", &stalled).await;
     assert_eq!(store.queue().await[0], HOLDER);
 }
@@ -46,11 +50,9 @@ async fn g01_an_incomplete_status_is_an_error() {
     for column in ["ticket, ahead", "ahead, holder", "END, theirs"] {
         let mut store = HeldLock::new().await;
         let (before, name) = column.split_once(", ").unwrap();
-        let stalled = format!("{before}, IF(BENCHMARK({ENDLESS}, 1) = 0, {name}, NULL)");
-        let Some(rows) = store.interrupt(&store.text(&batch), column, &stalled).await else { continue };
-        let row = rows.iter().find(|row| row.get::<i64, _>(0) == STATUS).unwrap();
-        let decoded = status(row, &batch, &Taken::new(), &mut Tokens::default());
-        assert!(matches!(decoded, Err(sqlx::Error::Io(_))), "a stall before `{name}` gave {decoded:?}");
+        let stalled = format!("{before}, IF(BENCHMARK({ENDLESS}, {MARK}) = 0, {name}, NULL)");
+        let reply = store.interrupt(&store.text(&batch), column, &stalled).await;
+        store.assert_last_status_is_refused(&reply, &batch, &[2]).await;
     }
 }
 
@@ -67,16 +69,9 @@ async fn g01_a_complete_status_does_not_vouch_for_the_next_one() {
     let checks = [(0, LockPath::new("/free").unwrap()), (2, path())];
     let checks = checks.map(|(entry, path)| Check { path, kind: Kind::Fair, entry });
     let batch = Batch { checks: checks.into(), ..Batch::default() };
-    let stalled = format!("+ BENCHMARK(place * {ENDLESS}, 1), place, ticket");
-    let text = with_stall(&store.text(&batch), ", place, ticket", &stalled);
-    let mut rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch(&mut store.connection);
-    while let Some(row) = poll_fn(|context| rows.as_mut().poll_next(context)).await {
-        let Ok(row) = row.inspect_err(assert_transient) else { break };
-        if row.get::<i64, _>(0) == STATUS && row.get::<i64, _>(1) == 2 {
-            let decoded = status(&row, &batch, &Taken::new(), &mut Tokens::default());
-            assert!(matches!(decoded, Err(sqlx::Error::Io(_))), "{decoded:?}");
-        }
-    }
+    let stalled = format!("+ BENCHMARK(place * {ENDLESS}, {MARK}), place, ticket");
+    let reply = store.interrupt(&store.text(&batch), ", place, ticket", &stalled).await;
+    store.assert_last_status_is_refused(&reply, &batch, &[0, 2]).await;
 }
 
 #[tokio::test]
@@ -84,9 +79,10 @@ async fn g01_a_complete_status_does_not_vouch_for_the_next_one() {
 async fn a_live_session_is_not_reported_as_expired() {
     let mut store = HeldLock::new().await;
     let text = store.text(&Batch { heartbeat: Some(2), ..Batch::default() });
-    let stalled = format!("AND beat = 2 AND BENCHMARK(beat * {ENDLESS}, 1) = 0");
+    let stalled = format!("AND beat = 2 AND BENCHMARK(beat * {ENDLESS}, {MARK}) = 0");
     let reply = store.interrupt(&text, "AND beat = 2", &stalled).await;
-    assert!(reply.is_none_or(|rows| rows.iter().any(|row| row.get::<i64, _>(0) == ALIVE)));
+    let is_alive = reply.rows.iter().any(|row| row.get::<i64, _>(0) == ALIVE);
+    assert!(is_alive || reply.has_failed, "the batch has succeeded without finding its session");
 }
 
 #[tokio::test]
@@ -142,10 +138,49 @@ impl HeldLock {
         connection::run(&mut self.connection, begin() + text).await.unwrap()
     }
 
-    /// Runs the result of [`with_stall`]. Returns `None` if the server reports a transient error.
-    async fn interrupt(&mut self, text: &str, part: &str, stalled: &str) -> Option<Vec<MySqlRow>> {
-        let reply = connection::run(&mut self.connection, with_stall(text, part, stalled)).await;
-        reply.inspect_err(assert_transient).ok()
+    /// Runs the result of [`with_stall`], and commits it unless the server reports an error.
+    async fn interrupt(&mut self, text: &str, part: &str, stalled: &str) -> Interrupted {
+        // On a busy machine, the time limit can hit an earlier step, so that attempt is rolled back.
+        for _ in 0..10 {
+            let reply = self.read_until_error(with_stall(text, part, stalled)).await;
+            let mark = self.read_until_error("SELECT 1 FROM DUAL WHERE @stalled = 1".to_owned()).await;
+            let has_stalled = !mark.rows.is_empty();
+
+            let end = if has_stalled && !reply.has_failed { "" } else { "ROLLBACK; " };
+            connection::run(&mut self.connection, end.to_owned()).await.unwrap();
+            if has_stalled {
+                return reply;
+            }
+        }
+        panic!("the server never reached `{stalled}`");
+    }
+
+    async fn read_until_error(&mut self, text: String) -> Interrupted {
+        let mut stream = sqlx::raw_sql(AssertSqlSafe(text)).fetch(&mut self.connection);
+        let mut rows = Vec::new();
+        while let Some(row) = poll_fn(|context| stream.as_mut().poll_next(context)).await {
+            let Ok(row) = row.inspect_err(assert_transient) else {
+                return Interrupted { rows, has_failed: true };
+            };
+            rows.push(row);
+        }
+        Interrupted { rows, has_failed: false }
+    }
+
+    /// Asserts that `reply` has the statuses of `entries`, and that zklock refuses the last of them.
+    async fn assert_last_status_is_refused(&mut self, reply: &Interrupted, batch: &Batch, entries: &[i64]) {
+        let statuses: Vec<_> = reply.rows.iter().filter(|row| row.get::<i64, _>(0) == STATUS).collect();
+        let found: Vec<i64> = statuses.iter().map(|row| row.get(1)).collect();
+
+        // MariaDB 10.11 sends the incomplete row. Another version may send an error in its place.
+        let sends_the_row = !self.run("SELECT 1 FROM DUAL WHERE VERSION() LIKE '10.11.%'; ").await.is_empty();
+        if !sends_the_row && reply.has_failed && found.len() < entries.len() {
+            return;
+        }
+
+        assert_eq!(found, entries);
+        let decoded = status(statuses.last().unwrap(), batch, &Taken::new(), &mut Tokens::default());
+        assert!(matches!(decoded, Err(sqlx::Error::Io(_))), "an incomplete status gave {decoded:?}");
     }
 
     async fn rows_read(&mut self) -> usize {
@@ -160,10 +195,17 @@ impl HeldLock {
     }
 }
 
+/// What the server has sent for a message that reached its time limit.
+struct Interrupted {
+    rows: Vec<MySqlRow>,
+    /// Whether a transient error followed the rows.
+    has_failed: bool,
+}
+
 /// Returns `text` under a short time limit, with `stalled` in the place of `part`.
 fn with_stall(text: &str, part: &str, stalled: &str) -> String {
     assert_eq!(text.matches(part).count(), 1, "`{part}` must occur once in: {text}");
-    begin_with_timeout(Duration::from_millis(300)) + &text.replace(part, stalled)
+    begin_with_timeout(Duration::from_millis(300)) + "SET @stalled = 0; " + &text.replace(part, stalled)
 }
 
 fn assert_transient(error: &sqlx::Error) {
