@@ -5,6 +5,7 @@ mod bursts;
 mod messages;
 mod outages;
 mod outcomes;
+mod overtaken;
 mod recipe;
 mod records;
 mod requests;

@@ -1,0 +1,59 @@
+//! Another run stores its success after a call has read the job's record, and before that call's start
+//! arrives. A failover or `zklock break` can cause such a second holder.
+
+use zklock_fixtures::{
+    Outcome, chroot,
+    jobs::{fail, runs, yearly},
+    with_long_limits,
+};
+use zklock_testkit::{Op, Proxy, ZooKeeper};
+
+use crate::queue::store::{Store, on};
+
+on!(a_job_does_not_run_if_a_success_overtakes_its_start: postgres, mariadb);
+async fn a_job_does_not_run_if_a_success_overtakes_its_start(store: Store) -> Outcome {
+    let proxy = Proxy::start(&store.url).await?;
+    let locks = with_long_limits(&proxy.url(&store.url)).await?;
+    assert!(runs(yearly(&locks, "/model")).await?);
+
+    let start = proxy.hold_request("INSERT INTO zklock_permits", 1);
+    let overtake = async {
+        start.fired().await?;
+        store.sql("INSERT INTO zklock_permits SELECT 'job:/job', permits FROM zklock_permits").await?;
+        start.release();
+        Outcome::Ok(())
+    };
+
+    let (has_run, overtaken) = tokio::join!(runs(yearly(&locks, "/job")), overtake);
+    overtaken?;
+    assert!(!has_run?, "the job has run again after a success");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_job_does_not_run_if_a_success_overtakes_its_start_on_zookeeper() -> Outcome {
+    let server = ZooKeeper::shared().await?;
+    let chroot = chroot().await?;
+    let proxy = Proxy::start(&chroot.url()).await?;
+    let locks = with_long_limits(&proxy.url(&chroot.url())).await?;
+    assert!(runs(yearly(&locks, "/model")).await?);
+    let success = server.node(&format!("{}/model/_c_job", chroot.path())).await?.unwrap().data;
+
+    // After a failed run, the record exists, and the next start is the only request that writes data.
+    let job = yearly(&locks, "/job").attempts(2);
+    fail(job.clone()).await;
+    let start = proxy.hold_request(Op::SetData, 1);
+    let overtake = async {
+        start.fired().await?;
+        let record = format!("{}/job/_c_job", chroot.path());
+        server.delete_node(&record).await?;
+        server.create_node(&record, &success).await?;
+        start.release();
+        Outcome::Ok(())
+    };
+
+    let (has_run, overtaken) = tokio::join!(runs(job), overtake);
+    overtaken?;
+    assert!(!has_run?, "the job has run again after a success");
+    Ok(())
+}
