@@ -12,6 +12,7 @@ mod inner;
 mod inner_failures;
 mod interrupted;
 mod open_writers;
+mod pooled_waiters;
 mod shop;
 mod standby;
 mod triggers;
