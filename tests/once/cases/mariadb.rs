@@ -3,6 +3,7 @@ use std::time::Duration;
 use zklock::{
     Error, Locks,
     sqlx::{self, Pool, mysql::MySqlPoolOptions},
+    zk_lock,
 };
 use zklock_fixtures::{Outcome, Problem};
 use zklock_testkit::MariaDb;
@@ -126,5 +127,32 @@ async fn g14_the_settings_of_a_connection_do_not_change_a_record() -> Outcome {
         let records = format!("zklock_once WHERE once_key = '{TEXT}' AND parameters IN ('{TEXT}', '')");
         assert_eq!(bank.count(&records).await?, 2, "{options}");
     }
+    Ok(())
+}
+
+#[zk_lock(path = "/migration", once, name = "migrate", locks = locks, transactional)]
+async fn migrate_and_fail(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    sqlx::raw_sql("CREATE TABLE made (id INT)").execute(tx).await?;
+    Err(Problem::Own("after the DDL"))
+}
+
+#[zk_lock(path = "/migration", once, name = "migrate", locks = locks, until_commit = tx)]
+async fn migrate_until_commit(locks: &Locks, tx: &mut Connection) -> Result<(), Problem> {
+    sqlx::raw_sql("DO 0").execute(&mut *tx).await?;
+    Ok(())
+}
+
+/// The DDL commits a record without a result, which on other databases stands for `Ok(())`.
+#[tokio::test]
+async fn g14_until_commit_does_not_replay_a_call_that_failed_after_its_ddl() -> Outcome {
+    let bank = bank::Bank::open().await?;
+    assert!(migrate_and_fail(&bank.locks).await.is_err());
+    assert_eq!(bank.count("zklock_once WHERE answer IS NULL").await?, 1);
+
+    let mut tx = bank.pool.begin().await?;
+    let repeat = migrate_until_commit(&bank.locks, &mut tx).await;
+
+    let Err(Problem::Lock(error @ Error::TransactionEnded { .. })) = repeat else { panic!("{repeat:?}") };
+    assert!(error.to_string().contains("did not finish"), "{error}");
     Ok(())
 }
