@@ -22,13 +22,17 @@ use crate::{
 /// Re-enters one of the `kept` locks, or returns `None` if concurrent calls are using them all.
 ///
 /// A lock with `at_least` is skipped, because its next call must not run within the minimum period.
+///
+/// A `Guard` that the store has granted does not have the turn if only a joined call under it has written in
+/// the transaction. That guard still excludes other calls until it is dropped.
 pub(super) fn try_enter<'k>(
     locks: &Locks,
     kept: impl IntoIterator<Item = &'k Arc<Hold>>,
     options: LockOptions,
 ) -> Option<Result<Arc<Hold>, Error>> {
+    let is_in_use = |kept: &Hold| kept.is_turn_taken() || kept.is_kept_for_running_call();
     let mut candidates = kept.into_iter().filter(|kept| !kept.has_minimum_period());
-    let free = candidates.find(|kept| kept.granted_kind() == Kind::Read || !kept.is_turn_taken())?;
+    let free = candidates.find(|kept| kept.granted_kind() == Kind::Read || !is_in_use(kept))?;
 
     let entered = reenter(locks, free, options);
     if let Ok(hold) = &entered {
@@ -76,4 +80,76 @@ pub(super) fn name_user(mut error: Error, is_kept: bool) -> Error {
         *holder = Some(holder.take().map_or(user.to_owned(), |holder| format!("{holder}, for {user}")));
     }
     error
+}
+
+#[cfg(test)]
+#[cfg(feature = "sqlite")]
+mod tests {
+    use std::{
+        future::poll_fn,
+        pin::{Pin, pin},
+        task::Poll,
+    };
+
+    use sqlx::{Sqlite, SqliteConnection, SqlitePool, sqlite::SqliteConnectOptions};
+
+    use super::*;
+    use crate::Guard;
+
+    #[tokio::test]
+    async fn g01_a_new_call_does_not_enter_a_kept_lock_whose_guard_is_in_use() {
+        in_transaction(async |locks, tx| {
+            let guard = locks.mutex("/a").acquire().await?;
+            join_under(&guard, tx).await?;
+            assert!(locks.mutex("/a").try_acquire().await?.is_none(), "the lock has two holders");
+
+            let token = guard.fencing_token();
+            drop(guard);
+            let next = locks.mutex("/a").try_acquire().await?;
+            assert_eq!(next.map(|next| next.fencing_token()), Some(token));
+            Ok(())
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn g01_a_waiter_enters_a_kept_lock_only_after_its_guard_is_dropped() {
+        in_transaction(async |locks, tx| {
+            let guard = locks.mutex("/a").acquire().await?;
+            let mut waiter = pin!(locks.mutex("/a").acquire());
+            assert!(is_pending(waiter.as_mut()).await);
+
+            join_under(&guard, tx).await?;
+            assert!(is_pending(waiter.as_mut()).await, "the lock has two holders");
+
+            let token = guard.fencing_token();
+            drop(guard);
+            assert_eq!(waiter.await?.fencing_token(), token);
+            Ok(())
+        })
+        .await;
+    }
+
+    async fn in_transaction(body: impl AsyncFnOnce(&Locks, &mut SqliteConnection) -> Result<(), Error>) {
+        let folder = zklock_testkit::Folder::create("turns").unwrap();
+        let file =
+            SqliteConnectOptions::new().filename(folder.path().join("shop.db")).create_if_missing(true);
+        let pool = SqlitePool::connect_with(file).await.unwrap();
+        let locks = Locks::builder("memory:").default_timeout(None).await.unwrap();
+
+        let outer = locks.mutex("/outer");
+        let call = outer.transaction_on::<Sqlite, _, _>(&pool, async |tx| body(&locks, tx).await);
+        Box::pin(call).await.unwrap();
+        pool.close().await;
+    }
+
+    /// Makes a joined call on the path of `guard`, so that the transaction keeps the guard's lock.
+    async fn join_under(guard: &Guard, tx: &mut SqliteConnection) -> Result<(), Error> {
+        let lock = guard.locks().mutex(guard.path());
+        guard.run(Box::pin(lock.transaction_on::<Sqlite, _, Error>(tx, async |_| Ok(())))).await?
+    }
+
+    async fn is_pending(mut future: Pin<&mut impl Future>) -> bool {
+        poll_fn(|context| Poll::Ready(future.as_mut().poll(context).is_pending())).await
+    }
 }
