@@ -1,3 +1,7 @@
+mod commits;
+mod ended;
+mod open_transactions;
+
 use std::{pin::Pin, sync::atomic::AtomicUsize};
 
 use zklock_testkit::wait_until;

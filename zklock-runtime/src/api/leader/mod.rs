@@ -1,6 +1,8 @@
 //! Leader election: long-running work that runs in one process at a time.
 
 mod stall;
+#[cfg(test)]
+mod tests;
 
 use std::{any::type_name, error::Error as StdError, sync::Arc, time::Duration};
 

@@ -102,3 +102,27 @@ impl Watchdog {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{TestClock, api::leader::OPTIONS};
+
+    #[tokio::test(start_paused = true)]
+    async fn g06_a_leader_that_hangs_during_an_inner_commit_is_replaced() {
+        let locks = Locks::builder("memory:").test_clock(&TestClock::new()).await.unwrap();
+        let lock = locks.mutex("/leader").timeout(None).wait(Duration::from_hours(1));
+        let leader = lock.clone().acquire().await.unwrap();
+        let inner = Hold::nested(leader.hold(), OPTIONS);
+        inner.start_commit().unwrap();
+
+        let limit = Duration::from_secs(1);
+        let stall = LeaderStall { log_after: limit, limit: Some(limit) };
+        let watchdog = Watchdog { hold: leader.hold().clone(), reaper: locks.reaper().clone(), stall };
+        let (pings, _unanswered) = mpsc::channel(1);
+        watchdog.run(&pings).await;
+
+        let _next = lock.acquire().await.expect("the hung leader has kept its lock");
+        assert_eq!(leader.hold().status(), Err(LostReason::Overrun));
+    }
+}

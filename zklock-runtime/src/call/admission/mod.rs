@@ -14,6 +14,9 @@
 mod deadline;
 pub(crate) mod room;
 mod steps;
+#[cfg(test)]
+#[cfg(feature = "postgres")]
+mod tests;
 
 use std::{
     sync::Arc,
