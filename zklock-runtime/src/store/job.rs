@@ -208,6 +208,8 @@ impl fmt::Display for JobOutcome {
 
 #[cfg(test)]
 mod tests {
+    mod writes;
+
     use super::*;
 
     #[test]

@@ -314,3 +314,71 @@ impl Starting {
         Error::Backend { path: Some(self.info.path.clone()), source: Cause::new(reason) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Locks, call::acquire::Written, kind::Kind, options::LockOptions, path::LockPath};
+
+    const HOUR: Duration = Duration::from_hours(1);
+
+    fn hourly(locks: &Locks, continued: Option<JobCall>) -> Starting {
+        let request = LockRequest {
+            locks: locks.clone(),
+            paths: LockPath::new("/job").unwrap().into(),
+            options: LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "test" },
+            written: Written::default(),
+        };
+        Starting::new(request, HOUR, 1, continued).unwrap()
+    }
+
+    /// A slow request makes the estimate of the call's time too late. In a later period, the standby would
+    /// ignore the success for which it has waited.
+    #[test]
+    fn a_continued_call_keeps_the_earliest_estimate_of_its_period() {
+        let locks = Locks::memory();
+        let call = JobCall::new(&locks);
+        let period_at = |hours: u32| {
+            let reading = Reading { last: None, now: millis(hours * HOUR), delay: 0 };
+            hourly(&locks, Some(call.clone())).period_of_call(reading, call.called)
+        };
+
+        assert_eq!(period_at(5), millis(5 * HOUR));
+        assert_eq!(period_at(6), millis(5 * HOUR));
+        assert_eq!(period_at(4), millis(4 * HOUR));
+    }
+
+    /// The command starts its program without a further check of the lock.
+    #[cfg(feature = "postgres")]
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn g07_no_run_begins_if_its_lock_has_ended_during_the_write_of_its_start() {
+        use sqlx::{Connection, PgConnection};
+        use zklock_testkit::{Postgres, Proxy, wait_until};
+
+        use crate::error::LostReason;
+
+        const SOON: Duration = Duration::from_secs(30);
+
+        let url = Postgres::shared().await.unwrap().create_database("start").await.unwrap();
+        let proxy = Proxy::start(&url).await.unwrap();
+        let builder = Locks::builder(&proxy.url(&url)).connect_timeout(SOON).session_timeout(2 * SOON);
+        let locks = builder.grace(HOUR).await.unwrap();
+        let guard = locks.mutex("/job").timeout(None).acquire().await.unwrap();
+
+        // The write of the start cannot finish before this transaction has ended.
+        let mut blocker = PgConnection::connect(&url).await.unwrap();
+        let block = sqlx::raw_sql("BEGIN; INSERT INTO zklock_permits VALUES ('job:/job', 0)");
+        block.execute(&mut blocker).await.unwrap();
+        let writes = proxy.count("INSERT INTO zklock_permits");
+
+        let end_lock = async {
+            wait_until(SOON, "the write of the start", async || writes.seen() > 0).await.unwrap();
+            assert!(guard.hold().end(LostReason::Overrun));
+            blocker.close().await.unwrap();
+        };
+        let mut call = hourly(&locks, None);
+        let (started, ()) = tokio::join!(call.store_start(&guard, 0), end_lock);
+        assert!(matches!(started, Err(Error::Overrun { .. })), "{started:?}");
+    }
+}

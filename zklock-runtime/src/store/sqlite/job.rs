@@ -43,3 +43,38 @@ impl JobServer for Sqlite {
         error.as_database_error()?.message().contains("no such table").then(missing_job_table)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, time::Duration};
+
+    use sqlx::sqlite::SqliteConnectOptions;
+
+    use super::*;
+    use crate::store::{
+        queue::server::{Connecting, Purpose, Server},
+        sqlite::address::Location,
+    };
+
+    #[tokio::test]
+    async fn a_record_is_synced_to_disk_although_its_connection_does_not_sync_locks() {
+        const FULL: i64 = 2;
+
+        let folder = zklock_testkit::Folder::create("records").unwrap();
+        let file = folder.path().join("shop.db");
+        std::fs::write(&file, "").unwrap();
+        let data = SqliteConnectOptions::new().filename(file);
+        let location = Location::beside(&data);
+        let server = Sqlite { data, location, migrate: true, highest_run: Arc::default() };
+
+        let request_timeout = Duration::from_mins(1);
+        let connecting = Connecting { purpose: Purpose::Start, is_idle: false, request_timeout };
+        let (mut connection, _) = server.connect(connecting).await.unwrap();
+        connection.run(|| query("PRAGMA synchronous = NORMAL")).await.unwrap();
+
+        let change = Some(Change { from: 0, to: 7 });
+        let (stored, _) = Sqlite::exchange(&mut connection, "job:/a", change).await.unwrap();
+        assert_eq!(stored, Some(7));
+        assert_eq!(connection.count("PRAGMA synchronous").await.unwrap(), FULL);
+    }
+}

@@ -136,6 +136,7 @@ impl Seen {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::background::clock::Tick;
 
     #[test]
     fn only_an_unfinished_run_is_written_back_after_its_call_has_ended() {
@@ -147,5 +148,31 @@ mod tests {
 
         let paths: Vec<_> = seen.records_in_use().iter().map(|(path, _)| path.to_string()).collect();
         assert_eq!(paths, ["/interrupted"]);
+    }
+
+    #[test]
+    fn the_late_outcome_of_an_earlier_run_is_not_written_back_over_a_later_run() {
+        let path: LockPath = "/job".parse().unwrap();
+        let earlier =
+            Record { started: 1_800_000_000_000, attempt: 1, nonce: 0, outcome: JobOutcome::Started };
+        let later =
+            Record { started: earlier.started + 1, attempt: 2, outcome: JobOutcome::Succeeded, ..earlier };
+        let reply = |stored| JobReply { stored, now: later.started, sent: Tick::now() };
+        let seen = Seen::default();
+        seen.on_reply(&path, reply(Some(later.encode())));
+
+        let failed = Record { outcome: JobOutcome::Failed, ..earlier };
+        seen.on_request(&JobRequest {
+            path: path.clone(),
+            change: Some(Change { from: earlier.encode(), to: failed.encode() }),
+            wait_until: Tick::NEVER,
+            outlasts_queue: true,
+            is_holder: true,
+            call: Weak::new(),
+        });
+
+        // The server had forgotten the record, so it has accepted the late outcome.
+        let repair = seen.repair(&path, reply(Some(failed.encode())));
+        assert_eq!(repair.map(|change| change.to), Some(later.encode()));
     }
 }
