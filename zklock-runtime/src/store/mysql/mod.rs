@@ -21,6 +21,8 @@
 
 mod address;
 mod admin;
+#[cfg(test)]
+mod batch_tests;
 mod break_note;
 mod connection;
 mod entry_locks;

@@ -20,6 +20,8 @@
 mod address;
 mod admin;
 mod batch;
+#[cfg(test)]
+mod batch_tests;
 mod break_note;
 pub(crate) mod companions;
 mod connection;

@@ -19,6 +19,8 @@
 //! - `reservation` and `hold_back` coordinate the queue with transaction locks.
 //! - `jobs` reads and writes the records of jobs, normally on a second connection.
 
+#[cfg(test)]
+pub(super) mod batch_tests;
 mod cleanup;
 mod deadlines;
 mod driver;
@@ -27,6 +29,8 @@ mod failure;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod hold_back;
 pub(super) mod jobs;
+#[cfg(test)]
+mod lease_tests;
 mod limits;
 mod poll;
 mod position;

@@ -15,6 +15,8 @@
 
 mod address;
 mod admin;
+#[cfg(test)]
+mod batch_tests;
 mod connection;
 mod errors;
 mod job;

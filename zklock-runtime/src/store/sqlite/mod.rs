@@ -17,6 +17,8 @@
 
 mod address;
 mod admin;
+#[cfg(test)]
+mod batch_tests;
 mod connection;
 mod job;
 mod process;

@@ -1,0 +1,80 @@
+//! A test of the rules for a [`Batch`] that every server must follow, and a client without a driver.
+//!
+//! The driver would hide a server's mistake here, because its next heartbeat or reconciliation repairs
+//! most of the damage.
+
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::server::{Batch, Connecting, GrantState, Join, Purpose, Reply, Server, SessionRow};
+use crate::{kind::Kind, path::LockPath};
+
+pub(in crate::store) const LIMIT: Duration = Duration::from_mins(1);
+
+pub(in crate::store) async fn ignores_a_batch_whose_heartbeat_does_not_fit(server: impl Server) {
+    let mut process = Process::connect(server).await;
+    assert!(!process.send(&Batch { heartbeat: Some(10), ..Batch::default() }).await.is_expired);
+
+    process.assert_ignored(5, 0, "a later batch has overtaken this one").await;
+    process.assert_ignored(30, 20, "the server has lost an acknowledged heartbeat").await;
+
+    // The server accepts this batch only if its counter is still 10.
+    let reply = process.send(&Batch { heartbeat: Some(11), acknowledged: 10, ..request(1) }).await;
+    assert!(!reply.is_expired && matches!(reply.statuses[0].turn, GrantState::Granted(_)), "{reply:?}");
+
+    assert!(process.server.end_session(&mut process.connection, process.session, Some(11)).await.unwrap());
+    process.assert_ignored(12, 11, "the session has ended").await;
+}
+
+/// A session and its lock connection.
+pub(in crate::store) struct Process<S: Server> {
+    pub(in crate::store) server: S,
+    pub(in crate::store) connection: S::Connection,
+    pub(in crate::store) session: Uuid,
+}
+
+impl<S: Server> Process<S> {
+    pub(in crate::store) async fn connect(server: S) -> Self {
+        let connecting = Connecting { purpose: Purpose::Start, is_idle: false, request_timeout: LIMIT };
+        let (mut connection, _) = server.connect(connecting).await.unwrap();
+
+        let session = SessionRow { id: Uuid::new_v4(), lease: LIMIT, identity: "a tester".to_owned() };
+        server.open(&mut connection, &session).await.unwrap();
+        Self { server, connection, session: session.id }
+    }
+
+    pub(in crate::store) async fn send(&mut self, batch: &Batch) -> Reply {
+        self.server.send_batch(&mut self.connection, self.session, batch).await.unwrap()
+    }
+
+    /// Sends the heartbeat with up to two new entries, because Redis has a separate script for a single one.
+    async fn assert_ignored(&mut self, heartbeat: i64, acknowledged: i64, situation: &str) {
+        for count in 0..=2 {
+            let batch = Batch {
+                heartbeat: Some(heartbeat),
+                skips_write: S::CAN_SKIP_WRITE && count == 1,
+                acknowledged,
+                joins: (100..100 + count).map(join).collect(),
+                ..Batch::default()
+            };
+            assert!(self.send(&batch).await.is_expired, "accepted although {situation}: {batch:?}");
+
+            let queue = self.server.inspect(&mut self.connection, &path()).await.unwrap();
+            assert!(queue.is_empty(), "executed although {situation}: {batch:?}");
+        }
+    }
+}
+
+/// Returns a batch that asks for the lock on [`path`]. `entry` is also the number of its heartbeat.
+pub(in crate::store) fn request(entry: i64) -> Batch {
+    Batch { heartbeat: Some(entry), joins: vec![join(entry)], ..Batch::default() }
+}
+
+fn join(entry: i64) -> Join {
+    Join { path: path(), entry, kind: Kind::Fair, function: "test", is_try: false }
+}
+
+pub(in crate::store) fn path() -> LockPath {
+    LockPath::new("/orders").unwrap()
+}
