@@ -8,6 +8,7 @@
 //! `ZKLOCK_SIMULATION_SEEDS` sets the number of seeds.
 
 mod checks;
+mod scenes;
 mod server;
 mod slow_link;
 
@@ -26,7 +27,7 @@ use self::{
     checks::Checks,
     server::{Defect, Fault, Link, Rows},
 };
-use super::{Settings, driver::Driver, session::OwnSession, shared::Shared};
+use super::{Settings, driver::Driver, server::AwaitedTurn, session::OwnSession, shared::Shared};
 use crate::{
     background::clock::{SimulatedTime, Tick},
     kind::Kind,
@@ -34,6 +35,7 @@ use crate::{
     path::LockPath,
     store::Request,
     test_size::size,
+    token::Ensemble,
 };
 
 const SESSION_TIMEOUT: Duration = Duration::from_millis(240);
@@ -69,6 +71,12 @@ struct World {
     cut_off: [Option<Tick>; PROCESSES],
     /// The last ticket or token number. A rollback does not reset it.
     last_number: i64,
+    /// The id that the server reports instead of [`Ensemble::MEMORY`].
+    ensemble: Option<Ensemble>,
+    /// Whether the server replies to queries for a position.
+    lists_positions: bool,
+    /// The turn for which a driver has last awaited a wakeup. The server sends none.
+    awaited: Option<AwaitedTurn>,
     checks: Checks,
     injected: HashSet<Injected>,
 }

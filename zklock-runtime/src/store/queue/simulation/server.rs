@@ -16,8 +16,9 @@ use crate::{
         queue::{
             jobs::JobServer,
             server::{
-                Amendment, Batch, Connecting, ENDED, Failure, GrantState, Heartbeat, Inspected, Reconcile,
-                Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
+                Amendment, AwaitedTurn, Batch, Connecting, ENDED, EntryAhead, Failure, GrantState, Heartbeat,
+                Inspected, PositionQuery, Reconcile, Reply, Server, SessionRow, Status, Survey, Surveyed,
+                Token, Wakeup,
             },
             session::convert_error,
         },
@@ -70,6 +71,22 @@ impl Rows {
 }
 
 impl World {
+    /// Adds an entry to the queue of `path` for each of `count` other processes, which never expire.
+    pub(super) fn add_other_processes(&mut self, path: &LockPath, count: usize) {
+        for _ in 0..count {
+            self.last_number += 1;
+            self.rows.entries.push(Entry {
+                path: path.clone(),
+                ticket: self.last_number,
+                session: Uuid::new_v4(),
+                id: 1,
+                kind: Kind::Fair,
+                is_granted: false,
+                function: "another process",
+            });
+        }
+    }
+
     fn execute(&mut self, session: Uuid, batch: &Batch) -> Reply {
         if let Some(heartbeat) = batch.heartbeat {
             let accepts = |stored: i64| {
@@ -103,6 +120,9 @@ impl World {
             }
             reply.statuses.push(status);
         }
+        if self.lists_positions {
+            reply.ahead = batch.positions.iter().map(|query| (query.entry, self.ahead(query))).collect();
+        }
         reply.statuses.extend(batch.checks.iter().filter_map(|check| self.status(session, check.entry)));
         if let Some(Reconcile { from, until, .. }) = batch.reconcile {
             let own = self.rows.entries.iter().filter(|entry| entry.session == session);
@@ -111,6 +131,12 @@ impl World {
         reply.heartbeats =
             self.heartbeats().filter(|other| other.session != session).take(batch.watch).collect();
         reply
+    }
+
+    fn ahead(&self, query: &PositionQuery) -> Vec<EntryAhead> {
+        let queue = self.rows.entries.iter().filter(|entry| entry.path == query.path);
+        let ahead = queue.take_while(|entry| entry.ticket < query.ticket);
+        ahead.map(|&Entry { ticket, session, kind, .. }| EntryAhead { ticket, session, kind }).collect()
     }
 
     fn status(&mut self, session: Uuid, id: i64) -> Option<Status> {
@@ -271,7 +297,7 @@ impl Server for Link {
     async fn connect(&self, _: Connecting) -> Result<(u32, Ensemble), Error> {
         let connection = self.simulation.world().restarts;
         self.request(connection, |_| ()).await.map_err(|fault| convert_error(fault, self))?;
-        Ok((connection, Ensemble::MEMORY))
+        Ok((connection, self.simulation.world().ensemble.unwrap_or(Ensemble::MEMORY)))
     }
 
     async fn survey(&self, connection: &mut u32) -> Result<Survey, Fault> {
@@ -316,6 +342,11 @@ impl Server for Link {
 
     async fn inspect(&self, _: &mut u32, _: &LockPath) -> Result<Vec<Inspected>, Fault> {
         unreachable!("no simulated call inspects a queue")
+    }
+
+    async fn wakeup(&self, _: &mut u32, awaited: Option<AwaitedTurn>) -> Result<Wakeup, Fault> {
+        self.simulation.world().awaited = awaited;
+        std::future::pending().await
     }
 
     fn is_transient(fault: &Fault) -> bool {
