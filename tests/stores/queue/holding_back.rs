@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use zklock::{
     Error, Locks,
-    sqlx::{MySqlConnection, MySqlPool, PgConnection, postgres::PgPoolOptions},
+    sqlx::{MySqlConnection, MySqlPool, PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
 use zklock_fixtures::{Outcome, until};
@@ -12,9 +12,10 @@ use zklock_testkit::Proxy;
 
 use super::store::{Store, at};
 
+/// The call is unfair, because on a slow machine a fair one has no time for a second attempt anyway.
 #[tokio::test]
 async fn a_transactional_call_joins_a_slow_queue_after_one_attempt() -> Outcome {
-    #[zk_lock(path = "/orders", locks = locks, wait = "5m", transactional)]
+    #[zk_lock(path = "/orders", locks = locks, wait = "5m", fair = false, transactional)]
     async fn pay(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Result<(), Error> {
         Ok(())
     }
@@ -27,6 +28,24 @@ async fn a_transactional_call_joins_a_slow_queue_after_one_attempt() -> Outcome 
     let call = async || Ok(pay(&locks).await?);
     let attempts = count_before_queueing(&store, &locks, &proxy, "INTO @zklock_gate", call).await?;
     // A call that waits too long for its connection makes no attempt.
+    assert!(attempts <= 1, "the call made {attempts} attempts");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_transactional_call_on_postgres_joins_a_slow_queue_after_one_attempt() -> Outcome {
+    #[zk_lock(path = "/orders", locks = locks, wait = "5m", fair = false, transactional)]
+    async fn pay(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+        Ok(())
+    }
+
+    let store = Store::postgres().await?;
+    let proxy = Proxy::start(&store.url).await?;
+    let pool = PgPool::connect(&proxy.url(&store.url)).await?;
+    let locks = Locks::database(pool).default_timeout(None).await?;
+
+    let call = async || Ok(pay(&locks).await?);
+    let attempts = count_before_queueing(&store, &locks, &proxy, "zklock_begin_v3(", call).await?;
     assert!(attempts <= 1, "the call made {attempts} attempts");
     Ok(())
 }
