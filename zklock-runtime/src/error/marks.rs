@@ -153,4 +153,15 @@ mod tests {
             assert!(!Error::Fenced { path: paths.first().clone() }.follows_commit());
         }
     }
+
+    #[test]
+    fn g12_an_outage_after_an_inner_commit_forbids_a_retry_of_the_outer_call() {
+        for source in [None, Some(Cause::new("connection refused"))] {
+            let error = Error::Unavailable { servers: String::new(), waited: Duration::ZERO, source };
+            assert!(crate::is_retryable(&error) && !error.may_have_committed());
+
+            let error = error.after_inner_commit();
+            assert!(!crate::is_retryable(&error) && error.may_have_committed());
+        }
+    }
 }

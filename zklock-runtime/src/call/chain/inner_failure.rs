@@ -56,3 +56,30 @@ impl Frame {
         InnerFailure::ALL.into_iter().find(|&failure| failure as u8 + 1 == stored)
     }
 }
+
+#[cfg(all(test, feature = "sqlite"))]
+mod tests {
+    use std::time::Duration;
+
+    use sqlx::{SqliteConnection, sqlite::SqlitePoolOptions};
+
+    use crate::{error::Error, handle::locks::Locks};
+
+    #[tokio::test]
+    async fn g12_a_busy_lock_two_calls_deep_does_not_hide_an_early_commit() {
+        let pool = SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await.unwrap();
+        let locks = Locks::builder("memory:").pool(pool).default_timeout(None).await.unwrap();
+        let _holder = locks.mutex("/held").acquire().await.unwrap();
+
+        for (statement, has_committed) in [("SELECT 1", false), ("COMMIT", true)] {
+            let body = async |tx: &mut SqliteConnection| -> Result<(), Error> {
+                sqlx::raw_sql(statement).execute(tx).await.unwrap();
+                let inner = async { locks.mutex("/held").wait(Duration::ZERO).acquire().await.map(drop) };
+                locks.mutex("/middle").acquire().await?.run(inner).await?
+            };
+
+            let error = Box::pin(locks.mutex("/payment").transaction(body)).await.unwrap_err();
+            assert_eq!(error.may_have_committed(), has_committed, "{error}");
+        }
+    }
+}
