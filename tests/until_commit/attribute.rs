@@ -96,6 +96,19 @@ async fn g14_each_spelling_runs_once_in_a_spawned_task() {
     }
 }
 
+/// The statement that reads a record also deletes it if it has expired. Only a third call shows that the
+/// record has survived.
+#[tokio::test]
+async fn g14_a_repeat_keeps_the_record_for_the_next_repeat() {
+    let world = World::unused(Store::Postgres, Library::Diesel).await;
+    let mut diesel = AsyncPgConnection::establish(&world.url).await.unwrap();
+    for _ in 0..3 {
+        let call = diesel.transaction(async |conn| with_diesel(conn, "key", 5).await);
+        world.ours.scope(call).await.unwrap();
+    }
+    assert_eq!(world.sql("SELECT n FROM counter").await, "1");
+}
+
 #[tokio::test]
 async fn g14_a_key_rejects_other_parameters_until_it_expires() {
     let world = World::unused(Store::Postgres, Library::Diesel).await;
