@@ -1,4 +1,4 @@
-//! Another run stores its success after a call has read the job's record, and before that call's start
+//! Another run stores its success after a call has read the job's record, and before that call's write
 //! arrives. A failover or `zklock break` can cause such a second holder.
 
 use zklock_fixtures::{
@@ -55,5 +55,24 @@ async fn a_job_does_not_run_if_a_success_overtakes_its_start_on_zookeeper() -> O
     let (has_run, overtaken) = tokio::join!(runs(job), overtake);
     overtaken?;
     assert!(!has_run?, "the job has run again after a success");
+    Ok(())
+}
+
+/// The process knows nothing of the later run, so only the script can keep that run's record.
+#[tokio::test]
+async fn an_outcome_does_not_replace_the_record_of_a_later_run_on_redis() -> Outcome {
+    /// The record of a run that succeeds in the year 2255.
+    const LATER: &str = "9000000000000010001";
+
+    let store = Store::redis().await?;
+    let server = store.as_redis().unwrap();
+    let locks = with_long_limits(&store.url).await?;
+    let overtake = async |_: &_| {
+        server.command(&format!("HSET zklock:permits job:/job {LATER}"))?;
+        Outcome::Ok(())
+    };
+
+    assert!(yearly(&locks, "/job").run(overtake).await?);
+    assert_eq!(server.command("HGET zklock:permits job:/job")?, LATER);
     Ok(())
 }
