@@ -105,6 +105,31 @@ async fn a_bare_until_commit_warns_if_it_gets_no_second_connection() -> Outcome 
     Ok(())
 }
 
+#[tokio::test]
+async fn g04_failed_checks_do_not_end_the_wait_for_a_writer_that_was_found() -> Outcome {
+    let shop = Shop::open().await?;
+    shop.own(0, Then::Succeed).await?;
+    let mut writer = shop.direct.begin().await?;
+    shop.call(Form::Joined, &mut writer, 1, Then::Succeed).await?;
+
+    // The proxy lets the first checks find the writer, and then cuts the connections of several in a row.
+    let is_mysql = <Database as sqlx::Database>::NAME == "MySQL";
+    let check = if is_mysql { "LOCK IN SHARE MODE" } else { "zklock.row_wait" };
+    let cuts: Vec<_> = (8..=14).map(|nth| shop.proxy.drop_request(check, nth)).collect();
+    let commit = async {
+        for cut in &cuts {
+            cut.fired().await?;
+        }
+        Outcome::Ok(writer.commit().await?)
+    };
+    let read = async {
+        let count = soon("the report", report(&shop, LONG, true)).await?;
+        assert_eq!(count, 2, "the report has passed the open writer");
+        Outcome::Ok(())
+    };
+    tokio::try_join!(read, commit).map(drop)
+}
+
 #[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional(unfenced))]
 async fn report_unfenced(shop: &Shop, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
     count_visible(shop, Duration::ZERO, tx).await
