@@ -43,7 +43,7 @@ on_each_server!(
 
 /// Returns two labs on one database. All of the first lab's connections go through the returned
 /// proxy. The second lab connects directly, for inspecting the results.
-async fn behind_proxy<DB: TestDatabase>() -> (Lab<DB>, Lab<DB>, Proxy) {
+pub(super) async fn behind_proxy<DB: TestDatabase>() -> (Lab<DB>, Lab<DB>, Proxy) {
     let direct = Lab::<DB>::new().await;
     let proxy = Proxy::start(direct.options.to_url_lossy().as_str()).await.unwrap();
     let lab = Lab::on(DB::through_proxy(&direct.options, proxy.addr().port()));

@@ -10,12 +10,27 @@ mod expired;
 mod fenced;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod floor;
+#[cfg(feature = "mysql")]
+mod galera;
 mod join;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod lock_attempts;
 mod lost_commit;
+mod maintenance;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod own_lock;
+mod proofs;
+mod records;
+mod replicas;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod second_connection;
 mod several;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod stale_reads;
+mod stale_tokens;
 mod sweep;
+#[cfg(feature = "postgres")]
+mod until_commit;
 
 /// Generates a test for each case on PostgreSQL and on MariaDB.
 macro_rules! on_each_server {
