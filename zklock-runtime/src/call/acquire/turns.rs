@@ -130,6 +130,23 @@ mod tests {
         .await;
     }
 
+    #[tokio::test]
+    async fn g01_a_new_call_waits_until_the_guard_of_a_kept_lock_is_dropped() {
+        in_transaction(async |locks, tx| {
+            let guard = locks.mutex("/a").acquire().await?;
+            join_under(&guard, tx).await?;
+
+            let mut waiter = pin!(locks.mutex("/a").acquire());
+            assert!(is_pending(waiter.as_mut()).await, "the lock has two holders");
+
+            let token = guard.fencing_token();
+            drop(guard);
+            assert_eq!(waiter.await?.fencing_token(), token);
+            Ok(())
+        })
+        .await;
+    }
+
     async fn in_transaction(body: impl AsyncFnOnce(&Locks, &mut SqliteConnection) -> Result<(), Error>) {
         let folder = zklock_testkit::Folder::create("turns").unwrap();
         let file =
