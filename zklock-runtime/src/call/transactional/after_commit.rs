@@ -15,7 +15,6 @@ use std::{
 
 use sqlx_core::transaction::TransactionManager;
 
-use super::begin::begin;
 use crate::{
     call::{
         chain::{
@@ -28,10 +27,7 @@ use crate::{
     handle::guard::Guard,
     observe::{SharedSpan, log},
     sync::Mutex,
-    transaction::{
-        AfterConflict, BoxFuture, Database, Once, Origin, Tx, TxSpec, after_rollback, connection_id,
-        own::commit::not_committed,
-    },
+    transaction::{BoxFuture, Database, Tx, after_rollback, connection_id, own::commit::not_committed},
 };
 
 tokio::task_local! {
@@ -39,17 +35,13 @@ tokio::task_local! {
     static IN_WORK: ();
 }
 
-/// Begins or joins the transaction for a body, and gives `call` a list if zklock will learn whether
-/// the body's writes are committed. `is_nested` says that the body gets a nested `sqlx::Transaction`.
-pub(crate) async fn begin_with_list<'a, DB: Database>(
-    call: &mut Call,
-    spec: TxSpec,
-    origin: Origin<'a, DB>,
-    once: Option<Arc<Once>>,
+/// Gives `call` a list if zklock will learn whether the body's writes in `tx` are committed. `is_nested`
+/// says that the body gets a nested `sqlx::Transaction`.
+pub(super) fn create_list<DB: Database>(
+    call: &Call,
+    tx: &mut Tx<'_, DB>,
     is_nested: bool,
-) -> Result<Tx<'a, DB>, Error> {
-    let mut tx = begin(call, spec, origin, once, AfterConflict::Fail).await?;
-    call.frame.mark_as_transactional();
+) -> Result<(), Error> {
     let is_own = !tx.is_joined();
     let (connection, depth) = position::<DB>(tx.connection()?);
     let outer = WorkList::find(connection).filter(|outer| !is_own && outer.accepts(depth.saturating_sub(1)));
@@ -57,7 +49,7 @@ pub(crate) async fn begin_with_list<'a, DB: Database>(
         let state = Mutex::new(WorkState { depth: depth + usize::from(is_nested), ..WorkState::default() });
         call.frame.set_work_list(Arc::new(WorkList { connection: Some(connection), outer, state }));
     }
-    Ok(tx)
+    Ok(())
 }
 
 /// Keeps the body of `call` from adding work to the lists of the enclosing calls, because the body runs

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{
+    after_commit,
     join::{begin_in_test, join},
     once::look_up,
     own::begin_own,
@@ -13,6 +14,21 @@ use crate::{
     error::Error,
     transaction::{AfterConflict, Database, Once, Origin, Tx, TxSpec},
 };
+
+/// Does the same as [`begin`] for a `transactional` body, which may register `after_commit` work.
+/// `is_nested` says that the body gets a nested `sqlx::Transaction`.
+pub(super) async fn begin_for_body<'a, DB: Database>(
+    call: &mut Call,
+    spec: TxSpec,
+    origin: Origin<'a, DB>,
+    once: Option<Arc<Once>>,
+    is_nested: bool,
+) -> Result<Tx<'a, DB>, Error> {
+    let mut tx = begin(call, spec, origin, once, AfterConflict::Fail).await?;
+    call.frame.mark_as_transactional();
+    after_commit::create_list(call, &mut tx, is_nested)?;
+    Ok(tx)
+}
 
 /// Begins or joins the transaction of a call, and claims the idempotency key `once` if there is
 /// one.

@@ -7,7 +7,7 @@
 use std::{any::Any, sync::Arc};
 
 use super::{
-    after_commit::begin_with_list,
+    begin::begin_for_body,
     finish, once,
     step::{Step, WithValue},
     verdict::{End, Verdict},
@@ -43,7 +43,7 @@ pub(crate) trait Engine<DB: Database>: Sync {
         once: Option<Arc<Once>>,
         is_nested: bool,
     ) -> BoxFuture<'f, Result<Tx<'a, DB>, Error>> {
-        Box::pin(begin_with_list(call, spec, origin, once, is_nested))
+        Box::pin(begin_for_body(call, spec, origin, once, is_nested))
     }
 
     fn borrow<'f>(
