@@ -27,7 +27,7 @@ use crate::{
     handle::guard::Guard,
     observe::{SharedSpan, log},
     sync::Mutex,
-    transaction::{BoxFuture, Database, Tx, after_rollback, connection_id, own::commit::not_committed},
+    transaction::{BoxFuture, Database, Tx, connection_id, own::commit_work::TrackedWork},
 };
 
 tokio::task_local! {
@@ -99,32 +99,30 @@ pub(crate) async fn register<DB: Database>(
     Ok(())
 }
 
-/// Commits `tx`. If that succeeds, the call's work is started or passed to the outer call. The work waits for
-/// the release of the call's lock, and of the locks of the inner calls that wrote in the transaction `open`.
-pub(super) fn commit<'a, DB: Database>(
+/// The contents of a call's list at the end of its body.
+#[derive(Default)]
+pub(super) struct TakenWork {
+    pub(super) work: Vec<Work>,
+    /// The value of [`WorkState::is_uncertain`], which forbids the commit.
+    pub(super) is_uncertain: bool,
+    /// The list of the call that this call has joined.
+    pub(super) outer: Option<Arc<WorkList>>,
+}
+
+/// Empties the list of `call`. A call without a list has no work.
+pub(super) fn take_work(call: &Call) -> TakenWork {
+    let Some(list) = call.frame.work_list() else { return TakenWork::default() };
+    let WorkState { work, is_uncertain, .. } = mem::take(&mut *list.state.lock());
+    TakenWork { work, is_uncertain, outer: list.outer.clone() }
+}
+
+/// Starts to track `work`, and returns the task to spawn after the COMMIT. That task waits for the release
+/// of the call's lock, and of the locks of the inner calls that wrote in the transaction `open`.
+pub(super) fn prepare_task(
     call: &Call,
     open: Option<&OpenTransaction>,
-    tx: Tx<'a, DB>,
-) -> BoxFuture<'a, Result<(), Error>> {
-    let Some(list) = call.frame.work_list() else { return tx.commit() };
-    let WorkState { work, is_uncertain, .. } = mem::take(&mut *list.state.lock());
-
-    if is_uncertain {
-        let hold = call.guard.hold().clone();
-        let reason = "a joined call that used `after_commit` was interrupted while it released its savepoint, \
-                      so zklock cannot tell whether its work must run";
-        return Box::pin(async move {
-            Err(after_rollback(&hold, not_committed(&hold, reason), tx.rollback().await))
-        });
-    }
-
-    if work.is_empty() {
-        return tx.commit();
-    }
-    if let Some(outer) = list.outer.clone() {
-        return Box::pin(release(tx, work, outer));
-    }
-
+    work: Vec<Work>,
+) -> (TrackedWork, impl Future<Output = ()> + Send + use<>) {
     let path = call.guard.path().clone();
     let function = call.guard.hold().function();
     let token = call.guard.fencing_token();
@@ -135,7 +133,7 @@ pub(super) fn commit<'a, DB: Database>(
     let background = locks.background().clone();
     let limit = locks.grace().saturating_mul(2);
 
-    Box::pin(tx.commit_and_spawn(tracked, async move {
+    let task = async move {
         let released = async {
             for hold in holds {
                 hold.released().await;
@@ -158,7 +156,8 @@ pub(super) fn commit<'a, DB: Database>(
                     "a transaction was committed, but its `after_commit` work failed");
             });
         }
-    }))
+    };
+    (tracked, task)
 }
 
 /// Runs `work`, and returns a message if it fails or panics. The work gets no task of its own, because
@@ -174,18 +173,6 @@ async fn run(mut work: BoxFuture<'static, Option<String>>) -> Option<String> {
         })
     })
     .await
-}
-
-/// Releases the savepoint of a joined call, and moves its `work` to the `outer` list.
-async fn release<DB: Database>(tx: Tx<'_, DB>, work: Vec<Work>, outer: Arc<WorkList>) -> Result<(), Error> {
-    let was_uncertain = mem::replace(&mut outer.state.lock().is_uncertain, true);
-    let released = tx.commit().await;
-    let mut outer = outer.state.lock();
-    outer.is_uncertain = was_uncertain || released.as_ref().is_err_and(Error::has_unknown_outcome);
-    if released.is_ok() {
-        outer.work.extend(work);
-    }
-    released
 }
 
 /// Returns the id of `connection` and sqlx's transaction depth on it.

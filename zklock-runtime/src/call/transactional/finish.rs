@@ -1,9 +1,9 @@
 //! Ends the transaction of a call, releases its lock, and chooses the result that the caller gets.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use super::{
-    after_commit,
+    after_commit::{self, TakenWork},
     inner_locks::check_inner_locks,
     once::{replication_proof, set_replayed},
     rollback_result::{Decision, Ending, Facts, Report},
@@ -11,13 +11,22 @@ use super::{
     verdict::End,
 };
 use crate::{
-    boxed::boxed,
-    call::{chain::InnerFailure, granted::Call},
+    boxed::{BoxFuture, boxed},
+    call::{
+        chain::{
+            InnerFailure, OpenTransaction,
+            work_list::{Work, WorkList},
+        },
+        granted::Call,
+    },
     error::{Cause, Error},
     handle::guard::Guard,
     hold::{Certainty, Hold},
     observe::{self, log},
-    transaction::{self, Database, Running, State, Tx, own::commit::ended},
+    transaction::{
+        self, Database, Running, State, Tx,
+        own::commit::{ended, not_committed},
+    },
 };
 
 /// Commits or rolls back. After a success, the lock has been released too.
@@ -245,7 +254,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let running = tx.running().cloned();
     let has_key = tx.claim().is_some();
     let committed = match lost {
-        None => after_commit::commit(&call, open.as_ref(), tx).await,
+        None => commit_with_work(&call, open.as_ref(), tx).await,
         Some(error) => {
             let (is_undone, error) = boxed(tx.rollback_after(error)).await;
             Err(transaction::after_rollback(hold, error, is_undone))
@@ -274,7 +283,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
 /// savepoint still existed and was released. The outer transaction decides whether they commit.
 async fn commit_joined<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let connection = tx.connection_id();
-    let commit = after_commit::commit(&call, None, tx);
+    let commit = commit_with_work(&call, None, tx);
     let mut joining = Joining { call: Some(call), connection, outcome: "unknown" };
     let Err(error) = commit.await else {
         joining.outcome = "joined";
@@ -292,6 +301,50 @@ async fn commit_joined<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'st
         Some(call) => fail(call, error, false),
         None => Step::Failed(error),
     }
+}
+
+/// Commits `tx`. If that succeeds, the call's `after_commit` work is started or passed to the outer call.
+fn commit_with_work<'a, DB: Database>(
+    call: &Call,
+    open: Option<&OpenTransaction>,
+    tx: Tx<'a, DB>,
+) -> BoxFuture<'a, Result<(), Error>> {
+    let TakenWork { work, is_uncertain, outer } = after_commit::take_work(call);
+
+    if is_uncertain {
+        let hold = call.guard.hold().clone();
+        let reason = "a joined call that used `after_commit` was interrupted while it released its savepoint, \
+                      so zklock cannot tell whether its work must run";
+        return Box::pin(async move {
+            Err(transaction::after_rollback(&hold, not_committed(&hold, reason), tx.rollback().await))
+        });
+    }
+
+    if work.is_empty() {
+        return tx.commit();
+    }
+    if let Some(outer) = outer {
+        return Box::pin(release_savepoint(tx, work, outer));
+    }
+
+    let (tracked, task) = after_commit::prepare_task(call, open, work);
+    Box::pin(tx.commit_and_spawn(tracked, task))
+}
+
+/// Releases the savepoint of a joined call, and moves its `work` to the `outer` list.
+async fn release_savepoint<DB: Database>(
+    tx: Tx<'_, DB>,
+    work: Vec<Work>,
+    outer: Arc<WorkList>,
+) -> Result<(), Error> {
+    let was_uncertain = mem::replace(&mut outer.state.lock().is_uncertain, true);
+    let released = tx.commit().await;
+    let mut outer = outer.state.lock();
+    outer.is_uncertain = was_uncertain || released.as_ref().is_err_and(Error::has_unknown_outcome);
+    if released.is_ok() {
+        outer.work.extend(work);
+    }
+    released
 }
 
 /// A drop guard for a nested call that has joined an outer transaction. Dropping it hands the
