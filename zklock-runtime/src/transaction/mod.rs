@@ -62,11 +62,11 @@ pub(crate) use self::{
         json_if_equal, keep, replay, serialize, stored_error,
     },
     own::{
-        abort::Running,
         begin::{Begin, Connected, NotBegun},
         broken::break_error,
         commit::{after_rollback, not_stored, reconnected},
         replication,
+        running::Running,
     },
     pool::{
         databases::Databases,

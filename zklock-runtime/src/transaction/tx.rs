@@ -15,7 +15,7 @@ use super::{
     limits,
     once::Claim,
     once_key::Once,
-    own::{abort::Running, commit, commit_work::TrackedWork, rollback, transaction::OwnTransaction},
+    own::{commit, commit_work::TrackedWork, rollback, running::Running, transaction::OwnTransaction},
     patience::Patience,
     pool::{state::PoolStates, test_transaction::OuterConnection},
     spec::TxSpec,

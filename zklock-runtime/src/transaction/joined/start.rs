@@ -26,7 +26,7 @@ use crate::{
         fence_row::Row,
         limits,
         once_key::Once,
-        own::abort::Running,
+        own::running::Running,
         patience::Patience,
         pool::{
             state::{PoolState, PoolStates},

@@ -16,7 +16,7 @@ use crate::{
             snapshots::{SnapshotTime, Visibility},
         },
         fence_row::Row,
-        own::abort::Running,
+        own::running::Running,
     },
 };
 

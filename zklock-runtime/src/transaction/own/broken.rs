@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{abort::Running, lost_commit};
+use super::{lost_commit, running::Running};
 use crate::{
     error::{Error, LostReason},
     path::LockPath,

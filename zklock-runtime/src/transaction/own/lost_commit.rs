@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-use super::abort::Running;
+use super::running::Running;
 use crate::{
     observe::{SharedSpan, log},
     transaction::{

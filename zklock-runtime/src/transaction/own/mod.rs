@@ -6,15 +6,14 @@
 //! 2. `commit` checks that the guard `savepoint` still exists and that the lock is still held, and sends COMMIT. If
 //!    the reply is lost, `lost_commit` looks up the outcome, and `replication` waits for the synchronous replicas.
 //!    `commit_work` reports lost `after_commit` work, and `conflict` proves a rollback by a cluster.
-//! 3. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the transaction from a second
-//!    connection. The reaper does the same when a body overruns its `timeout`. If the connection has failed, `broken`
-//!    finds out whether an operator broke the lock.
+//! 3. Otherwise `rollback` rolls back. If the connection does not respond, `running` aborts the transaction from a
+//!    second connection. The reaper does the same when a body overruns its `timeout`. If the connection has failed,
+//!    `broken` finds out whether an operator broke the lock.
 //!
 //! BEGIN, COMMIT and ROLLBACK run to completion even if the caller is dropped. The `transaction` is not a
 //! `sqlx::Transaction`, which returns its connection to the pool in any state. An `OwnTransaction` closes the
 //! connection whenever its state is uncertain.
 
-pub(super) mod abort;
 pub(super) mod begin;
 pub(super) mod broken;
 pub(crate) mod commit;
@@ -25,5 +24,6 @@ pub(super) mod lost_commit;
 pub(super) mod own_lock;
 pub(crate) mod replication;
 pub(super) mod rollback;
+pub(super) mod running;
 pub(crate) mod savepoint;
 pub(super) mod transaction;

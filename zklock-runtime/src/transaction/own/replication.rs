@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use sqlx::Pool;
 use tokio::{runtime::Handle, time::timeout};
 
-use super::abort::Running;
+use super::running::Running;
 use crate::{
     boxed::boxed,
     transaction::{

@@ -22,8 +22,8 @@ use sqlx::Connection as _;
 use tokio::time::timeout;
 
 use super::{
-    abort::Running,
     lost_commit,
+    running::Running,
     savepoint::{SavepointState, probe_nested, undo_to},
     transaction::{OwnTransaction, Phase},
 };

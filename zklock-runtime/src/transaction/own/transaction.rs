@@ -10,8 +10,8 @@ use sqlx_core::transaction::TransactionManager;
 use tokio::runtime::Handle;
 
 use super::{
-    abort::{Running, Stopper},
     commit_work::TrackedWork,
+    running::{Running, Stopper},
 };
 use crate::{
     backoff::Backoff,

@@ -51,7 +51,7 @@ use super::{
     errors::failed,
     joined::JoinStart,
     limits,
-    own::abort::Running,
+    own::running::Running,
     pool::state::PoolStates,
 };
 use crate::{boxed::outlined, error::Error, hold::Hold, store::Store};

@@ -26,8 +26,8 @@ pub(crate) use self::{
     errors::{NotBegun, not_ready, refused},
 };
 use super::{
-    abort::Running,
     rollback,
+    running::Running,
     transaction::{OwnTransaction, Phase},
 };
 use crate::{

@@ -26,7 +26,7 @@ use crate::{
         fence_row::Row,
         once::Claim,
         own::{
-            abort::Running,
+            running::Running,
             transaction::{OwnTransaction, Phase},
         },
         pool::create_table::{NotReady, Table, create_table},

@@ -22,7 +22,7 @@ use crate::{
         fence_row::Row,
         once::{self, Claim},
         own::{
-            abort::Running,
+            running::Running,
             transaction::{OwnTransaction, Phase},
         },
     },

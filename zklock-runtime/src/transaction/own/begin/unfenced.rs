@@ -7,7 +7,7 @@ use crate::transaction::{
     driver::Database,
     fence::{row_check, row_wait::RowWait},
     own::{
-        abort::Running,
+        running::Running,
         transaction::{OwnTransaction, Phase},
     },
     pool::{

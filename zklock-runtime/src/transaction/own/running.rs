@@ -1,4 +1,5 @@
-//! Aborts a transaction from a second connection when the call that began the transaction cannot end it.
+//! The shared state of a call's own transaction. Through that state, zklock aborts the transaction from a
+//! second connection when the call that began the transaction cannot end it.
 
 use std::{
     pin::Pin,
