@@ -48,7 +48,7 @@ pub(crate) use self::own::own_lock::Wanted;
 pub(crate) use self::{
     body::source::Origin,
     driver::{Conflict, EarlyEnd, connection_id, records::Record},
-    errors::{Impossible, failed},
+    errors::{Impossible, after_rollback, ended, failed, interrupted, not_committed, not_stored},
     fence::{adopt, clean_up, row_check::RowStatus, row_wait::RowWait},
     fence_row::Row,
     joined::{
@@ -64,7 +64,7 @@ pub(crate) use self::{
     own::{
         begin::{Begin, Connected, NotBegun},
         broken::break_error,
-        commit::{after_rollback, not_stored, reconnected},
+        commit::reconnected,
         replication,
         running::Running,
     },

@@ -10,7 +10,7 @@ use sqlx::Transaction;
 
 use super::{
     driver::{Database, EarlyEnd, GUARD, connection_id},
-    errors::{Impossible, failed},
+    errors::{Impossible, failed, interrupted},
     joined::{Joined, OuterOwner, kill_switch::KillSwitch},
     limits,
     once::Claim,
@@ -164,7 +164,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
             if checks_tables && DB::has_nontransactional_tables(connection).await.map_err(to_error)? {
                 let reason =
                     "an earlier attempt has an unknown outcome, and the server has non-transactional tables";
-                return Err(commit::interrupted(&hold, reason));
+                return Err(interrupted(&hold, reason));
             }
             DB::suspend_autocommit(connection, &running.identity).await.map_err(to_error)
         };

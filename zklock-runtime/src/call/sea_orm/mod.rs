@@ -24,10 +24,7 @@ use crate::{
     call::{chain, transactional::after_commit::set_orm_savepoint},
     error::Error,
     hold::{Certainty, Hold},
-    transaction::{
-        BoxFuture, Impossible, Tx, TxParam, connection_id,
-        own::commit::{ended, not_committed},
-    },
+    transaction::{BoxFuture, Impossible, Tx, TxParam, connection_id, ended, not_committed},
 };
 
 mod backend;

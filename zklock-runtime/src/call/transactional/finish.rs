@@ -23,10 +23,7 @@ use crate::{
     handle::guard::Guard,
     hold::{Certainty, Hold},
     observe::{self, log},
-    transaction::{
-        self, Database, Running, State, Tx,
-        own::commit::{ended, not_committed},
-    },
+    transaction::{self, Database, Running, State, Tx, ended, not_committed},
 };
 
 /// Commits or rolls back. After a success, the lock has been released too.

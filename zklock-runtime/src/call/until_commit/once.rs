@@ -34,8 +34,8 @@ use crate::{
     handle::locks::Locks,
     observe,
     transaction::{
-        Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError, limits::RESTORE_TIMEOUT,
-        own::commit::interrupted,
+        Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError, interrupted,
+        limits::RESTORE_TIMEOUT,
     },
 };
 

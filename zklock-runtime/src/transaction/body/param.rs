@@ -12,13 +12,10 @@ use crate::{
     hold::Hold,
     transaction::{
         driver::{Database, drain, innermost_savepoint},
-        errors::Impossible,
+        errors::{IgnoredFailure, Impossible, ended, not_committed},
         joined::conflict,
         limits,
-        own::{
-            commit::{IgnoredFailure, ended, not_committed, undone},
-            savepoint::{SavepointState, probe_savepoint},
-        },
+        own::savepoint::{SavepointState, probe_savepoint, undone},
         patience::Patience,
         tx::Tx,
     },

@@ -18,11 +18,9 @@ use crate::{
     },
     transaction::{
         driver::{Conflict, Database, EarlyEnd, drain, unwind},
+        errors::{IgnoredFailure, ended, interrupted},
         limits,
-        own::{
-            commit::{IgnoredFailure, ended, interrupted, undone},
-            savepoint::{SavepointState, probe_nested, probe_savepoint, undo_to},
-        },
+        own::savepoint::{SavepointState, probe_nested, probe_savepoint, undo_to, undone},
         stale_reads::stale_read_error,
     },
 };

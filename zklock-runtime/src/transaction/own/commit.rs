@@ -10,7 +10,7 @@
 //! | not committed, after COMMIT | The check succeeded. COMMIT then got an error that `Driver::is_refusal` lists, or `lost_commit` found the rollback. |
 //! | not committed, before COMMIT | zklock never sent COMMIT. `rolled_back` also needs a proof from `rollback` or `conflict`, or the one in `unchecked`. |
 
-use std::{fmt, future::Future, pin::pin, sync::Arc, time::Duration};
+use std::{future::Future, pin::pin, sync::Arc, time::Duration};
 
 use sqlx::Connection;
 use sqlx_core::transaction::TransactionManager;
@@ -19,20 +19,21 @@ use tokio::sync::oneshot;
 use super::{
     commit_work::{Commit, TrackedWork},
     lost_commit, replication, rollback,
-    savepoint::{SavepointState, is_stale_reply, probe_savepoint},
+    savepoint::{SavepointState, is_stale_reply, probe_savepoint, undone},
     transaction::{OwnTransaction, Phase},
 };
 use crate::{
     background::{clock::Tick, thread::Background},
     boxed::boxed,
-    error::{
-        Cause, Error, LostReason,
-        code::{is_read_only_transaction, pg},
-    },
+    error::{Cause, Error, LostReason, code::is_read_only_transaction},
     hold::Hold,
     observe::log,
     transaction::{
         driver::{CommitOutcome, Database, GUARD, records::PendingResult},
+        errors::{
+            IgnoredFailure, Source, after_rollback, ended, interrupted, is_after_failure, not_committed,
+            not_stored,
+        },
         once::Claim,
         pool::run_to_completion::RunToCompletion,
     },
@@ -268,8 +269,6 @@ async fn close_and_look_up<DB: Database>(transaction: &mut OwnTransaction<DB>) -
     lost_commit::resolve(transaction.running()).await
 }
 
-type Source = Box<dyn std::error::Error + Send + Sync>;
-
 /// The reason why the check or the COMMIT did not succeed.
 enum Failed {
     /// zklock has not committed, and can roll back on the same connection.
@@ -313,17 +312,6 @@ async fn check<DB: Database>(
         return Err(Failed::Known(error));
     }
     checked?.map_err(Failed::Known)
-}
-
-/// Converts the error from storing a `once` result. A dialect reports a result that exceeds the
-/// server's limit as a configuration error, because a retry would fail in the same way.
-pub(crate) fn not_stored(hold: &Hold, error: sqlx::Error) -> Error {
-    match error {
-        sqlx::Error::Configuration(reason) => Error::Config {
-            reason: format!("the `once` call under lock \"{}\" was not committed: {reason}", hold.path()),
-        },
-        error => not_committed(hold, error),
-    }
 }
 
 /// Releases the savepoint that was set after BEGIN, which proves that zklock's transaction is still
@@ -389,11 +377,6 @@ async fn release<DB: Database>(
     })
 }
 
-/// Returns whether PostgreSQL rejected a statement because an earlier one had failed.
-fn is_after_failure(error: &sqlx::Error) -> bool {
-    pg::is(error, &[pg::IN_FAILED_TRANSACTION])
-}
-
 /// Returns the time until the earliest deadline of `holds`, or `None` if none has a deadline.
 fn remaining(holds: &[Arc<Hold>]) -> Option<Duration> {
     holds.iter().filter_map(|hold| hold.remaining()).min()
@@ -418,82 +401,6 @@ async fn lapse(holds: &[Arc<Hold>]) {
     }
 }
 
-/// Builds the error for a transaction that zklock has not committed. Unless the rollback is already
-/// proven, the error must pass through [`after_rollback`].
-pub(crate) fn not_committed(hold: &Hold, source: impl Into<Source>) -> Error {
-    Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::new(source) }
-}
-
-/// Makes `error` claim a rollback only if `is_undone` says that all writes are known to be undone.
-pub(crate) fn after_rollback(hold: &Hold, error: Error, is_undone: bool) -> Error {
-    match error {
-        error if is_undone => error.with_rolled_back(true),
-        // A `once` result could not be stored. `Config` would promise that nothing was committed.
-        error @ Error::Config { .. } => not_committed(hold, error).with_possible_commits(),
-        error => error.with_possible_commits(),
-    }
-}
-
-/// Builds the [`not_committed`] error after the writes of the user's function have been rolled back
-/// to a savepoint. The error has `rolled_back: false` unless the server confirms that all writes
-/// were undone. Call this directly after the rollback.
-pub(crate) async fn undone<DB: Database>(
-    connection: &mut DB::Connection,
-    hold: &Hold,
-    source: impl Into<Source>,
-) -> Error {
-    let error = not_committed(hold, source);
-    match DB::has_undone_all(connection).await {
-        Ok(true) => error,
-        Ok(false) | Err(_) => error.with_possible_commits(),
-    }
-}
-
-/// Builds the error for a transaction that is known to have ended before zklock could commit it.
-pub(crate) fn ended(hold: &Hold, source: impl Into<Source>) -> Error {
-    Error::TransactionEnded { path: hold.path().clone(), source: Cause::new(source) }
-}
-
-/// Builds the error for a transaction that may have ended early, because `source` kept zklock from
-/// checking.
-pub(crate) fn interrupted(hold: &Hold, source: impl Into<Source>) -> Error {
-    Error::TransactionEnded { path: hold.path().clone(), source: Cause::hiding_state(source) }
-}
-
 fn unknown(hold: &Hold, source: impl Into<Source>) -> Error {
     Error::CommitUnknown { path: hold.path().clone(), source: Cause::new(source) }
-}
-
-/// The reason why a transaction cannot commit although its body returned success.
-#[derive(Debug)]
-pub(crate) enum IgnoredFailure {
-    Error(sqlx::Error),
-    Depth,
-}
-
-impl fmt::Display for IgnoredFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Error(error) if is_after_failure(error) => write!(
-                f,
-                "a statement failed and the body ignored its error. The database rejects the rest of the \
-                 transaction; return such errors from the body ({error})"
-            ),
-            // zklock's own statement has failed, for example because an operator cancelled it.
-            Self::Error(error) => error.fmt(f),
-            Self::Depth => f.write_str(
-                "the body began a nested transaction that was neither committed nor \
-                 dropped",
-            ),
-        }
-    }
-}
-
-impl std::error::Error for IgnoredFailure {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Error(error) => Some(error),
-            Self::Depth => None,
-        }
-    }
 }

@@ -16,7 +16,7 @@
 
 pub(super) mod begin;
 pub(super) mod broken;
-pub(crate) mod commit;
+pub(super) mod commit;
 pub(crate) mod commit_work;
 mod conflict;
 pub(super) mod lost_commit;

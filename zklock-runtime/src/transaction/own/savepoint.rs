@@ -1,6 +1,13 @@
 //! Uses a savepoint to check whether the open transaction is still the one that zklock began.
 
-use crate::transaction::driver::{Database, innermost_savepoint};
+use crate::{
+    error::Error,
+    hold::Hold,
+    transaction::{
+        driver::{Database, innermost_savepoint},
+        errors::{Source, not_committed},
+    },
+};
 
 /// Returns whether `error` reports a missing savepoint other than `savepoint`. If so, the caller
 /// should send its statement again.
@@ -90,5 +97,20 @@ pub(crate) async fn probe_nested<DB: Database>(connection: &mut DB::Connection) 
     match probe_savepoint::<DB>(connection, &innermost, None).await {
         SavepointState::Gone => SavepointState::Gone,
         SavepointState::Intact | SavepointState::Unknown => SavepointState::Unknown,
+    }
+}
+
+/// Builds the [`not_committed`] error after the writes of the user's function have been rolled back
+/// to a savepoint. The error has `rolled_back: false` unless the server confirms that all writes
+/// were undone. Call this directly after the rollback.
+pub(crate) async fn undone<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Hold,
+    source: impl Into<Source>,
+) -> Error {
+    let error = not_committed(hold, source);
+    match DB::has_undone_all(connection).await {
+        Ok(true) => error,
+        Ok(false) | Err(_) => error.with_possible_commits(),
     }
 }

@@ -8,9 +8,9 @@ use crate::{
     hold::{Certainty, Hold},
     transaction::{
         driver::{Database, snapshots::ReadCounters},
+        errors::not_committed,
         joined::conflict,
         limits,
-        own::commit::not_committed,
         tx::{Inner, Tx},
     },
 };
