@@ -1,6 +1,13 @@
 //! The functions that the `zklock` command uses.
 
+use std::time::Duration;
+
+pub use crate::api::admin::jobs::{JobList, StoredJob, list_jobs, read_job, reset_job};
+#[cfg(feature = "sqlx")]
 pub use crate::api::admin::liveness::paths_with_live_holders;
+use crate::error::Error;
+#[cfg(feature = "redis")]
+pub use crate::store::redis::RedisProbe;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub use crate::store::sql::tls::malformed_tls_file;
 #[cfg(feature = "sqlite")]
@@ -8,25 +15,47 @@ pub use crate::store::sqlite_access::{check_sqlite_reader, sqlite_wal_files};
 
 /// Returns `url` in the form that the stores pass to sqlx, for the connections that the command opens
 /// itself.
+#[cfg(feature = "sqlx")]
 pub fn normalize_address(url: &str) -> String {
     crate::Locks::builder(url).normalized_url()
 }
 
-/// Reads the ids of a ZooKeeper store without creating one, for the checks of `zklock doctor`.
+/// Makes `Error::Busy` explain the period of `zklock run --at-least`, which the command keeps itself.
+pub fn explain_period(error: Error, period: Option<Duration>) -> Error {
+    error.with_period(period)
+}
+
+/// Sends a four-letter command to each ZooKeeper server of `url`, for the checks of `zklock doctor`.
+/// Returns each server's `host:port` with its answer, or with the reason why there is none.
 #[cfg(feature = "zookeeper")]
-pub async fn zookeeper_ids(builder: &crate::LocksBuilder) -> Result<Vec<crate::Ensemble>, crate::Error> {
+pub async fn ask_zookeeper(
+    url: &str,
+    command: &'static str,
+) -> Result<Vec<(String, Result<String, String>)>, Error> {
+    let config = crate::Locks::builder(url).zookeeper_config()?;
+    config.ask_servers(command).await
+}
+
+/// Reads the ids of a ZooKeeper store without creating one, for the checks of `zklock doctor`.
+#[cfg(all(feature = "sqlx", feature = "zookeeper"))]
+pub async fn zookeeper_ids(builder: &crate::LocksBuilder) -> Result<Vec<crate::Ensemble>, Error> {
     crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).ids().await
 }
 
 /// Checks that a lock could be taken on ZooKeeper, without changing any node. Returns `Ok` with the
 /// refusal if that works only for some paths.
-#[cfg(feature = "zookeeper")]
-pub async fn zookeeper_dry_run(builder: &crate::LocksBuilder) -> Result<Option<crate::Error>, crate::Error> {
+#[cfg(all(feature = "sqlx", feature = "zookeeper"))]
+pub async fn zookeeper_dry_run(builder: &crate::LocksBuilder) -> Result<Option<Error>, Error> {
     crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).dry_run().await
 }
 
 /// Describes how the ACLs below a ZooKeeper chroot differ from that of the chroot.
-#[cfg(feature = "zookeeper")]
-pub async fn zookeeper_acl_differences(builder: &crate::LocksBuilder) -> Result<Vec<String>, crate::Error> {
+#[cfg(all(feature = "sqlx", feature = "zookeeper"))]
+pub async fn zookeeper_acl_differences(builder: &crate::LocksBuilder) -> Result<Vec<String>, Error> {
     crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).acl_differences().await
+}
+
+/// The handling of typed input, which the `zklock` command shares with the library.
+pub mod typed {
+    pub use crate::typed::*;
 }

@@ -5,6 +5,8 @@
 //! acquire the lock, `run` to poll the body while the lock is held, and `leave` to release the lock
 //! (G3, G5). `transaction` adapts the steps of `call::transactional`, `once` builds idempotency keys,
 //! and `handed` deals with connections that are passed to the function as arguments.
+//!
+//! `command` has the items that the `zklock` command uses instead.
 
 use std::{
     fmt::Display,
@@ -16,7 +18,6 @@ use std::{
     time::Duration,
 };
 
-#[cfg(feature = "sqlx")]
 mod command;
 #[cfg(feature = "sqlx")]
 mod handed;
@@ -34,10 +35,12 @@ mod watched;
 
 pub use core;
 
-pub use self::job::{JobResult, enter_job, start_job};
-#[cfg(feature = "sqlx")]
 pub use self::{
     command::*,
+    job::{JobResult, enter_job, start_job},
+};
+#[cfg(feature = "sqlx")]
+pub use self::{
     handed::{
         Argument, Fallback, Probe, Referent, Snapshot, Unwatched, keep_lock, keep_until_commit,
         release_on_return, wait_for_writers,
@@ -59,10 +62,7 @@ use crate::call::transactional;
 #[cfg(feature = "sqlx")]
 pub use crate::observe::Refusal;
 pub use crate::{
-    api::{
-        admin::jobs::{JobList, StoredJob, list_jobs, read_job, reset_job},
-        outcome::{Commits, FromLockError},
-    },
+    api::outcome::{Commits, FromLockError},
     call::{
         acquire::Via,
         granted::Call,
@@ -322,11 +322,6 @@ pub fn enter_with_period(mut enter: Enter<'_>, period: Limit) -> impl Future<Out
     poll_fn(move |context| Pin::new(&mut enter).poll(context).map_err(|error| error.with_period(period)))
 }
 
-/// Makes `Error::Busy` explain the period of `zklock run --at-least`, which the command keeps itself.
-pub fn explain_period(error: Error, period: Option<Duration>) -> Error {
-    error.with_period(period)
-}
-
 /// Applies the option `at_least` to a call that has just acquired its lock.
 pub fn keep_at_least(call: &Call, period: Limit) {
     call.guard.keep_at_least(period.or(None));
@@ -381,20 +376,6 @@ impl Limit {
     }
 }
 
-#[cfg(feature = "redis")]
-pub use crate::store::redis::RedisProbe;
-
-/// Sends a four-letter command to each ZooKeeper server of `url`, for the checks of `zklock doctor`.
-/// Returns each server's `host:port` with its answer, or with the reason why there is none.
-#[cfg(feature = "zookeeper")]
-pub async fn ask_zookeeper(
-    url: &str,
-    command: &'static str,
-) -> Result<Vec<(String, Result<String, String>)>, Error> {
-    let config = Locks::builder(url).zookeeper_config()?;
-    config.ask_servers(command).await
-}
-
 /// The steps of a `blocking` function.
 pub mod blocking {
     pub use crate::{
@@ -404,9 +385,4 @@ pub mod blocking {
             chain::Reentry,
         },
     };
-}
-
-/// The handling of typed input, which the `zklock` command shares with the library.
-pub mod typed {
-    pub use crate::typed::*;
 }
