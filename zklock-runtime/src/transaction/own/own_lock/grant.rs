@@ -51,7 +51,7 @@ impl<DB: OwnLock> Open<DB> {
                 runtime: self.runtime.clone(),
                 background: self.background.clone(),
             };
-            Hold::new(grant, Box::new(TransactionLock { open, reservation: reservation.clone() }))
+            Hold::new(grant, Box::new(GrantedLock { open, reservation: reservation.clone() }))
         };
         let parts: Vec<_> = grants.into_iter().map(part).collect();
 
@@ -104,12 +104,12 @@ impl<DB: OwnLock> Drop for Open<DB> {
 
 /// Releases the lock on one path that was acquired inside a database transaction. The lock's `Hold`
 /// owns this value.
-struct TransactionLock<DB: OwnLock> {
+struct GrantedLock<DB: OwnLock> {
     open: Open<DB>,
     reservation: Arc<Reservation>,
 }
 
-impl<DB: OwnLock> Contender for TransactionLock<DB> {
+impl<DB: OwnLock> Contender for GrantedLock<DB> {
     fn transaction(&mut self) -> Option<&mut dyn Any> {
         Some(&mut self.open.begun)
     }
@@ -130,7 +130,7 @@ impl<DB: OwnLock> Contender for TransactionLock<DB> {
     }
 }
 
-impl<DB: OwnLock> fmt::Debug for TransactionLock<DB> {
+impl<DB: OwnLock> fmt::Debug for GrantedLock<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TransactionLock").field("paths", &self.reservation.paths).finish_non_exhaustive()
     }
