@@ -2,7 +2,7 @@
 //!
 //! 1. `begin` runs BEGIN and sets the *guard savepoint*, which exists only as long as that transaction does. It then
 //!    advances the fence rows, and claims the idempotency key. If the locks are stored in the same database,
-//!    `own_lock` may already have done all that while acquiring the lock.
+//!    `transaction_lock` may already have done all that while acquiring the lock.
 //! 2. `commit` checks that the guard `savepoint` still exists and that the lock is still held, and sends COMMIT. If
 //!    the reply is lost, `lost_commit` looks up the outcome, and `replication` waits for the synchronous replicas.
 //!    `commit_work` reports lost `after_commit` work, and `conflict` proves a rollback by a cluster.
@@ -20,10 +20,10 @@ pub(super) mod commit;
 pub(crate) mod commit_work;
 mod conflict;
 pub(super) mod lost_commit;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(super) mod own_lock;
 pub(crate) mod replication;
 pub(super) mod rollback;
 pub(super) mod running;
 pub(crate) mod savepoint;
 pub(super) mod transaction;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(super) mod transaction_lock;

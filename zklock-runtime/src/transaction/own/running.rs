@@ -47,8 +47,8 @@ pub(crate) struct Running<DB: Database> {
     /// This field is set before the body runs.
     pub(crate) rows_with_stored_ids: OnceLock<Vec<Row>>,
     pub(crate) inner_locks: InnerLocks,
-    /// Whether the transaction has acquired its lock itself, as a transaction lock.
-    holds_own_lock: bool,
+    /// Whether the transaction has acquired its lock itself.
+    has_transaction_lock: bool,
     patience: Mutex<Patience>,
     end: Mutex<End>,
     ended: Notify,
@@ -87,7 +87,7 @@ impl<DB: Database> Running<DB> {
         fence: Option<Arc<str>>,
         identified: Option<(Uuid, DB::Identity)>,
     ) -> Arc<Self> {
-        let holds_own_lock = identified.is_some();
+        let has_transaction_lock = identified.is_some();
         let (writer, identity) = identified.unwrap_or_else(|| {
             let writer = Uuid::new_v4();
             let hold = hold.clone();
@@ -107,7 +107,7 @@ impl<DB: Database> Running<DB> {
             others: rows.collect(),
             rows_with_stored_ids: OnceLock::new(),
             inner_locks: InnerLocks::default(),
-            holds_own_lock,
+            has_transaction_lock,
             patience: Mutex::new(Patience::new(Duration::ZERO)),
             end: Mutex::default(),
             ended: Notify::new(),
@@ -198,7 +198,7 @@ impl<DB: Database> Running<DB> {
     /// Returns whether an operator may have broken the lock, which closes the connection of a
     /// transaction that has acquired its lock itself.
     pub(crate) fn may_have_been_broken(&self) -> bool {
-        self.holds_own_lock && self.end.lock().is_severed
+        self.has_transaction_lock && self.end.lock().is_severed
     }
 
     async fn ended(&self) {

@@ -47,11 +47,11 @@ mod locking_read;
 mod message;
 mod new_rows;
 mod once;
-mod own_lock;
 mod quiet_wait;
 mod row_wait;
 mod settings;
 mod snapshot;
+mod transaction_lock;
 
 /// Identifies a MySQL transaction by its connection id. The connection is never reused while a
 /// `KILL` may be on its way.
@@ -59,11 +59,11 @@ mod snapshot;
 pub struct Identity {
     state: Arc<PoolState>,
     origin: Mutex<Option<ServerInfo>>,
-    /// A transaction that takes its own lock inserts a temporary row that names the holder. This is
+    /// Taking a transaction lock inserts a temporary row that names the holder. This is
     /// the statement that deletes that row before COMMIT.
     delete_label: Mutex<Option<String>>,
     /// The assignments that release the `GET_LOCK` locks on which other calls wait for this
-    /// transaction's paths, to be appended to `RESTORE`. See `own_lock`.
+    /// transaction's paths, to be appended to `RESTORE`. See `transaction_lock`.
     release_gates: Mutex<String>,
     /// Whether `snapshot::start_counting` has turned statement profiling on.
     is_profiling: Mutex<bool>,

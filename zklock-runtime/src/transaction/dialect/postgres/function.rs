@@ -39,7 +39,7 @@ use crate::{
             function::{Arguments, Called, Version},
             records::{Claimed, Records},
         },
-        own::own_lock::{Attempt, TakeOutcome, Target},
+        own::transaction_lock::{Attempt, TakeOutcome, Target},
         pool::tables::TABLE,
     },
 };

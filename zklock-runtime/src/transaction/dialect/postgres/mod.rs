@@ -4,7 +4,7 @@
 //! first statement advances the fence row (G2) and sets the timeouts (G6).
 //!
 //! That statement normally calls the `function` in `begin.sql`, which can also take the lock
-//! (`own_lock`). A second statement then claims the `once` key (G14). The plain statements in
+//! (`transaction_lock`). A second statement then claims the `once` key (G14). The plain statements in
 //! `advance`, `join`, `limits` and `once` serve unfenced and joined calls, and databases that lack the function.
 
 mod abort;
@@ -16,7 +16,6 @@ mod hints;
 mod join;
 mod limits;
 mod once;
-mod own_lock;
 mod plans;
 mod replicas;
 mod row_wait;
@@ -24,6 +23,7 @@ mod schemas;
 mod snapshot;
 mod start_time;
 mod sync;
+mod transaction_lock;
 pub(crate) mod until_commit;
 
 use std::{

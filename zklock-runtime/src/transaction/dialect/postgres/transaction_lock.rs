@@ -11,7 +11,7 @@ use crate::{
             Driver, Limits,
             function::{Arguments, Called},
         },
-        own::own_lock::{Attempt, OwnLock, TakeOutcome},
+        own::transaction_lock::{Attempt, OwnLock, TakeOutcome},
     },
 };
 

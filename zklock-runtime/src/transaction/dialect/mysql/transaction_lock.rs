@@ -36,7 +36,7 @@ use crate::{
     transaction::{
         driver::{Driver, GUARD},
         fence_row::{Row, Stored},
-        own::own_lock::{Attempt, OwnLock, TakeOutcome, Target},
+        own::transaction_lock::{Attempt, OwnLock, TakeOutcome, Target},
     },
 };
 
