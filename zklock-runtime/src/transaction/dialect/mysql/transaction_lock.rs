@@ -36,11 +36,11 @@ use crate::{
     transaction::{
         driver::{Driver, GUARD},
         fence_row::{Row, Stored},
-        own::transaction_lock::{Attempt, OwnLock, TakeOutcome, Target},
+        own::transaction_lock::{Attempt, TakeOutcome, Target, TransactionLock},
     },
 };
 
-impl OwnLock for MySql {
+impl TransactionLock for MySql {
     async fn take(
         connection: &mut MySqlConnection,
         attempt: &Attempt<'_, Self>,

@@ -11,11 +11,11 @@ use crate::{
             Driver, Limits,
             function::{Arguments, Called},
         },
-        own::transaction_lock::{Attempt, OwnLock, TakeOutcome},
+        own::transaction_lock::{Attempt, TakeOutcome, TransactionLock},
     },
 };
 
-impl OwnLock for Postgres {
+impl TransactionLock for Postgres {
     async fn take(connection: &mut PgConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<TakeOutcome> {
         let &Attempt { targets, identity, limits, once, records, version, .. } = attempt;
         Self::begin(connection, identity, Limits { calls_function: true, ..limits }).await?;

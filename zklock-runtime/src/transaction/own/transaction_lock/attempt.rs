@@ -41,7 +41,7 @@ use crate::{
 const CONNECTION_TIMEOUTS: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
 /// A database in which a transaction can acquire locks itself.
-pub(crate) trait OwnLock: Database + IdleLimit {
+pub(crate) trait TransactionLock: Database + IdleLimit {
     /// Begins a transaction and tries to acquire the locks in it. It creates missing fence rows,
     /// provided that the floor row, whose token they start with, exists. After every `Ok` outcome but
     /// `Taken`, the connection must be rolled back and restored. After an error, the connection must
@@ -116,7 +116,7 @@ pub(super) enum Missed {
     Failed,
 }
 
-impl<DB: OwnLock> Contest<DB> {
+impl<DB: TransactionLock> Contest<DB> {
     /// Makes one attempt. With `may_wait`, the attempt waits in the database for the current holder,
     /// until `self.until`. With `may_give_way` as well, it can end with [`Missed::GaveWay`].
     pub(super) async fn attempt(

@@ -4,7 +4,7 @@ use std::{any::Any, fmt, sync::Arc, time::Duration};
 
 use tokio::runtime::Handle;
 
-use super::OwnLock;
+use super::TransactionLock;
 use crate::{
     background::clock::Tick,
     boxed::boxed,
@@ -23,13 +23,13 @@ pub(super) const MAX_GRANT_AGE: Duration = Duration::from_millis(500);
 
 /// Owns the transaction of an attempt until `begin` continues it. Dropping this value closes the
 /// connection, which ends the transaction.
-pub(super) struct Open<DB: OwnLock> {
+pub(super) struct Open<DB: TransactionLock> {
     pub(super) begun: Option<Begun<DB>>,
     runtime: Handle,
     background: Handle,
 }
 
-impl<DB: OwnLock> Open<DB> {
+impl<DB: TransactionLock> Open<DB> {
     pub(super) fn new(begun: Begun<DB>, runtime: &Handle, background: &Handle) -> Self {
         Self { begun: Some(begun), runtime: runtime.clone(), background: background.clone() }
     }
@@ -91,7 +91,7 @@ impl<DB: OwnLock> Open<DB> {
     }
 }
 
-impl<DB: OwnLock> Drop for Open<DB> {
+impl<DB: TransactionLock> Drop for Open<DB> {
     fn drop(&mut self) {
         if let Some(begun) = self.begun.take() {
             // Dropping a pool connection spawns a task, and this thread may not be inside a runtime.
@@ -104,12 +104,12 @@ impl<DB: OwnLock> Drop for Open<DB> {
 
 /// Releases the lock on one path that was acquired inside a database transaction. The lock's `Hold`
 /// owns this value.
-struct GrantedLock<DB: OwnLock> {
+struct GrantedLock<DB: TransactionLock> {
     open: Open<DB>,
     reservation: Arc<Reservation>,
 }
 
-impl<DB: OwnLock> Contender for GrantedLock<DB> {
+impl<DB: TransactionLock> Contender for GrantedLock<DB> {
     fn transaction(&mut self) -> Option<&mut dyn Any> {
         Some(&mut self.open.begun)
     }
@@ -130,7 +130,7 @@ impl<DB: OwnLock> Contender for GrantedLock<DB> {
     }
 }
 
-impl<DB: OwnLock> fmt::Debug for GrantedLock<DB> {
+impl<DB: TransactionLock> fmt::Debug for GrantedLock<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TransactionLock").field("paths", &self.reservation.paths).finish_non_exhaustive()
     }

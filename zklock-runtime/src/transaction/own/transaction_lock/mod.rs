@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use self::attempt::Missed;
-pub(crate) use self::attempt::{Attempt, OwnLock, TakeOutcome, Target};
+pub(crate) use self::attempt::{Attempt, TakeOutcome, Target, TransactionLock};
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
@@ -102,7 +102,7 @@ impl Wanted {
         granting.unwrap_or_else(|| store.acquire(request))
     }
 
-    fn acquire_on<DB: OwnLock>(
+    fn acquire_on<DB: TransactionLock>(
         self,
         store: &dyn Store,
         databases: &Databases,
@@ -175,7 +175,7 @@ fn needed_idle_time(options: LockOptions) -> Option<Duration> {
 }
 
 /// One call's attempts to get its transaction locks.
-struct Contest<DB: OwnLock> {
+struct Contest<DB: TransactionLock> {
     pool: Pool<DB>,
     state: Arc<PoolState>,
     /// Has a permit for each connection that may wait in the database, or is `None` if none may.
@@ -191,7 +191,7 @@ struct Contest<DB: OwnLock> {
     background: Handle,
 }
 
-impl<DB: OwnLock> Contest<DB> {
+impl<DB: TransactionLock> Contest<DB> {
     /// Sends the granted locks to `reply`, or drops `reply` if the call must use the queue. If the
     /// caller is gone, dropping the locks rolls their transaction back.
     async fn run(self, time_limit: Duration, may_give_way: bool, reply: Sender<Arc<Hold>>) {
