@@ -44,7 +44,7 @@ mod tx;
 #[cfg(feature = "mysql")]
 pub(crate) use self::dialect::mysql::release_and_store;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) use self::own::transaction_lock::Wanted;
+pub(crate) use self::own::transaction_lock::TransactionLockRequest;
 pub(crate) use self::{
     body::source::Origin,
     driver::{Conflict, EarlyEnd, connection_id, records::Record},

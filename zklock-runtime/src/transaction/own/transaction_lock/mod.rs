@@ -76,7 +76,7 @@ const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PATHS: usize = 16;
 
 /// The locks that a `transactional` call wants to take inside its transaction.
-pub(crate) struct Wanted {
+pub(crate) struct TransactionLockRequest {
     pub(crate) paths: Paths,
     pub(crate) options: LockOptions,
     pub(crate) once: Option<Arc<Once>>,
@@ -84,7 +84,7 @@ pub(crate) struct Wanted {
     pub(crate) grace: Duration,
 }
 
-impl Wanted {
+impl TransactionLockRequest {
     /// Returns a future that takes transaction locks on all paths, on the installed pool. If that is
     /// not possible, the future sends `request` to the store's queue and yields only the first path.
     pub(crate) fn acquire(self, store: &dyn Store, databases: &Databases, request: Request) -> Granting {
