@@ -128,7 +128,7 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// Returns the `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that
     /// database may be able to take this store's locks itself, without going through the queue.
     #[cfg(feature = "sqlx")]
-    fn takes(&self) -> Option<std::any::TypeId> {
+    fn transaction_lock_database(&self) -> Option<std::any::TypeId> {
         None
     }
 

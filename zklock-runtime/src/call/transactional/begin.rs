@@ -45,7 +45,7 @@ pub(crate) async fn begin<'a, DB: Database>(
 
     let locks = call.guard.locks();
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    if let Some(database) = locks.store().takes() {
+    if let Some(database) = locks.store().transaction_lock_database() {
         locks.databases().pool_states().set_store(database);
     }
 

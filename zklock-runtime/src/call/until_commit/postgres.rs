@@ -353,7 +353,7 @@ impl Locking<'_> {
     fn session(&self, paths: &Paths) -> Option<Expected> {
         let store = self.request.locks.store();
         let session = store.expected(paths)?;
-        let is_postgres = store.takes() == Some(std::any::TypeId::of::<sqlx::Postgres>());
+        let is_postgres = store.transaction_lock_database() == Some(std::any::TypeId::of::<sqlx::Postgres>());
         is_postgres.then_some(session)
     }
 

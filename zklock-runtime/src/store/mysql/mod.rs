@@ -95,7 +95,7 @@ impl Server for MySql {
 
     const CAN_LISTEN: bool = true;
 
-    fn takes() -> Option<TypeId> {
+    fn transaction_lock_database() -> Option<TypeId> {
         Some(TypeId::of::<Db>())
     }
 

@@ -110,7 +110,7 @@ impl Server for Postgres {
     const SENDS_WAKEUPS: bool = true;
     const CAN_SKIP_WRITE: bool = true;
 
-    fn takes() -> Option<TypeId> {
+    fn transaction_lock_database() -> Option<TypeId> {
         Some(TypeId::of::<Db>())
     }
 

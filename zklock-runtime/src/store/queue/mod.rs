@@ -97,7 +97,7 @@ struct QueueStore {
     admin: Arc<dyn AdminStore>,
     jobs: jobs::requests::Senders,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    takes: Option<TypeId>,
+    transaction_lock_database: Option<TypeId>,
     #[cfg(feature = "sqlx")]
     in_use: Box<dyn Fn() -> BoxFuture<Option<super::InUse>> + Send + Sync>,
     timers: Arc<Timers>,
@@ -156,7 +156,7 @@ impl QueueStore {
             admin,
             jobs,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
-            takes: S::takes(),
+            transaction_lock_database: S::transaction_lock_database(),
             #[cfg(feature = "sqlx")]
             in_use: Box::new(move || Box::pin(in_use(asked.clone(), lease))),
             timers,
@@ -249,8 +249,8 @@ impl Store for QueueStore {
     }
 
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    fn takes(&self) -> Option<TypeId> {
-        self.takes
+    fn transaction_lock_database(&self) -> Option<TypeId> {
+        self.transaction_lock_database
     }
 
     #[cfg(any(feature = "postgres", feature = "mysql"))]

@@ -52,7 +52,7 @@ pub(crate) trait Server: Send + Sync + 'static {
     /// Returns the `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that
     /// database can take these locks itself, without going through the queue.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    fn takes() -> Option<std::any::TypeId> {
+    fn transaction_lock_database() -> Option<std::any::TypeId> {
         None
     }
 

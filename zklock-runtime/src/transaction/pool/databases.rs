@@ -109,7 +109,9 @@ impl Databases {
     /// installed pool and its clones qualify, because another pool with the same URL may select a
     /// different schema or role.
     pub(crate) fn offers_transaction_locks<DB: Database>(&self, store: &dyn Store, pool: &Pool<DB>) -> bool {
-        self.allows_transaction_locks && store.takes() == Some(TypeId::of::<DB>()) && self.is_installed(pool)
+        self.allows_transaction_locks
+            && store.transaction_lock_database() == Some(TypeId::of::<DB>())
+            && self.is_installed(pool)
     }
 
     pub(crate) fn is_installed<DB: Database>(&self, pool: &Pool<DB>) -> bool {

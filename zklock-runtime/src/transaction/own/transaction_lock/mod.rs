@@ -88,7 +88,7 @@ impl TransactionLockRequest {
     /// Returns a future that takes transaction locks on all paths, on the installed pool. If that is
     /// not possible, the future sends `request` to the store's queue and yields only the first path.
     pub(crate) fn acquire(self, store: &dyn Store, databases: &Databases, request: Request) -> Granting {
-        let granting = match store.takes() {
+        let granting = match store.transaction_lock_database() {
             #[cfg(feature = "postgres")]
             Some(database) if database == TypeId::of::<sqlx::Postgres>() => {
                 self.acquire_on::<sqlx::Postgres>(store, databases, &request)
