@@ -161,11 +161,11 @@ impl Expansion<'_> {
         };
 
         // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy.
-        let own_locks = local("own_locks");
-        let bind_own_locks = (plan.once.is_some() && transaction.source.joins())
-            .then(|| quote!(let #own_locks = #rt::own_locks(#locks);));
+        let cloned_locks = local("cloned_locks");
+        let bind_cloned_locks = (plan.once.is_some() && transaction.source.joins())
+            .then(|| quote!(let #cloned_locks = #rt::own_locks(#locks);));
 
-        quote!(let #via = #chosen; #bind_own_locks)
+        quote!(let #via = #chosen; #bind_cloned_locks)
     }
 
     /// Generates the statements and the call that acquire the lock, if the transaction to join can be
@@ -189,14 +189,14 @@ impl Expansion<'_> {
         let Self { plan, rt, .. } = self;
         plan.once.as_ref()?;
 
-        let [error, once, answers, refusal, own_locks] =
-            ["error", "once", "answers", "refusal", "own_locks"].map(local);
+        let [error, once, answers, refusal, cloned_locks] =
+            ["error", "once", "answers", "refusal", "cloned_locks"].map(local);
         let replay = if let Some(UntilCommit::Given(given)) = &plan.until_commit {
             let tx = self.borrow(given);
             self.wait(&quote!(#rt::until_commit::without_lock(#locks, #tx, #once, &#answers, #error)))
         } else {
             let Transaction { connection, source, .. } = plan.transaction.as_ref()?;
-            let locks = if source.joins() { quote!(#own_locks.as_ref()) } else { locks.clone() };
+            let locks = if source.joins() { quote!(#cloned_locks.as_ref()) } else { locks.clone() };
             let (source, pool) = self.source(source);
             let replay = quote!(#rt::without_lock::<#connection, _, _>(#locks, #source, #once, &#answers, #error).await);
             respan(&replay, pool.unwrap_or_else(|| connection.span()))

@@ -47,8 +47,7 @@ pub use self::{
     },
     once::{
         Answers, Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, earlier, equal,
-        is_busy, note, once, once_all, own_locks, path_of, paths_of, returns, same, with_keep, with_name,
-        without_lock,
+        is_busy, note, once, once_all, path_of, paths_of, returns, same, with_keep, with_name, without_lock,
     },
     transaction::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,
@@ -56,6 +55,10 @@ pub use self::{
     },
     watched::{NotWatched, Returning},
 };
+
+// The generated code knows these items by the names on the right.
+#[cfg(feature = "sqlx")]
+pub use self::once::clone_locks as own_locks;
 
 #[cfg(feature = "sqlx")]
 use crate::call::transactional;

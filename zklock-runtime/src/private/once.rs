@@ -135,6 +135,6 @@ where
 }
 
 /// Copies the argument for [`without_lock`], because it may borrow from the transaction to join.
-pub fn own_locks(locks: Option<&Locks>) -> Option<Locks> {
+pub fn clone_locks(locks: Option<&Locks>) -> Option<Locks> {
     locks.cloned()
 }
