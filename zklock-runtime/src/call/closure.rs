@@ -9,7 +9,7 @@ use super::{
     route,
     transactional::{
         engine::{engine, finish, note, replay_without_lock},
-        once::{Answers, abandon, earlier},
+        once::{ResultCodec, abandon, earlier},
         verdict::judge,
     },
 };
@@ -22,7 +22,7 @@ use crate::{
 const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
 
 /// An idempotency key, and the functions that store and read its result of type `R`.
-type Key<R> = (Arc<Once>, Answers<R>);
+type Key<R> = (Arc<Once>, ResultCodec<R>);
 
 /// Acquires the lock, runs `body` in a transaction from `source`, and commits if `body` returns `Ok`.
 pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
@@ -31,7 +31,7 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
     key: Option<Key<Result<T, E>>>,
     body: impl AsyncFnOnce(&mut DB::Connection) -> Result<T, E>,
 ) -> Result<T, E> {
-    let (once, answers) = key.unzip();
+    let (once, codec) = key.unzip();
     let locks = request.locks.clone();
     let kind = request.options.kind;
     if kind.is_shared() {
@@ -45,30 +45,30 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
     let via = route::via(&locks, kind, SPEC, &source, once.as_ref());
     let mut refusal = Refusal::default();
     let acquired = acquire_in::<DB>(request, via, source.outer_connection());
-    let mut call = match (refusal.defer(acquired).await, &once, &answers) {
+    let mut call = match (refusal.defer(acquired).await, &once, &codec) {
         (Ok(call), ..) => call,
-        (Err(busy @ Error::Busy { .. }), Some(once), Some(answers)) => {
-            let replay = replay_without_lock(Some(&locks), source.origin(), Ok(once.clone()), answers, busy);
+        (Err(busy @ Error::Busy { .. }), Some(once), Some(codec)) => {
+            let replay = replay_without_lock(Some(&locks), source.origin(), Ok(once.clone()), codec, busy);
             return refusal.finish(replay.await)?;
         }
         (Err(error), ..) => return Err(error.into()),
     };
 
     let begun = engine().begin(&mut call, SPEC, source.origin(), once, false);
-    let mut tx = match (begun.await, &answers) {
+    let mut tx = match (begun.await, &codec) {
         (Ok(tx), _) => tx,
-        (Err(error), Some(answers)) => return abandon::<_, DB>(call, error, answers).await?,
+        (Err(error), Some(codec)) => return abandon::<_, DB>(call, error, codec).await?,
         (Err(error), None) => return Err(end(call, error).await.into()),
     };
 
-    let stored = answers.as_ref().and_then(|answers| earlier(&call, &mut tx, answers));
+    let stored = codec.as_ref().and_then(|codec| earlier(&call, &mut tx, codec));
     let verdict = if let Some(stored) = stored {
         stored
     } else {
         let output = call.guard.supervise_in(call.frame.clone(), body(tx.connection()?)).await;
         let verdict = judge(&call, output, Result::is_ok);
-        match &answers {
-            Some(answers) => note(&call, &mut tx, answers, verdict).await,
+        match &codec {
+            Some(codec) => note(&call, &mut tx, codec, verdict).await,
             None => verdict,
         }
     };

@@ -11,7 +11,7 @@ use super::{Boxed, Call, Limit, transaction::Connections};
 pub use crate::{
     call::transactional::{
         engine::note,
-        once::{Answers, answers, earlier},
+        once::{ResultCodec, answers, earlier},
     },
     transaction::{Once, OnceSpec, Replay},
 };
@@ -108,9 +108,9 @@ where
 pub fn abandon_once<T: TxParam, R>(
     call: Call,
     error: Error,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
 ) -> Boxed<'_, Result<R, Error>> {
-    Box::pin(abandon::<R, T::Database>(call, error, answers))
+    Box::pin(abandon::<R, T::Database>(call, error, codec))
 }
 
 /// Returns whether a call that failed to get its lock with `error` should try [`without_lock`].
@@ -124,14 +124,14 @@ pub fn without_lock<'f, 'a: 'f, T, S, R: 'f>(
     locks: Option<&Locks>,
     source: S,
     once: Result<Arc<Once>, Error>,
-    answers: &'f Answers<R>,
+    codec: &'f ResultCodec<R>,
     busy: Error,
 ) -> Boxed<'f, Result<R, Error>>
 where
     T: TxParam,
     S: Connections<'a, T::Database>,
 {
-    replay_without_lock::<T::Database, R>(locks, source.origin(), once, answers, busy)
+    replay_without_lock::<T::Database, R>(locks, source.origin(), once, codec, busy)
 }
 
 /// Copies the argument for [`without_lock`], because it may borrow from the transaction to join.

@@ -3,7 +3,7 @@
 
 use std::{marker::PhantomData, ops::ControlFlow, sync::Arc};
 
-use super::{Answers, Boxed, Call, Interrupted, Kind, Locks, Once, Paths, Spec};
+use super::{Boxed, Call, Interrupted, Kind, Locks, Once, Paths, Spec, once::ResultCodec};
 use crate::{
     api::blocking::wait,
     call::chain,
@@ -35,9 +35,9 @@ pub async fn claim<R>(
     call: &mut Call,
     tx: &mut impl SqlTransaction,
     once: Result<Arc<Once>, Error>,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
 ) -> Result<ControlFlow<R, ClaimedKey>, Error> {
-    once::claim(call, tx, once?, answers).await
+    once::claim(call, tx, once?, codec).await
 }
 
 /// Stores the body's result if it `commits`. Otherwise undoes the claim and the writes of the body.
@@ -45,11 +45,11 @@ pub async fn finish<R>(
     call: Call,
     tx: &mut impl SqlTransaction,
     key: ClaimedKey,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
     output: Result<R, Interrupted>,
     commits: fn(&R) -> bool,
 ) -> Result<R, Error> {
-    once::finish(call, tx, key, answers, output, commits).await
+    once::finish(call, tx, key, codec, output, commits).await
 }
 
 /// Returns the stored result for a call that did not get its lock, if an earlier call with the same
@@ -58,13 +58,13 @@ pub fn without_lock<'f, R: 'f>(
     locks: Option<&Locks>,
     tx: &'f mut impl SqlTransaction,
     once: Result<Arc<Once>, Error>,
-    answers: &'f Answers<R>,
+    codec: &'f ResultCodec<R>,
     busy: Error,
 ) -> Boxed<'f, Result<R, Error>> {
     let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
     Box::pin(async move {
         let (Some(locks), Ok(once)) = (locks, once) else { return Err(busy) };
-        once::replay_without_lock(&locks, tx, &once, answers).await.unwrap_or(Err(busy))
+        once::replay_without_lock(&locks, tx, &once, codec).await.unwrap_or(Err(busy))
     })
 }
 

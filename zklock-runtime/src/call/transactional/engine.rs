@@ -97,7 +97,7 @@ impl<DB: Database> Engine<DB> for Compiled {}
 pub fn note<'f, R, DB: Database>(
     call: &'f Call,
     tx: &'f mut Tx<'_, DB>,
-    answers: &once::Answers<R>,
+    codec: &once::ResultCodec<R>,
     verdict: Result<Verdict<R>, Error>,
 ) -> WithValue<'f, Verdict<R>> {
     let verdict = match verdict {
@@ -107,7 +107,7 @@ pub fn note<'f, R, DB: Database>(
 
     let step = match tx.claim() {
         Some(claim) if verdict.end == End::Commit => {
-            match once::serialized(&claim.once, answers, &verdict.value) {
+            match once::serialized(&claim.once, codec, &verdict.value) {
                 Ok(result) => engine().store_result(call, tx, result),
                 Err(error) => Step::Failed(error),
             }
@@ -135,13 +135,13 @@ pub(crate) fn replay_without_lock<'f, 'a: 'f, DB: Database, R: 'f>(
     locks: Option<&Locks>,
     origin: Origin<'a, DB>,
     once: Result<Arc<Once>, Error>,
-    answers: &'f once::Answers<R>,
+    codec: &'f once::ResultCodec<R>,
     busy: Error,
 ) -> BoxFuture<'f, Result<R, Error>> {
     let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
     Box::pin(async move {
         let (Some(locks), Ok(once)) = (locks, once) else { return Err(busy) };
         let Some(record) = engine().find_record(locks, origin, once.clone()).await? else { return Err(busy) };
-        once::replayed(&once, &record, answers, DB::COMMITS_BY_DDL)
+        once::replayed(&once, &record, codec, DB::COMMITS_BY_DDL)
     })
 }

@@ -22,7 +22,7 @@ use crate::{
 
 /// The functions that serialize and deserialize a result of type `R`. Only [`answers`] requires `R:
 /// StorableResult`, so a missing impl causes a single compiler error.
-pub struct Answers<R> {
+pub struct ResultCodec<R> {
     pub(crate) keep: fn(&R) -> Result<String, NotStorable>,
     pub(crate) replay: fn(&Record) -> Result<R, serde_json::Error>,
     /// Fallbacks for a result that `keep` has refused. They accept a result that equals its restored copy.
@@ -32,18 +32,18 @@ pub struct Answers<R> {
 /// Returns the text to store for a result, if the result equals the copy that is restored from it.
 pub(crate) type IfEqual<R> = fn(&R) -> Option<String>;
 
-impl<R> Answers<R> {
+impl<R> ResultCodec<R> {
     fn serialize(&self, result: &R) -> Result<String, NotStorable> {
         (self.keep)(result)
             .or_else(|why| self.if_equal.iter().flatten().find_map(|if_equal| if_equal(result)).ok_or(why))
     }
 }
 
-impl_debug!([R] Answers<R>);
+impl_debug!([R] ResultCodec<R>);
 
 /// Returns the serialization functions for the return type `R`.
-pub fn answers<R: StorableResult<Via>, Via>() -> Answers<R> {
-    Answers { keep: R::store, replay: R::restore, if_equal: None }
+pub fn answers<R: StorableResult<Via>, Via>() -> ResultCodec<R> {
+    ResultCodec { keep: R::store, replay: R::restore, if_equal: None }
 }
 
 /// Returns the stored result if the key has been used before. Returns `None` if this is the first
@@ -51,7 +51,7 @@ pub fn answers<R: StorableResult<Via>, Via>() -> Answers<R> {
 pub fn earlier<R, DB: Database>(
     _call: &Call,
     tx: &mut Tx<'_, DB>,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
 ) -> Option<Result<Verdict<R>, Error>> {
     let claim = tx.claim()?;
     let record = match std::mem::replace(&mut claim.state, State::Skipped) {
@@ -66,7 +66,7 @@ pub fn earlier<R, DB: Database>(
         }
     };
 
-    let value = stored_result(&claim.once, &record, answers, DB::COMMITS_BY_DDL);
+    let value = stored_result(&claim.once, &record, codec, DB::COMMITS_BY_DDL);
     Some(value.map(|value| Verdict { value, end: End::Repeat }))
 }
 
@@ -112,11 +112,11 @@ pub(super) async fn find_record<DB: Database>(
 pub(crate) async fn abandon<R, DB: Database>(
     mut call: Call,
     error: Error,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
 ) -> Result<R, Error> {
     let Some(repeats) = call.repeats.take() else { return Err(end(call, error).await) };
     call.guard.span().waited_in_vain();
-    let result = replayed(&repeats.0, &repeats.1, answers, DB::COMMITS_BY_DDL);
+    let result = replayed(&repeats.0, &repeats.1, codec, DB::COMMITS_BY_DDL);
     crate::observe::outcome(call.guard.span(), result.as_ref().map_or_else(Error::kind, |_| "repeated"));
     result
 }
@@ -177,10 +177,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn replayed<R>(
     once: &Once,
     record: &Record,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
     commits_by_ddl: bool,
 ) -> Result<R, Error> {
-    let result = stored_result(once, record, answers, commits_by_ddl)?;
+    let result = stored_result(once, record, codec, commits_by_ddl)?;
     set_replayed(true);
     Ok(result)
 }
@@ -193,7 +193,7 @@ pub(crate) fn replayed<R>(
 fn stored_result<R>(
     once: &Once,
     record: &Record,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
     commits_by_ddl: bool,
 ) -> Result<R, Error> {
     let path = &once.first_path;
@@ -234,7 +234,7 @@ fn stored_result<R>(
         });
     }
 
-    (answers.replay)(record).map_err(|error| {
+    (codec.replay)(record).map_err(|error| {
         Error::config(format!(
             "the stored result for the `once` key {key:?} of lock \"{path}\" cannot be read as the \
              current return type of `{}`; keep that type compatible with stored results: {error}",
@@ -281,8 +281,8 @@ pub(super) async fn store_result<DB: Database>(
 }
 
 /// Returns the form in which `value` is stored.
-pub(crate) fn serialized<R>(once: &Once, answers: &Answers<R>, value: &R) -> Result<String, Error> {
-    answers.serialize(value).map_err(|why| {
+pub(crate) fn serialized<R>(once: &Once, codec: &ResultCodec<R>, value: &R) -> Result<String, Error> {
+    codec.serialize(value).map_err(|why| {
         Error::config(format!(
             "the result of `{}` under lock \"{}\" cannot be stored for `once`, so it was not committed: \
              {why}",

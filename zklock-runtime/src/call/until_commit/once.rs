@@ -24,7 +24,7 @@ use crate::{
         run_body::Interrupted,
         transactional::{
             after_commit,
-            once::{Answers, look_up_beside, lookup_time, replayed, serialized, set_replayed},
+            once::{ResultCodec, look_up_beside, lookup_time, replayed, serialized, set_replayed},
         },
     },
     error::{
@@ -66,7 +66,7 @@ pub(crate) async fn claim<R>(
     call: &mut Call,
     tx: &mut dyn DynTransaction,
     once: Arc<Once>,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
 ) -> Result<ControlFlow<R, ClaimedKey>, Error> {
     let failed = |error: SqlError| error.before_the_body(&once.first_path);
     let savepoint = Savepoint::of(call);
@@ -94,7 +94,7 @@ pub(crate) async fn claim<R>(
     if let Err(error) = savepoint.release(tx).await {
         return Err(explain_conflict(call, tx, failed(error)).await);
     }
-    let value = replayed(&once, &record, answers, key.is_mysql)?;
+    let value = replayed(&once, &record, codec, key.is_mysql)?;
     observe::outcome(call.guard.span(), "repeated");
     Ok(ControlFlow::Break(value))
 }
@@ -152,7 +152,7 @@ pub(crate) async fn replay_without_lock<R>(
     locks: &Locks,
     tx: &mut dyn DynTransaction,
     once: &Arc<Once>,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
 ) -> Option<Result<R, Error>> {
     // In a shared transaction, the lookup must not see or undo the work of a running call.
     let _turn = match tx.shared_id() {
@@ -183,7 +183,7 @@ pub(crate) async fn replay_without_lock<R>(
         _ => Ok(None),
     };
 
-    Some(record.transpose()?.and_then(|record| replayed(once, &record, answers, false)))
+    Some(record.transpose()?.and_then(|record| replayed(once, &record, codec, false)))
 }
 
 /// Stores the body's result if it `commits`. Otherwise undoes the claim and the writes of the body.
@@ -191,7 +191,7 @@ pub(crate) async fn finish<R>(
     call: Call,
     tx: &mut dyn DynTransaction,
     key: ClaimedKey,
-    answers: &Answers<R>,
+    codec: &ResultCodec<R>,
     output: Result<R, Interrupted>,
     commits: fn(&R) -> bool,
 ) -> Result<R, Error> {
@@ -211,7 +211,7 @@ pub(crate) async fn finish<R>(
             };
         }
         Ok(value) => {
-            let answer = serialized(&key.once, answers, &value);
+            let answer = serialized(&key.once, codec, &value);
             let Err(error) = async { key.store(&call, tx, &answer?).await }.await else {
                 observe::outcome(call.guard.span(), "joined");
                 return Ok(value);

@@ -8,7 +8,7 @@
 use axum::{Json, http::StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Answers, Replay, Returns};
+use super::{Replay, ResultCodec, Returns};
 #[cfg(feature = "axum")]
 use crate::call::transactional::storable::with_status;
 use crate::{
@@ -16,10 +16,10 @@ use crate::{
     transaction::{error_text, json_if_equal},
 };
 
-/// Makes `answers` store each result that one of `if_equal` accepts.
-pub fn or_equal<R>(mut answers: Answers<R>, if_equal: [IfEqual<R>; 2]) -> Answers<R> {
-    answers.if_equal = Some(if_equal);
-    answers
+/// Makes `codec` store each result that one of `if_equal` accepts.
+pub fn or_equal<R>(mut codec: ResultCodec<R>, if_equal: [IfEqual<R>; 2]) -> ResultCodec<R> {
+    codec.if_equal = Some(if_equal);
+    codec
 }
 
 /// Applies to a result whose stored value can be compared. `Via` only keeps the implementations from

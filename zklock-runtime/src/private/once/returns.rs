@@ -3,7 +3,7 @@
 //! The macro emits `(&&&Returns::<R>(..)).stored_result_of_commit_if()`. Method resolution tries the
 //! traits in the order of this file.
 
-use super::{Answers, Returns, answers};
+use super::{ResultCodec, Returns, answers};
 use crate::{
     call::transactional::storable::{StorableResult, StorableValue},
     transaction::{error_text, stored_error},
@@ -12,7 +12,7 @@ use crate::{
 /// Applies to a `Result` whose error can be stored.
 pub trait ZklockStoresErrors<R, Via> {
     /// Returns functions that store both `Ok` and `Err`.
-    fn stored_result_of_commit_if(&self) -> Answers<R>;
+    fn stored_result_of_commit_if(&self) -> ResultCodec<R>;
 }
 
 impl<T, E, OkVia, ErrVia> ZklockStoresErrors<Result<T, E>, (OkVia, ErrVia)> for &&Returns<Result<T, E>>
@@ -20,8 +20,8 @@ where
     Result<T, E>: StorableResult<OkVia>,
     E: StorableValue<ErrVia>,
 {
-    fn stored_result_of_commit_if(&self) -> Answers<Result<T, E>> {
-        Answers {
+    fn stored_result_of_commit_if(&self) -> ResultCodec<Result<T, E>> {
+        ResultCodec {
             keep: |result| match result {
                 Ok(_) => result.store(),
                 Err(error) => Ok(error_text(&error.to_json()?)),
@@ -44,7 +44,7 @@ pub trait ZklockStoresOk<R: StorableResult<Via>, Via> {
         such a call fails and rolls back; derive `Serialize` and `Deserialize` for the error type, or return \
         the outcome in an `Ok`"
     )]
-    fn stored_result_of_commit_if(&self) -> Answers<R> {
+    fn stored_result_of_commit_if(&self) -> ResultCodec<R> {
         answers()
     }
 }
@@ -57,7 +57,7 @@ impl<T, E, Via> ZklockStoresOk<Result<T, E>, Via> for &Returns<Result<T, E>> whe
 /// Applies to all remaining types.
 pub trait ZklockReplays<R> {
     /// Returns the functions that a call without `commit_if` would use.
-    fn stored_result_of_commit_if<Via>(&self) -> Answers<R>
+    fn stored_result_of_commit_if<Via>(&self) -> ResultCodec<R>
     where
         R: StorableResult<Via>,
     {
