@@ -9,7 +9,7 @@ use super::{
     route,
     transactional::{
         engine::{engine, finish, note, replay_without_lock},
-        once::{ResultCodec, abandon, earlier},
+        once::{ResultCodec, abandon, stored_result},
         verdict::judge,
     },
 };
@@ -61,7 +61,7 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
         (Err(error), None) => return Err(end(call, error).await.into()),
     };
 
-    let stored = codec.as_ref().and_then(|codec| earlier(&call, &mut tx, codec));
+    let stored = codec.as_ref().and_then(|codec| stored_result(&call, &mut tx, codec));
     let verdict = if let Some(stored) = stored {
         stored
     } else {

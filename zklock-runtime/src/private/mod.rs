@@ -46,8 +46,8 @@ pub use self::{
         release_on_return, wait_for_writers,
     },
     once::{
-        Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, earlier, equal, is_busy,
-        note, once, once_all, path_of, paths_of, returns, same, with_keep, with_name, without_lock,
+        Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, equal, is_busy, note, once,
+        once_all, path_of, paths_of, returns, same, with_keep, with_name, without_lock,
     },
     transaction::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,
@@ -58,7 +58,7 @@ pub use self::{
 
 // The generated code knows these items by the names on the right.
 #[cfg(feature = "sqlx")]
-pub use self::once::{ResultCodec as Answers, clone_locks as own_locks};
+pub use self::once::{ResultCodec as Answers, clone_locks as own_locks, stored_result as earlier};
 
 #[cfg(feature = "sqlx")]
 use crate::call::transactional;

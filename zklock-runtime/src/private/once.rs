@@ -11,7 +11,7 @@ use super::{Boxed, Call, Limit, transaction::Connections};
 pub use crate::{
     call::transactional::{
         engine::note,
-        once::{ResultCodec, answers, earlier},
+        once::{ResultCodec, answers, stored_result},
     },
     transaction::{Once, OnceSpec, Replay},
 };

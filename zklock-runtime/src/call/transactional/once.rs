@@ -48,7 +48,7 @@ pub fn answers<R: StorableResult<Via>, Via>() -> ResultCodec<R> {
 
 /// Returns the stored result if the key has been used before. Returns `None` if this is the first
 /// call, whose body should run.
-pub fn earlier<R, DB: Database>(
+pub fn stored_result<R, DB: Database>(
     _call: &Call,
     tx: &mut Tx<'_, DB>,
     codec: &ResultCodec<R>,
@@ -66,7 +66,7 @@ pub fn earlier<R, DB: Database>(
         }
     };
 
-    let value = stored_result(&claim.once, &record, codec, DB::COMMITS_BY_DDL);
+    let value = decode_record(&claim.once, &record, codec, DB::COMMITS_BY_DDL);
     Some(value.map(|value| Verdict { value, end: End::Repeat }))
 }
 
@@ -173,14 +173,14 @@ pub(crate) fn lookup_time() -> Duration {
 /// to get its lock.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Does the same as [`stored_result`], and tells `track_replay` that the call has returned that result.
+/// Does the same as [`decode_record`], and tells `track_replay` that the call has returned that result.
 pub(crate) fn replayed<R>(
     once: &Once,
     record: &Record,
     codec: &ResultCodec<R>,
     commits_by_ddl: bool,
 ) -> Result<R, Error> {
-    let result = stored_result(once, record, codec, commits_by_ddl)?;
+    let result = decode_record(once, record, codec, commits_by_ddl)?;
     set_replayed(true);
     Ok(result)
 }
@@ -190,7 +190,7 @@ pub(crate) fn replayed<R>(
 /// The record proves the first call's commit, because it was written in the same transaction. If
 /// `commits_by_ddl` is set, DDL in the body can commit the record early, so a record without a result
 /// belongs to an unfinished call.
-fn stored_result<R>(
+fn decode_record<R>(
     once: &Once,
     record: &Record,
     codec: &ResultCodec<R>,
