@@ -8,7 +8,7 @@ use super::{
     joining::acquire_in,
     route,
     transactional::{
-        engine::{engine, finish, note, replay_without_lock},
+        engine::{engine, finish, replay_without_lock, store_result},
         once::{ResultCodec, abandon, stored_result},
         verdict::judge,
     },
@@ -68,7 +68,7 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
         let output = call.guard.supervise_in(call.frame.clone(), body(tx.connection()?)).await;
         let verdict = judge(&call, output, Result::is_ok);
         match &codec {
-            Some(codec) => note(&call, &mut tx, codec, verdict).await,
+            Some(codec) => store_result(&call, &mut tx, codec, verdict).await,
             None => verdict,
         }
     };

@@ -46,7 +46,7 @@ pub use self::{
         release_on_return, wait_for_writers,
     },
     once::{
-        Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, equal, is_busy, note, once,
+        Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, equal, is_busy, once,
         once_all, path_of, paths_of, returns, same, with_keep, with_name, without_lock,
     },
     transaction::{
@@ -58,7 +58,9 @@ pub use self::{
 
 // The generated code knows these items by the names on the right.
 #[cfg(feature = "sqlx")]
-pub use self::once::{ResultCodec as Answers, clone_locks as own_locks, stored_result as earlier};
+pub use self::once::{
+    ResultCodec as Answers, clone_locks as own_locks, store_result as note, stored_result as earlier,
+};
 
 #[cfg(feature = "sqlx")]
 use crate::call::transactional;

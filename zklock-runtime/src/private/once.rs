@@ -10,7 +10,7 @@ use std::{fmt::Display, marker::PhantomData, sync::Arc};
 use super::{Boxed, Call, Limit, transaction::Connections};
 pub use crate::{
     call::transactional::{
-        engine::note,
+        engine::store_result,
         once::{ResultCodec, answers, stored_result},
     },
     transaction::{Once, OnceSpec, Replay},

@@ -94,7 +94,7 @@ struct Compiled;
 impl<DB: Database> Engine<DB> for Compiled {}
 
 /// Stores the body's result in the `once` record, if the transaction is going to commit.
-pub fn note<'f, R, DB: Database>(
+pub fn store_result<'f, R, DB: Database>(
     call: &'f Call,
     tx: &'f mut Tx<'_, DB>,
     codec: &once::ResultCodec<R>,
