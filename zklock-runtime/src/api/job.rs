@@ -4,13 +4,13 @@ use std::{any::type_name_of_val, time::Duration};
 
 use super::{blocking::wait, lock::Lock};
 use crate::{
+    boxed::BoxFuture,
     call::{
         blocking::{self, BlockingCall},
         job::{self, JobCall, JobRun},
     },
     error::Error,
     handle::guard::Guard,
-    store::BoxFuture,
 };
 
 /// Work that runs once per period, however many processes call it. Create one with
@@ -154,7 +154,7 @@ impl OncePerJob {
         self,
         body: &'static str,
         call: Option<JobCall>,
-    ) -> BoxFuture<Result<Option<JobRun>, Error>> {
+    ) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
         let request = self.lock.job_request(body.trim_end_matches("::{{closure}}"));
         job::start(request, self.period, self.attempts, call)
     }

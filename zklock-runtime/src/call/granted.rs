@@ -3,18 +3,18 @@
 #[cfg(feature = "sqlx")]
 use std::sync::Arc;
 
+use crate::{
+    boxed::BoxFuture,
+    call::chain::{Frame, OwnedFrame, note_failure},
+    error::Error,
+    handle::guard::Guard,
+    observe,
+};
 #[cfg(feature = "sqlx")]
 use crate::{
     call::admission::Admission,
     hold::Hold,
     transaction::{Database, Once, Record},
-};
-use crate::{
-    call::chain::{Frame, OwnedFrame, note_failure},
-    error::Error,
-    handle::guard::Guard,
-    observe,
-    store::BoxFuture,
 };
 
 /// A call that has acquired its lock.
@@ -80,7 +80,7 @@ impl Call {
 
 /// Releases the lock after a failure, and waits for the release before it returns `error` to the
 /// caller. The box keeps this rare path out of every call's future, and out of the user's crate.
-pub(crate) fn end(call: Call, error: Error) -> BoxFuture<Error> {
+pub(crate) fn end(call: Call, error: Error) -> BoxFuture<'static, Error> {
     Box::pin(async move {
         let hold = call.guard.hold().clone();
         let locks = call.guard.locks().clone();

@@ -2,16 +2,16 @@
 //! Such a call cannot have read from an outdated snapshot, so its lock needs no check before COMMIT.
 
 use crate::{
+    boxed::BoxFuture,
     call::chain::{self, Frame, borrowers::SnapshotCheck},
     hold::{Certainty, Hold},
-    store::BoxFuture,
     transaction::{Running, pool::second_connection},
 };
 
 /// Returns a future that reads the request counters of the MySQL connections which the running call
 /// is guessed to use, or `None` if there are none. Such a counter changes with every statement on its
 /// connection. Await one such future before the body, and a second one after it.
-pub(crate) fn watch_requests(moment: Moment) -> Option<BoxFuture<()>> {
+pub(crate) fn watch_requests(moment: Moment) -> Option<BoxFuture<'static, ()>> {
     let frame = chain::current()?;
     let watched: Vec<_> = frame
         .outer_connections()

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::{Kind, Locks, Paths, Spec};
 use crate::{
     api::job::OncePerJob,
+    boxed::BoxFuture,
     call::job::{self, JobCall, JobRun},
     error::Error,
     path::LockPath,
-    store::BoxFuture,
 };
 
 /// The return type of a function with `once_per`.
@@ -44,12 +44,12 @@ pub fn enter_job(
     path: Result<LockPath, Error>,
     period: Duration,
     attempts: u32,
-) -> BoxFuture<Result<Option<JobRun>, Error>> {
+) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
     job::start(spec.request(Kind::Fair, locks, path.map(Paths::from)), period, attempts, None)
 }
 
 /// Does the same as [`enter_job`] for the command, which supervises its child process itself.
 /// After `Busy` or `Unavailable`, the command may continue the same `call` with another `Locks`.
-pub fn start_job(job: OncePerJob, call: &JobCall) -> BoxFuture<Result<Option<JobRun>, Error>> {
+pub fn start_job(job: OncePerJob, call: &JobCall) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
     job.start("zklock run", Some(call.clone()))
 }

@@ -82,6 +82,7 @@ pub use crate::{
     },
 };
 use crate::{
+    boxed::BoxFuture,
     call::{
         acquire::{Acquiring, LockRequest, Period, Written},
         chain::record_failure,
@@ -92,7 +93,6 @@ use crate::{
     observe,
     options::LockOptions,
     path::{self, LockPath},
-    store::BoxFuture,
 };
 
 /// The options written in the attribute. The macro emits them as a constant, unless `timeout` or
@@ -227,10 +227,10 @@ enum Entering<'a> {
         paths: Result<Paths, Error>,
         is_kept: bool,
     },
-    Waiting(BoxFuture<Result<Guard, Error>>),
+    Waiting(BoxFuture<'static, Result<Guard, Error>>),
     /// The call may have to ask for its lock again before its body starts.
     #[cfg(feature = "sqlx")]
-    Repeatable(BoxFuture<Result<Call, Error>>),
+    Repeatable(BoxFuture<'static, Result<Call, Error>>),
     Done,
 }
 
@@ -360,7 +360,7 @@ pub fn leave<R>(
 
 /// Checks the lock once more. If it was lost just before the body finished, part of the body ran
 /// without the lock, and the caller must get an error.
-fn release_if_held(call: Call) -> Result<(), BoxFuture<Error>> {
+fn release_if_held(call: Call) -> Result<(), BoxFuture<'static, Error>> {
     let hold = call.guard.hold();
     if let Err(error) = hold.check().map_err(|reason| hold.error(reason)) {
         return Err(end(call, error));

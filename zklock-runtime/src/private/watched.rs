@@ -36,8 +36,8 @@ mod mysql {
 
     use super::Returning;
     use crate::{
+        boxed::BoxFuture,
         call::idle_connection::{Moment, watch_requests},
-        store::BoxFuture,
     };
 
     impl<R: Send> Returning<R> {
@@ -53,7 +53,7 @@ mod mysql {
     }
 
     /// The future of [`Returning::start_watching`].
-    pub struct FirstQuery(Option<BoxFuture<()>>);
+    pub struct FirstQuery(Option<BoxFuture<'static, ()>>);
 
     impl Future for FirstQuery {
         type Output = ();
@@ -69,7 +69,7 @@ mod mysql {
             #[pin]
             body: F,
             // The body's result and the second query are boxed, because few calls have them.
-            finished: Option<Box<(R, BoxFuture<()>)>>,
+            finished: Option<Box<(R, BoxFuture<'static, ()>)>>,
         }
     }
 

@@ -13,7 +13,7 @@ use std::{
 use tokio::sync::{Mutex, Notify, watch};
 
 use super::{
-    BoxFuture, Deletes, QueueEntry, Request, Store,
+    Deletes, QueueEntry, Request, Store,
     job::{JobReply, JobRequest},
     last_cause::LastCause,
     logged_failures::LoggedFailures,
@@ -21,6 +21,7 @@ use super::{
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
     backoff::Backoff,
+    boxed::BoxFuture,
     error::{Cause, Error},
     hold::Hold,
     kind::Kind,
@@ -85,7 +86,7 @@ impl Lazy {
     pub(crate) fn start(
         background: &Background,
         settings: LazySettings,
-        mut connect: impl FnMut(bool) -> BoxFuture<Result<Arc<dyn Store>, Error>> + Send + 'static,
+        mut connect: impl FnMut(bool) -> BoxFuture<'static, Result<Arc<dyn Store>, Error>> + Send + 'static,
     ) -> Self {
         let shared = Arc::new(Shared {
             store: OnceLock::new(),
@@ -143,8 +144,8 @@ impl Lazy {
     fn forward<T: 'static>(
         &self,
         deadline: Tick,
-        request: impl FnOnce(&dyn Store) -> BoxFuture<Result<T, Error>> + Send + 'static,
-    ) -> BoxFuture<Result<T, Error>> {
+        request: impl FnOnce(&dyn Store) -> BoxFuture<'static, Result<T, Error>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Error>> {
         let shared = self.0.clone();
         Box::pin(async move {
             let reply = request(shared.connected(deadline).await?);
@@ -217,30 +218,30 @@ impl Store for Lazy {
         self.0.settings.supports_ttl || !matches!(kind, Kind::Ttl(_))
     }
 
-    fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
+    fn job(&self, request: JobRequest) -> BoxFuture<'static, Result<JobReply, Error>> {
         self.forward(self.deadline(request.wait_until), |store| store.job(request))
     }
 
-    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<'static, Result<(), Error>> {
         let path = path.clone();
         self.forward(Tick::now() + ADMIN_WAIT, move |store| store.set_permits(&path, permits))
     }
 
-    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
+    fn acquire(&self, request: Request) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         self.forward(self.deadline(request.wait_until), |store| store.acquire(request))
     }
 
-    fn resume(&self, request: Request, id: uuid::Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
+    fn resume(&self, request: Request, id: uuid::Uuid) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         self.forward(self.deadline(request.wait_until), move |store| store.resume(request, id))
     }
 
-    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         let path = path.clone();
         self.forward(Tick::now() + ADMIN_WAIT, move |store| store.inspect(&path))
     }
 
     #[cfg(feature = "sqlx")]
-    fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<crate::token::Ensemble, Error>> {
+    fn ensemble(&self, wait_until: Tick) -> BoxFuture<'static, Result<crate::token::Ensemble, Error>> {
         self.forward(wait_until, move |store| store.ensemble(wait_until))
     }
 
@@ -261,7 +262,7 @@ impl Store for Lazy {
         self.0.store.get().map_or_else(waiting, |store| store.health())
     }
 
-    fn close(&self) -> BoxFuture<()> {
+    fn close(&self) -> BoxFuture<'static, ()> {
         self.0.progress.send_modify(|progress| progress.is_closed = true);
         match self.0.store.get() {
             Some(store) => store.close(),

@@ -13,12 +13,13 @@
 //! FIFO order for fair locks (G9) and bounded waits (G13). A store also issues the fencing tokens
 //! that G2 relies on, and ends a hold whose lock may have been lost (G7).
 
-use std::{fmt, pin::Pin, sync::Arc};
+use std::{fmt, sync::Arc};
 
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 use crate::{
     background::clock::Tick,
+    boxed::BoxFuture,
     error::Error,
     hold::{Hold, Lease, Overseer, reaper::Reaper},
     kind::Kind,
@@ -62,10 +63,8 @@ pub(crate) mod zookeeper;
 pub(crate) use self::queue::reservation::{Expected, Reservation, ReservationStep};
 pub use crate::observe::{Deletes, QueueEntry};
 
-pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
 /// A future that waits for a lock.
-pub(crate) type Granting = BoxFuture<Result<Arc<Hold>, Error>>;
+pub(crate) type Granting = BoxFuture<'static, Result<Arc<Hold>, Error>>;
 
 /// A source of locks, such as a database or a ZooKeeper ensemble.
 ///
@@ -77,11 +76,11 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
 
     /// Stores a number of permits that overrides the number declared by the callers of `path`.
     /// `None` removes the override.
-    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>>;
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<'static, Result<(), Error>>;
 
     /// Reads or changes the record of a job. If the future is dropped or returns `Unavailable`, the
     /// change may still be applied.
-    fn job(&self, request: job::JobRequest) -> BoxFuture<Result<job::JobReply, Error>>;
+    fn job(&self, request: job::JobRequest) -> BoxFuture<'static, Result<job::JobReply, Error>>;
 
     /// Grants a free lock immediately, if the store can do so without asking a server. Unlike
     /// `acquire`, this does not tell the `Overseer` (which enforces timeouts) about the grant, so
@@ -114,14 +113,14 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     ///
     /// Returns `Busy` if `wait_until` passes, `Unavailable` if it passes while no server is
     /// reachable, or the error with which the server rejected the request.
-    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>>;
+    fn acquire(&self, request: Request) -> BoxFuture<'static, Result<Arc<Hold>, Error>>;
 
     /// Takes over an existing lock that has a TTL. The id comes from the lock's resume token. This
     /// is called only on stores that support such locks.
     ///
     /// Dropping the returned lock leaves it held in the store, so that a caller that is cancelled
     /// does not release it by accident.
-    fn resume(&self, _request: Request, _id: uuid::Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
+    fn resume(&self, _request: Request, _id: uuid::Uuid) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         Box::pin(async { Err(Error::config("only locks on ZooKeeper can be resumed")) })
     }
 
@@ -160,11 +159,11 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     }
 
     /// Returns the queue of a path as the server sees it, starting with the holder.
-    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>>;
+    fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>>;
 
     /// Does the same as [`inspect`](Self::inspect), but may leave out all entries after the first.
     #[cfg(feature = "sqlx")]
-    fn inspect_front(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    fn inspect_front(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         self.inspect(path)
     }
 
@@ -177,7 +176,7 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// Returns the id of the lock store (its ensemble). Fencing tokens are comparable only if they
     /// have the same id. Waits for a server until `wait_until`.
     #[cfg(feature = "sqlx")]
-    fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<Ensemble, Error>>;
+    fn ensemble(&self, wait_until: Tick) -> BoxFuture<'static, Result<Ensemble, Error>>;
 
     /// Returns the key of the fence row for `path`.
     #[cfg(feature = "sqlx")]
@@ -189,7 +188,7 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// cleanup of old fence rows can keep their rows. If the store cannot tell, it returns `None`
     /// and no row is deleted. The future needs a Tokio runtime.
     #[cfg(feature = "sqlx")]
-    fn in_use(&self) -> BoxFuture<Option<InUse>> {
+    fn in_use(&self) -> BoxFuture<'static, Option<InUse>> {
         Box::pin(async { None })
     }
 
@@ -206,7 +205,7 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
 
     /// Removes this process's session and locks from the server, within a time limit. No lock is
     /// granted afterwards.
-    fn close(&self) -> BoxFuture<()>;
+    fn close(&self) -> BoxFuture<'static, ()>;
 }
 
 /// The fence rows that are still needed. Every current holder and waiter either uses one of `paths`

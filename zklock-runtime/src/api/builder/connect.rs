@@ -17,10 +17,11 @@ use crate::{
 };
 use crate::{
     background::thread::Background,
+    boxed::BoxFuture,
     error::Error,
     handle::locks::{LeaderStall, Locks, Parts},
     store::{
-        BoxFuture, Store,
+        Store,
         lazy::{Lazy, LazySettings},
         memory::Memory,
     },
@@ -29,7 +30,8 @@ use crate::{
 
 /// One attempt to connect to a store whose address and options have been checked. The flag is set
 /// if no caller is waiting for the attempt, which must then create no tables.
-type Attempt = Box<dyn FnOnce(Arc<Background>, bool) -> BoxFuture<Result<Arc<dyn Store>, Error>> + Send>;
+type Attempt =
+    Box<dyn FnOnce(Arc<Background>, bool) -> BoxFuture<'static, Result<Arc<dyn Store>, Error>> + Send>;
 
 impl LocksBuilder {
     /// Connects to the lock store.

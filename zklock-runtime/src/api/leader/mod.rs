@@ -8,6 +8,7 @@ use std::{any::type_name, error::Error as StdError, sync::Arc, time::Duration};
 
 use crate::{
     backoff::Backoff,
+    boxed::BoxFuture,
     error::{Error, LostReason},
     handle::{guard::Guard, locks::Locks},
     hold::{Hold, Stop, Unstoppable},
@@ -15,7 +16,6 @@ use crate::{
     observe::{Event, log},
     options::LockOptions,
     path::LockPath,
-    store::BoxFuture,
     token::FencingToken,
     unwind::catch_panic,
 };
@@ -237,7 +237,7 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
 /// The leader's work, with its types erased. If the caller's closure and error types appeared in
 /// `lead`, the compiler could not prove that its future is `Send`.
-type Work = Box<dyn FnMut(Term) -> BoxFuture<WorkResult> + Send>;
+type Work = Box<dyn FnMut(Term) -> BoxFuture<'static, WorkResult> + Send>;
 
 async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Work) -> Result<(), Error> {
     let mut has_led = false;

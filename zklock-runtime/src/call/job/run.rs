@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
+    boxed::BoxFuture,
     call::{
         granted::{Call, end},
         run_body::Interrupted,
@@ -10,10 +11,7 @@ use crate::{
     error::Error,
     handle::guard::Guard,
     observe::{self, CallInfo, Event, log},
-    store::{
-        BoxFuture,
-        job::{Change, JobOutcome, JobRequest, Record},
-    },
+    store::job::{Change, JobOutcome, JobRequest, Record},
 };
 
 /// The pause before a run asks the store again to write its outcome.
@@ -84,7 +82,7 @@ impl JobRun {
 
     /// Stores the outcome, and then releases the lock. A failure is only logged, because the body's
     /// work is done either way.
-    pub fn finish(self, has_succeeded: bool) -> BoxFuture<()> {
+    pub fn finish(self, has_succeeded: bool) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let locks = self.guard().locks().clone();
             let hold = self.guard().hold().clone();

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::BoxFuture,
     call::{
         acquire::{Acquiring, LockRequest, Via},
         chain,
@@ -24,10 +25,7 @@ use crate::{
     error::{Cause, Error},
     handle::guard::Guard,
     observe::{self, CallInfo, Event, log},
-    store::{
-        BoxFuture,
-        job::{Change, JobOutcome, JobRequest, MIN_REQUEST_TIME, Record, millis, time_of},
-    },
+    store::job::{Change, JobOutcome, JobRequest, MIN_REQUEST_TIME, Record, millis, time_of},
 };
 
 /// The pause before a call repeats a request that `outage_wait` has ended.
@@ -43,7 +41,7 @@ pub(crate) fn start(
     period: Duration,
     attempts: u32,
     continued: Option<JobCall>,
-) -> BoxFuture<Result<Option<JobRun>, Error>> {
+) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
     Box::pin(async move {
         let mut call = Starting::new(request?, period, attempts, continued)?;
         let locks = call.request.locks.clone();

@@ -26,7 +26,7 @@ use self::{
     tree::Tree,
 };
 use super::{
-    BoxFuture, Deletes, QueueEntry, Request, Store, Taken,
+    Deletes, QueueEntry, Request, Store, Taken,
     admin::AdminStore,
     job::{JobReply, JobRequest},
 };
@@ -37,6 +37,7 @@ use crate::{
         clock::{Clock, Tick},
         timers::Timers,
     },
+    boxed::BoxFuture,
     error::Error,
     hold::{Hold, Overseer, Register, reaper::Reaper},
     kind::{Kind, other_permits},
@@ -107,12 +108,12 @@ impl Store for Memory {
         Health::Ready
     }
 
-    fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
+    fn job(&self, request: JobRequest) -> BoxFuture<'static, Result<JobReply, Error>> {
         let reply = self.shared.state.lock().jobs.exchange(&request, &self.shared.clock);
         Box::pin(async move { Ok(reply) })
     }
 
-    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<'static, Result<(), Error>> {
         let mut state = self.shared.state.lock();
         match permits {
             Some(permits) => state.permits.insert(path.clone(), permits),
@@ -139,7 +140,7 @@ impl Store for Memory {
         self.shared.state.lock().queues.get(path)?.sole_holder()
     }
 
-    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
+    fn acquire(&self, request: Request) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         let shared = self.shared.clone();
         let timers = self.timers.clone();
         let request = Arc::new(request);
@@ -161,13 +162,13 @@ impl Store for Memory {
         })
     }
 
-    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         let entries = self.shared.inspect(path);
         Box::pin(async { Ok(entries) })
     }
 
     #[cfg(feature = "sqlx")]
-    fn ensemble(&self, _: Tick) -> BoxFuture<Result<Ensemble, Error>> {
+    fn ensemble(&self, _: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
         Box::pin(async { Ok(Ensemble::MEMORY) })
     }
 
@@ -179,7 +180,7 @@ impl Store for Memory {
         Deletes::default()
     }
 
-    fn close(&self) -> BoxFuture<()> {
+    fn close(&self) -> BoxFuture<'static, ()> {
         let waiters: Vec<Waiter> = {
             let mut state = self.shared.state.lock();
             state.closed = true;

@@ -65,14 +65,14 @@ use self::{
     waiters::Waiting,
 };
 use super::{
-    BoxFuture, Deletes, Granting, QueueEntry, Request, Store,
+    Deletes, Granting, QueueEntry, Request, Store,
     admin::AdminStore,
     job::{JobReply, JobRequest},
     last_cause::LastCause,
 };
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
-    boxed::boxed,
+    boxed::{BoxFuture, boxed},
     error::Error,
     hold::{Hold, reaper::Reaper},
     kind::Kind,
@@ -99,7 +99,7 @@ struct QueueStore {
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     transaction_lock_database: Option<TypeId>,
     #[cfg(feature = "sqlx")]
-    in_use: Box<dyn Fn() -> BoxFuture<Option<super::InUse>> + Send + Sync>,
+    in_use: Box<dyn Fn() -> BoxFuture<'static, Option<super::InUse>> + Send + Sync>,
     timers: Arc<Timers>,
     lease: Duration,
     outage_wait: Option<Duration>,
@@ -206,7 +206,7 @@ impl QueueStore {
         })
     }
 
-    fn ask(&self, command: AdminCommand) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    fn ask(&self, command: AdminCommand) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         let reply = self.shared.ask(command);
         let timers = self.timers.clone();
         let shared = self.shared.clone();
@@ -235,16 +235,16 @@ impl Store for QueueStore {
         !matches!(kind, Kind::Ttl(_))
     }
 
-    fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
+    fn job(&self, request: JobRequest) -> BoxFuture<'static, Result<JobReply, Error>> {
         self.request_job(request)
     }
 
-    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<'static, Result<(), Error>> {
         let reply = self.ask(AdminCommand::Amend(Amendment::Permits { path: path.clone(), permits }));
         Box::pin(async { reply.await.map(drop) })
     }
 
-    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
+    fn acquire(&self, request: Request) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         self.wait(request, || None)
     }
 
@@ -276,18 +276,18 @@ impl Store for QueueStore {
         self.shared.lock().queues.is_moving(path, Tick::now())
     }
 
-    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         self.ask(AdminCommand::Inspect(path.clone()))
     }
 
     #[cfg(feature = "sqlx")]
-    fn ensemble(&self, _: Tick) -> BoxFuture<Result<Ensemble, Error>> {
+    fn ensemble(&self, _: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
         let ensemble = self.shared.ensemble();
         Box::pin(async { ensemble })
     }
 
     #[cfg(feature = "sqlx")]
-    fn in_use(&self) -> BoxFuture<Option<crate::store::InUse>> {
+    fn in_use(&self) -> BoxFuture<'static, Option<crate::store::InUse>> {
         (self.in_use)()
     }
 
@@ -312,7 +312,7 @@ impl Store for QueueStore {
         Deletes { pending: self.shared.lock().queues.leaving(), ..Deletes::default() }
     }
 
-    fn close(&self) -> BoxFuture<()> {
+    fn close(&self) -> BoxFuture<'static, ()> {
         self.shared.close();
         let mut running = self.running.clone();
         Box::pin(async move {
@@ -330,12 +330,17 @@ pub struct Connect(Box<dyn Configured>);
 
 /// A function that builds a server, with the server's type erased.
 trait Configured: Send + Sync {
-    fn run(self: Box<Self>, background: Arc<Background>, settings: Settings) -> BoxFuture<Connected>;
+    fn run(self: Box<Self>, background: Arc<Background>, settings: Settings)
+    -> BoxFuture<'static, Connected>;
     fn admin(self: Box<Self>) -> Arc<dyn AdminStore>;
 }
 
 impl<S: JobServer + AdminStore, F: FnOnce(bool) -> S + Send + Sync> Configured for F {
-    fn run(self: Box<Self>, background: Arc<Background>, settings: Settings) -> BoxFuture<Connected> {
+    fn run(
+        self: Box<Self>,
+        background: Arc<Background>,
+        settings: Settings,
+    ) -> BoxFuture<'static, Connected> {
         let server = self(settings.migrate);
         Box::pin(async move {
             let locks = QueueStore::connect(server, background, settings).await?;
@@ -379,7 +384,11 @@ impl Connect {
         self.0.admin()
     }
 
-    pub(crate) fn run(self, background: Arc<Background>, settings: Settings) -> BoxFuture<Connected> {
+    pub(crate) fn run(
+        self,
+        background: Arc<Background>,
+        settings: Settings,
+    ) -> BoxFuture<'static, Connected> {
         self.0.run(background, settings)
     }
 }

@@ -12,10 +12,11 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::BoxFuture,
     error::Error,
     hold::{Contender, Done, Grant, Hold, Lease},
     path::LockPath,
-    store::{BoxFuture, Request, attempt::attempt},
+    store::{Request, attempt::attempt},
     token::Ensemble,
 };
 
@@ -205,7 +206,7 @@ impl Contender for HeldEntry {
         self.may_pass = false;
     }
 
-    fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {
+    fn downgrade(&mut self) -> BoxFuture<'static, Result<(), Error>> {
         let shared = self.shared.clone();
         let entry = self.entry_id;
         Box::pin(async move {

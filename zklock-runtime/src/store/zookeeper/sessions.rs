@@ -21,13 +21,14 @@ use super::{
 use crate::token::Ensemble;
 use crate::{
     background::{clock::Tick, thread::Background},
+    boxed::BoxFuture,
     error::Error,
     hold::{Hold, Lease, reaper::Reaper},
     kind::Kind,
     observe::Health,
     path::LockPath,
     store::{
-        BoxFuture, Deletes, QueueEntry, Request, Store,
+        Deletes, QueueEntry, Request, Store,
         admin::AdminStore,
         job::{JobReply, JobRequest},
     },
@@ -126,7 +127,7 @@ impl Store for Sessions {
         true
     }
 
-    fn job(&self, request: JobRequest) -> BoxFuture<Result<JobReply, Error>> {
+    fn job(&self, request: JobRequest) -> BoxFuture<'static, Result<JobReply, Error>> {
         let config = &self.more.config;
         let outage = config.outage_wait.map(|wait| wait.max(config.session_timeout));
         let requests = self.job_requests.clone();
@@ -139,14 +140,14 @@ impl Store for Sessions {
         })
     }
 
-    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<'static, Result<(), Error>> {
         self.first.briefly(path, move |session, path| async move {
             super::shared::permits::store(&session, &path, permits).await
         })
     }
 
     #[cfg(feature = "sqlx")]
-    fn in_use(&self) -> BoxFuture<Option<crate::store::InUse>> {
+    fn in_use(&self) -> BoxFuture<'static, Option<crate::store::InUse>> {
         let current = self.first.common.current.clone();
         Box::pin(async move {
             let session = super::call::common::live(&current, None).await.ok()?;
@@ -171,11 +172,11 @@ impl Store for Sessions {
         }
     }
 
-    fn resume(&self, request: Request, id: Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
+    fn resume(&self, request: Request, id: Uuid) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         self.first.resume(request, id)
     }
 
-    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
+    fn acquire(&self, request: Request) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         let first = Call::acquire(self.first.common.clone(), request.clone());
         let more = self.more.clone();
         Box::pin(async move {
@@ -187,7 +188,7 @@ impl Store for Sessions {
     }
 
     #[cfg(feature = "sqlx")]
-    fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<Ensemble, Error>> {
+    fn ensemble(&self, wait_until: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
         self.first.ensemble(wait_until)
     }
 
@@ -209,16 +210,16 @@ impl Store for Sessions {
         })
     }
 
-    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         self.first.inspect(path)
     }
 
     #[cfg(feature = "sqlx")]
-    fn inspect_front(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    fn inspect_front(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         self.first.inspect_front(path)
     }
 
-    fn close(&self) -> BoxFuture<()> {
+    fn close(&self) -> BoxFuture<'static, ()> {
         let more = self.more.opened.lock().take().unwrap_or_default();
         let closing: Vec<_> = std::iter::once(&self.first).chain(&more).map(ZooKeeper::close).collect();
         Box::pin(async move {

@@ -22,11 +22,11 @@ use crate::{
         thread::{Background, sleep_until},
     },
     backoff::Backoff,
-    boxed::{boxed, outlined},
+    boxed::{BoxFuture, boxed, outlined},
     error::Error,
     hold::Hold,
     path::LockPath,
-    store::{BoxFuture, Deletes, QueueEntry, Request},
+    store::{Deletes, QueueEntry, Request},
 };
 
 /// The store on a single session, which is replaced whenever it expires.
@@ -85,7 +85,7 @@ impl ZooKeeper {
         &self,
         path: &LockPath,
         task: impl Fn(Arc<Session>, LockPath) -> F + Send + Sync + 'static,
-    ) -> BoxFuture<Result<T, Error>>
+    ) -> BoxFuture<'static, Result<T, Error>>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, AttemptError>> + Send,
@@ -100,7 +100,7 @@ impl ZooKeeper {
         expiry: impl Future<Output = ()> + Send + 'static,
         path: &LockPath,
         task: impl Fn(Arc<Session>, LockPath) -> F + Send + Sync + 'static,
-    ) -> BoxFuture<Result<T, Error>>
+    ) -> BoxFuture<'static, Result<T, Error>>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, AttemptError>> + Send,
@@ -121,14 +121,14 @@ impl ZooKeeper {
         })
     }
 
-    pub(super) fn resume(&self, request: Request, id: Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
+    pub(super) fn resume(&self, request: Request, id: Uuid) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         let tasks = self.common.tasks.clone();
         let resume = resume(self.common.clone(), request, id);
         Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::Closed)) })
     }
 
     #[cfg(feature = "sqlx")]
-    pub(super) fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<Ensemble, Error>> {
+    pub(super) fn ensemble(&self, wait_until: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
         let common = self.common.clone();
         let started = Tick::now();
         Box::pin(async move {
@@ -152,16 +152,19 @@ impl ZooKeeper {
         Deletes { pending: deletes.pending + self.common.recipe.pending_deletes(), ..deletes }
     }
 
-    pub(super) fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    pub(super) fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         self.briefly(path, |session, path| async move { inspect::queue_of(&session, &path).await })
     }
 
     #[cfg(feature = "sqlx")]
-    pub(super) fn inspect_front(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+    pub(super) fn inspect_front(
+        &self,
+        path: &LockPath,
+    ) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         self.briefly(path, |session, path| async move { outlined(inspect::read(&session, &path, 1)).await })
     }
 
-    pub(super) fn close(&self) -> BoxFuture<()> {
+    pub(super) fn close(&self) -> BoxFuture<'static, ()> {
         /// How long `close` keeps the session open to delete our TTL nodes. The server does not
         /// delete these nodes when the session ends.
         const SETTLING: Duration = Duration::from_secs(5);

@@ -7,9 +7,9 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
+    boxed::BoxFuture,
     error::{Cause, Error},
     store::{
-        BoxFuture,
         job::{JobReply, JobRequest},
         queue::{QueueStore, shared::JobAttempt},
     },
@@ -23,7 +23,7 @@ impl QueueStore {
     pub(in crate::store::queue) fn request_job(
         &self,
         request: JobRequest,
-    ) -> BoxFuture<Result<JobReply, Error>> {
+    ) -> BoxFuture<'static, Result<JobReply, Error>> {
         let queue = if request.is_holder { &self.jobs.holders } else { &self.jobs.others }.clone();
         let shared = self.shared.clone();
         let timers = self.timers.clone();

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::{error::Error, store::BoxFuture};
+use crate::{boxed::BoxFuture, error::Error};
 
 /// Returns the result of `first`, unless `spare`, which starts after `delay`, succeeds sooner.
 ///
 /// The failure of `spare` is ignored, because `first` may occupy the last connection that the server allows.
 pub(super) async fn race<T>(
-    first: BoxFuture<Result<T, Error>>,
+    first: BoxFuture<'static, Result<T, Error>>,
     delay: Duration,
-    spare: BoxFuture<Result<T, Error>>,
+    spare: BoxFuture<'static, Result<T, Error>>,
 ) -> Result<T, Error> {
     let delayed = async {
         sleep(delay).await;
@@ -33,7 +33,10 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn after(seconds: u32, result: Result<&'static str, Error>) -> BoxFuture<Result<&'static str, Error>> {
+    fn after(
+        seconds: u32,
+        result: Result<&'static str, Error>,
+    ) -> BoxFuture<'static, Result<&'static str, Error>> {
         Box::pin(async move {
             sleep(seconds * SECOND).await;
             result

@@ -8,9 +8,9 @@ use std::{sync::Arc, time::Duration};
 
 use zookeeper_client as zk;
 
-use crate::store::{
-    BoxFuture,
-    zookeeper::{
+use crate::{
+    boxed::BoxFuture,
+    store::zookeeper::{
         errors::AttemptError,
         session::{Session, connection::Watch, watch_budget::WatchPermit},
     },
@@ -20,7 +20,7 @@ use crate::store::{
 pub(crate) struct Unreadable {
     /// The node's metadata, or `None` if the server withholds it.
     pub(crate) stat: Option<zk::Stat>,
-    pub(crate) changed: BoxFuture<zk::EventType>,
+    pub(crate) changed: BoxFuture<'static, zk::EventType>,
 }
 
 /// Watches a node that we may not read. Returns `None` if the node is already gone.

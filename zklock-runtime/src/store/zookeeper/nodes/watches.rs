@@ -7,24 +7,21 @@ use zookeeper_client as zk;
 use super::{exists, node::Node, unreadable};
 use crate::{
     background::clock::Tick,
-    boxed::{boxed, outlined},
-    store::{
-        BoxFuture,
-        zookeeper::{
-            call::attempt::Attempt,
-            errors::{AttemptError, refused},
-            session::{
-                Session,
-                connection::Watch,
-                watch_budget::{Quota, WatchPermit},
-            },
+    boxed::{BoxFuture, boxed, outlined},
+    store::zookeeper::{
+        call::attempt::Attempt,
+        errors::{AttemptError, refused},
+        session::{
+            Session,
+            connection::Watch,
+            watch_budget::{Quota, WatchPermit},
         },
     },
 };
 
 /// A watch on another session's node in a lock's queue.
 #[derive(Default)]
-pub(crate) struct Watched(Option<(Arc<str>, BoxFuture<zk::EventType>)>);
+pub(crate) struct Watched(Option<(Arc<str>, BoxFuture<'static, zk::EventType>)>);
 
 /// Selects the kind of watch, and so its priority. The server notifies data watches before child
 /// watches.
@@ -86,7 +83,7 @@ impl Watched {
 /// request to check for that. Events on one connection arrive in order. If the predecessor's
 /// deletion arrives and this watch has not fired, our node still existed at that moment.
 #[derive(Default)]
-pub(crate) struct Own(Option<BoxFuture<zk::EventType>>);
+pub(crate) struct Own(Option<BoxFuture<'static, zk::EventType>>);
 
 impl Own {
     /// Watches our node. Does nothing if the node is already watched, or if the session has reached
@@ -166,7 +163,7 @@ async fn watch(
     node: &str,
     priority: WatchPriority,
     permit: WatchPermit,
-) -> Result<Result<Option<BoxFuture<zk::EventType>>, zk::Error>, AttemptError> {
+) -> Result<Result<Option<BoxFuture<'static, zk::EventType>>, zk::Error>, AttemptError> {
     // Set the watch with a read request. An `exists` request would leave a watch on the server even
     // if the node is gone.
     let read = session.ask(|client| async move {

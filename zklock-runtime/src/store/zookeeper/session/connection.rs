@@ -9,7 +9,7 @@ use tokio::sync::{Notify, watch};
 use zookeeper_client as zk;
 
 use super::io::Tasks;
-use crate::{background::clock::Tick, store::BoxFuture};
+use crate::{background::clock::Tick, boxed::BoxFuture};
 
 /// A client that never reconnects. Once its connection has ended, every request fails.
 ///
@@ -81,7 +81,7 @@ impl ConnectionHandle {
 /// closes only the socket, so an attempt that loses a race cannot close the session.
 pub(super) struct Accepted {
     pub(super) client: zk::Client,
-    pub(super) task: BoxFuture<()>,
+    pub(super) task: BoxFuture<'static, ()>,
     pub(super) server: String,
     pub(super) asked: Tick,
 }

@@ -11,7 +11,7 @@ use std::{
 use async_executor::Executor;
 use tokio::{runtime::Handle, sync::oneshot};
 
-use crate::{store::BoxFuture, sync::Mutex};
+use crate::{boxed::BoxFuture, sync::Mutex};
 
 /// The I/O thread, which runs all communication with the servers.
 ///
@@ -91,7 +91,7 @@ impl Tasks {
     pub(crate) async fn connect<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
-    ) -> Option<(T, Option<BoxFuture<()>>)> {
+    ) -> Option<(T, Option<BoxFuture<'static, ()>>)> {
         let spawner = Spawner::default();
         let mut task = Box::pin(task);
         let spawning = poll_fn(move |context| {
@@ -110,7 +110,7 @@ impl Tasks {
         }
     }
 
-    fn with_timers(&self, mut task: BoxFuture<()>) -> impl Future<Output = ()> + use<> {
+    fn with_timers(&self, mut task: BoxFuture<'static, ()>) -> impl Future<Output = ()> + use<> {
         let background = self.background.clone();
         poll_fn(move |context| {
             let _here = background.enter();
@@ -122,7 +122,7 @@ impl Tasks {
 /// The spawner that we give to the client library. It keeps the library's only task for us.
 #[derive(Default)]
 struct Spawner {
-    task: Mutex<Option<BoxFuture<()>>>,
+    task: Mutex<Option<BoxFuture<'static, ()>>>,
 }
 
 impl spawns_core::Spawn for Spawner {

@@ -7,7 +7,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::store::BoxFuture;
+use crate::boxed::BoxFuture;
 
 /// Limits the total size of one session's watches.
 ///
@@ -43,7 +43,7 @@ pub(crate) struct WatchPermit {
 /// A queued request for the right to set a watch, made when the session has too many watches.
 pub(crate) struct Waiting<'a> {
     quota: &'a Quota,
-    bytes: BoxFuture<Result<OwnedSemaphorePermit, AcquireError>>,
+    bytes: BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>,
 }
 
 impl Waiting<'_> {

@@ -6,21 +6,18 @@ use zookeeper_client as zk;
 
 use super::{completion::run_to_completion, entries, pair::Pair, refusal::refusal, turn};
 use crate::{
-    boxed::outlined,
+    boxed::{BoxFuture, outlined},
     error::{Error, LostReason},
     hold::{Contender, Done, Grant, Hold},
-    store::{
-        BoxFuture,
-        zookeeper::{
-            batch::write::Created,
-            call::{Call, attempt::Attempt, common::Common, progress::Stage},
-            errors::{AttemptError, undeletable},
-            nodes::{
-                janitor::{self, Removal},
-                node::Node,
-            },
-            session::{Session, reserved::Reserved},
+    store::zookeeper::{
+        batch::write::Created,
+        call::{Call, attempt::Attempt, common::Common, progress::Stage},
+        errors::{AttemptError, undeletable},
+        nodes::{
+            janitor::{self, Removal},
+            node::Node,
         },
+        session::{Session, reserved::Reserved},
     },
     sync::Mutex,
     token::FencingToken,
@@ -139,7 +136,7 @@ impl Contender for Arc<Own> {
         self.state.lock().done = Some(done);
     }
 
-    fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {
+    fn downgrade(&mut self) -> BoxFuture<'static, Result<(), Error>> {
         let session = self.session.clone();
         let expired = self.lost(LostReason::SessionExpired);
 

@@ -11,11 +11,9 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
+    boxed::BoxFuture,
     path::LockPath,
-    store::{
-        BoxFuture,
-        zookeeper::{errors::AttemptError, session::Session},
-    },
+    store::zookeeper::{errors::AttemptError, session::Session},
 };
 
 /// Returns a listing that was requested after this call began. Cancel-safe.
@@ -36,7 +34,7 @@ pub(crate) async fn list(session: &Arc<Session>, lister: &Lister) -> Result<Arc<
     };
 
     let permits = permits::stored(session, path, &children).await?;
-    let change: BoxFuture<()> = Box::pin(children_change(session.clone(), path.clone(), pzxid));
+    let change: BoxFuture<'static, ()> = Box::pin(children_change(session.clone(), path.clone(), pzxid));
     let listing = Listing { entries: entries::read(&children), permits, asked, change: Some(change).into() };
     Ok(last.insert(Arc::new(listing)).clone())
 }

@@ -8,7 +8,7 @@ use std::{
 use tokio::sync::watch;
 
 use super::entries::Entry;
-use crate::{background::clock::Tick, path::LockPath, store::BoxFuture, sync::Mutex};
+use crate::{background::clock::Tick, boxed::BoxFuture, path::LockPath, sync::Mutex};
 
 /// The state that read-write locks, semaphores and TTL locks keep across sessions.
 #[derive(Default)]
@@ -75,7 +75,7 @@ pub(crate) struct Listing {
     pub(crate) asked: Tick,
     /// A watch on the directory's children, shared by all waiters. The first poll registers the
     /// watch. This field becomes `None` once the watch has fired.
-    pub(crate) change: tokio::sync::Mutex<Option<BoxFuture<()>>>,
+    pub(crate) change: tokio::sync::Mutex<Option<BoxFuture<'static, ()>>>,
 }
 
 impl Listing {

@@ -98,7 +98,7 @@ impl Peer {
         Ok(Self { locks, _background: background })
     }
 
-    pub(super) fn acquire(&self, request: Request) -> crate::store::BoxFuture<Reply> {
+    pub(super) fn acquire(&self, request: Request) -> crate::boxed::BoxFuture<'static, Reply> {
         Box::pin(Call::acquire(self.common.clone(), request))
     }
 

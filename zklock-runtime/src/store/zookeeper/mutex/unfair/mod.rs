@@ -17,31 +17,28 @@ use self::local_queue::{Asking, LocalQueue, Newcomer, Status};
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
-    boxed::outlined,
+    boxed::{BoxFuture, outlined},
     error::{Error, LostReason},
     observe::log,
     path::LockPath,
-    store::{
-        BoxFuture,
-        zookeeper::{
-            REQUEST_BACKOFF,
-            batch::{
-                self,
-                write::{Created, Failure, Step, Write, Written},
-            },
-            call::{attempt::Attempt, progress::Stage},
-            errors::{AttemptError, ErrorClass, kind, refused},
-            nodes::{
-                exists::{self, is_held},
-                node::Node,
-                own::{Membership, OwnNode},
-                parents,
-                tag::Tag,
-                unreadable::{self, Unreadable},
-                watches::wait_for_permit,
-            },
-            session::{Session, reserved::Reserved},
+    store::zookeeper::{
+        REQUEST_BACKOFF,
+        batch::{
+            self,
+            write::{Created, Failure, Step, Write, Written},
         },
+        call::{attempt::Attempt, progress::Stage},
+        errors::{AttemptError, ErrorClass, kind, refused},
+        nodes::{
+            exists::{self, is_held},
+            node::Node,
+            own::{Membership, OwnNode},
+            parents,
+            tag::Tag,
+            unreadable::{self, Unreadable},
+            watches::wait_for_permit,
+        },
+        session::{Session, reserved::Reserved},
     },
 };
 
@@ -191,7 +188,7 @@ impl Tries {
 }
 
 /// A future that resolves when another holder's node may have been deleted.
-type Gone = BoxFuture<()>;
+type Gone = BoxFuture<'static, ()>;
 
 /// Another holder's node.
 struct Other {
