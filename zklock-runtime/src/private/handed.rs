@@ -11,7 +11,7 @@
 use std::{any::type_name, future::ready, marker::PhantomData, panic::UnwindSafe};
 
 use super::Call;
-use crate::{call::chain, error::Error, hold::Certainty, transaction::Database};
+use crate::{boxed::BoxFuture, call::chain, error::Error, hold::Certainty, transaction::Database};
 
 /// Keeps the lock of the running call for each enclosing transaction that `arguments` can reach.
 pub fn keep_lock(arguments: &[Argument]) {
@@ -34,7 +34,7 @@ pub fn keep_until_commit() {
 }
 
 /// Makes a call with a bare `until_commit` wait for the open transaction of an earlier holder.
-pub fn wait_for_writers(call: &mut Call) -> super::Boxed<'_, Result<(), Error>> {
+pub fn wait_for_writers(call: &mut Call) -> BoxFuture<'_, Result<(), Error>> {
     use crate::call::transactional::{errors::before_the_body, open_writers};
 
     Box::pin(async move {
@@ -180,7 +180,7 @@ impl<T: ?Sized> Unwatched for Snapshot<'_, T> {}
 impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
     /// Makes the outer `#[zk_lock]` transaction fail if it goes on to read from a snapshot older
     /// than this call's lock.
-    pub fn watch(self, call: &'a mut Call) -> super::Boxed<'a, Result<(), Error>> {
+    pub fn watch(self, call: &'a mut Call) -> BoxFuture<'a, Result<(), Error>> {
         watch::<sqlx::MySql>(self.0, call)
     }
 }
@@ -188,7 +188,7 @@ impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
 #[cfg(feature = "postgres")]
 impl<'a> Snapshot<'a, sqlx::PgConnection> {
     /// Does the same on PostgreSQL.
-    pub fn watch(self, call: &'a mut Call) -> super::Boxed<'a, Result<(), Error>> {
+    pub fn watch(self, call: &'a mut Call) -> BoxFuture<'a, Result<(), Error>> {
         watch::<sqlx::Postgres>(self.0, call)
     }
 }
@@ -197,7 +197,7 @@ impl<'a> Snapshot<'a, sqlx::PgConnection> {
 // Method resolution would otherwise choose `Unwatched` for such a function.
 impl<'a, DB: Database> Snapshot<'a, sqlx::Transaction<'_, DB>> {
     /// Does the same for the transaction's connection.
-    pub fn watch(self, call: &'a mut Call) -> super::Boxed<'a, Result<(), Error>> {
+    pub fn watch(self, call: &'a mut Call) -> BoxFuture<'a, Result<(), Error>> {
         watch::<DB>(self.0, call)
     }
 }
@@ -205,7 +205,7 @@ impl<'a, DB: Database> Snapshot<'a, sqlx::Transaction<'_, DB>> {
 fn watch<'a, DB: Database>(
     connection: &'a mut DB::Connection,
     call: &'a mut Call,
-) -> super::Boxed<'a, Result<(), Error>> {
+) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
         let watched = crate::call::transactional::engine::engine::<DB>().borrow(call, connection).await;
         watched.map_err(crate::call::transactional::errors::before_the_body).map_err(chain::record_failure)

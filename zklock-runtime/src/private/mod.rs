@@ -181,9 +181,6 @@ pub fn missing<T>() -> T {
     unreachable!("the annotation does not compile")
 }
 
-#[cfg(feature = "sqlx")]
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
 /// Returns a future that acquires the mutexes on one path or several. If one of them fails, the
 /// others are released.
 pub fn enter<'a>(

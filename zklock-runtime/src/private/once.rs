@@ -7,15 +7,9 @@ pub mod same;
 
 use std::{fmt::Display, marker::PhantomData, sync::Arc};
 
-use super::{Boxed, Call, Limit, transaction::Connections};
-pub use crate::{
-    call::transactional::{
-        engine::store_result,
-        once::{ResultCodec, answers, stored_result},
-    },
-    transaction::{Once, OnceSpec, Replay},
-};
+use super::{Call, Limit, transaction::Connections};
 use crate::{
+    boxed::BoxFuture,
     call::transactional::{
         engine::{engine, replay_without_lock},
         once::{abandon, set_replayed},
@@ -24,6 +18,13 @@ use crate::{
     handle::locks::Locks,
     path::{LockPath, list::Paths},
     transaction::{Impossible, Tx, TxParam, TxSpec},
+};
+pub use crate::{
+    call::transactional::{
+        engine::store_result,
+        once::{ResultCodec, answers, stored_result},
+    },
+    transaction::{Once, OnceSpec, Replay},
 };
 
 /// Builds the idempotency key of a call. `key` and `same` have one value for each `Part::Value` of
@@ -93,7 +94,7 @@ pub fn begin_once<'f, 'a: 'f, T, S>(
     spec: &'static TxSpec,
     source: S,
     once: Result<Arc<Once>, Error>,
-) -> Boxed<'f, Result<Tx<'a, T::Database>, Error>>
+) -> BoxFuture<'f, Result<Tx<'a, T::Database>, Error>>
 where
     T: TxParam,
     S: Connections<'a, T::Database>,
@@ -109,7 +110,7 @@ pub fn abandon_once<T: TxParam, R>(
     call: Call,
     error: Error,
     codec: &ResultCodec<R>,
-) -> Boxed<'_, Result<R, Error>> {
+) -> BoxFuture<'_, Result<R, Error>> {
     Box::pin(abandon::<R, T::Database>(call, error, codec))
 }
 
@@ -126,7 +127,7 @@ pub fn without_lock<'f, 'a: 'f, T, S, R: 'f>(
     once: Result<Arc<Once>, Error>,
     codec: &'f ResultCodec<R>,
     busy: Error,
-) -> Boxed<'f, Result<R, Error>>
+) -> BoxFuture<'f, Result<R, Error>>
 where
     T: TxParam,
     S: Connections<'a, T::Database>,

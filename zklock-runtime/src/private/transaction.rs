@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
-use super::{Boxed, Call, Interrupted, Kind, Locks, Paths, Spec, Via};
+use super::{Call, Interrupted, Kind, Locks, Paths, Spec, Via};
 use crate::{
+    boxed::BoxFuture,
     call::transactional::{
         engine::engine,
         step::{Step, WithValue},
@@ -53,7 +54,7 @@ pub fn enter_transaction(
     locks: Option<&Locks>,
     paths: Result<impl Into<Paths>, Error>,
     via: Via,
-) -> Boxed<'static, Result<Call, Error>> {
+) -> BoxFuture<'static, Result<Call, Error>> {
     match spec.request(kind, locks, paths.map(Into::into)) {
         Ok(request) => acquire_in_any(request, via, None),
         Err(error) => Box::pin(std::future::ready(Err(error))),
@@ -80,7 +81,7 @@ pub fn enter_joining<'f, 'a, T, S>(
     request: Request,
     via: Via,
     source: &'f mut S,
-) -> Boxed<'f, Result<Call, Error>>
+) -> BoxFuture<'f, Result<Call, Error>>
 where
     T: TxParam,
     S: Connections<'a, T::Database>,
@@ -96,7 +97,7 @@ pub fn begin<'f, 'a: 'f, T, S>(
     call: &'f mut Call,
     spec: &'static TxSpec,
     source: S,
-) -> Boxed<'f, Result<Tx<'a, T::Database>, Error>>
+) -> BoxFuture<'f, Result<Tx<'a, T::Database>, Error>>
 where
     T: TxParam,
     S: Connections<'a, T::Database>,
@@ -106,7 +107,7 @@ where
 
 /// Creates the temporary value (the slot) from which the user's function borrows its `#[tx]`
 /// parameter.
-pub fn open<'t, T: TxParam>(tx: &'t mut Tx<'_, T::Database>) -> Boxed<'t, Result<T::Slot<'t>, Error>> {
+pub fn open<'t, T: TxParam>(tx: &'t mut Tx<'_, T::Database>) -> BoxFuture<'t, Result<T::Slot<'t>, Error>> {
     T::open(tx)
 }
 
@@ -139,7 +140,7 @@ where
     }
 }
 
-fn while_held<'f>(call: &'f Call, work: Boxed<'f, Result<(), Error>>) -> Step<'f> {
+fn while_held<'f>(call: &'f Call, work: BoxFuture<'f, Result<(), Error>>) -> Step<'f> {
     let hold = call.guard.hold();
     Step::new(async move {
         tokio::select! {

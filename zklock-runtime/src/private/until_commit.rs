@@ -3,9 +3,10 @@
 
 use std::{marker::PhantomData, ops::ControlFlow, sync::Arc};
 
-use super::{Boxed, Call, Interrupted, Kind, Locks, Once, Paths, Spec, once::ResultCodec};
+use super::{Call, Interrupted, Kind, Locks, Once, Paths, Spec, once::ResultCodec};
 use crate::{
     api::blocking::wait,
+    boxed::BoxFuture,
     call::chain,
     call::until_commit::{
         Purpose, lock,
@@ -23,7 +24,7 @@ pub fn enter<'t>(
     paths: Result<impl Into<Paths>, Error>,
     tx: &'t mut impl SqlTransaction,
     has_key: bool,
-) -> Boxed<'t, Result<Call, Error>> {
+) -> BoxFuture<'t, Result<Call, Error>> {
     match spec.request(kind, locks, paths.map(Into::into)) {
         Ok(request) => lock(request, tx, if has_key { Purpose::BodyWithKey } else { Purpose::Body }),
         Err(error) => Box::pin(std::future::ready(Err(error))),
@@ -60,7 +61,7 @@ pub fn without_lock<'f, R: 'f>(
     once: Result<Arc<Once>, Error>,
     codec: &'f ResultCodec<R>,
     busy: Error,
-) -> Boxed<'f, Result<R, Error>> {
+) -> BoxFuture<'f, Result<R, Error>> {
     let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
     Box::pin(async move {
         let (Some(locks), Ok(once)) = (locks, once) else { return Err(busy) };

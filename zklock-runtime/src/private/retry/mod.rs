@@ -8,10 +8,11 @@ use std::{future::ready, mem};
 pub use self::body_error::{Described, Returned, is_retryable, methods};
 pub use self::pool_exit::check_exit;
 use super::{
-    Boxed, Call, Locks, Via,
+    Call, Locks, Via,
     transaction::{Connections, Request, Tx, TxParam},
 };
 use crate::{
+    boxed::BoxFuture,
     call::{
         joining::acquire_in_any,
         retry::Retry,
@@ -41,7 +42,7 @@ impl Attempts {
     }
 
     /// Starts an attempt, and replaces `enter_transaction`.
-    pub fn enter(&mut self, via: Via) -> Boxed<'static, Result<Call, Error>> {
+    pub fn enter(&mut self, via: Via) -> BoxFuture<'static, Result<Call, Error>> {
         match self.request(&via).0 {
             Ok(request) => acquire_in_any(request, via, None),
             Err(error) => Box::pin(ready(Err(error))),
@@ -53,7 +54,7 @@ impl Attempts {
         &'t mut self,
         call: &Call,
         tx: &'t mut Tx<'_, T::Database>,
-    ) -> Boxed<'t, Result<T::Slot<'t>, Error>> {
+    ) -> BoxFuture<'t, Result<T::Slot<'t>, Error>> {
         let keep = tx.claim().and_then(|claim| claim.once.keep);
         let started = (*self.0).as_mut().map_or(Ok(()), |retry| retry.start_body(call, keep));
         Box::pin(async move {
@@ -73,7 +74,7 @@ impl Attempts {
         &mut self,
         result: &Result<R, Error>,
         cause: impl FnOnce(&R) -> Option<String>,
-    ) -> Option<Boxed<'static, bool>> {
+    ) -> Option<BoxFuture<'static, bool>> {
         let retry = (*self.0).as_mut().ok()?;
         match result {
             Ok(value) => retry.after_value(if retry.is_body_undone() { cause(value) } else { None }),
