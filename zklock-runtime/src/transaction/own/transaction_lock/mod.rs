@@ -18,7 +18,7 @@ use std::{any::TypeId, sync::Arc, time::Duration};
 use sqlx::Pool;
 use tokio::{
     runtime::Handle,
-    sync::{Semaphore, oneshot::Sender},
+    sync::{Semaphore, SemaphorePermit, oneshot::Sender},
     time::{sleep, timeout},
 };
 
@@ -202,34 +202,29 @@ impl<DB: TransactionLock> Contest<DB> {
         }
     }
 
+    /// Makes attempts until one gets the locks. Returns `None` if the call must use the queue, or if its
+    /// caller is gone.
     async fn contend(&self, mut may_give_way: bool, reply: &Sender<Arc<Hold>>) -> Option<Arc<Hold>> {
         let mut backoff = HOLD_BACK;
         let mut until = self.until;
         let mut has_held_back = false;
 
         loop {
-            let must_hold_back = match self.reservation.next_step() {
+            let obstacle = match self.reservation.next_step() {
                 ReservationStep::Queue => break,
-                ReservationStep::Wait => false,
-                ReservationStep::HoldBack => true,
+                ReservationStep::Wait => Obstacle::LocalCall,
+                ReservationStep::HoldBack => Obstacle::BusyPath,
                 ReservationStep::Attempt { expected, is_held } => {
-                    // A waiter needs one free connection, and must leave another one for the bodies.
-                    let permit = if let Some(waiters) = &self.waiters
-                        && self.free_connections() > 1
-                        && Tick::now() < self.until
-                    {
-                        waiters.try_acquire().ok()
-                    } else {
-                        None
-                    };
-
+                    let permit = self.permit_to_wait();
                     if permit.is_none() && is_held {
-                        false
+                        // An attempt that may not wait would only find the path held.
+                        Obstacle::LocalCall
                     } else {
                         match self.attempt(&expected, permit.is_some(), may_give_way).await {
                             Ok(hold) => return Some(hold),
-                            Err(Missed::Busy) => true,
+                            Err(Missed::Busy) => Obstacle::BusyPath,
                             Err(Missed::GaveWay) if reply.is_closed() => return None,
+                            // A call gives way only once, so that later calls cannot keep overtaking it.
                             Err(Missed::GaveWay) => {
                                 may_give_way = false;
                                 continue;
@@ -240,19 +235,13 @@ impl<DB: TransactionLock> Contest<DB> {
                 }
             };
 
-            if must_hold_back && !has_held_back && Tick::now() < until {
-                if !self.reservation.may_hold_back() {
-                    return None;
-                }
-                until = until.min(Tick::now() + MAX_HOLD_BACK);
+            if matches!(obstacle, Obstacle::BusyPath) && !has_held_back && Tick::now() < until {
+                until = self.hold_back_deadline(until)?;
                 has_held_back = true;
             }
 
             if Tick::now() < until && !reply.is_closed() {
-                tokio::select! {
-                    () = self.reservation.changed() => {}
-                    () = sleep(backoff.next_pause().min(until.remaining())) => {}
-                }
+                self.pause(&mut backoff, until).await;
             }
 
             if reply.is_closed() {
@@ -263,10 +252,24 @@ impl<DB: TransactionLock> Contest<DB> {
             }
         }
 
+        // The failure counts against the path, so that later calls do not keep holding back in vain.
         if has_held_back {
             self.reservation.on_failed_hold_back();
         }
         None
+    }
+
+    /// Returns a permit if the next attempt may wait for the holder in the database. Such a waiter needs
+    /// one free connection, and must leave another one for the bodies.
+    fn permit_to_wait(&self) -> Option<SemaphorePermit<'_>> {
+        if let Some(waiters) = &self.waiters
+            && self.free_connections() > 1
+            && Tick::now() < self.until
+        {
+            waiters.try_acquire().ok()
+        } else {
+            None
+        }
     }
 
     /// Returns the number of connections that the pool has idle or may still open.
@@ -274,4 +277,29 @@ impl<DB: TransactionLock> Contest<DB> {
         let unopened = self.pool.options().get_max_connections().saturating_sub(self.pool.size());
         self.pool.num_idle().saturating_add(unopened as usize)
     }
+
+    /// Returns the time until which the call holds back, which is `until` at the latest. Returns `None` if
+    /// the path's queue is unlikely to drain, because the call would then only lose its turn.
+    fn hold_back_deadline(&self, until: Tick) -> Option<Tick> {
+        self.reservation.may_hold_back().then(|| until.min(Tick::now() + MAX_HOLD_BACK))
+    }
+
+    /// Waits until the reservation changes or the next pause has passed. The pause is needed because
+    /// nothing notifies the call when the queue drains, or when another process releases the path.
+    async fn pause(&self, backoff: &mut Backoff, until: Tick) {
+        tokio::select! {
+            () = self.reservation.changed() => {}
+            () = sleep(backoff.next_pause().min(until.remaining())) => {}
+        }
+    }
+}
+
+/// The reason why a call pauses before its next attempt.
+#[derive(Clone, Copy)]
+enum Obstacle {
+    /// Another call of this process has its turn first, or holds one of the paths.
+    LocalCall,
+    /// A path has entries in its queue, or the database has found it held. The call *holds back*: it
+    /// retries for at most [`MAX_HOLD_BACK`], instead of joining the queue at once.
+    BusyPath,
 }
