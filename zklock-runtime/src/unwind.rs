@@ -9,19 +9,30 @@ use std::{
 };
 
 /// Runs `future`. If it panics, this function drops it and returns a message that starts with `subject`.
-pub(crate) async fn catch_panic<T>(subject: &str, future: impl Future<Output = T>) -> Result<T, String> {
+pub(crate) fn catch_panic<T>(
+    subject: &str,
+    future: impl Future<Output = T>,
+) -> impl Future<Output = Result<T, String>> {
+    catch_panic_with(future, move |message| match message {
+        Some(message) => format!("{subject} panicked: {message}"),
+        None => format!("{subject} panicked"),
+    })
+}
+
+/// Does the same as [`catch_panic`], but `describe` builds the error from the panic's message, if it has one.
+pub(crate) async fn catch_panic_with<T>(
+    future: impl Future<Output = T>,
+    describe: impl Fn(Option<&str>) -> String,
+) -> Result<T, String> {
     let mut future = pin!(future);
-    poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
+    poll_fn(move |context| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
         Ok(poll) => poll.map(Ok),
-        Err(payload) => Poll::Ready(Err(describe(subject, &*payload))),
+        Err(payload) => Poll::Ready(Err(describe(message_of(&*payload)))),
     })
     .await
 }
 
-fn describe(subject: &str, payload: &(dyn Any + Send)) -> String {
+fn message_of(payload: &(dyn Any + Send)) -> Option<&str> {
     let literal = payload.downcast_ref::<&str>().copied();
-    match literal.or_else(|| payload.downcast_ref().map(String::as_str)) {
-        Some(message) => format!("{subject} panicked: {message}"),
-        None => format!("{subject} panicked"),
-    }
+    literal.or_else(|| payload.downcast_ref().map(String::as_str))
 }

@@ -5,13 +5,7 @@
 //! work to its caller's list when its savepoint is released, and the outermost call starts the work.
 //! If a call ends in any other way, its list is simply dropped.
 
-use std::{
-    future::poll_fn,
-    mem,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-    task::Poll,
-};
+use std::{mem, sync::Arc};
 
 use sqlx_core::transaction::TransactionManager;
 
@@ -28,6 +22,7 @@ use crate::{
     observe::{SharedSpan, log},
     sync::Mutex,
     transaction::{BoxFuture, Database, Tx, connection_id, own::commit_work::TrackedWork},
+    unwind::catch_panic_with,
 };
 
 tokio::task_local! {
@@ -147,7 +142,10 @@ pub(super) fn prepare_task(
 
         for Work { future, span, is_chained } in work {
             let child = span.start_after_commit(is_chained);
-            let Some(error) = child.clone().boxed(IN_WORK.scope((), run(future))).await else { continue };
+            // The work gets no task of its own, because the runtime could end between that task's last
+            // poll and the record that the work has finished.
+            let run = child.clone().boxed(IN_WORK.scope((), catch_panic_with(future, describe_panic)));
+            let Some(error) = run.await.unwrap_or_else(Some) else { continue };
 
             // The subscriber may have filtered out the child, but not the warning.
             let span = if child.is_empty() { span } else { child };
@@ -160,19 +158,11 @@ pub(super) fn prepare_task(
     (tracked, task)
 }
 
-/// Runs `work`, and returns a message if it fails or panics. The work gets no task of its own, because
-/// the runtime could end between that task's last poll and the record that the work has finished.
-async fn run(mut work: BoxFuture<'static, Option<String>>) -> Option<String> {
-    poll_fn(|context| {
-        catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))).unwrap_or_else(|panic| {
-            let message = panic.downcast_ref::<String>().map(String::as_str);
-            Poll::Ready(Some(match message.or_else(|| panic.downcast_ref::<&str>().copied()) {
-                Some(message) => format!("the work panicked with message {message:?}"),
-                None => "the work panicked".to_owned(),
-            }))
-        })
-    })
-    .await
+fn describe_panic(message: Option<&str>) -> String {
+    match message {
+        Some(message) => format!("the work panicked with message {message:?}"),
+        None => "the work panicked".to_owned(),
+    }
 }
 
 /// Returns the id of `connection` and sqlx's transaction depth on it.
