@@ -47,7 +47,7 @@ pub(crate) use self::dialect::mysql::release_and_store;
 pub(crate) use self::own::transaction_lock::TransactionLockRequest;
 pub(crate) use self::{
     body::source::Origin,
-    driver::{Conflict, EarlyEnd, connection_id, records::Record},
+    driver::{Conflict, DialectName, EarlyEnd, connection_id, records::Record},
     errors::{Impossible, after_rollback, ended, failed, interrupted, not_committed, not_stored},
     fence::{adopt, clean_up, row_check::RowStatus, row_wait::RowWait},
     fence_row::Row,

@@ -20,8 +20,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, AfterConflict, Database, JoinStart, Once, OuterConnection, OuterOwner, RowStatus, RowWait, Tx,
-        TxSpec, WeakTestTransaction,
+        self, AfterConflict, Database, DialectName, JoinStart, Once, OuterConnection, OuterOwner, RowStatus,
+        RowWait, Tx, TxSpec, WeakTestTransaction,
     },
 };
 
@@ -127,10 +127,10 @@ impl<DB: Database> JoinAttempts<'_, '_, DB> {
 
 impl<DB: Database> Attempts for JoinAttempts<'_, '_, DB> {
     fn caller(&self) -> Caller {
-        match (DB::ONE_WRITER, DB::CHECK_KEEPS_LOCKS) {
-            (true, _) => Caller::Sqlite,
-            (false, true) => Caller::OpenOnInnoDb,
-            (false, false) => Caller::OpenOnPostgres,
+        match DB::DIALECT_NAME {
+            DialectName::Postgres => Caller::OpenOnPostgres,
+            DialectName::MySql => Caller::OpenOnInnoDb,
+            DialectName::Sqlite => Caller::Sqlite,
         }
     }
 

@@ -22,7 +22,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        Database, Row, RowStatus, RowWait, Running, failed, fence::row_check, pool::caveats::Caveat,
+        Database, DialectName, Row, RowStatus, RowWait, Running, failed, fence::row_check,
+        pool::caveats::Caveat,
     },
 };
 
@@ -178,7 +179,11 @@ impl<DB: Database> Checks<'_, DB> {
 
 impl<DB: Database> Attempts for Checks<'_, DB> {
     fn caller(&self) -> Caller {
-        if DB::CHECK_KEEPS_LOCKS { Caller::OwnOnInnoDb } else { Caller::OwnOnPostgres }
+        match DB::DIALECT_NAME {
+            DialectName::Postgres => Caller::OwnOnPostgres,
+            DialectName::MySql => Caller::OwnOnInnoDb,
+            DialectName::Sqlite => Caller::Sqlite,
+        }
     }
 
     fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted> {

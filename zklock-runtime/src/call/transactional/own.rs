@@ -19,8 +19,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, Begin, Connected, Database, Impossible, NotBegun, Once, RowStatus, RowWait, Tx, TxSpec,
-        fence::row_check,
+        self, Begin, Connected, Database, DialectName, Impossible, NotBegun, Once, RowStatus, RowWait, Tx,
+        TxSpec, fence::row_check,
     },
 };
 
@@ -89,10 +89,10 @@ struct OwnAttempts<'s, 'a, DB: Database> {
 
 impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
     fn caller(&self) -> Caller {
-        match (DB::ONE_WRITER, DB::CHECK_KEEPS_LOCKS) {
-            (true, _) => Caller::Sqlite,
-            (false, true) => Caller::OwnOnInnoDb,
-            (false, false) => Caller::OwnOnPostgres,
+        match DB::DIALECT_NAME {
+            DialectName::Postgres => Caller::OwnOnPostgres,
+            DialectName::MySql => Caller::OwnOnInnoDb,
+            DialectName::Sqlite => Caller::Sqlite,
         }
     }
 

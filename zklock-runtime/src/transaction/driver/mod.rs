@@ -117,6 +117,9 @@ pub trait Driver: sqlx::Database {
     /// up its outcome.
     type Identity: fmt::Debug + Send + Sync + 'static;
 
+    /// The database, for the rules that belong to one database and that no other constant describes.
+    const DIALECT_NAME: DialectName;
+
     /// The SQL that creates the fence table.
     const FENCE_TABLE: &'static str;
 
@@ -476,6 +479,19 @@ pub trait Abort: Driver {
         identity: &Self::Identity,
         row: &Row,
     ) -> impl SqlFuture<Option<CommitOutcome>>;
+}
+
+/// The databases that have a dialect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(
+    not(all(feature = "postgres", feature = "mysql", feature = "sqlite")),
+    allow(dead_code, reason = "each variant belongs to a feature")
+)]
+pub enum DialectName {
+    Postgres,
+    /// MariaDB or MySQL.
+    MySql,
+    Sqlite,
 }
 
 /// The table locations that a connection found. Schema names are quoted.

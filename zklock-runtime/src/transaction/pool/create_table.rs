@@ -1,7 +1,7 @@
 //! Creates a missing `zklock_fence` or `zklock_once` table on a connection of sqlx.
 
 use super::tables::{ONCE_TABLE, TABLE};
-use crate::transaction::driver::Database;
+use crate::transaction::driver::{Database, DialectName};
 
 /// Creates `table` under `name`, which may include a schema, unless the table exists.
 ///
@@ -21,7 +21,7 @@ pub(crate) async fn create_table<DB: Database>(
     let mut text = definition.replace(&format!(" {unqualified} ("), &format!(" {name} ("));
     // On PostgreSQL, `CREATE INDEX` waits for every open writer even if the index exists, and blocks all later
     // writers. The table and its index are committed together, so a second creator must fail at the table.
-    if matches!(table, Table::Once) && DB::TRANSACTIONAL_DDL && !DB::IN_PROCESS {
+    if matches!(table, Table::Once) && DB::DIALECT_NAME == DialectName::Postgres {
         text = text.replace("CREATE TABLE IF NOT EXISTS", "CREATE TABLE");
     }
 

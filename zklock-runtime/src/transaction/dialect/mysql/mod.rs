@@ -32,7 +32,7 @@ use crate::{
     store::mysql::{Hex, cluster_settings},
     sync::Mutex,
     transaction::{
-        driver::{Conflict, Driver, GUARD, Limits, MayRun, is_named, snapshots::Visibility},
+        driver::{Conflict, DialectName, Driver, GUARD, Limits, MayRun, is_named, snapshots::Visibility},
         fence_row::Row,
         pool::state::PoolState,
     },
@@ -96,6 +96,8 @@ struct ServerInfo {
 
 impl Driver for MySql {
     type Identity = Identity;
+
+    const DIALECT_NAME: DialectName = DialectName::MySql;
 
     const FENCE_TABLE: &'static str = "CREATE TABLE IF NOT EXISTS zklock_fence (
     path varbinary(512) NOT NULL PRIMARY KEY,

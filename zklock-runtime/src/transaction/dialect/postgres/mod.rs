@@ -58,7 +58,7 @@ use crate::{
     sync::Mutex,
     transaction::{
         driver::{
-            Driver, Found, GUARD, Limits, MayRun, drain,
+            DialectName, Driver, Found, GUARD, Limits, MayRun, drain,
             function::{Arguments, Called, Version},
             is_named, roll_back_all,
             snapshots::Visibility,
@@ -120,6 +120,8 @@ struct ServerInfo {
 
 impl Driver for Postgres {
     type Identity = Identity;
+
+    const DIALECT_NAME: DialectName = DialectName::Postgres;
 
     const FENCE_TABLE: &'static str = companions::FENCE_TABLE;
 

@@ -46,7 +46,7 @@ use crate::{
     error::code::{code, sqlite},
     sync::Mutex,
     transaction::{
-        driver::{Driver, GUARD, Limits, MayRun, Options, is_named, snapshots::Snapshots},
+        driver::{DialectName, Driver, GUARD, Limits, MayRun, Options, is_named, snapshots::Snapshots},
         fence_row::Row,
         pool::state::PoolState,
     },
@@ -65,6 +65,8 @@ impl Snapshots for Sqlite {}
 
 impl Driver for Sqlite {
     type Identity = Identity;
+
+    const DIALECT_NAME: DialectName = DialectName::Sqlite;
 
     const FENCE_TABLE: &'static str = "CREATE TABLE IF NOT EXISTS zklock_fence (
     path text NOT NULL PRIMARY KEY,
