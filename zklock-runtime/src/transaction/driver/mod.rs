@@ -4,6 +4,34 @@
 //! sqlx's nested transactions. `fence_table` and `row_locks` declare the statements on fence rows,
 //! `records` those on idempotency keys, `replicas` those that wait for replication, and `snapshots`
 //! those that detect stale reads. `function` has the types for calling zklock's database function.
+//!
+//! # The constants of the dialects
+//!
+//! This table has every constant of those traits, except for the texts of SQL statements and messages. A
+//! test compares it with the code.
+//!
+//! | constant | PostgreSQL | MariaDB and MySQL | SQLite |
+//! |---|---|---|---|
+//! | [`Driver::DIALECT_NAME`] | `Postgres` | `MySql` | `Sqlite` |
+//! | [`Driver::DEPTH_IS_CURRENT`] | true | true | false |
+//! | [`Driver::IN_PROCESS`] | false | false | true |
+//! | [`Driver::ENDS_SILENTLY`] | false | true | true |
+//! | [`Driver::ENDS_ON_CONFLICT`] | false | true | false |
+//! | [`Driver::DROPS_STATEMENTS`] | false | true | false |
+//! | [`Driver::LIMITS_TOTAL_TIME`] | true | false | false |
+//! | [`Driver::TRANSACTIONAL_DDL`] | true | false | true |
+//! | [`Driver::ONE_WRITER`] | false | false | true |
+//! | [`Driver::UNDOES_ALL`] | true | false | true |
+//! | [`Driver::UNDOES_AT_ONCE`] | true | false | false |
+//! | [`Driver::HAS_FUNCTION`] | true | false | false |
+//! | [`FenceTable::ADVANCE_CREATES_ROW`] | false | false | true |
+//! | [`Records::COMMITS_BY_DDL`] | false | true | false |
+//! | [`Records::STORES_AFTER_CHECK`] | true | true | false |
+//! | [`RowLocks::CHECK_KEEPS_LOCKS`] | false | true | true |
+//! | [`RowLocks::LOCKS_GAPS`] | false | true | false |
+//! | [`RowLocks::USUAL_WAIT`] | `None` | `Some(50s)` | `Some(5s)` |
+//! | [`Snapshots::OVERWRITES_NEWER_ROWS`] | false | true | false |
+//! | [`Snapshots::SNAPSHOT_TIME`] | `FirstStatement` | `FirstRead` | `FirstStatement` |
 
 pub(super) mod fence_table;
 pub(super) mod function;
@@ -11,6 +39,8 @@ pub(super) mod records;
 pub(super) mod replicas;
 pub(super) mod row_locks;
 pub(super) mod snapshots;
+#[cfg(test)]
+mod tests;
 
 use std::{fmt, sync::Arc, time::Duration};
 
