@@ -66,6 +66,7 @@ impl Postgres {
 
         // A pool silently retries when the connection is refused. If connecting takes longer than
         // 500 ms, connect directly as well to learn the real error.
+        // See `PoolInner::connect` in sqlx-core 0.9.1.
         let why = async {
             sleep(Duration::from_millis(500)).await;
             match outlined(self.options.quiet().connect()).await {

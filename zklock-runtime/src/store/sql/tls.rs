@@ -17,6 +17,10 @@ use crate::{
 /// Installs a default provider for rustls if sqlx needs one to connect with `options`. sqlx brings
 /// its own provider, except in the mode that verifies the authority but not the host name.
 ///
+/// In that mode, the rustls `connector` of sqlx-core 0.9.1 calls `WebPkiServerVerifier::builder`
+/// without its provider. `the_mode_verify_ca_finds_a_provider` in `tests/tls/postgres.rs` tests
+/// this.
+///
 /// The application can enable TLS in sqlx itself, so this function exists whenever one of zklock's
 /// features adds a provider to rustls.
 #[cfg(any(feature = "sqlx-tls", feature = "zookeeper-tls", feature = "redis"))]

@@ -155,12 +155,15 @@ pub trait Driver: sqlx::Database {
 
     /// Whether sqlx's count of nested transactions is always up to date. If this is `false`, call
     /// [`settle`](Self::settle) before reading the count.
+    ///
+    /// In sqlx-sqlite 0.9.1, `ConnectionWorker::start_rollback` only sends a command, and the
+    /// worker thread lowers the count later.
     const DEPTH_IS_CURRENT: bool = true;
 
     /// Whether the database runs in this process, as SQLite does. Such a database differs in three
     /// ways:
     ///
-    /// - sqlx itself rolls back a cancelled BEGIN.
+    /// - sqlx's worker thread rolls back a cancelled BEGIN, so zklock need not close the connection.
     /// - Another connection cannot abort a transaction. zklock can only interrupt the running
     ///   statement, and wait for the call to roll back.
     /// - Closing the last connection can destroy an in-memory database.
@@ -424,6 +427,10 @@ pub trait Driver: sqlx::Database {
     /// method therefore sets a new, empty savepoint with that name, which
     /// [`pop_savepoint`](Self::pop_savepoint) removes later. SQLite needs no new savepoint, because
     /// sqlx handles the case there.
+    ///
+    /// In sqlx-postgres and sqlx-mysql 0.9.1, `TransactionManager::commit` lowers the depth only
+    /// after the reply. `a_drop_during_commit_keeps_the_outer_transaction` in
+    /// `transaction/tests/join.rs` tests this.
     fn release(connection: &mut Self::Connection, savepoint: &str) -> impl SqlFuture<()>;
 
     /// Discards the innermost savepoint, and lowers sqlx's transaction depth by one. Call this only
@@ -624,6 +631,9 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
 ///
 /// On MySQL this is not cancel safe, because sqlx forgets the header of a packet that has arrived in part. To
 /// wait longer, poll the same future again.
+///
+/// In sqlx-mysql 0.9.1, `recv_packet_part` consumes the header before it awaits the payload.
+/// `tests/unwell/cases/abandoned.rs` reproduces this.
 pub(crate) async fn drain<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
     loop {
         match connection.flush().await {
@@ -649,6 +659,10 @@ pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize
 }
 
 /// Returns the name that sqlx has given to the savepoint of its innermost nested transaction.
+///
+/// In sqlx-core 0.9.1, `begin_ansi_transaction_sql` chooses that name.
+/// `a_joined_call_commits_with_the_outer_transaction` in `transaction/tests/join.rs` fails if it
+/// changes.
 pub(crate) fn innermost_savepoint<DB: Database>(connection: &DB::Connection) -> String {
     let around = DB::TransactionManager::get_transaction_depth(connection).saturating_sub(1);
     format!("_sqlx_savepoint_{around}")

@@ -329,6 +329,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
         // If the nested BEGIN fails or is cancelled, sqlx's SQLite driver also rolls back the
         // enclosing level, which is this call's savepoint. Clear the `open` flag until BEGIN has
         // succeeded. Otherwise `Drop` would roll back again, and undo the outer transaction.
+        // In sqlx-sqlite 0.9.1, the worker's `Command::Begin` undoes a BEGIN that nobody awaits,
+        // and the dropped `Transaction` then queues another rollback.
+        // `a_drop_while_the_parameter_opens_keeps_the_outer_transaction` in
+        // `transaction/tests/join.rs` tests this.
         self.open = false;
         let nested = DB::nested(&mut self.connection).await?;
         self.open = true;

@@ -371,6 +371,9 @@ async fn release<DB: Database>(
     // sqlx has now run all queued rollbacks, so its count of nested transactions is accurate.
     // Exactly one transaction must be open. With more, sqlx's `commit` would only release a
     // savepoint, and with none it would do nothing. Both cases would look like success.
+    // See `commit_ansi_transaction_sql` in sqlx-core 0.9.1, and each driver's `commit`.
+    // `a_leaked_nested_transaction_prevents_the_commit` in `transaction/tests/ended.rs` tests the
+    // first case.
     Ok(match DB::TransactionManager::get_transaction_depth(connection) {
         1 => stored.map_err(|error| not_stored(hold, error)),
         _ => Err(not_committed(hold, IgnoredFailure::Depth)),

@@ -136,6 +136,8 @@ impl<DB: Database> OwnTransaction<DB> {
         let connection = self.connection.as_deref_mut().ok_or(Failure::Error)?;
 
         // sqlx has an unsent request only if it has queued the rollback of a nested transaction.
+        // In sqlx-postgres and sqlx-mysql 0.9.1, `start_rollback` only writes to the buffer that
+        // `should_flush` checks.
         let limit = if verify && connection.should_flush() {
             patience.for_pending_undo::<DB>(&timer.hold)
         } else {

@@ -123,6 +123,10 @@ impl<DB: Database> OwnTransaction<DB> {
     /// Returns whether sqlx still considers the transaction open. When a nested BEGIN is cancelled,
     /// sqlx can roll back the whole transaction. Anything that the body wrote after that was
     /// committed immediately.
+    ///
+    /// In sqlx-core 0.9.1, `Transaction::begin` creates the value that rolls back on drop before it
+    /// awaits the driver. `a_cancelled_nested_begin_causes_no_false_commit` in
+    /// `transaction/tests/ended.rs` tests this.
     pub(crate) fn is_counted(&self) -> bool {
         self.connection.as_deref().is_some_and(|open| DB::TransactionManager::get_transaction_depth(open) > 0)
     }
@@ -163,6 +167,7 @@ impl<DB: Database> OwnTransaction<DB> {
         if let Some(mut connection) = self.connection.take() {
             // Dropping a pool connection spawns a task, and this thread may not be inside a
             // runtime.
+            // See `PoolConnection::drop` in sqlx-core 0.9.1.
             let _context = self.handle.enter();
             connection.close_on_drop();
             drop(connection);

@@ -4,6 +4,10 @@
 //! It times out while sqlx tests its connection, which closes the connection. The next request then
 //! has too little time to open a new one, and so on.
 //!
+//! In sqlx-core 0.9.1, `PoolInner::acquire` has one timeout for the wait, `check_idle_conn` and
+//! `connect`. The tests `calls_keep_committing_..` in `tests/databases/hosted/overload.rs` create
+//! such an overload.
+//!
 //! Once a request has timed out, a request whose turn comes too late therefore passes that turn on,
 //! and joins the back of the queue for the rest of its time. All other requests keep their positions
 //! among the application's own queries, and no request gives up early.

@@ -8,6 +8,11 @@
 //!
 //! sqlx does not report the turn, but it wakes a queued request only for its turn or for an error.
 //! A wrong guess in this module costs at most one connection or those round trips.
+//!
+//! In sqlx-core 0.9.1, the queue is the semaphore in `PoolInner::acquire_permit`, and
+//! `PoolInner::acquire` owns the connection while it tests it.
+//! `rejected_and_cancelled_calls_leave_no_request_in_the_pool` in
+//! `tests/databases/hosted/overload.rs` tests this.
 
 use std::{
     future::ready,

@@ -1,4 +1,10 @@
 //! Protects BEGIN and COMMIT from being cancelled halfway.
+//!
+//! In sqlx-mysql 0.9.1, `MySqlTransactionManager::begin` counts a transaction only after the reply,
+//! so a cancelled BEGIN queues no rollback. The pool's `return_to_pool` in sqlx-core only sends a
+//! ping, and the next borrower would write inside that transaction.
+//! `a_begin_dropped_at_any_step_leaves_the_pool_clean` in `transaction/tests/cancelled.rs` tests
+//! this.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

@@ -133,6 +133,9 @@ impl_debug!(PoolState);
 
 /// Identifies a pool. All clones share the id while any of them is alive, even after the connect
 /// options change.
+///
+/// In sqlx-core 0.9.1, `Pool::options` returns a field of the `PoolInner` that the clones share.
+/// `a_pool_shares_its_state_only_with_its_clones_and_keeps_it_when_closed` below tests this.
 pub(crate) fn pool_id<DB: Database>(pool: &Pool<DB>) -> usize {
     std::ptr::from_ref(pool.options()).addr()
 }

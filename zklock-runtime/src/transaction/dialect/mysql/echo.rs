@@ -4,6 +4,9 @@
 //! PREPARE. Such a connection usually hangs or fails. But a binary row starts with the same byte as an OK packet, so
 //! leftover rows can also pass for the replies to COMMIT, to ROLLBACK and to the pool's pings.
 //!
+//! In sqlx-mysql 0.9.1, `recv_packet_part` loses the header, and `wait_until_ready` takes the first packet of
+//! a PREPARE's reply for the whole reply. `tests/unwell/cases/abandoned.rs` reproduces both.
+//!
 //! [`check`] costs a round trip. The messages that precede a commit or a verified rollback therefore
 //! call it only if their own reply has an unexpected shape.
 
@@ -18,6 +21,9 @@ use super::message::MARKER;
 ///
 /// This fails cleanly after an abandoned PREPARE. A statement without rows can hang there, or make sqlx panic,
 /// because sqlx decodes its OK packet as the definition of a column.
+///
+/// In sqlx-mysql 0.9.1, `ColumnDefinition::decode_with` reads its last fields without checking the length.
+/// `g05_a_hang_up_during_a_prepare_causes_no_panic` in `tests/unwell/cases/abandoned.rs` tests this.
 pub(super) async fn check(connection: &mut MySqlConnection) -> sqlx::Result<()> {
     let (number, _) = Uuid::new_v4().as_u64_pair();
     let rows =

@@ -371,6 +371,9 @@ fn update(row: &Row) -> String {
 /// Runs the statements in `text`, and returns the number of rows that the last one matched. If
 /// `text` begins with [`IDENTIFY`], that query's result is stored in `identity` as soon as it
 /// arrives, so that the later statements can be killed while they wait.
+///
+/// The server counts matched rows instead of changed ones, because
+/// `MySqlConnectOptions::found_rows` is on by default in sqlx-mysql 0.9.1.
 async fn identify(
     connection: &mut MySqlConnection,
     identity: Option<&Identity>,

@@ -3,6 +3,9 @@
 //! sqlx logs the text of a slow statement, so no text may contain a key, the values of `same` or a result. A
 //! message with several statements cannot have parameters. [`bind`] therefore puts these values into user
 //! variables, which the next message reads.
+//!
+//! In sqlx-core 0.9.1, `QueryLogger::finish` logs the text, but no parameters. `tests/once/cases/logs.rs`
+//! searches the log for the values.
 
 use std::{fmt::Write, future::poll_fn, time::Duration};
 

@@ -146,6 +146,7 @@ pub(super) async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnec
 
     // Disable named prepared statements, because a pooler may use a different backend for each
     // transaction.
+    // In sqlx-postgres 0.9.1, `prepare` names a statement only if the cache is enabled.
     let mut connection = outlined(options.clone().statement_cache_capacity(0).connect()).await?;
 
     let has_transaction_timeout = connection.server_version_num() >= Some(17_00_00);

@@ -333,8 +333,11 @@ impl Driver for Postgres {
         }
 
         // Run a harmless query first, which fails if the caller's transaction is already aborted.
-        // If the SAVEPOINT failed instead, sqlx would react by rolling back the caller's
-        // transaction.
+        // If the SAVEPOINT failed instead, `PgTransactionManager::begin` in sqlx-postgres 0.9.1
+        // would queue a rollback to it. That rollback would fail the caller's next statement, or
+        // hit an older savepoint of the same name.
+        // `joining_does_not_change_a_failed_outer_transaction` in `transaction/tests/join.rs` tests
+        // this.
         run_checked(connection, "").await?;
         PgTransactionManager::begin(connection, None).await
     }
@@ -496,6 +499,11 @@ impl Identity {
 /// Dropping sqlx's future halfway rolls back twice, which ends the outer transaction too. With a
 /// leaked future, sqlx keeps counting the nested transaction, and zklock rolls it back when the
 /// outer transaction ends.
+///
+/// In sqlx 0.9.1, one rollback comes from the `Rollback` guard in `PgTransactionManager::begin`,
+/// and the other from the `Transaction` itself.
+/// `a_drop_while_the_parameter_opens_keeps_the_outer_transaction` in `transaction/tests/join.rs`
+/// tests this.
 async fn or_forgotten<T>(future: impl Future<Output = sqlx::Result<T>>) -> sqlx::Result<T> {
     let mut future = ManuallyDrop::new(Box::pin(future));
     let outcome = future.as_mut().await;

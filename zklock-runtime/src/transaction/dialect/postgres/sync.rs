@@ -3,6 +3,10 @@
 //! sqlx assumes that the next reply belongs to its latest request. If the body neither finished nor
 //! aborted a COPY, or did not await its end, one extra reply is left unread. Every later request
 //! then gets the previous request's reply, and a failed COMMIT would look successful.
+//!
+//! In sqlx-postgres 0.9.1, `PgCopyIn::begin` and `pg_begin_copy_out` do not add their query to
+//! `pending_ready_for_query_count`, so `wait_until_ready` does not skip its reply.
+//! `tests/faults/unread_replies.rs` reproduces this.
 
 use std::{
     fmt::Write,

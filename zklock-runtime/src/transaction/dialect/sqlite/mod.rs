@@ -265,6 +265,9 @@ fn bind_advance(text: &'static str, row: &Row) -> Query {
 ///
 /// The driver sets the flag when a running COMMIT or ROLLBACK future is dropped. If the flag stayed
 /// set, a later transaction could miss its rollback, and its writes could be committed.
+///
+/// In sqlx-sqlite 0.9.1, the flag is `ignore_next_start_rollback` in `ConnectionWorker::establish`.
+/// `a_rollback_that_nobody_waited_for_does_not_swallow_the_next_one` below tests this.
 fn reset_ignored_rollback(connection: &mut SqliteConnection) {
     if SqliteTransactionManager::get_transaction_depth(connection) == 0 {
         SqliteTransactionManager::start_rollback(connection);

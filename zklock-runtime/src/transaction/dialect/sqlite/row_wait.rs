@@ -48,6 +48,7 @@ struct LoweredTimeout<'c> {
 impl Drop for LoweredTimeout<'_> {
     fn drop(&mut self) {
         // The first poll passes the statement to sqlx's worker thread, which runs it before the next one.
+        // See `ConnectionWorker::execute` in sqlx-sqlite 0.9.1.
         let text = format!("PRAGMA busy_timeout = {}", self.usual);
         let restore = pin!(raw_sql(AssertSqlSafe(text)).execute(&mut *self.connection));
         let _ = restore.poll(&mut Context::from_waker(Waker::noop()));
