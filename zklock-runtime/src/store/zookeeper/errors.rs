@@ -19,6 +19,9 @@ pub(crate) enum ErrorClass {
 /// Classifies an error of the client library. Any error that is not a known refusal counts as
 /// unknown, because a lost reply has many forms, such as `ConnectionLoss` and `Custom` (a broken or
 /// silent connection).
+///
+/// In zookeeper-client 0.11.2, `serve_session` creates both errors.
+/// `store/zookeeper/tests/lost_messages.rs` loses requests and replies.
 pub(crate) fn kind(error: &zk::Error) -> ErrorClass {
     match error {
         zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => {

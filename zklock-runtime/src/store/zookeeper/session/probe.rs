@@ -1,9 +1,12 @@
 //! Finds out why no server has accepted a connection.
 //!
-//! The client library reports every failed connection as "no available hosts", so a wrong
-//! certificate would look like an outage and be retried forever. After such a failure, we contact
-//! each server ourselves. A probe opens no session, and sends no credentials except the client
-//! certificate.
+//! The client library reports a failed connection as "no available hosts", unless the server has
+//! rejected the login or the session. A wrong certificate would therefore look like an outage and
+//! be retried forever. After such a failure, we contact each server ourselves. A probe opens no
+//! session, and sends no credentials except the client certificate.
+//!
+//! In zookeeper-client 0.11.2, `Session::start_once` only logs the cause. `mistakes_are_named` in
+//! `tests/tls/zookeeper.rs` tests this.
 
 use std::{io, time::Duration};
 

@@ -1,9 +1,13 @@
 //! Moves a session to a new connection.
 //!
 //! The client library's own reconnects can outlast the lease. It may wait again for the server that
-//! has just gone silent, its pauses grow without a limit, its list of servers is fixed, and it ends
-//! the session if one server rejects the login. Its only setting for this, the connection timeout,
-//! would also disconnect from a server that is merely slow.
+//! has just gone silent, its pauses double in every round, its list of servers is fixed, and it
+//! ends the session if one server rejects the login. Its only setting for this, the connection
+//! timeout, would also disconnect from a server that is merely slow.
+//!
+//! In zookeeper-client 0.11.2, see `Session::serve`, `Session::start` and
+//! `IterableEndpoints::timeout`. `store/zookeeper/tests/reconnects.rs` has a test for each of these
+//! cases.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,6 +35,11 @@ const PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// A new client does not tell the server which transactions the session has seen, so a deposed
 /// leader would accept it and serve stale reads. A server that has committed our write has also
 /// applied every earlier transaction. No other request may use the connection before that write.
+///
+/// In zookeeper-client 0.11.2, `SessionInfo::last_zxid` is always zero, which passes the check in
+/// `ZooKeeperServer.processConnectRequest` of ZooKeeper 3.8.0.
+/// `g01_a_new_connection_is_not_used_before_it_has_committed_a_write` in
+/// `store/zookeeper/tests/reconnects.rs` tests this.
 pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Heartbeat)> {
     let mut suspect = session.connection_handle().server;
     let mut head_start = first_head_start(&session);
@@ -117,6 +126,10 @@ fn first_head_start(session: &Session) -> Duration {
 
 /// Retries until a server accepts the session. Returns `None` if the session has expired, or if the
 /// server has put the connection into another session.
+///
+/// In zookeeper-client 0.11.2, `handle_connect_response` accepts another session id or a shorter
+/// timeout without an error. `store/zookeeper/tests/session_swap.rs` tests the id, and
+/// `tests/stores/zookeeper/settings.rs` the timeout.
 async fn resume(
     session: &Arc<Session>,
     suspect: &str,

@@ -317,6 +317,7 @@ async fn transactions(
             .ask(|client| async move {
                 // The ZooKeeper client sends a request as soon as its future is created. Creating
                 // all futures before awaiting any makes the whole chunk take one round trip.
+                // zookeeper-client 0.11.2 promises this in the documentation of `Client`.
                 let asked: Vec<_> =
                     names.iter().map(|name| client.check_stat(&format!("{directory}/{name}"))).collect();
 
