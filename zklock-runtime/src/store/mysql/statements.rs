@@ -7,6 +7,10 @@
 //! After a time limit or `KILL QUERY` has interrupted a statement, MariaDB skips its remaining
 //! subqueries, and may still report success. A skipped subquery gives NULL, or false in `EXISTS`.
 //! Neither value may therefore count as proof that a row is missing.
+//!
+//! In MariaDB 10.11, `Item_subselect::exec` returns early, and `Item_exists_subselect::val_bool`
+//! then gives false. `g01_an_interrupted_check_does_not_report_an_occupied_queue_as_empty` in
+//! `transaction/dialect/mysql/transaction_lock.rs` tests this.
 
 use std::{
     fmt::{Display, Write},

@@ -19,6 +19,10 @@ pub(crate) enum Delivery {
     NotFound,
     /// The backend was spared, because its COMMIT is waiting for a synchronous standby. A signal would
     /// end that wait, and a commit that exists only on the primary would look as if it were replicated.
+    ///
+    /// In PostgreSQL 15, `SyncRepWaitForLSN` stops waiting after either signal, and only warns.
+    /// `g12_a_role_that_cannot_see_a_wait_for_the_standby_does_not_end_it` in
+    /// `tests/databases/hosted/signals.rs` tests the case of [`Self::Hidden`].
     AwaitsStandby,
     /// The backend was spared, because this role cannot see whether it is waiting for a standby.
     Hidden,

@@ -53,6 +53,10 @@ fn storage() -> String {
 ///   stored under the negated run, records its original `xmin` for comparison.
 ///
 /// The database function in `begin.sql` reads only the second row, which covers all three cases.
+///
+/// The manual of PostgreSQL 15 describes the first case under `UNLOGGED` in CREATE TABLE.
+/// `g02_tokens_grow_after_the_server_lost_its_last_tickets` in `tests/conformance/database.rs`
+/// imitates that case by emptying the table.
 pub(super) fn current_run() -> String {
     format!(
         "(SELECT r.run FROM zklock_run r WHERE r.run = (SELECT run FROM zklock_server WHERE only_row) \

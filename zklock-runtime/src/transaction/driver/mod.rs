@@ -67,6 +67,13 @@ pub(crate) type MayRun = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// The name of the guard savepoint, which is set after BEGIN and released just before COMMIT. A
 /// successful release proves that neither the body nor the server ended the transaction in between.
+///
+/// The reply to COMMIT does not prove that. In PostgreSQL 15, `EndTransactionBlock` turns the
+/// COMMIT of a failed transaction into a rollback, without an error. In MariaDB 10.11,
+/// `mysql_execute_command` commits before DDL, and InnoDB's `convert_error_code_to_mysql` reports a
+/// deadlock as a rollback of the whole transaction. SQLite 3.54 documents its own rollbacks under
+/// `sqlite3_get_autocommit`. `transaction/tests/ended.rs` and `tests/faults/deadlock.rs` test these
+/// cases.
 pub(crate) const GUARD: &str = "zklock_guard";
 
 /// The reason why the database has rolled back a whole transaction.

@@ -3,6 +3,10 @@
 //! If `KILL QUERY` falls between two statements of one message, the server drops the rest, although it has announced
 //! more results. sqlx then waits for them before it sends anything else, so the application could neither roll back
 //! nor return the connection to its pool. sqlx cannot close a borrowed connection, so the server has to do that.
+//!
+//! In MariaDB 10.11, `dispatch_command` leaves its loop over the statements as soon as the connection is
+//! marked as killed. `g05_a_connection_without_its_reply_is_ended` in `tests/unwell/cases/stuck.rs` imitates
+//! this by holding the reply back.
 
 use std::{sync::Arc, time::Duration};
 

@@ -3,6 +3,10 @@
 //! Since 3.8.4 and 3.9.2, a server sends no watch events for such a node (CVE-2024-23944), not even
 //! for its deletion, and refuses `exists` on it (ZOOKEEPER-2590). It refuses only if the node
 //! exists, so polling still detects the deletion.
+//!
+//! In ZooKeeper 3.9.3, `NIOServerCnxn.process` and `FinalRequestProcessor` make these checks.
+//! `a_waiter_notices_the_deletion_of_unreadable_nodes` in `store/zookeeper/tests/permissions.rs`
+//! tests this.
 
 use std::{sync::Arc, time::Duration};
 

@@ -14,6 +14,9 @@ pub(crate) struct Deadlines {
     heard: AtomicU64,
     /// A newly elected leader keeps the session until this time, judging by the writes that a
     /// quorum committed.
+    ///
+    /// In ZooKeeper 3.8.0, the constructor of `SessionTrackerImpl` gives every session a full
+    /// timeout.
     written: AtomicU64,
 }
 

@@ -11,6 +11,10 @@ use crate::background::clock::Tick;
 /// session timeout. A follower that is cut off just after it replies never reports that heartbeat.
 /// After a gap in the heartbeats, the leader may therefore know nothing newer than the start of the
 /// gap.
+///
+/// In ZooKeeper 3.8.0, `Leader.lead` pings the followers every half tick, and `Learner.ping`
+/// replies with the active sessions.
+/// `the_lease_always_ends_before_the_leader_can_expire_the_session` below tests the calculation.
 #[derive(Debug)]
 pub(crate) struct Heartbeats {
     timeout: Duration,

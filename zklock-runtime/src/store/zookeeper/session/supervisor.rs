@@ -392,6 +392,10 @@ const POLLS_PER_SWEEP: usize = 200;
 /// Sends one heartbeat: a write, which needs a quorum, or a `sync`, which needs the leader. A read
 /// is not enough, because an isolated follower answers reads for seconds after the leader has
 /// expired the session.
+///
+/// In ZooKeeper 3.8.0, `FollowerRequestProcessor` forwards writes and `sync` to the leader, but no
+/// reads. `a_holder_on_an_isolated_follower_stops_before_the_next_grant` in
+/// `store/zookeeper/tests/ensemble.rs` tests this.
 async fn heartbeat(session: Arc<Session>, is_write: bool) -> Outcome {
     let sent = Tick::now();
     let Ok(client) = session.client() else { return Outcome::Failed };

@@ -13,6 +13,10 @@ use crate::error::Error;
 /// That transaction lists the paths of all ephemeral nodes. A server writes it at any size,
 /// but reads at most `jute.maxbuffer` plus `jute.maxbuffer.extrasize`, which is 2 MiB by default.
 /// After a larger one, the server cannot restart and an ensemble stops (ZOOKEEPER-4306).
+///
+/// In ZooKeeper 3.8.0 and 3.9.3, `PrepRequestProcessor` puts all paths into one `CloseSessionTxn`.
+/// The limit is in `BinaryInputArchive.checkLength`. `store/zookeeper/tests/weight.rs` restarts a
+/// server after thousands of locks.
 #[derive(Debug, Default)]
 pub(crate) struct Weight(AtomicUsize);
 

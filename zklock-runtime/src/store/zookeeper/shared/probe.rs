@@ -1,7 +1,8 @@
 //! Obtains the zxid and the server's time for a multi request. To do so, the request creates a
 //! temporary node, writes to it and deletes it again.
 //!
-//! In a multi, a create returns neither value (ZOOKEEPER-4026), but a data write returns both.
+//! On ZooKeeper 3.8.0, a create in a multi returns neither value (ZOOKEEPER-4026), but a data write
+//! returns both. Version 3.9.3 no longer has that fault in `MultiOperationRecord.deserialize`.
 
 use zookeeper_client as zk;
 

@@ -4,6 +4,9 @@
 //! row which is newer than its snapshot. Every holder of a path writes the fence row, so that would end most
 //! transactions that read before they lock. zklock therefore turns the setting off for each of its own
 //! statements in such a transaction, and `snapshot` detects stale reads. The body keeps the setting.
+//!
+//! In MariaDB 10.11, `lock_clust_rec_read_check_and_lock` makes that check.
+//! `tests/databases/mysql/conflicts.rs` runs with the setting on.
 
 use std::{
     future::poll_fn,

@@ -141,6 +141,9 @@ impl Driver for MySql {
         if let Some(isolation) = limits.isolation {
             // With `autocommit = 0`, the previous statement has implicitly begun a transaction,
             // inside which `SET TRANSACTION` is refused. COMMIT ends that transaction.
+            // See `check_tx_isolation` in MariaDB 10.11.
+            // `g04_a_transaction_begins_on_a_connection_without_autocommit` in
+            // `tests/timeouts_and_rollbacks/mysql.rs` tests this.
             let _ = write!(text, "; COMMIT; SET TRANSACTION ISOLATION LEVEL {}", isolation.sql());
         }
         let _ = write!(text, "; START TRANSACTION; SAVEPOINT {GUARD}");
@@ -210,6 +213,7 @@ impl Driver for MySql {
         // Queue a rollback to the empty savepoint, which lowers sqlx's transaction depth. No
         // RELEASE is needed, because MySQL replaces a savepoint when another with the same name is
         // set.
+        // See `trans_savepoint` in MariaDB 10.11.
         MySqlTransactionManager::start_rollback(connection);
         Ok(())
     }
@@ -227,6 +231,9 @@ impl Driver for MySql {
         // Warning 1196 means that writes to non-transactional tables were not rolled back. The list
         // may also contain warnings of earlier statements, so check them all. The LIMIT overrides
         // `sql_select_limit`.
+        // In MariaDB 10.11, `ha_rollback_trans` and `trans_rollback_to_savepoint` add the warning,
+        // and still succeed. `g12_reports_writes_that_survive_a_rollback` in
+        // `tests/timeouts_and_rollbacks/mysql.rs` tests this.
         for warning in raw_sql("SHOW WARNINGS LIMIT 65535").fetch_all(connection).await? {
             if warning.try_get_unchecked::<u32, _>(1)? == u32::from(my::INCOMPLETE_ROLLBACK) {
                 return Ok(false);
@@ -412,6 +419,10 @@ impl ServerInfo {
     /// Returns the upper bits of the `UUID_SHORT()` value, which encode the server's id and its
     /// start time in seconds. The result changes when the server restarts. It also grows by one
     /// whenever the counter in the lower 24 bits overflows.
+    ///
+    /// In MariaDB 10.11, `uuid_short_init` sets these bits.
+    /// `who_has_the_same_number_after_a_quick_restart_is_not_killed` in `abort/mod.rs` tests a
+    /// restart.
     fn started(&self) -> u64 {
         self.short_id >> 24
     }

@@ -122,6 +122,11 @@ impl Abort for Postgres {
 /// An SQL expression for a time that is not before the server's last crash. The crash of a backend
 /// does not change the server's start time, but recovery resets all statistics. Every role may read
 /// this view, and a manual reset only makes the time later.
+///
+/// In PostgreSQL 15, `StartupXLOG` calls `pgstat_discard_stats` after a crash. It also takes the
+/// next transaction id from the checkpoint and the log, which is why ids can repeat.
+/// `g12_a_commit_with_the_same_id_after_a_crash_is_not_taken_for_ours` in
+/// `tests/faults/outcomes/postgres.rs` reproduces this.
 const LAST_CRASH: &str = "(SELECT stats_reset FROM pg_stat_archiver)";
 
 /// Returns whether the SQL expression `time` is before the transaction began. This compares two
@@ -188,6 +193,8 @@ pub(super) async fn signal(connection: &mut PgConnection, signal: Signal, key: i
 
 /// Returns the `txid_status` of the transaction `xid`, such as `committed` or `aborted`. Returns
 /// `None` for an id that a crash has made unused again, for which `txid_status` would fail.
+///
+/// In PostgreSQL 15, `TransactionIdInRecentPast` raises that error.
 async fn status(connection: &mut PgConnection, xid: i64) -> sqlx::Result<Option<String>> {
     query_scalar("SELECT CASE WHEN $1 < txid_snapshot_xmax(txid_current_snapshot()) THEN txid_status($1) END")
         .bind(xid)

@@ -82,6 +82,10 @@ pub struct Identity {
     /// Whether sequential scans are disabled until the fence row has been advanced. The planner
     /// prefers to scan a small table, and at SERIALIZABLE a scan conflicts with every other write
     /// to the table. With an index lookup, transactions on different paths do not conflict.
+    ///
+    /// The manual of PostgreSQL 15 says so under "Serializable Isolation Level".
+    /// `different_paths_do_not_conflict_at_serializable` in `transaction/tests/fenced.rs` tests
+    /// this.
     by_index: AtomicBool,
     limits: Mutex<PendingLimits>,
     lock_order: Mutex<LockOrder>,
@@ -350,6 +354,8 @@ impl Driver for Postgres {
         PgTransactionManager::start_rollback(connection);
         // Release the savepoint explicitly, because PostgreSQL nests savepoints of the same name
         // and they would pile up.
+        // The manual of PostgreSQL 15 says so under SAVEPOINT.
+        // `a_joined_rollback_leaves_no_savepoint` in `transaction/tests/join.rs` tests this.
         let text = format!("RELEASE SAVEPOINT {savepoint}");
         let released = raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await;
 
@@ -415,6 +421,9 @@ impl Driver for Postgres {
         // constraint (23, 40002), a serialization failure (40001), and a deferred trigger that
         // deadlocks (40P01), calls `RAISE` (P0) or has a wrong statement or lacks a privilege (42).
         // Others, such as a cancellation (57014) or a pooler's lost server, can follow a commit.
+        // In PostgreSQL 15, `exec_simple_query` logs the duration after the commit, and `errfinish`
+        // then acts on a pending cancellation. `g12_a_commit_that_is_cancelled_too_late_succeeds`
+        // in `tests/faults/outcomes/postgres.rs` reproduces this.
         let is_listed = |code: &str| {
             ["23", "40001", "40002", "40P01", "P0", "42"].iter().any(|start| code.starts_with(start))
         };
@@ -437,6 +446,10 @@ impl Driver for Postgres {
 }
 
 /// Makes the server end a running statement soon after its client has gone.
+///
+/// Without this setting, the server notices a closed connection only when it next uses the socket.
+/// See
+/// <https://www.postgresql.org/docs/15/runtime-config-connection.html#GUC-CLIENT-CONNECTION-CHECK-INTERVAL>.
 const CHECK_CLIENT: &str = "; SET LOCAL client_connection_check_interval = 50";
 
 fn can_check_client(connection: &PgConnection, identity: &Identity) -> bool {

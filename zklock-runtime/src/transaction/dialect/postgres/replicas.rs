@@ -2,6 +2,10 @@
 //!
 //! The proof commits a row lock, which changes no data but is written to the log. `pg_stat_replication` would show
 //! the same only to a privileged role.
+//!
+//! In PostgreSQL 15, `RecordTransactionCommit` waits for the standbys only if the transaction has an id and
+//! has written to the log. `g12_a_commit_without_a_reply_counts_only_if_the_standby_has_it` in
+//! `tests/unwell/cases/postgres.rs` tests the proof.
 
 use std::{sync::atomic::Ordering, time::Duration};
 

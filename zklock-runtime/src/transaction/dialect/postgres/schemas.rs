@@ -8,6 +8,9 @@
 //! At REPEATABLE READ and SERIALIZABLE, the statement that takes the lock has already fixed the
 //! transaction's snapshot, which may lack the writes of the previous holder. Such a transaction begins
 //! again, and then takes the lock before its snapshot.
+//!
+//! The manual of PostgreSQL 15 dates the snapshot to the start of the first query, under "Repeatable
+//! Read Isolation Level".
 
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, query, raw_sql};
 

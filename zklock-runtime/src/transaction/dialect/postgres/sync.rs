@@ -46,6 +46,9 @@ static CHECKS: AtomicU32 = AtomicU32::new(0);
 /// The number is encoded as five `SHOW` commands, whose result columns are named after the
 /// settings. A `SELECT` would fix the transaction's snapshot. A `SET` with a new value would add an
 /// entry to `pg_stat_statements` each time, and so evict the application's own entries.
+///
+/// In PostgreSQL 15, `PlannedStmtRequiresSnapshot` lists `SHOW` among the statements that take no
+/// snapshot.
 pub(super) async fn run_checked(connection: &mut PgConnection, statements: &str) -> sqlx::Result<()> {
     let number = CHECKS.fetch_add(1, Ordering::Relaxed);
     let names = [0, 4, 8, 12, 16].map(|shift| DIGITS[(number >> shift) as usize % DIGITS.len()]);

@@ -112,6 +112,9 @@ impl Driver for Sqlite {
 
         // SQLite cannot be interrupted while it waits for its write lock. Wait in steps of 100 ms,
         // and check after each step that the distributed lock is still held.
+        // In SQLite 3.54, `sqliteDefaultBusyCallback` sleeps without calling the progress handler.
+        // `a_begin_that_waits_for_the_fence_ends_with_its_hold` in `transaction/tests/cancelled.rs`
+        // tests this.
         let text = format!(
             "PRAGMA busy_timeout = {}; BEGIN IMMEDIATE; PRAGMA busy_timeout = {millis}; SAVEPOINT {GUARD}",
             wait.min(100),

@@ -29,6 +29,7 @@ impl RowLocks for Sqlite {
         );
         match raw_sql(AssertSqlSafe(text)).execute(&mut *lowered.connection).await {
             // SQLite fails at once if the transaction has already read, because waiting cannot help then.
+            // SQLite 3.54 explains this in the documentation of `sqlite3_busy_handler`.
             Err(error) if sqlite::is_busy(&error) && since.elapsed() >= limit => Ok(false),
             written => written.map(|_| true),
         }

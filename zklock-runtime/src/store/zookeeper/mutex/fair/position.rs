@@ -25,6 +25,8 @@ pub(crate) enum Position<'a> {
 /// 2147483647 again, or -2147483648 if the previous create was still in progress (seen on 3.8.0).
 /// Two nodes could both appear to be first, so an overflowed or duplicate number gives
 /// [`Position::Unclear`].
+///
+/// `store/zookeeper/tests/overflow.rs` reproduces this on a real server.
 pub(crate) fn locate<'a>(children: &'a [String], own: &str) -> Position<'a> {
     let Some(own_sequence) = names::sequence(own) else { return Position::Missing };
 

@@ -71,6 +71,9 @@ impl Abort for MySql {
                 // Wait until the killed connection leaves the process list. It stays listed until its
                 // rollback has finished, which can be well after KILL returns. `reach` has confirmed
                 // that this is the right server, so a connection that is not listed has ended.
+                // In MariaDB 10.11, `unlink_thd` rolls back before it removes the connection from the
+                // list. `the_lock_is_held_until_a_long_rollback_ends_on_mariadb` in
+                // `transaction/tests/cancelled.rs` tests this.
                 confirmed = loop {
                     match read_kill_status(&mut connection, origin.connection).await? {
                         KillStatus::Pending => tokio::time::sleep(Duration::from_millis(2)).await,
@@ -118,6 +121,9 @@ impl Abort for MySql {
         let mut outcome = stored.map(|stored| row.commit_outcome(&stored));
         if outcome == Some(CommitOutcome::Committed) {
             // InnoDB shows a commit and releases its locks before the commit is on disk or replicated.
+            // In MariaDB 10.11, `ha_commit_trans` calls `wait_after_commit` only after the engine has
+            // committed. `g12_a_visible_commit_counts_only_when_its_statement_has_ended` in
+            // `tests/faults/outcomes/mariadb.rs` reproduces this with a missing replica.
             let committing = format!(
                 "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {} AND INFO = 'COMMIT'",
                 origin.connection
@@ -238,6 +244,8 @@ enum KillStatus {
 /// MySQL, unlike MariaDB, removes a killed connection from `information_schema.PROCESSLIST` while
 /// it is still rolling back. From 8.0.22, `performance_schema.processlist` shows it until the end,
 /// provided that the performance schema is enabled.
+///
+/// MySQL's `Fill_process_list` leaves out a client whose connection is no longer alive.
 async fn read_kill_status(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<KillStatus> {
     let text = format!(
         "SELECT 1 /*!50700 - 1 */ /*!80022 + @@performance_schema */, \
