@@ -13,11 +13,11 @@ use crate::{background::clock::Tick, boxed::BoxFuture};
 
 /// A client that never reconnects. Once its connection has ended, every request fails.
 ///
+/// Dropping the last client of an open connection closes the session on the server.
+///
 /// In zookeeper-client 0.11.2, `StateReceiver::poll` fails a request whose task has been dropped,
 /// and `serve_session` sends the request to close the session.
 /// `sessions_are_closed_with_their_peers` in `store/zookeeper/tests/sessions.rs` tests the closing.
-///
-/// Dropping the last client of an open connection closes the session on the server.
 pub(crate) struct Connection {
     client: zk::Client,
     pub(crate) handle: ConnectionHandle,

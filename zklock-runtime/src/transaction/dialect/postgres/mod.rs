@@ -447,8 +447,7 @@ impl Driver for Postgres {
 
 /// Makes the server end a running statement soon after its client has gone.
 ///
-/// Without this setting, the server notices a closed connection only when it next uses the socket.
-/// See
+/// Without this setting, the server notices a closed connection only when it next uses the socket:
 /// <https://www.postgresql.org/docs/15/runtime-config-connection.html#GUC-CLIENT-CONNECTION-CHECK-INTERVAL>.
 const CHECK_CLIENT: &str = "; SET LOCAL client_connection_check_interval = 50";
 
