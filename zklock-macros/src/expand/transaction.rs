@@ -80,6 +80,7 @@ impl Expansion<'_> {
             }
         };
 
+        // The runtime defines `earlier` and `note` under the names `stored_result` and `store_result`.
         let run = if self.plan.once.is_some() {
             let kept = local("answers");
             quote! {
@@ -160,7 +161,8 @@ impl Expansion<'_> {
             quote!(#rt::via_unevaluated(#joins))
         };
 
-        // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy.
+        // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy. The runtime
+        // defines `own_locks` under the name `clone_locks`.
         let cloned_locks = local("cloned_locks");
         let bind_cloned_locks = (plan.once.is_some() && transaction.source.joins())
             .then(|| quote!(let #cloned_locks = #rt::own_locks(#locks);));

@@ -12,7 +12,7 @@ use super::{Hold, Overseer, Slot, life::Life};
 use crate::error::{Error, LostReason};
 
 /// The row or node that represents a granted lock on a server. Each store with a server implements
-/// this trait.
+/// this trait. So does `GrantedLock` for a transaction lock, which has no row of its own.
 pub(crate) trait Contender: Send {
     /// Starts to remove the lock's row or node from the server, and continues in the background.
     /// The store drops `done` once the row or node is gone, or can no longer block other waiters.

@@ -334,7 +334,7 @@ pub fn guard(call: &Call) -> &Guard {
     &call.guard
 }
 
-/// Returns a future that polls `body` for as long as the call's lock is held.
+/// Returns a future that polls `body` for as long as the call's lock is held. `call::run_body` does that.
 pub fn run<F: Future>(call: &Call, body: F) -> Run<'_, F> {
     call.guard.supervise_in(call.frame.clone(), body)
 }

@@ -47,7 +47,8 @@ pub fn via_unevaluated(joins: bool) -> Via {
     route::via_unevaluated(joins)
 }
 
-/// Returns a future that acquires the locks of a transactional call.
+/// Returns a future that acquires the locks of a transactional call. Unless the call joins an outer
+/// transaction, that is the work of `transactional::acquire`.
 pub fn enter_transaction(
     kind: Kind,
     spec: &Spec,
@@ -92,7 +93,8 @@ where
     }
 }
 
-/// Begins the transaction of a call.
+/// Begins the transaction of a call. If the call holds a transaction lock, [`enter_transaction`] has already
+/// sent BEGIN, and this only continues that transaction.
 pub fn begin<'f, 'a: 'f, T, S>(
     call: &'f mut Call,
     spec: &'static TxSpec,

@@ -1,5 +1,5 @@
 //! Stores the work that a body registers with `after_commit` in the frame of its call, where nested calls
-//! can find it. `transactional::after_commit` fills these lists and starts the work.
+//! can find it. `transactional::after_commit` fills these lists, and `transactional::finish` starts the work.
 
 use std::sync::Arc;
 

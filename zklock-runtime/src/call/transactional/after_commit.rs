@@ -1,5 +1,5 @@
-//! Collects the work that bodies register with `after_commit`, and starts it after the COMMIT and the
-//! release of the lock.
+//! Collects the work that bodies register with `after_commit`, and builds the task that runs it after the
+//! release of the lock. `finish` spawns that task after the COMMIT.
 //!
 //! Each call whose outcome zklock will learn has a [`WorkList`] in its frame. A joined call moves its
 //! work to its caller's list when its savepoint is released, and the outermost call starts the work.

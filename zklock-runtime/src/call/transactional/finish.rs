@@ -260,6 +260,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let Err(mut error) = committed else {
         drop(open);
         observe::outcome(call.guard.span(), "committed");
+        // COMMIT has freed a transaction lock. For a queue entry, dropping `call` starts the release.
         return Step::Done;
     };
 

@@ -1,7 +1,7 @@
 //! The steps of a call that runs its body in a transaction.
 //!
 //! 1. `call::route` chooses how the call gets its lock and its transaction.
-//! 2. [`acquire`] gets the lock.
+//! 2. [`acquire`] gets the lock. A transaction lock is taken after BEGIN, so this step then sends BEGIN too.
 //! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. Both
 //!    make their attempts in the loop of `call::admission`. So does `borrow`, for a reader that only receives its
 //!    caller's connection, and `open_writers`, for a call with a bare `until_commit`.
@@ -9,7 +9,7 @@
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12). Before a commit, `inner_locks`
 //!    checks for stale reads. After a rollback, `rollback_result` decides what the caller gets.
-//! 6. `after_commit` starts the work that the body has registered.
+//! 6. After a commit, `finish` starts the task in which `after_commit` runs the body's registered work.
 //!
 //! `call::closure` runs these steps around a closure. The attribute's generated code calls the same steps
 //! through `private`, so that it can await its body in place. Both go through `engine` and `step`, which keep

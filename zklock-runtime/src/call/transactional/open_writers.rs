@@ -182,6 +182,7 @@ impl<DB: Database> Attempts for Checks<'_, DB> {
         match DB::DIALECT_NAME {
             DialectName::Postgres => Caller::OwnOnPostgres,
             DialectName::MySql => Caller::OwnOnInnoDb,
+            // `wait_in` returns before any check on SQLite, which has one writer.
             DialectName::Sqlite => Caller::Sqlite,
         }
     }

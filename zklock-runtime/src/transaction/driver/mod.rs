@@ -256,6 +256,8 @@ pub trait Driver: sqlx::Database {
     /// Runs BEGIN, and applies the time limits and isolation level. It also sets the `GUARD`
     /// savepoint, which later shows whether the transaction is still open. If this fails or is
     /// cancelled, the connection must be closed.
+    ///
+    /// With `limits.calls_function`, the later call of zklock's SQL function sets the savepoint instead.
     fn begin(
         connection: &mut Self::Connection,
         identity: &Self::Identity,

@@ -289,6 +289,7 @@ async fn check<DB: Database>(
     let pending_result = transaction.claim.as_mut().and_then(Claim::pending_result);
     let connection = transaction.connection().map_err(Failed::Known)?;
 
+    // This releases the guard savepoint, and not the lock.
     let released =
         release::<DB>(connection, &running.identity, &hold, remaining(needs), pending_result.as_ref());
     let checked = tokio::select! {

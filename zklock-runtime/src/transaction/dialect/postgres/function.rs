@@ -215,6 +215,7 @@ async fn send(
         return Ok((values, None));
     }
 
+    // An early transaction began before that of the previous holder. `start_time` explains why it begins again.
     if is_early || arguments.version != Version::Current {
         let text = message(identity, &limits, arguments, Some(lock), Some(token));
         values = result(&start_time::begin_again(connection, lock, &holder_label(lock), &text).await?)?;

@@ -165,6 +165,7 @@ impl<DB: Database> Begin<DB> {
                 Start::Begun { is_key_claimed } => {
                     self.continue_begun(&mut transaction, &names.once, is_key_claimed).await?;
                 }
+                // `start` sends BEGIN. It is in `retry.rs`, because it may have to repeat that.
                 Start::Fresh => self.start(&mut transaction, &names.once).await?,
             }
             self.check_once_table(&mut transaction).await.map_err(NotBegun::from)

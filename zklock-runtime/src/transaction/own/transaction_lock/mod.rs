@@ -162,6 +162,7 @@ impl TransactionLockRequest {
             });
             match granted.watched_by(background).await {
                 Some(hold) => Ok(hold),
+                // The call waits in the queue instead, and begins a new transaction after its grant.
                 None => queued.await,
             }
         }))
