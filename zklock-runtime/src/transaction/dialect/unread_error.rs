@@ -11,8 +11,8 @@ use crate::boxed::BoxFuture;
 ///
 /// In sqlx-postgres and sqlx-mysql 0.9.1, `run` starts with `wait_until_ready`, which returns that error.
 /// `tests/transactions/nested/lost_transaction.rs` tests this on MariaDB, and
-/// `g12_a_later_call_does_not_hide_an_interrupted_cleanup_from_commit` in `tests/unwell/cases/postgres.rs` on
-/// PostgreSQL.
+/// `g12_a_later_call_does_not_hide_an_interrupted_cleanup_from_commit` in `tests/unwell/cases/postgres.rs`
+/// tests it on PostgreSQL.
 ///
 /// An error that was already pending is returned instead.
 pub(super) async fn leave_unread<C: Connection>(

@@ -73,7 +73,8 @@ impl<DB: Database> KillSwitch<DB> {
     /// Prepares the statements that claim a `once` key, and kills `connection` if this future is dropped meanwhile.
     /// sqlx cannot skip the reply to an abandoned PREPARE, and would wait forever at the next statement.
     ///
-    /// In sqlx-mysql 0.9.1, `wait_until_ready` takes the first packet of that reply for a complete OK packet.
+    /// In sqlx-mysql 0.9.1, `prepare_with` does not record that a reply is pending. `wait_until_ready` therefore
+    /// skips nothing, and the next statement takes that reply for its own.
     /// `g05_a_dropped_once_call_does_not_hang_a_new_connection` in `tests/unwell/cases/stuck.rs` tests this.
     pub(super) async fn prepare_claim(self: &Arc<Self>, connection: &mut DB::Connection) -> sqlx::Result<()> {
         connection.flush().await?;

@@ -4,13 +4,13 @@
 //! It times out while sqlx tests its connection, which closes the connection. The next request then
 //! has too little time to open a new one, and so on.
 //!
-//! In sqlx-core 0.9.1, `PoolInner::acquire` has one timeout for the wait, `check_idle_conn` and
-//! `connect`. The tests `calls_keep_committing_..` in `tests/databases/hosted/overload.rs` create
-//! such an overload.
-//!
 //! Once a request has timed out, a request whose turn comes too late therefore passes that turn on,
 //! and joins the back of the queue for the rest of its time. All other requests keep their positions
 //! among the application's own queries, and no request gives up early.
+//!
+//! In sqlx-core 0.9.1, `PoolInner::acquire` has one timeout for the wait, `check_idle_conn` and
+//! `connect`. `calls_keep_committing_while_others_exceed_acquire_timeout` in
+//! `tests/databases/hosted/overload.rs` creates such an overload.
 
 use std::{
     pin::pin,

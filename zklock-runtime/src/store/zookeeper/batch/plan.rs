@@ -43,9 +43,10 @@ pub(super) enum Op {
     Unfair(usize),
     /// Writes the data of a new unfair lock node, because a data write returns the transaction id.
     ///
-    /// On ZooKeeper 3.8.0, a create in a multi does not, because `MultiOperationRecord.deserialize`
-    /// turns it into the older request without a `Stat` (ZOOKEEPER-4026). Version 3.9.3 keeps the
-    /// request's type. `an_unfair_lock_excludes_across_processes_and_tasks` in
+    /// On ZooKeeper 3.8.0, a create in a multi does not return that id, because
+    /// `MultiOperationRecord.deserialize` turns it into the older request, whose reply has no `Stat`
+    /// (ZOOKEEPER-4026). Version 3.9.3 keeps the request's type.
+    /// `an_unfair_lock_excludes_across_processes_and_tasks` in
     /// `store/zookeeper/tests/basics.rs` compares the token with the node's `czxid`.
     Time(usize),
     Count(usize),

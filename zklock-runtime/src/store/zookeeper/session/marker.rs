@@ -61,8 +61,8 @@ pub(crate) fn local_sessions() -> Error {
 /// exists. It tries the session's marker node first, then `node`, and then `id_node`. If no check
 /// succeeds, it sends a `sync` and returns `false`, because a `sync` does not prove a quorum.
 ///
-/// In ZooKeeper 3.8.0, `Leader.processSync` asks no follower, as "Consistency Guarantees" in
-/// "ZooKeeper Internals" also explains.
+/// In ZooKeeper 3.8.0, neither `ProposalRequestProcessor` nor `Leader.processSync` makes a proposal
+/// for a `sync`. See also "Consistency Guarantees" in "ZooKeeper Internals".
 /// `a_holder_on_an_isolated_leader_stops_before_the_next_grant` in
 /// `store/zookeeper/tests/ensemble.rs` tests this.
 pub(crate) async fn check_quorum(

@@ -340,8 +340,8 @@ impl Driver for Postgres {
         // If the SAVEPOINT failed instead, `PgTransactionManager::begin` in sqlx-postgres 0.9.1
         // would queue a rollback to it. That rollback would fail the caller's next statement, or
         // hit an older savepoint of the same name.
-        // `joining_does_not_change_a_failed_outer_transaction` in `transaction/tests/join.rs` tests
-        // this.
+        // `joining_does_not_change_a_failed_outer_transaction` in `transaction/tests/join.rs` checks
+        // only that the caller's transaction stays aborted.
         run_checked(connection, "").await?;
         PgTransactionManager::begin(connection, None).await
     }

@@ -245,7 +245,7 @@ enum KillStatus {
 /// it is still rolling back. From 8.0.22, `performance_schema.processlist` shows it until the end,
 /// provided that the performance schema is enabled.
 ///
-/// MySQL's `Fill_process_list` leaves out a client whose connection is no longer alive.
+/// In commit 6b977a89 of MySQL, `Fill_process_list` leaves out a client whose connection is no longer alive.
 async fn read_kill_status(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<KillStatus> {
     let text = format!(
         "SELECT 1 /*!50700 - 1 */ /*!80022 + @@performance_schema */, \
