@@ -1,4 +1,4 @@
-//! Tests the check of a bare `until_commit` for open writers, when several instances share a small PgBouncer.
+//! Tests the check of a bare `until_commit` for open writers, when several instances share a small pooler.
 
 use std::time::Duration;
 

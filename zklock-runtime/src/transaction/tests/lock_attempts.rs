@@ -19,7 +19,7 @@ use crate::{
     transaction::{
         driver::{Limits, function::Version},
         fence_row::Row,
-        own::own_lock::{Attempt, OwnLock, TakeOutcome, Target},
+        own::transaction_lock::{Attempt, TakeOutcome, Target, TransactionLock},
         pool::tables::TABLE,
     },
 };
@@ -74,7 +74,11 @@ async fn run<DB: TestDatabase>(lab: &Lab<DB>, text: String) {
 }
 
 /// Makes one attempt that does not wait, rolls it back, and returns whether it had the lock.
-async fn is_taken<DB: TestDatabase + OwnLock>(lab: &Lab<DB>, ensemble: Ensemble, released: &[i64]) -> bool {
+async fn is_taken<DB: TestDatabase + TransactionLock>(
+    lab: &Lab<DB>,
+    ensemble: Ensemble,
+    released: &[i64],
+) -> bool {
     let mut connection = lab.pool.acquire().await.unwrap();
     let (outcome, identity) = take(lab, &mut connection, ensemble, released).await;
     DB::roll_back(&mut connection).await.unwrap();
@@ -84,7 +88,7 @@ async fn is_taken<DB: TestDatabase + OwnLock>(lab: &Lab<DB>, ensemble: Ensemble,
     matches!(outcome, TakeOutcome::Taken { .. })
 }
 
-async fn take<DB: TestDatabase + OwnLock>(
+async fn take<DB: TestDatabase + TransactionLock>(
     lab: &Lab<DB>,
     connection: &mut DB::Connection,
     ensemble: Ensemble,
@@ -120,7 +124,7 @@ async fn take<DB: TestDatabase + OwnLock>(
 
 async fn g01_an_attempt_ignores_only_the_entries_that_its_own_session_has_released<DB>()
 where
-    DB: TestDatabase + LockDatabase + OwnLock,
+    DB: TestDatabase + LockDatabase + TransactionLock,
 {
     let lab = Lab::<DB>::new().await;
     let ensemble = create_store(&lab).await;

@@ -17,8 +17,6 @@ mod join;
 mod lock_attempts;
 mod lost_commit;
 mod maintenance;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-mod own_lock;
 mod proofs;
 mod records;
 mod replicas;
@@ -29,6 +27,8 @@ mod several;
 mod stale_reads;
 mod stale_tokens;
 mod sweep;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod transaction_lock;
 #[cfg(feature = "postgres")]
 mod until_commit;
 

@@ -126,7 +126,7 @@ mod innodb {
     use sqlx::MySql;
 
     use super::{Error, Lab, TestDatabase as _, behind_proxy, connection, lose_lock_during_check, soon};
-    use crate::transaction::own::commit::{ended, undone};
+    use crate::transaction::{errors::ended, own::savepoint::undone};
 
     #[tokio::test]
     #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]

@@ -143,7 +143,7 @@ impl Scene {
             admin: Arc::new(NoAdmin),
             jobs: jobs::requests::queues().0,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
-            takes: None,
+            transaction_lock_database: None,
             #[cfg(feature = "sqlx")]
             in_use: Box::new(|| Box::pin(async { None })),
             timers,

@@ -320,7 +320,7 @@ fn release_deciding(targets: &[Target<'_>]) -> String {
 ///
 /// In sqlx-mysql 0.9.1, `MySqlTransactionManager::begin` accepts any text, and counts a transaction
 /// if the text succeeds and the server then reports one.
-/// `g14_a_transaction_lock_claims_a_key_and_replays_it` in `transaction/tests/own_lock.rs` tests
+/// `g14_a_transaction_lock_claims_a_key_and_replays_it` in `transaction/tests/transaction_lock.rs` tests
 /// this.
 async fn begin(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
     MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
