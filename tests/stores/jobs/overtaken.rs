@@ -16,10 +16,12 @@ async fn a_job_does_not_run_if_a_success_overtakes_its_start(store: Store) -> Ou
     let locks = with_long_limits(&proxy.url(&store.url)).await?;
     assert!(runs(yearly(&locks, "/model")).await?);
 
+    let store_success =
+        store.prepare("INSERT INTO zklock_permits SELECT 'job:/job', permits FROM zklock_permits").await?;
     let start = proxy.hold_request("INSERT INTO zklock_permits", 1);
     let overtake = async {
         start.fired().await?;
-        store.sql("INSERT INTO zklock_permits SELECT 'job:/job', permits FROM zklock_permits").await?;
+        store_success.await?;
         start.release();
         Outcome::Ok(())
     };

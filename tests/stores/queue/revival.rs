@@ -17,10 +17,12 @@ async fn g01_a_holder_that_revives_before_its_removal_keeps_its_lock(store: Stor
     // A process with a lock reads the heartbeats of the others more often.
     let _guard = locks.mutex("/other").acquire().await?;
 
+    let revive =
+        store.prepare("UPDATE zklock_session SET beat = 2, lease = 600000 WHERE identity = 'dead'").await?;
     let removal = proxy.hold_request(REMOVAL, 1);
     store.add_dead(1, 1).await?;
     removal.fired().await?;
-    store.sql("UPDATE zklock_session SET beat = 2, lease = 600000 WHERE identity = 'dead'").await?;
+    revive.await?;
     removal.release();
 
     // The try follows the removal on the same connection.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::{FutureExt as _, future::BoxFuture};
 use zklock::{
     Locks, LocksBuilder,
     sqlx::{self, AssertSqlSafe, Connection, SqliteConnection, sqlite::SqliteConnectOptions},
@@ -91,6 +92,18 @@ impl Store {
             }
             Server::Redis(_) => Err("Redis has no tables".into()),
         }
+    }
+
+    /// Connects to PostgreSQL or MariaDB, and returns a future that runs `text`. Unlike [`Self::sql`], that
+    /// future starts no program, so it ends before a request that the test is holding reaches its time limit.
+    pub(crate) async fn prepare(&self, text: &'static str) -> Outcome<BoxFuture<'static, sqlx::Result<()>>> {
+        if let Server::Postgres(_) = self.server {
+            let pool = sqlx::PgPool::connect(&self.url).await?;
+            return Ok(async move { sqlx::raw_sql(text).execute(&pool).await.map(drop) }.boxed());
+        }
+
+        let pool = sqlx::MySqlPool::connect(&self.url).await?;
+        Ok(async move { sqlx::raw_sql(text).execute(&pool).await.map(drop) }.boxed())
     }
 
     /// Stores the sessions of dead processes, numbered from 1, whose session timeout was one second.

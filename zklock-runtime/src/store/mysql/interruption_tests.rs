@@ -147,8 +147,8 @@ impl HeldLock {
             let has_stalled = !mark.rows.is_empty();
 
             let end = if has_stalled && !reply.has_failed { "" } else { "ROLLBACK; " };
-            connection::run(&mut self.connection, end.to_owned()).await.unwrap();
-            if has_stalled {
+            let ended = connection::run(&mut self.connection, end.to_owned()).await;
+            if ended.inspect_err(assert_transient).is_ok() && has_stalled {
                 return reply;
             }
         }

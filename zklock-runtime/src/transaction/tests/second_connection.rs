@@ -24,8 +24,16 @@ async fn full_pools_on_one_server_each_read_their_own_database<DB: TestDatabase>
         let mut only_connection = lab.pool.acquire().await.unwrap();
         DB::insert(&mut only_connection, id).await.unwrap();
 
-        let ids = run(&lab.pool, IfPoolIsFull::Connect, None, |second| Box::pin(DB::ids(second))).await;
-        assert_eq!(ids, Some(vec![SHARED, id]));
+        // An attempt has a time limit, and competes with other tests for the server's second connections.
+        let read = async {
+            loop {
+                let attempt = run(&lab.pool, IfPoolIsFull::Connect, None, |second| Box::pin(DB::ids(second)));
+                if let Some(ids) = attempt.await {
+                    break ids;
+                }
+            }
+        };
+        assert_eq!(soon(read).await, [SHARED, id]);
     }
 }
 

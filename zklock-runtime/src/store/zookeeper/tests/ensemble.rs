@@ -75,8 +75,9 @@ async fn a_holder_on_an_isolated_leader_stops_before_the_next_grant() {
     let unused = idle.session().unwrap();
     ensemble.isolate(leader);
     let isolated = Tick::now();
-    until("the isolated leader has answered", async || unused.last_confirmed() > isolated + SESSION / 2)
-        .await;
+    // If the leader stalls, the client drops the connection, and cannot reconnect without a quorum.
+    let has_answered = async || unused.last_confirmed() > isolated + SESSION / 2 || unused.is_over();
+    until("the isolated leader has answered", has_answered).await;
     for session in [unused, held] {
         let lasts = session.lease.valid_until().since(isolated);
         assert!(lasts < SESSION, "a lease lasts for {lasts:?} without a quorum");

@@ -8,7 +8,7 @@ use zookeeper_client as zk;
 
 use super::{
     scene::Scene,
-    support::{SOON, fair, release, until},
+    support::{PATIENT, SOON, fair, release, until},
 };
 use crate::{
     background::clock::Tick,
@@ -58,7 +58,11 @@ async fn g01_expired_nodes_are_spared_if_their_owner_renews_them_first() {
         scene.server.create_node(node, b"").await.unwrap();
     }
 
-    let owner = zk::Client::connect(scene.server.connect_string()).await.unwrap();
+    let owner = zk::Client::connector()
+        .with_session_timeout(PATIENT)
+        .connect(scene.server.connect_string())
+        .await
+        .unwrap();
     let session = scene.peer.session().unwrap();
     let path = LockPath::new("/a").unwrap();
     let entry = entries::read(&scene.server.children(&directory).await.unwrap()).remove(0);
