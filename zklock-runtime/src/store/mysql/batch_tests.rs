@@ -24,6 +24,12 @@ async fn g01_a_batch_whose_heartbeat_does_not_fit_is_ignored() {
     batch_tests::ignores_a_batch_whose_heartbeat_does_not_fit(at(&database().await)).await;
 }
 
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn g01_a_batch_grants_a_released_path_only_once() {
+    batch_tests::grants_a_released_path_only_once(at(&database().await)).await;
+}
+
 /// Behind a proxy, a connection can outlast a restart or a failover, which sets `UUID_SHORT()` back.
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]

@@ -18,6 +18,13 @@ async fn g01_a_batch_whose_heartbeat_does_not_fit_is_ignored() {
     batch_tests::ignores_a_batch_whose_heartbeat_does_not_fit(at(&url)).await;
 }
 
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn g01_a_batch_grants_a_released_path_only_once() {
+    let url = zklock_testkit::Postgres::shared().await.unwrap().create_database("batches").await.unwrap();
+    batch_tests::grants_a_released_path_only_once(at(&url)).await;
+}
+
 /// After an asynchronous commit, a crash could forget a grant whose holder is still at work.
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]

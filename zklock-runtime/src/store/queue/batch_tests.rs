@@ -1,4 +1,4 @@
-//! A test of the rules for a [`Batch`] that every server must follow, and a client without a driver.
+//! Tests of the rules for a [`Batch`] that every server must follow, and a client without a driver.
 //!
 //! The driver would hide a server's mistake here, because its next heartbeat or reconciliation repairs
 //! most of the damage.
@@ -25,6 +25,18 @@ pub(in crate::store) async fn ignores_a_batch_whose_heartbeat_does_not_fit(serve
 
     assert!(process.server.end_session(&mut process.connection, process.session, Some(11)).await.unwrap());
     process.assert_ignored(12, 11, "the session has ended").await;
+}
+
+/// The release empties the queue, but the path is free only for the first of the requests that follow.
+pub(in crate::store) async fn grants_a_released_path_only_once(server: impl Server) {
+    let mut process = Process::connect(server).await;
+    process.send(&request(1)).await;
+
+    let batch = Batch { leaves: vec![1], joins: vec![join(2), join(3)], ..request(2) };
+    let reply = process.send(&batch).await;
+
+    let grants = reply.statuses.iter().filter(|status| matches!(status.turn, GrantState::Granted(_)));
+    assert_eq!(grants.map(|status| status.entry).collect::<Vec<_>>(), [2], "{reply:?}");
 }
 
 /// A session and its lock connection.

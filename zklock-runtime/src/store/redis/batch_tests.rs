@@ -25,6 +25,12 @@ async fn g01_a_batch_whose_heartbeat_does_not_fit_is_ignored() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn g01_a_batch_grants_a_released_path_only_once() {
+    batch_tests::grants_a_released_path_only_once(at(&database().await)).await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_a_waiter_that_leaves_grants_nothing_to_the_others() {
     let url = database().await;
     let mut holder = join(&url).await;

@@ -21,6 +21,11 @@ async fn g01_a_batch_whose_heartbeat_does_not_fit_is_ignored() {
 }
 
 #[tokio::test]
+async fn g01_a_batch_grants_a_released_path_only_once() {
+    batch_tests::grants_a_released_path_only_once(in_folder(&folder())).await;
+}
+
+#[tokio::test]
 async fn g01_a_new_entry_is_behind_the_holder_although_the_counter_is_lower() {
     let folder = folder();
     let mut process = Process::connect(in_folder(&folder)).await;
