@@ -18,6 +18,7 @@ on_each_database!(
     g14_a_late_result_does_not_replace_that_of_another_call,
     g14_a_large_result_is_refused_if_its_record_is_gone,
     g14_a_lookup_ignores_unfinished_and_expired_records,
+    g14_a_sweep_deletes_only_expired_records,
 );
 
 const KEEP: Duration = Duration::from_hours(1);
@@ -72,6 +73,26 @@ async fn g14_a_lookup_ignores_unfinished_and_expired_records<DB: TestDatabase>()
         let lookup =
             finished_record_beside::<DB>(&mut connection, owner, true, &lab.states, once.clone(), LONG);
         assert_eq!(lookup.await.unwrap().is_some(), is_found, "{change}");
+        DB::run(&mut connection, "ROLLBACK").await.unwrap();
+    }
+}
+
+async fn g14_a_sweep_deletes_only_expired_records<DB: TestDatabase>() {
+    let lab = lab::<DB>().await;
+    let mut connection = lab.pool.acquire().await.unwrap();
+    commit_result(&lab, &key("permanent"), "1").await;
+    DB::run(&mut connection, "UPDATE zklock_once SET expires_at = NULL").await.unwrap();
+    commit_result(&lab, &key("expired"), "2").await;
+    let expire = "UPDATE zklock_once SET expires_at = created_at WHERE expires_at IS NOT NULL";
+    DB::run(&mut connection, expire).await.unwrap();
+    commit_result(&lab, &key("live"), "3").await;
+
+    DB::clean_up_records(&mut connection, ONCE_TABLE).await.unwrap();
+
+    for (name, expected) in
+        [("permanent", Claimed::Repeat), ("live", Claimed::Repeat), ("expired", Claimed::First)]
+    {
+        assert_eq!(begin_and_claim::<DB>(&mut connection, &key(name)).await, expected, "the {name} record");
         DB::run(&mut connection, "ROLLBACK").await.unwrap();
     }
 }
