@@ -1,10 +1,13 @@
 //! One instance of a payment service, on each database.
 
-use std::time::Duration;
+use std::{convert::identity, time::Duration};
 
 use zklock::{
     Locks,
-    sqlx::{self, AssertSqlSafe, Pool, pool::PoolOptions, query, query_scalar, raw_sql},
+    sqlx::{
+        self, AssertSqlSafe, Pool, pool::PoolOptions, query, query_scalar, raw_sql,
+        sqlite::SqliteConnectOptions,
+    },
     zk_lock,
 };
 
@@ -35,11 +38,13 @@ pub(super) trait Instance: Clone + Send + Sync + 'static {
 }
 
 /// Defines the [`Instance`] of one database. This is a macro because `#[zk_lock]` needs the concrete
-/// connection type. `$first` and `$second` are the database's placeholders.
+/// connection type. `$first` and `$second` are the database's placeholders, and `$configure` adjusts the options
+/// of its connections.
 macro_rules! instance {
     (
         $name:ident, $database:ty, $connection:ty, placeholders: $first:literal $second:literal,
-        begin: $begin:literal, lock: $lock:literal, table: $table:literal, version: $version:literal
+        begin: $begin:literal, lock: $lock:literal, table: $table:literal, version: $version:literal,
+        configure: $configure:path
     ) => {
         #[derive(Clone)]
         pub(super) struct $name {
@@ -49,7 +54,9 @@ macro_rules! instance {
 
         impl Instance for $name {
             async fn connect(url: &str, store: Option<&str>, connections: u32) -> anyhow::Result<Self> {
-                let pool = PoolOptions::<$database>::new().max_connections(connections).connect(url).await?;
+                let options = $configure(url.parse()?);
+                let pool =
+                    PoolOptions::<$database>::new().max_connections(connections).connect_with(options).await?;
                 let builder = match store {
                     Some(store) => Locks::builder(store).pool(pool.clone()),
                     None => Locks::database(pool.clone()),
@@ -194,18 +201,23 @@ macro_rules! instance {
 instance!(
     OnPostgres, sqlx::Postgres, sqlx::PgConnection, placeholders: "$1" "$2",
     begin: "BEGIN", lock: " FOR UPDATE", table: "WITH (fillfactor = 50)",
-    version: "SELECT split_part(version(), ' ', 2)"
+    version: "SELECT split_part(version(), ' ', 2)", configure: identity
 );
 instance!(
     OnMariaDb, sqlx::MySql, sqlx::MySqlConnection, placeholders: "?" "?",
     begin: "BEGIN", lock: " FOR UPDATE", table: "ENGINE = InnoDB",
-    version: "SELECT SUBSTRING_INDEX(VERSION(), '-', 1)"
+    version: "SELECT SUBSTRING_INDEX(VERSION(), '-', 1)", configure: identity
 );
 instance!(
     OnSqlite, sqlx::Sqlite, sqlx::SqliteConnection, placeholders: "?" "?",
     begin: "BEGIN IMMEDIATE", lock: "", table: "WITHOUT ROWID",
-    version: "SELECT sqlite_version()"
+    version: "SELECT sqlite_version()", configure: with_long_busy_timeout
 );
+
+/// With sqlx's default of 5 s, a backlog would fail the hand-written payments with "database is locked".
+fn with_long_busy_timeout(options: SqliteConnectOptions) -> SqliteConnectOptions {
+    options.busy_timeout(LIMIT)
+}
 
 /// Returns each account of a payment with the change of its balance. The accounts are in ascending
 /// order, because transfers that lock their rows by hand would otherwise deadlock.

@@ -68,7 +68,7 @@ pub(crate) async fn mysql(options: &Options<'_>, summary: &mut Summary) -> anyho
 }
 
 /// Measures only one key, because SQLite runs one writer at a time whatever the keys are. The other kinds of
-/// traffic exceed its capacity, so that even the hand-written payments fail with "database is locked".
+/// traffic exceed its capacity even without a stall.
 pub(crate) async fn sqlite(options: &Options<'_>, summary: &mut Summary) -> anyhow::Result<()> {
     let folder = Folder::create("bench")?;
     let create_database = async || {
