@@ -8,13 +8,16 @@ use zklock::{
     sqlx::{self, MySql, MySqlPool, Transaction, mysql::MySqlPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::with_long_limits;
-use zklock_testkit::{MariaDb, Proxy, Request, Rule};
+use zklock_fixtures::{SOON, with_long_limits};
+use zklock_testkit::{MariaDb, Proxy, Request, Rule, wait_until};
 
 use super::{
     Connection,
     inner::{Inner, Order, copies, create_tables, insert},
 };
+
+const STATEMENT_WITH_WARNING: &str = "DO CAST('text' AS SIGNED)";
+const STATEMENT_WITH_ERROR: &str = "DO no_such_column";
 
 struct Bank {
     locks: Locks,
@@ -33,7 +36,8 @@ enum Outer {
     WithRetry,
     /// The same as `WithRetry`, but with `once` and a nested `Transaction`.
     WithRetryAndOnce,
-    /// The application begins the transaction, and goes on after an error of the inner call.
+    /// The application begins the transaction, and goes on after an error of the inner call. It stops only
+    /// after a conflict in a statement of its own.
     Application,
 }
 
@@ -47,6 +51,11 @@ enum Situation {
     Repeat,
     /// Another holder of the inner lock has committed since the transaction's snapshot.
     OldSnapshot,
+    /// The statement before the call, and that of its body, each leave a warning. The server lists the conditions of
+    /// the previous statement together with a conflict.
+    Warnings,
+    /// The body returns the error of a statement.
+    FailedStatement,
 }
 
 /// A debit of the entry `id`, an optional inner call, and a credit of the entry `-id`.
@@ -80,6 +89,9 @@ impl Bank {
             transfer.id += 1;
             let request = self.proxy.hold_request(Request::Any, nth);
             let result = self.with_migration_at(&request, self.transfer(transfer)).await?;
+            // The cleanup after a call must not count as the first request of the next one.
+            let is_idle = async || self.pool.num_idle() == self.pool.size() as usize;
+            wait_until(SOON, "the connections to return to the pool", is_idle).await?;
 
             let debits = copies(&self.direct, transfer.id).await?;
             let credits = copies(&self.direct, -transfer.id).await?;
@@ -90,6 +102,9 @@ impl Bank {
                 ));
             }
             if !request.has_fired() {
+                // The unused rule would take the place of the next transfer's first one.
+                self.proxy.heal()?;
+                assert!(request.seen() < nth, "{transfer:?}: the proxy has not held request {nth}");
                 break;
             }
         }
@@ -156,7 +171,11 @@ impl Bank {
     async fn in_application(&self, transfer: Transfer) -> Result<()> {
         let mut tx = self.pool.begin().await?;
         insert(&mut tx, transfer.id).await?;
-        let _ = self.call_inner(transfer, &mut tx).await;
+        if let Err(error) = self.call_inner(transfer, &mut tx).await
+            && error.downcast_ref::<sqlx::Error>().is_some_and(|error| is_retryable(error))
+        {
+            return Err(error);
+        }
 
         insert(&mut tx, -transfer.id).await?;
         Ok(tx.commit().await?)
@@ -168,17 +187,21 @@ impl Bank {
             locks: &self.locks,
             name: if situation == Situation::LockHeld { "held" } else { "free" },
             id: if situation == Situation::Repeat { 0 } else { transfer.id },
+            statement: match situation {
+                Situation::Warnings => Some(STATEMENT_WITH_WARNING),
+                Situation::FailedStatement => Some(STATEMENT_WITH_ERROR),
+                _ => None,
+            },
             is_declined: situation == Situation::Declined,
         };
 
+        if situation == Situation::Warnings {
+            sqlx::raw_sql(STATEMENT_WITH_WARNING).execute(&mut *tx).await?;
+        }
         if situation == Situation::OldSnapshot {
             let mut other = self.direct.begin().await?;
             Inner::Joined.call(order, &mut other).await?;
-            if let Err(error) = sqlx::raw_sql("SELECT * FROM entries LIMIT 1").execute(&mut *tx).await {
-                // The application would not go on after a conflict in a statement of its own.
-                sqlx::raw_sql("START TRANSACTION READ ONLY").execute(tx).await?;
-                return Err(error.into());
-            }
+            sqlx::raw_sql("SELECT * FROM entries LIMIT 1").execute(&mut *tx).await?;
             other.commit().await?;
         }
         inner.call(order, tx).await
@@ -200,7 +223,7 @@ async fn check(bank: &Bank, outer: Outer, inner: &[Option<(Inner, Situation)>]) 
     let mut first = bank.direct.begin().await?;
     if let Some(Some((inner, _))) = inner.first() {
         // This stores the result for `Situation::Repeat`.
-        inner.call(Order { locks: &bank.locks, name: "free", id: 0, is_declined: false }, &mut first).await?;
+        inner.call(Order::new(&bank.locks, "free", 0), &mut first).await?;
     }
     first.commit().await?;
 
@@ -234,13 +257,13 @@ async fn retry_repeats_a_conflict_at_any_request() -> Result<()> {
 
 #[tokio::test]
 async fn g12_a_call_does_not_hide_a_conflict_from_the_application() -> Result<()> {
-    use Situation::{Declined, LockHeld, OldSnapshot, Repeat, Success};
+    use Situation::{Declined, FailedStatement, LockHeld, OldSnapshot, Repeat, Success, Warnings};
 
-    let with_once = [Success, Declined, LockHeld, Repeat];
+    let with_once = [Success, Declined, LockHeld, Repeat, Warnings, FailedStatement];
     let calls = [
-        (Inner::Joined, &[Success, Declined, OldSnapshot][..]),
+        (Inner::Joined, &[Success, Declined, OldSnapshot, Warnings, FailedStatement][..]),
         (Inner::JoinedOnce, &with_once),
-        (Inner::UntilCommit, &[Success, OldSnapshot]),
+        (Inner::UntilCommit, &[Success, OldSnapshot, Warnings]),
         (Inner::UntilCommitOnce, &with_once),
     ];
     for (inner, situations) in calls {

@@ -1,7 +1,7 @@
 //! The ways to take a lock inside a transaction.
 #![allow(
     clippy::used_underscore_binding,
-    reason = "the attribute uses the connections that the bodies ignore"
+    reason = "the attribute uses the connection that the body of `hidden` ignores"
 )]
 
 use anyhow::{Result, ensure};
@@ -34,6 +34,8 @@ pub(super) struct Order<'a> {
     pub(super) name: &'a str,
     /// The key for `once`.
     pub(super) id: i64,
+    /// A statement that the body runs, and whose error it returns.
+    pub(super) statement: Option<&'static str>,
     /// Whether the body returns an error of its own.
     pub(super) is_declined: bool,
 }
@@ -68,37 +70,37 @@ impl Inner {
 }
 
 #[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional(pool = outer))]
-async fn joined(order: Order<'_>, outer: &mut Connection, #[tx] _tx: &mut Connection) -> Result<()> {
-    order.result()
+async fn joined(order: Order<'_>, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<()> {
+    order.run(tx).await
 }
 
 #[zk_lock(path = "/inner/{order.name}", once = "{order.id}", wait = "0s", locks = order.locks, transactional(pool = outer))]
 async fn joined_once(
     order: Order<'_>,
     outer: &mut Connection,
-    #[tx] _tx: &mut Transaction<'_, Database>,
+    #[tx] tx: &mut Transaction<'_, Database>,
 ) -> Result<()> {
-    order.result()
+    order.run(tx).await
 }
 
 #[zk_lock(path = "/inner/{order.name}", wait = "0s", timeout = "2m", locks = order.locks, until_commit = tx)]
 async fn until_commit(order: Order<'_>, tx: &mut Connection) -> Result<()> {
-    order.result()
+    order.run(tx).await
 }
 
 #[zk_lock(path = "/inner/{order.name}", once = "{order.id}", wait = "0s", locks = order.locks, until_commit = tx)]
 async fn until_commit_once(order: Order<'_>, tx: &mut Connection) -> Result<()> {
-    order.result()
+    order.run(tx).await
 }
 
 #[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks)]
-async fn mutex(order: Order<'_>, _tx: &mut Connection) -> Result<()> {
-    order.result()
+async fn mutex(order: Order<'_>, tx: &mut Connection) -> Result<()> {
+    order.run(tx).await
 }
 
 #[zk_lock(path = "/inner/{order.name}", read, wait = "0s", locks = order.locks)]
-async fn reader(order: Order<'_>, _tx: &mut Connection) -> Result<()> {
-    order.result()
+async fn reader(order: Order<'_>, tx: &mut Connection) -> Result<()> {
+    order.run(tx).await
 }
 
 struct Hidden<'a>(#[expect(dead_code, reason = "the body sends no statement")] &'a mut Connection);
@@ -108,7 +110,19 @@ async fn hidden(order: Order<'_>, _tx: Hidden<'_>) -> Result<()> {
     order.result()
 }
 
-impl Order<'_> {
+impl<'a> Order<'a> {
+    /// Returns the arguments of a call whose body sends no statement and succeeds.
+    pub(super) fn new(locks: &'a Locks, name: &'a str, id: i64) -> Self {
+        Self { locks, name, id, statement: None, is_declined: false }
+    }
+
+    async fn run(self, tx: &mut Connection) -> Result<()> {
+        if let Some(statement) = self.statement {
+            sqlx::raw_sql(statement).execute(tx).await?;
+        }
+        self.result()
+    }
+
     fn result(self) -> Result<()> {
         ensure!(!self.is_declined, "declined");
         Ok(())

@@ -122,6 +122,7 @@ async fn check(failure: Failure) -> Result<()> {
             Failure::None | Failure::LocksClosed => "free",
         },
         id: 0,
+        statement: None,
         is_declined: false,
     };
     // The first call creates the row that all new fence rows start from, which the writer must not keep locked.
@@ -129,7 +130,7 @@ async fn check(failure: Failure) -> Result<()> {
         locks,
         before: Before::Nothing,
         inner: Inner::Guard,
-        order: Order { locks, name: "free", ..order },
+        order: Order::new(locks, "free", 0),
     })
     .await?;
     let _holder = locks.mutex("/inner/held").timeout(None).acquire().await?;

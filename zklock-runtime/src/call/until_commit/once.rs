@@ -86,7 +86,9 @@ pub(crate) async fn claim<R>(
                 Some(Err(cleanup)) if my::is_conflict_in(&cleanup) => {
                     explain_conflict(call, tx, failed(cleanup)).await
                 }
-                _ => error,
+                // The rollback may have consumed the error that was meant for the caller's next statement.
+                Some(Err(_)) => explain_conflict(call, tx, error).await,
+                Some(Ok(())) | None => error,
             });
         }
     };

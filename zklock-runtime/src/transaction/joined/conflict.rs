@@ -152,10 +152,24 @@ pub(crate) async fn roll_back_and_detect(
 
 /// Replaces the transaction after a conflict has answered a statement of a call with `until_commit` and `once`.
 /// Returns whether the fence row of `hold` proves that the body had not committed before.
+///
+/// The transaction is replaced even if the server's list of conditions does not confirm the conflict. On Galera, that
+/// list can still contain a warning or an error of the previous statement. In MariaDB 10.11, `do_command` raises the
+/// conflict of an idle transaction before it starts a new statement.
+/// `g12_a_call_does_not_hide_a_conflict_from_the_application` in `tests/unwell/cases/galera.rs` tests this.
 #[cfg(feature = "mysql")]
 pub(crate) async fn replace_and_confirm(connection: &mut sqlx::MySqlConnection, hold: &Arc<Hold>) -> bool {
-    use crate::transaction::pool::tables::TABLE;
+    use sqlx::MySql;
 
-    roll_back_or_replace::<sqlx::MySql>(connection, NO_SAVEPOINT).await;
-    is_fence_undone::<sqlx::MySql>(connection, hold, TABLE.into()).await
+    use crate::transaction::{
+        driver::{Conflict, Driver},
+        pool::tables::TABLE,
+    };
+
+    if probe_savepoint_with_retries::<MySql>(connection, NO_SAVEPOINT).await == SavepointState::Gone
+        && let Ok(conflict) = MySql::last_conflict(connection).await
+    {
+        let _ = MySql::replace_transaction(connection, conflict.unwrap_or(Conflict::Unconfirmed), None).await;
+    }
+    is_fence_undone::<MySql>(connection, hold, TABLE.into()).await
 }
