@@ -64,6 +64,8 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
     /// Use the default, because heartbeats count as queries and their rate depends on this value.
     const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
     const COUNTED_FOR: Duration = Duration::from_secs(3);
+    /// On MariaDB, a process may open listeners until 5 s after its last wait has begun.
+    const LISTENS_FOR: Duration = Duration::from_secs(6);
 
     let url = store.create("crowd").await?.url;
     let mut proxies = Vec::new();
@@ -78,24 +80,26 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
         entries.is_ok_and(|entries| entries == PROCESSES * EACH + 1)
     })
     .await?;
+    let joined = Instant::now();
+    let may_open_listeners = || store == Store::MariaDb && joined.elapsed() < LISTENS_FOR;
+
     let others = if store == Store::Postgres {
         "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
     } else {
         "SELECT count(*) FROM information_schema.processlist WHERE db = database() AND id <> connection_id()"
     };
-    let has_one_connection_each = async || observer.count(others).await.is_ok_and(|all| all == PROCESSES + 1);
-    // A connection that was used for the set-up may still be closing.
-    until("one connection for each process, and the holder's", has_one_connection_each).await?;
+    // A listener, or a connection that was used for the set-up, may still be closing.
+    until("one connection for each process, and the holder's", async || {
+        !may_open_listeners() && observer.count(others).await.is_ok_and(|all| all == PROCESSES + 1)
+    })
+    .await?;
 
-    // On MariaDB, a process may open up to two listeners for a few seconds after its last wait has begun.
-    let allowed = if store == Store::Postgres { 1..=1 } else { 1..=3 };
     let start = Instant::now();
     let queries: Vec<_> = proxies.iter().map(|proxy| proxy.count(Request::Any)).collect();
     let mut checks = tokio::time::interval(Duration::from_millis(10));
     while start.elapsed() < COUNTED_FOR || queries.iter().any(|queries| queries.seen() == 0) {
         assert!(start.elapsed() < SOON, "a process sends no queries");
-        let connections: Vec<_> = proxies.iter().map(Proxy::connections).collect();
-        assert!(connections.iter().all(|count| allowed.contains(count)), "{connections:?}");
+        assert_eq!(proxies.iter().map(Proxy::connections).collect::<Vec<_>>(), [1; PROCESSES]);
         checks.tick().await;
     }
     for queries in queries {
@@ -103,8 +107,6 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
         println!("{seen} queries in {millis} ms");
         assert!(seen * 1000 < 50 * millis, "{seen} queries in {millis} ms");
     }
-
-    until("the listeners to close", has_one_connection_each).await?;
     queued(&crowd.serve().await?, PATH, 0).await
 }
 
