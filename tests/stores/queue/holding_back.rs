@@ -12,41 +12,61 @@ use zklock_testkit::Proxy;
 
 use super::store::{Store, at};
 
-/// The call is unfair, because on a slow machine a fair one has no time for a second attempt anyway.
+/// On a slow machine, a fair call has no time for a second attempt anyway, so this also tests an unfair one.
 #[tokio::test]
 async fn a_transactional_call_joins_a_slow_queue_after_one_attempt() -> Outcome {
-    #[zk_lock(path = "/orders", locks = locks, wait = "5m", fair = false, transactional)]
-    async fn pay(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Result<(), Error> {
+    #[zk_lock(path = "/orders", locks = locks, wait = "5m", transactional)]
+    async fn fair(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Result<(), Error> {
         Ok(())
     }
 
-    let store = Store::mariadb().await?;
-    let proxy = Proxy::start(&store.url).await?;
-    let pool = MySqlPool::connect(&proxy.url(&store.url)).await?;
-    let locks = Locks::database(pool).default_timeout(None).await?;
+    #[zk_lock(path = "/orders", locks = locks, wait = "5m", fair = false, transactional)]
+    async fn unfair(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Result<(), Error> {
+        Ok(())
+    }
 
-    let call = async || Ok(pay(&locks).await?);
-    let attempts = count_before_queueing(&store, &locks, &proxy, "INTO @zklock_gate", call).await?;
-    // A call that waits too long for its connection makes no attempt.
-    assert!(attempts <= 1, "the call made {attempts} attempts");
+    for is_fair in [true, false] {
+        let store = Store::mariadb().await?;
+        let proxy = Proxy::start(&store.url).await?;
+        let pool = MySqlPool::connect(&proxy.url(&store.url)).await?;
+        let locks = Locks::database(pool).default_timeout(None).await?;
+
+        let call = async || {
+            let paid = if is_fair { fair(&locks).await } else { unfair(&locks).await };
+            Ok(paid?)
+        };
+        let attempts = count_before_queueing(&store, &locks, &proxy, "INTO @zklock_gate", call).await?;
+        // A call that waits too long for its connection makes no attempt.
+        assert!(attempts <= 1, "the call made {attempts} attempts (fair: {is_fair})");
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_transactional_call_on_postgres_joins_a_slow_queue_after_one_attempt() -> Outcome {
-    #[zk_lock(path = "/orders", locks = locks, wait = "5m", fair = false, transactional)]
-    async fn pay(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    #[zk_lock(path = "/orders", locks = locks, wait = "5m", transactional)]
+    async fn fair(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
         Ok(())
     }
 
-    let store = Store::postgres().await?;
-    let proxy = Proxy::start(&store.url).await?;
-    let pool = PgPool::connect(&proxy.url(&store.url)).await?;
-    let locks = Locks::database(pool).default_timeout(None).await?;
+    #[zk_lock(path = "/orders", locks = locks, wait = "5m", fair = false, transactional)]
+    async fn unfair(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+        Ok(())
+    }
 
-    let call = async || Ok(pay(&locks).await?);
-    let attempts = count_before_queueing(&store, &locks, &proxy, "zklock_begin_v3(", call).await?;
-    assert!(attempts <= 1, "the call made {attempts} attempts");
+    for is_fair in [true, false] {
+        let store = Store::postgres().await?;
+        let proxy = Proxy::start(&store.url).await?;
+        let pool = PgPool::connect(&proxy.url(&store.url)).await?;
+        let locks = Locks::database(pool).default_timeout(None).await?;
+
+        let call = async || {
+            let paid = if is_fair { fair(&locks).await } else { unfair(&locks).await };
+            Ok(paid?)
+        };
+        let attempts = count_before_queueing(&store, &locks, &proxy, "zklock_begin_v3(", call).await?;
+        assert!(attempts <= 1, "the call made {attempts} attempts (fair: {is_fair})");
+    }
     Ok(())
 }
 
