@@ -95,9 +95,9 @@ impl Connection {
 
     /// Subscribes to the channel on which `session` is told that a lock has become free.
     ///
-    /// Redis 8 rejects subscriptions while its memory is full. This method ignores that error,
-    /// because heartbeats and releases still work and waiters also poll. The next call tries to
-    /// subscribe again.
+    /// Since its releases of May 2026, such as 7.4.9 and 8.6.3, Redis rejects subscriptions while its
+    /// memory is full. This method ignores that error, because heartbeats and releases still work and
+    /// waiters also poll. The next call tries to subscribe again.
     pub(super) async fn listen(&mut self, session: Uuid) -> RedisResult<()> {
         if self.listens_for.as_ref().is_none_or(|(heard, _)| *heard != session) {
             let channel = self.address.key(&session.simple().to_string());

@@ -147,8 +147,9 @@ async fn may_have_children(root: &zk::Client, node: &str) -> bool {
         let has_id = matches!(root.check_stat(&id_node).await, Ok(Some(_)));
         return stat.is_some_and(|stat| stat.num_children > i32::from(has_id) + i32::from(node.is_empty()));
     }
-    // ZooKeeper 3.9 also refuses `exists`. A trial deletion depends only on the parent's ACL, and passes
-    // only if the node is empty. The check after it always fails, so the server deletes nothing.
+    // Since 3.8.4 and 3.9.2, ZooKeeper also refuses `exists`. A trial deletion depends only on the parent's
+    // ACL, and passes only if the node is empty. The check after it always fails, so the server deletes
+    // nothing.
     let mut multi = root.new_multi_writer();
     if multi.add_delete(path, None).and_then(|()| multi.add_check_version(path, -1)).is_err() {
         return true;
