@@ -139,8 +139,9 @@ impl Driver for MySql {
         *identity.row_wait.lock() = limits.row_wait;
         let mut text = identity.settings(connection, limits).await?;
         if let Some(isolation) = limits.isolation {
-            // With `autocommit = 0`, the previous statement has implicitly begun a transaction,
-            // inside which `SET TRANSACTION` is refused. COMMIT ends that transaction.
+            // With `autocommit = 0`, an earlier statement on a transactional table, such as the insert of
+            // the fence row, may have begun a transaction, inside which `SET TRANSACTION` is refused.
+            // COMMIT ends that transaction.
             // See `check_tx_isolation` in MariaDB 10.11.
             // `g04_a_transaction_begins_on_a_connection_without_autocommit` in
             // `tests/timeouts_and_rollbacks/mysql.rs` tests this.
