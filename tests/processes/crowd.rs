@@ -64,8 +64,10 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
     /// Use the default, because heartbeats count as queries and their rate depends on this value.
     const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
     const COUNTED_FOR: Duration = Duration::from_secs(3);
-    /// On MariaDB, a process may open listeners until 5 s after its last wait has begun.
-    const LISTENS_FOR: Duration = Duration::from_secs(6);
+    /// On MariaDB, a process may open listeners until 5 s after its last wait has begun. The rest of this period
+    /// allows for a process that is slow to read the reply to that request.
+    const LISTENS_FOR: Duration = Duration::from_secs(8);
+    const MAX_LISTENERS: usize = 2;
 
     let url = store.create("crowd").await?.url;
     let mut proxies = Vec::new();
@@ -80,34 +82,40 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
         entries.is_ok_and(|entries| entries == PROCESSES * EACH + 1)
     })
     .await?;
-    let joined = Instant::now();
-    let may_open_listeners = || store == Store::MariaDb && joined.elapsed() < LISTENS_FOR;
-
     let others = if store == Store::Postgres {
         "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
     } else {
         "SELECT count(*) FROM information_schema.processlist WHERE db = database() AND id <> connection_id()"
     };
-    // A listener, or a connection that was used for the set-up, may still be closing.
-    until("one connection for each process, and the holder's", async || {
-        !may_open_listeners() && observer.count(others).await.is_ok_and(|all| all == PROCESSES + 1)
-    })
-    .await?;
+    let has_one_connection_each = async || observer.count(others).await.is_ok_and(|all| all == PROCESSES + 1);
+    // A connection that was used for the set-up may still be closing.
+    until("one connection for each process, and the holder's", has_one_connection_each).await?;
 
+    if store == Store::MariaDb {
+        check_traffic(&proxies, 1 + MAX_LISTENERS, LISTENS_FOR).await;
+        until("the listeners to close", has_one_connection_each).await?;
+    }
+    check_traffic(&proxies, 1, COUNTED_FOR).await;
+    queued(&crowd.serve().await?, PATH, 0).await
+}
+
+/// Watches the `proxies` for at least `period`, and checks the connections and the rate of queries of each.
+async fn check_traffic(proxies: &[Proxy], max_connections: usize, period: Duration) {
     let start = Instant::now();
     let queries: Vec<_> = proxies.iter().map(|proxy| proxy.count(Request::Any)).collect();
     let mut checks = tokio::time::interval(Duration::from_millis(10));
-    while start.elapsed() < COUNTED_FOR || queries.iter().any(|queries| queries.seen() == 0) {
+    while start.elapsed() < period || queries.iter().any(|queries| queries.seen() == 0) {
         assert!(start.elapsed() < SOON, "a process sends no queries");
-        assert_eq!(proxies.iter().map(Proxy::connections).collect::<Vec<_>>(), [1; PROCESSES]);
+        let connections: Vec<_> = proxies.iter().map(Proxy::connections).collect();
+        assert!(connections.iter().all(|count| (1..=max_connections).contains(count)), "{connections:?}");
         checks.tick().await;
     }
+
     for queries in queries {
         let (seen, millis) = (u128::from(queries.seen()), start.elapsed().as_millis());
         println!("{seen} queries in {millis} ms");
         assert!(seen * 1000 < 50 * millis, "{seen} queries in {millis} ms");
     }
-    queued(&crowd.serve().await?, PATH, 0).await
 }
 
 /// A single connection to the database that stores the locks.
