@@ -33,7 +33,9 @@ async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     }
     MySql::repeat("innodb_costs::", &counting).await?;
     // A non-transactional table affects the whole server, so these tests run alone too.
-    for test in ["g12_a_deadlock", "g12_a_lock_timeout", "g14_an_outage"] {
+    for test in
+        ["g12_a_deadlock_that", "g12_a_deadlock_with", "g12_a_lock_timeout", "g12_no_write", "g14_an_outage"]
+    {
         MySql::repeat(&format!("surviving_writes::{test}"), &[]).await?;
     }
     Ok(())

@@ -4,7 +4,7 @@
 use anyhow::Result;
 use zklock::{
     Locks,
-    sqlx::{AssertSqlSafe, MySqlConnection, MySqlPool, raw_sql},
+    sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Transaction, query, raw_sql},
     zk_lock,
 };
 use zklock_fixtures::{PATIENCE, patient, soon};
@@ -22,6 +22,7 @@ const SCHEMA: &str = "
         CALL credit();
     END";
 
+const LOCK_FIRST: &str = "SELECT * FROM accounts WHERE id = 1 FOR UPDATE";
 const UPDATE: &str = "UPDATE accounts SET balance = 10 WHERE id = 2";
 const ROUND: &str = "UPDATE accounts SET balance = 10.001 + id";
 
@@ -55,17 +56,11 @@ impl Shop {
         deadlocks: bool,
         #[tx] tx: &mut MySqlConnection,
     ) -> Result<()> {
-        const LOCK_FIRST: &str = "SELECT * FROM accounts WHERE id = 1 FOR UPDATE";
         if self.write_journal(tx).await? > 1 {
             return Ok(());
         }
         raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
-        // The rival writes to the journal too, because `InnoDB` prefers a victim that it can undo completely.
-        let mut rival = self.direct.begin().await?;
-        let imports = ["(1)"; 200].join(", ");
-        let writes =
-            format!("INSERT INTO journal VALUES (2); INSERT INTO imports VALUES {imports}; {UPDATE}");
-        raw_sql(AssertSqlSafe(writes)).execute(&mut *rival).await?;
+        let mut rival = self.begin_rival().await?;
         let (result, won) = tokio::join!(
             raw_sql(AssertSqlSafe(statement)).execute(tx),
             raw_sql(if deadlocks { LOCK_FIRST } else { "DO 0" }).execute(&mut *rival),
@@ -73,6 +68,44 @@ impl Shop {
         won.unwrap();
         rival.rollback().await?;
         Err(result.unwrap_err().into())
+    }
+
+    /// Reads only the first row of a query, so the deadlock at its second row answers zklock's next statement.
+    #[zk_lock(path = "/orders/{id}", locks = self.locks, once, until_commit = tx)]
+    async fn miss_deadlock(&mut self, id: u32, tx: &mut MySqlConnection) -> Result<()> {
+        self.write_journal(tx).await?;
+        raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
+
+        let mut rival = self.begin_rival().await?;
+        let (first_row, won) = tokio::join!(
+            query("SELECT id FROM accounts ORDER BY id FOR UPDATE").fetch_one(tx),
+            raw_sql(LOCK_FIRST).execute(&mut *rival),
+        );
+        first_row.unwrap();
+        won.unwrap();
+        Ok(rival.rollback().await?)
+    }
+
+    #[zk_lock(path = "/payments/{id}", locks = self.locks, once = "{key}", until_commit = tx)]
+    async fn claim(&self, id: u32, key: u32, tx: &mut MySqlConnection) -> Result<()> {
+        Ok(())
+    }
+
+    /// Begins a transaction that has locked account 2, and that is large enough to win a deadlock.
+    async fn begin_rival(&self) -> Result<Transaction<'static, MySql>> {
+        // The rival writes to the journal too, because `InnoDB` prefers a victim that it can undo completely.
+        let mut rival = self.direct.begin().await?;
+        let imports = ["(1)"; 200].join(", ");
+        let writes =
+            format!("INSERT INTO journal VALUES (2); INSERT INTO imports VALUES {imports}; {UPDATE}");
+        raw_sql(AssertSqlSafe(writes)).execute(&mut *rival).await?;
+        Ok(rival)
+    }
+
+    /// Creates the tables that a call cannot create inside the application's transaction.
+    async fn create_zklock_tables(&self) -> Result<()> {
+        let tables = format!("{}; {}", zklock::fence_table_sql::<MySql>(), zklock::once_table_sql::<MySql>());
+        Ok(raw_sql(AssertSqlSafe(tables)).execute(&self.direct).await.map(drop)?)
     }
 
     /// The first run loses `message`. The database then stays unreachable until the next attempt.
@@ -150,6 +183,52 @@ async fn g12_a_lock_timeout_that_ends_the_transaction_is_retried_unless_a_write_
             let result = soon("the call", Box::pin(shop.meet_rival(&statement, false))).await;
             assert_eq!(shop.runs_and_rows().await?, (runs, 1), "{engine}, {before}: {result:?}");
         }
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_deadlock_that_the_body_has_missed_is_retryable_unless_a_write_has_survived() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for (engine, has_survived) in [("InnoDB", false), ("MyISAM", true)] {
+        let mut shop = Shop::open(&server, engine).await?;
+        shop.create_zklock_tables().await?;
+
+        let mut tx = shop.direct.begin().await?;
+        let error = soon("the call", Box::pin(shop.miss_deadlock(1, &mut tx))).await.unwrap_err();
+        tx.rollback().await?;
+
+        assert_eq!(shop.runs_and_rows().await?, (1, u64::from(has_survived)), "{engine}: {error}");
+        assert_eq!(zklock::may_have_committed(&*error), has_survived, "{engine}: {error}");
+        assert_eq!(zklock::is_retryable(&*error), !has_survived, "{engine}: {error}");
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for (engine, _) in ENGINES {
+        let mut shop = Shop::open(&server, engine).await?;
+        shop.create_zklock_tables().await?;
+
+        let mut tx = shop.direct.begin().await?;
+        shop.write_journal(&mut tx).await?;
+        raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
+        let mut rival = shop.begin_rival().await?;
+        Box::pin(shop.claim(1, 7, &mut rival)).await?;
+
+        let (lost, won) =
+            tokio::join!(Box::pin(shop.claim(2, 7, &mut tx)), raw_sql(LOCK_FIRST).execute(&mut *rival));
+        won?;
+        rival.rollback().await?;
+        assert!(matches!(lost.unwrap_err().downcast()?, zklock::Error::TransactionEnded { .. }), "{engine}");
+
+        let refused = raw_sql("INSERT INTO imports VALUES (2)").execute(&mut *tx).await.unwrap_err();
+        assert!(refused.to_string().contains("READ ONLY"), "{engine}: {refused}");
+        tx.rollback().await?;
         shop.drop_journal().await?;
     }
     Ok(())

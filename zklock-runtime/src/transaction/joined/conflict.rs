@@ -151,7 +151,8 @@ pub(crate) async fn roll_back_and_detect(
 }
 
 /// Replaces the transaction after a conflict has answered a statement of a call with `until_commit` and `once`.
-/// Returns whether the fence row of `hold` proves that the body had not committed before.
+/// Returns whether none of the body's writes remains. For that, the server must list the conflict without a warning
+/// about surviving writes, and the fence row of `hold` must show that the body had not committed before.
 ///
 /// The transaction is replaced even if the server's list of conditions does not confirm the conflict. On Galera, that
 /// list can still contain a warning or an error of the previous statement. In MariaDB 10.11, `do_command` raises the
@@ -166,10 +167,12 @@ pub(crate) async fn replace_and_confirm(connection: &mut sqlx::MySqlConnection, 
         pool::tables::TABLE,
     };
 
-    if probe_savepoint_with_retries::<MySql>(connection, NO_SAVEPOINT).await == SavepointState::Gone
-        && let Ok(conflict) = MySql::last_conflict(connection).await
-    {
-        let _ = MySql::replace_transaction(connection, conflict.unwrap_or(Conflict::Unconfirmed), None).await;
+    if probe_savepoint_with_retries::<MySql>(connection, NO_SAVEPOINT).await != SavepointState::Gone {
+        return false;
     }
-    is_fence_undone::<MySql>(connection, hold, TABLE.into()).await
+    let Ok(conflict) = MySql::last_conflict(connection).await else { return false };
+    let conflict = conflict.unwrap_or(Conflict::Unconfirmed);
+
+    let _ = MySql::replace_transaction(connection, conflict, None).await;
+    conflict.is_confirmed() && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await
 }
