@@ -63,10 +63,6 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
     const EACH: usize = 250;
     /// Use the default, because heartbeats count as queries and their rate depends on this value.
     const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
-    const COUNTED_FOR: Duration = Duration::from_secs(3);
-    /// On MariaDB, a process may open listeners until 5 s after its last wait has begun. The rest of this period
-    /// allows for a process that is slow to read the reply to that request.
-    const LISTENS_FOR: Duration = Duration::from_secs(8);
     const MAX_LISTENERS: usize = 2;
 
     let url = store.create("crowd").await?.url;
@@ -92,19 +88,25 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
     until("one connection for each process, and the holder's", has_one_connection_each).await?;
 
     if store == Store::MariaDb {
-        check_traffic(&proxies, 1 + MAX_LISTENERS, LISTENS_FOR).await;
+        // A process may open listeners until 5 s after its last wait has begun. The rest of these three periods
+        // allows for a process that is slow to read the reply to that request.
+        for _ in 0..3 {
+            check_traffic(&proxies, 1 + MAX_LISTENERS).await;
+        }
         until("the listeners to close", has_one_connection_each).await?;
     }
-    check_traffic(&proxies, 1, COUNTED_FOR).await;
+    check_traffic(&proxies, 1).await;
     queued(&crowd.serve().await?, PATH, 0).await
 }
 
-/// Watches the `proxies` for at least `period`, and checks the connections and the rate of queries of each.
-async fn check_traffic(proxies: &[Proxy], max_connections: usize, period: Duration) {
+/// Watches the `proxies` for a few seconds, and checks the connections and the rate of queries of each.
+async fn check_traffic(proxies: &[Proxy], max_connections: usize) {
+    const COUNTED_FOR: Duration = Duration::from_secs(3);
+
     let start = Instant::now();
     let queries: Vec<_> = proxies.iter().map(|proxy| proxy.count(Request::Any)).collect();
     let mut checks = tokio::time::interval(Duration::from_millis(10));
-    while start.elapsed() < period || queries.iter().any(|queries| queries.seen() == 0) {
+    while start.elapsed() < COUNTED_FOR || queries.iter().any(|queries| queries.seen() == 0) {
         assert!(start.elapsed() < SOON, "a process sends no queries");
         let connections: Vec<_> = proxies.iter().map(Proxy::connections).collect();
         assert!(connections.iter().all(|count| (1..=max_connections).contains(count)), "{connections:?}");
