@@ -220,8 +220,10 @@ async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
         let mut rival = shop.begin_rival().await?;
         Box::pin(shop.claim(1, 7, &mut rival)).await?;
 
-        let (lost, won) =
-            tokio::join!(Box::pin(shop.claim(2, 7, &mut tx)), raw_sql(LOCK_FIRST).execute(&mut *rival));
+        let (lost, won) = tokio::join!(
+            soon("the call", Box::pin(shop.claim(2, 7, &mut tx))),
+            raw_sql(LOCK_FIRST).execute(&mut *rival),
+        );
         won?;
         rival.rollback().await?;
         assert!(matches!(lost.unwrap_err().downcast()?, zklock::Error::TransactionEnded { .. }), "{engine}");

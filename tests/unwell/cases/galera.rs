@@ -18,6 +18,7 @@ use super::{
 
 const STATEMENT_WITH_WARNING: &str = "DO CAST('text' AS SIGNED)";
 const STATEMENT_WITH_ERROR: &str = "DO no_such_column";
+const WRITE_TO_JOURNAL: &str = "INSERT INTO journal VALUES (1)";
 
 struct Bank {
     locks: Locks,
@@ -56,6 +57,10 @@ enum Situation {
     Warnings,
     /// The body returns the error of a statement.
     FailedStatement,
+    /// The body writes to a non-transactional table.
+    SurvivingWrite,
+    /// The statement before the call writes to a non-transactional table.
+    EarlierSurvivingWrite,
 }
 
 /// A debit of the entry `id`, an optional inner call, and a credit of the entry `-id`.
@@ -71,6 +76,10 @@ impl Bank {
         static NODE: OnceCell<MariaDb> = OnceCell::const_new();
 
         let node = NODE.get_or_try_init(|| MariaDb::builder().galera().start()).await?;
+        Self::on(node, stores_locks).await
+    }
+
+    async fn on(node: &MariaDb, stores_locks: bool) -> Result<Self> {
         let url = node.create_database("galera").await?;
         let direct = create_tables(&url).await?;
         let proxy = Proxy::start(&url).await?;
@@ -87,11 +96,7 @@ impl Bank {
     ) -> Result<i64> {
         for nth in 1.. {
             transfer.id += 1;
-            let request = self.proxy.hold_request(Request::Any, nth);
-            let result = self.with_migration_at(&request, self.transfer(transfer)).await?;
-            // The cleanup after a call must not count as the first request of the next one.
-            let is_idle = async || self.pool.num_idle() == self.pool.size() as usize;
-            wait_until(SOON, "the connections to return to the pool", is_idle).await?;
+            let (result, has_migrated) = self.migrate_before_request(transfer, nth).await?;
 
             let debits = copies(&self.direct, transfer.id).await?;
             let credits = copies(&self.direct, -transfer.id).await?;
@@ -101,14 +106,26 @@ impl Bank {
                     "{transfer:?}, request {nth}: {debits} debits, {credits} credits, {result:?}"
                 ));
             }
-            if !request.has_fired() {
-                // The unused rule would take the place of the next transfer's first one.
-                self.proxy.heal()?;
-                assert!(request.seen() < nth, "{transfer:?}: the proxy has not held request {nth}");
+            if !has_migrated {
                 break;
             }
         }
         Ok(transfer.id)
+    }
+
+    /// Runs `transfer` with a migration before its `nth` request. Also returns whether it has sent that many.
+    async fn migrate_before_request(&self, transfer: Transfer, nth: u64) -> Result<(Result<()>, bool)> {
+        let request = self.proxy.hold_request(Request::Any, nth);
+        let result = self.with_migration_at(&request, self.transfer(transfer)).await?;
+
+        // The cleanup after a call must not count as the first request of the next one.
+        let is_idle = async || self.pool.num_idle() == self.pool.size() as usize;
+        wait_until(SOON, "the connections to return to the pool", is_idle).await?;
+
+        // An unused rule would take the place of the next transfer's rule.
+        self.proxy.heal()?;
+        assert_eq!(request.has_fired(), request.seen() >= nth, "{transfer:?}, request {nth}");
+        Ok((result, request.has_fired()))
     }
 
     /// Awaits `call`, and alters the table of the entries while the proxy holds `request`.
@@ -190,6 +207,7 @@ impl Bank {
             statement: match situation {
                 Situation::Warnings => Some(STATEMENT_WITH_WARNING),
                 Situation::FailedStatement => Some(STATEMENT_WITH_ERROR),
+                Situation::SurvivingWrite => Some(WRITE_TO_JOURNAL),
                 _ => None,
             },
             is_declined: situation == Situation::Declined,
@@ -197,6 +215,9 @@ impl Bank {
 
         if situation == Situation::Warnings {
             sqlx::raw_sql(STATEMENT_WITH_WARNING).execute(&mut *tx).await?;
+        }
+        if situation == Situation::EarlierSurvivingWrite {
+            sqlx::raw_sql(WRITE_TO_JOURNAL).execute(&mut *tx).await?;
         }
         if situation == Situation::OldSnapshot {
             let mut other = self.direct.begin().await?;
@@ -270,6 +291,47 @@ async fn g12_a_call_does_not_hide_a_conflict_from_the_application() -> Result<()
         let calls: Vec<_> = situations.iter().map(|&situation| Some((inner, situation))).collect();
         check(&Bank::open(false).await?, Outer::Application, &calls).await?;
     }
+    Ok(())
+}
+
+/// The server does not always warn of a surviving write, so the conflict alone must not lead to a retry.
+#[tokio::test]
+async fn g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write() -> Result<()> {
+    // A non-transactional table affects all databases of its server.
+    let node = MariaDb::builder().galera().start().await?;
+    let bank = Bank::on(&node, false).await?;
+    sqlx::raw_sql("CREATE TABLE journal (id int) ENGINE = MyISAM").execute(&bank.direct).await?;
+    let clear_journal =
+        async || sqlx::raw_sql("DELETE FROM journal WHERE id = 1").execute(&bank.direct).await;
+
+    let mut transfer = Transfer { id: 0, outer: Outer::WithRetry, inner: None };
+    let mut repeated = Vec::new();
+    for inner in [Inner::Joined, Inner::JoinedOnce, Inner::UntilCommitOnce] {
+        transfer.inner = Some((inner, Situation::SurvivingWrite));
+        for nth in 1.. {
+            transfer.id += 1;
+            let (result, has_migrated) = bank.migrate_before_request(transfer, nth).await?;
+            if clear_journal().await?.rows_affected() > 1 {
+                repeated.push(format!("{inner:?}, request {nth}"));
+            }
+            if !has_migrated {
+                result?;
+                break;
+            }
+        }
+    }
+
+    // This request marks the key's record as unfinished, before the inner body runs.
+    let request = bank.proxy.hold_request("RELEASE SAVEPOINT zklock_once", 1);
+    transfer.id += 1;
+    transfer.inner = Some((Inner::UntilCommitOnce, Situation::EarlierSurvivingWrite));
+    let result = bank.with_migration_at(&request, bank.transfer(transfer)).await?;
+    assert!(request.has_fired());
+    if clear_journal().await?.rows_affected() > 1 {
+        repeated.push(format!("before the inner body: {result:?}"));
+    }
+
+    assert!(repeated.is_empty(), "these conflicts have repeated a write: {repeated:#?}");
     Ok(())
 }
 

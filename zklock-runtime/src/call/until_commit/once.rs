@@ -35,7 +35,7 @@ use crate::{
     observe,
     transaction::{
         Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError, interrupted,
-        limits::RESTORE_TIMEOUT,
+        joined::conflict::Evidence, limits::RESTORE_TIMEOUT,
     },
 };
 
@@ -229,11 +229,21 @@ pub(crate) async fn finish<R>(
 
 /// Returns `error`, unless it is a conflict that has answered one of zklock's own statements, as on Galera. The
 /// transaction is gone then, so this function refuses its later writes, and returns an error that says so.
-#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only InnoDB has such conflicts"))]
 fn explain_conflict<'a>(
     call: &'a Call,
     tx: &'a mut dyn DynTransaction,
     error: Error,
+) -> BoxFuture<'a, Error> {
+    explain_conflict_with(call, tx, error, Evidence::NoWarning)
+}
+
+/// Does the same as [`explain_conflict`], but the conflict becomes safe to retry only with this `evidence`.
+#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only InnoDB has such conflicts"))]
+fn explain_conflict_with<'a>(
+    call: &'a Call,
+    tx: &'a mut dyn DynTransaction,
+    error: Error,
+    evidence: Evidence,
 ) -> BoxFuture<'a, Error> {
     Box::pin(async move {
         #[cfg(feature = "mysql")]
@@ -244,7 +254,8 @@ fn explain_conflict<'a>(
             | Error::TransactionEnded { path, source } = error.clone()
         {
             let hold = call.guard.hold();
-            let is_undone = until_after(hold, RESTORE_TIMEOUT, replace_and_confirm(connection, hold)).await;
+            let replace = replace_and_confirm(connection, hold, evidence);
+            let is_undone = until_after(hold, RESTORE_TIMEOUT, replace).await;
             let is_undone = is_undone == Some(true) && !call.frame.may_have_committed();
             let source = if is_undone { source.into_conflict() } else { source };
             return Error::TransactionEnded { path, source };
@@ -275,7 +286,7 @@ impl ClaimedKey {
     /// Undoes the claim and the writes of the body after an `error` of zklock, and returns the error for the caller.
     async fn undo_after(&self, call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
         if my::is_conflict_in(&error) {
-            return explain_conflict(call, tx, error).await;
+            return explain_conflict_with(call, tx, error, Evidence::NoOtherTables).await;
         }
 
         let returned = within(call, ROLLBACK_TIME, self.savepoint.return_to(tx)).await;

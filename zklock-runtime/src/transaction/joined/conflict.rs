@@ -20,7 +20,7 @@ use crate::{
     boxed::boxed,
     hold::Hold,
     transaction::{
-        driver::{CommitOutcome, Database, EarlyEnd},
+        driver::{CommitOutcome, Conflict, Database, EarlyEnd},
         fence_row::Row,
         own::savepoint::{SavepointState, probe_savepoint_with_retries},
     },
@@ -33,6 +33,37 @@ pub(crate) enum AfterConflict {
     Fail,
     /// It can be ended without an error.
     End,
+}
+
+/// The evidence that a step requires before it accepts that no write has survived a conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// The server lists the conflict without its warning about non-transactional tables.
+    NoWarning,
+    /// In addition, the role can see no non-transactional table.
+    ///
+    /// Galera omits the warning if the conflict answers a prepared statement, such as the one that binds the result of
+    /// `once`. In MariaDB 10.11, `do_command` raises that conflict after the statement, in a new list of conditions.
+    /// `g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write` in `tests/unwell/cases/galera.rs`
+    /// tests this.
+    NoOtherTables,
+}
+
+impl Evidence {
+    /// Returns `conflict` if the further evidence is there, and otherwise [`Conflict::Unconfirmed`].
+    pub(super) async fn check<DB: Database>(
+        self,
+        connection: &mut DB::Connection,
+        conflict: Conflict,
+    ) -> Conflict {
+        if self == Self::NoWarning || !conflict.is_confirmed() {
+            return conflict;
+        }
+        match DB::has_nontransactional_tables(connection).await {
+            Ok(false) => conflict,
+            Ok(true) | Err(_) => Conflict::Unconfirmed,
+        }
+    }
 }
 
 /// Makes the next statement fail with `error` too, if that error says that the transaction has ended. It is either a
@@ -86,10 +117,12 @@ pub(crate) async fn replace_lost_transaction<DB: Database>(
     hold: &Arc<Hold>,
     fence_table: Option<Arc<str>>,
     after_conflict: AfterConflict,
+    evidence: Evidence,
 ) -> Option<EarlyEnd> {
     let Some(conflict) = DB::last_conflict(connection).await.ok()? else {
         return is_fence_undone::<DB>(connection, hold, fence_table?).await.then_some(EarlyEnd::RolledBack);
     };
+    let conflict = evidence.check::<DB>(connection, conflict).await;
 
     let is_fenced = fence_table.is_some();
     if let Some(table) = fence_table
@@ -151,27 +184,28 @@ pub(crate) async fn roll_back_and_detect(
 }
 
 /// Replaces the transaction after a conflict has answered a statement of a call with `until_commit` and `once`.
-/// Returns whether none of the body's writes remains. For that, the server must list the conflict without a warning
-/// about surviving writes, and the fence row of `hold` must show that the body had not committed before.
+/// Returns whether the conflict has the required `evidence`, and the fence row of `hold` shows that the body had not
+/// committed before.
 ///
 /// The transaction is replaced even if the server's list of conditions does not confirm the conflict. On Galera, that
 /// list can still contain a warning or an error of the previous statement. In MariaDB 10.11, `do_command` raises the
 /// conflict of an idle transaction before it starts a new statement.
 /// `g12_a_call_does_not_hide_a_conflict_from_the_application` in `tests/unwell/cases/galera.rs` tests this.
 #[cfg(feature = "mysql")]
-pub(crate) async fn replace_and_confirm(connection: &mut sqlx::MySqlConnection, hold: &Arc<Hold>) -> bool {
+pub(crate) async fn replace_and_confirm(
+    connection: &mut sqlx::MySqlConnection,
+    hold: &Arc<Hold>,
+    evidence: Evidence,
+) -> bool {
     use sqlx::MySql;
 
-    use crate::transaction::{
-        driver::{Conflict, Driver},
-        pool::tables::TABLE,
-    };
+    use crate::transaction::{driver::Driver, pool::tables::TABLE};
 
     if probe_savepoint_with_retries::<MySql>(connection, NO_SAVEPOINT).await != SavepointState::Gone {
         return false;
     }
     let Ok(conflict) = MySql::last_conflict(connection).await else { return false };
-    let conflict = conflict.unwrap_or(Conflict::Unconfirmed);
+    let conflict = evidence.check::<MySql>(connection, conflict.unwrap_or(Conflict::Unconfirmed)).await;
 
     let _ = MySql::replace_transaction(connection, conflict, None).await;
     conflict.is_confirmed() && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await

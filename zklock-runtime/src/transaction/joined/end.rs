@@ -9,7 +9,10 @@ use sqlx::Connection as _;
 use sqlx_core::transaction::TransactionManager;
 use tokio::time::timeout;
 
-use super::{Joined, conflict};
+use super::{
+    Joined,
+    conflict::{self, Evidence},
+};
 use crate::{
     boxed::boxed,
     error::{
@@ -105,18 +108,20 @@ impl<DB: Database> Joined<'_, DB> {
         if !my::is_conflict_in(&error) {
             return (self.undo().await, error);
         }
+        let evidence = Evidence::NoOtherTables;
 
         // After a failed nested BEGIN, sqlx queues a rollback to this call's savepoint, whose error would hide the
         // conflict. The body has not run in that case, so it cannot have written anything since.
         if let Error::Database { .. } = error {
             let replace = async {
                 drain::<DB>(&mut self.connection).await?;
-                DB::replace_transaction(&mut self.connection, Conflict::Deadlock, None).await
+                let conflict = evidence.check::<DB>(&mut self.connection, Conflict::Deadlock).await;
+                DB::replace_transaction(&mut self.connection, conflict, None).await
             };
             let _ = timeout(limits::RESTORE_TIMEOUT, replace).await;
         }
 
-        let (is_undone, early_end) = self.undo_after_error().await;
+        let (is_undone, early_end) = self.undo_and_explain(evidence).await;
         let is_confirmed = match early_end {
             Some(EarlyEnd::Conflict(conflict)) => conflict.is_confirmed(),
             // An unfenced call joins only transactions of zklock, whose own rollback looks for an earlier commit.
@@ -146,6 +151,10 @@ impl<DB: Database> Joined<'_, DB> {
     /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also reports whether the
     /// outer transaction had already ended.
     pub(crate) async fn undo_after_error(&mut self) -> (bool, Option<EarlyEnd>) {
+        self.undo_and_explain(Evidence::NoWarning).await
+    }
+
+    async fn undo_and_explain(&mut self, evidence: Evidence) -> (bool, Option<EarlyEnd>) {
         let limit = self.patience.for_pending_undo::<DB>(&self.hold);
         let (is_undone, state) = self.roll_back(limit).await;
         if state != SavepointState::Gone {
@@ -159,6 +168,7 @@ impl<DB: Database> Joined<'_, DB> {
             &self.hold,
             self.fence_table.clone(),
             self.after_conflict,
+            evidence,
         ));
         let Ok(early_end) = timeout(limits::RESTORE_TIMEOUT, replace).await else {
             self.kill_if_stuck().await;
