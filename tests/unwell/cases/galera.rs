@@ -79,6 +79,13 @@ impl Bank {
         Self::on(node, stores_locks).await
     }
 
+    /// Opens a bank with the non-transactional table `journal`, which affects all databases of `node`.
+    async fn with_journal(node: &MariaDb) -> Result<Self> {
+        let bank = Self::on(node, false).await?;
+        sqlx::raw_sql("CREATE TABLE journal (id int) ENGINE = MyISAM").execute(&bank.direct).await?;
+        Ok(bank)
+    }
+
     async fn on(node: &MariaDb, stores_locks: bool) -> Result<Self> {
         let url = node.create_database("galera").await?;
         let direct = create_tables(&url).await?;
@@ -297,10 +304,8 @@ async fn g12_a_call_does_not_hide_a_conflict_from_the_application() -> Result<()
 /// The server does not always warn of a surviving write, so the conflict alone must not lead to a retry.
 #[tokio::test]
 async fn g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write() -> Result<()> {
-    // A non-transactional table affects all databases of its server.
     let node = MariaDb::builder().galera().start().await?;
-    let bank = Bank::on(&node, false).await?;
-    sqlx::raw_sql("CREATE TABLE journal (id int) ENGINE = MyISAM").execute(&bank.direct).await?;
+    let bank = Bank::with_journal(&node).await?;
     let clear_journal =
         async || sqlx::raw_sql("DELETE FROM journal WHERE id = 1").execute(&bank.direct).await;
 
@@ -316,22 +321,38 @@ async fn g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write() -> 
             }
             if !has_migrated {
                 result?;
+                assert!(nth > 1, "{inner:?} has met no conflict");
                 break;
             }
         }
     }
+    assert!(repeated.is_empty(), "these conflicts have repeated a write: {repeated:#?}");
 
     // This request marks the key's record as unfinished, before the inner body runs.
     let request = bank.proxy.hold_request("RELEASE SAVEPOINT zklock_once", 1);
     transfer.id += 1;
     transfer.inner = Some((Inner::UntilCommitOnce, Situation::EarlierSurvivingWrite));
     let result = bank.with_migration_at(&request, bank.transfer(transfer)).await?;
-    assert!(request.has_fired());
-    if clear_journal().await?.rows_affected() > 1 {
-        repeated.push(format!("before the inner body: {result:?}"));
-    }
+    assert!(request.has_fired() && result.is_err(), "{result:?}");
+    assert_eq!(clear_journal().await?.rows_affected(), 1);
+    Ok(())
+}
 
-    assert!(repeated.is_empty(), "these conflicts have repeated a write: {repeated:#?}");
+#[tokio::test]
+async fn g12_a_non_transactional_table_does_not_let_writes_commit_after_a_conflict() -> Result<()> {
+    let node = MariaDb::builder().galera().start().await?;
+    let bank = Bank::with_journal(&node).await?;
+    let mut tx = bank.pool.begin().await?;
+    insert(&mut tx, 1).await?;
+
+    let request = bank.proxy.hold_request("RELEASE SAVEPOINT _sqlx", 1);
+    let call = Inner::Joined.call(Order::new(&bank.locks, "free", 1), &mut tx);
+    assert!(bank.with_migration_at(&request, call).await?.is_err());
+
+    // The first statement gets the error that the call has left, and the second one reaches the server.
+    insert(&mut tx, -1).await.unwrap_err();
+    let refused = insert(&mut tx, -1).await.unwrap_err();
+    assert!(refused.to_string().contains("READ ONLY"), "{refused}");
     Ok(())
 }
 

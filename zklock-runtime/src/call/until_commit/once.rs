@@ -286,7 +286,7 @@ impl ClaimedKey {
     /// Undoes the claim and the writes of the body after an `error` of zklock, and returns the error for the caller.
     async fn undo_after(&self, call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
         if my::is_conflict_in(&error) {
-            return explain_conflict_with(call, tx, error, Evidence::NoOtherTables).await;
+            return explain_conflict_with(call, tx, error, Evidence::OnlyTransactionalTables).await;
         }
 
         let returned = within(call, ROLLBACK_TIME, self.savepoint.return_to(tx)).await;

@@ -84,8 +84,9 @@ pub enum Conflict {
     Deadlock,
     /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
     RowChanged,
-    /// The last statement was a failed rollback to a savepoint, whose error has overwritten the cause.
-    /// The body may have written before that statement, so the outcome is unknown.
+    /// The outcome is unknown. Either a write may have survived in a non-transactional table, or the last statement
+    /// was a failed rollback to a savepoint. Its error has overwritten the cause, and the body may have written
+    /// before that statement.
     Unconfirmed,
 }
 

@@ -46,12 +46,15 @@ pub(crate) enum Evidence {
     /// `once`. In MariaDB 10.11, `do_command` raises that conflict after the statement, in a new list of conditions.
     /// `g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write` in `tests/unwell/cases/galera.rs`
     /// tests this.
-    NoOtherTables,
+    OnlyTransactionalTables,
 }
 
 impl Evidence {
-    /// Returns `conflict` if the further evidence is there, and otherwise [`Conflict::Unconfirmed`].
-    pub(super) async fn check<DB: Database>(
+    /// Returns `conflict` if this evidence confirms it, and otherwise [`Conflict::Unconfirmed`].
+    ///
+    /// Before a search for tables, this function replaces the transaction as for an unconfirmed conflict. Later writes
+    /// are then refused even if that search finds a table, fails or takes too long.
+    pub(super) async fn confirm<DB: Database>(
         self,
         connection: &mut DB::Connection,
         conflict: Conflict,
@@ -59,6 +62,8 @@ impl Evidence {
         if self == Self::NoWarning || !conflict.is_confirmed() {
             return conflict;
         }
+
+        let _ = DB::replace_transaction(connection, Conflict::Unconfirmed, None).await;
         match DB::has_nontransactional_tables(connection).await {
             Ok(false) => conflict,
             Ok(true) | Err(_) => Conflict::Unconfirmed,
@@ -122,7 +127,7 @@ pub(crate) async fn replace_lost_transaction<DB: Database>(
     let Some(conflict) = DB::last_conflict(connection).await.ok()? else {
         return is_fence_undone::<DB>(connection, hold, fence_table?).await.then_some(EarlyEnd::RolledBack);
     };
-    let conflict = evidence.check::<DB>(connection, conflict).await;
+    let conflict = evidence.confirm::<DB>(connection, conflict).await;
 
     let is_fenced = fence_table.is_some();
     if let Some(table) = fence_table
@@ -205,7 +210,7 @@ pub(crate) async fn replace_and_confirm(
         return false;
     }
     let Ok(conflict) = MySql::last_conflict(connection).await else { return false };
-    let conflict = evidence.check::<MySql>(connection, conflict.unwrap_or(Conflict::Unconfirmed)).await;
+    let conflict = evidence.confirm::<MySql>(connection, conflict.unwrap_or(Conflict::Unconfirmed)).await;
 
     let _ = MySql::replace_transaction(connection, conflict, None).await;
     conflict.is_confirmed() && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await

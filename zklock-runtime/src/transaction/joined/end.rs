@@ -108,14 +108,14 @@ impl<DB: Database> Joined<'_, DB> {
         if !my::is_conflict_in(&error) {
             return (self.undo().await, error);
         }
-        let evidence = Evidence::NoOtherTables;
+        let evidence = Evidence::OnlyTransactionalTables;
 
         // After a failed nested BEGIN, sqlx queues a rollback to this call's savepoint, whose error would hide the
         // conflict. The body has not run in that case, so it cannot have written anything since.
         if let Error::Database { .. } = error {
             let replace = async {
                 drain::<DB>(&mut self.connection).await?;
-                let conflict = evidence.check::<DB>(&mut self.connection, Conflict::Deadlock).await;
+                let conflict = evidence.confirm::<DB>(&mut self.connection, Conflict::Deadlock).await;
                 DB::replace_transaction(&mut self.connection, conflict, None).await
             };
             let _ = timeout(limits::RESTORE_TIMEOUT, replace).await;
