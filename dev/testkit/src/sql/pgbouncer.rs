@@ -1,6 +1,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
@@ -79,10 +80,18 @@ impl PgBouncer {
         self.server.port()
     }
 
-    /// Replaces the `auth_file` with one that has `password` for `user`.
+    /// Replaces the `auth_file` with one that has `password` for `user`. The next `RELOAD` reads that file.
     pub fn write_password(&self, user: &str, password: &str) -> Result<(), Error> {
-        fs::write(self.server.folder().join(AUTH_FILE), format!("{USERS}\"{user}\" \"{password}\"\n"))
-            .map_err(Error::io("writing the users of PgBouncer"))
+        let path = self.server.folder().join(AUTH_FILE);
+        let write = || {
+            let previous = fs::metadata(&path)?.modified()?;
+            fs::write(&path, format!("{USERS}\"{user}\" \"{password}\"\n"))?;
+
+            // `RELOAD` skips a file that still has the same size and was modified in the same second.
+            // See `auth_loaded` in PgBouncer 1.18.0.
+            fs::File::options().write(true).open(&path)?.set_modified(previous + Duration::from_secs(1))
+        };
+        write().map_err(Error::io("writing the users of PgBouncer"))
     }
 
     /// Returns the URL of the pooler's console, for commands such as `RELOAD`.
