@@ -87,8 +87,9 @@ impl PgBouncer {
             let previous = fs::metadata(&path)?.modified()?;
             fs::write(&path, format!("{USERS}\"{user}\" \"{password}\"\n"))?;
 
-            // `RELOAD` skips a file that still has the same size and was modified in the same second.
-            // See `auth_loaded` in PgBouncer 1.18.0.
+            // Advance the modification time, because `RELOAD` skips a file whose size and modification time
+            // (in whole seconds) are unchanged. See `auth_loaded` in PgBouncer 1.18.0.
+            // `a_password_in_the_file_of_the_pooler_is_rotated_with_a_reload` depends on this.
             fs::File::options().write(true).open(&path)?.set_modified(previous + Duration::from_secs(1))
         };
         write().map_err(Error::io("writing the users of PgBouncer"))
