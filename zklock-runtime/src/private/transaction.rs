@@ -1,5 +1,6 @@
 //! The functions that the macro calls for `transactional`, in this order: `via`, `enter_transaction`,
 //! `begin`, `open`, `param`, `close` and `finish`. They adapt the steps of `call::transactional`.
+//! The body begins with the call of `param`, and `run` supervises that body.
 
 use std::sync::Arc;
 

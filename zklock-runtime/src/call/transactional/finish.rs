@@ -26,7 +26,7 @@ use crate::{
     transaction::{self, Database, Running, State, Tx, ended, not_committed},
 };
 
-/// Commits or rolls back. After a success, the lock has been released too.
+/// Commits or rolls back. After a success, the release of the lock has at least been started.
 pub(super) async fn finish<DB: Database>(
     call: Call,
     mut tx: Tx<'_, DB>,

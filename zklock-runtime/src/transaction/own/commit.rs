@@ -1,7 +1,7 @@
 //! Checks that a transaction may commit, sends COMMIT, and reports the outcome.
 //!
 //! Every result needs a proof, and without one the outcome is reported as unknown (G12). The *check* is the
-//! release of the guard savepoint, which zklock set right after BEGIN. The release proves that the
+//! release of the guard savepoint, which zklock set before the body ran. The release proves that the
 //! transaction which zklock began is still open and has not failed, so the body has committed nothing.
 //!
 //! | result | proof |

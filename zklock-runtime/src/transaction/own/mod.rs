@@ -1,8 +1,8 @@
 //! A transaction that zklock begins and ends itself (G5, G6, G7, G12).
 //!
-//! 1. `begin` runs BEGIN and sets the *guard savepoint*, which exists only as long as that transaction does. It then
-//!    advances the fence rows, and claims the idempotency key. If the locks are stored in the same database,
-//!    `transaction_lock` may already have done all that while acquiring the lock.
+//! 1. `begin` runs BEGIN. In an order that depends on the dialect, it then advances the fence rows, claims the
+//!    idempotency key, and sets the *guard savepoint*, which exists only as long as that transaction does. If the locks
+//!    are stored in the same database, `transaction_lock` may already have done all that while acquiring the lock.
 //! 2. `commit` checks that the guard `savepoint` still exists and that the lock is still held, and sends COMMIT. If
 //!    the reply is lost, `lost_commit` looks up the outcome, and `replication` waits for the synchronous replicas.
 //!    `commit_work` reports lost `after_commit` work, and `conflict` proves a rollback by a cluster.

@@ -23,9 +23,9 @@ impl<W, H, D> QueueState<W, H, D> {
     /// Releases the lock that the request `entry_id` holds. If `may_pass` is set, the next waiter
     /// in this process may get the lock without a round trip to the server.
     ///
-    /// The task that releases the lock waits until `done` is dropped. If the server must confirm
-    /// the release first, this method stores `done` and returns `None`. Otherwise it returns `done`
-    /// for the caller to drop.
+    /// Dropping `done` wakes any task that waits for the release. If the server must confirm the
+    /// release first, this method stores `done` and returns `None`. Otherwise it returns `done` for
+    /// the caller to drop.
     #[must_use = "drop the value only after unlocking the state mutex"]
     pub(crate) fn released(
         &mut self,

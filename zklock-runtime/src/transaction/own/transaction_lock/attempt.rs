@@ -182,8 +182,8 @@ impl<DB: TransactionLock> Contest<DB> {
             outcome => return Err(self.on_miss(outcome, expected, open).await),
         };
 
-        // The database holds these locks for as long as the transaction is open. They therefore need
-        // no heartbeats, and the call can commit even if zklock's connection to the lock store is down.
+        // The database holds these locks for as long as the transaction is open, so they have no lease of
+        // their own. They are still marked as lost if the session's lease lapses. See `Reservation::register`.
         let grant = |target: &Target<'_>| {
             state.remember_row(&target.row);
             Grant {
