@@ -1,6 +1,6 @@
 //! The functions that the macro calls for `transactional`, in this order: `via`, `enter_transaction`,
 //! `begin`, `open`, `param`, `close` and `finish`. They adapt the steps of `call::transactional`.
-//! The body begins with the call of `param`, and `run` supervises that body.
+//! The macro calls `param` inside the body, and passes that body to `run`.
 
 use std::sync::Arc;
 

@@ -26,7 +26,8 @@ use crate::{
     transaction::{self, Database, Running, State, Tx, ended, not_committed},
 };
 
-/// Commits or rolls back. After a success, the release of the lock has at least been started.
+/// Commits or rolls back. A successful COMMIT frees a transaction lock. For a queue entry, this function then
+/// starts the release, and does not wait for it.
 pub(super) async fn finish<DB: Database>(
     call: Call,
     mut tx: Tx<'_, DB>,
