@@ -209,13 +209,17 @@ async fn g12_a_deadlock_that_the_body_has_missed_is_retryable_unless_a_write_has
 
 #[tokio::test]
 async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
+    // The server gives the same warning for a temporary table as for a write that has survived.
+    const TEMPORARY_TABLE: &str = "CREATE TEMPORARY TABLE drafts (id int); INSERT INTO drafts VALUES (1)";
+
     let server = MariaDb::start().await?;
-    for (engine, _) in ENGINES {
+    for (engine, statement) in [("InnoDB", "DO 0"), ("InnoDB", TEMPORARY_TABLE), ("MyISAM", "DO 0")] {
         let mut shop = Shop::open(&server, engine).await?;
         shop.create_zklock_tables().await?;
 
         let mut tx = shop.direct.begin().await?;
         shop.write_journal(&mut tx).await?;
+        raw_sql(statement).execute(&mut *tx).await?;
         raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
         let mut rival = shop.begin_rival().await?;
         Box::pin(shop.claim(1, 7, &mut rival)).await?;
@@ -226,7 +230,12 @@ async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
         );
         won?;
         rival.rollback().await?;
-        assert!(matches!(lost.unwrap_err().downcast()?, zklock::Error::TransactionEnded { .. }), "{engine}");
+
+        let error: zklock::Error = lost.unwrap_err().downcast()?;
+        assert!(matches!(error, zklock::Error::TransactionEnded { .. }), "{engine}: {error}");
+        let has_survived = engine == "MyISAM";
+        let advice = (error.may_have_committed(), error.is_retryable());
+        assert_eq!(advice, (has_survived, !has_survived), "{engine}, {statement}: {error}");
 
         let refused = raw_sql("INSERT INTO imports VALUES (2)").execute(&mut *tx).await.unwrap_err();
         assert!(refused.to_string().contains("READ ONLY"), "{engine}: {refused}");

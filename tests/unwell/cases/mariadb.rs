@@ -12,7 +12,9 @@ use self::shop::{Form, LONG, Shop, Then, number, run, write};
 
 mod abandoned;
 mod checked_pool;
+mod conflicts;
 mod distant;
+mod dropped_settings;
 mod early_commit;
 mod empty_strings;
 mod galera;

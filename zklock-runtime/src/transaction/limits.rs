@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{error::LostReason, hold::Hold};
+use crate::{
+    error::{Error, LostReason},
+    hold::Hold,
+};
 
 /// The time limit for restoring a connection's settings before it returns to the pool.
 pub(crate) const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -17,6 +20,15 @@ pub(crate) async fn over(hold: &Arc<Hold>) -> LostReason {
             reason = hold.ended() => return reason,
             () = deadline => if let Err(reason) = hold.check() { return reason },
         }
+    }
+}
+
+/// Awaits `step`, unless the lock `hold` ends first.
+pub(crate) async fn while_held<T>(hold: &Arc<Hold>, step: impl Future<Output = T>) -> Result<T, Error> {
+    tokio::select! {
+        biased;
+        value = step => Ok(value),
+        reason = over(hold) => Err(hold.error(reason)),
     }
 }
 

@@ -41,8 +41,6 @@ mod stale_reads;
 mod tests;
 mod tx;
 
-#[cfg(feature = "mysql")]
-pub(crate) use self::dialect::mysql::release_and_store;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own::transaction_lock::TransactionLockRequest;
 pub(crate) use self::{
@@ -88,6 +86,8 @@ pub use self::{
     spec::{Isolation, TxSpec},
     tx::Tx,
 };
+#[cfg(feature = "mysql")]
+pub(crate) use self::{dialect::mysql::release_and_store, pool::tables::TABLE};
 #[cfg(feature = "postgres")]
 pub(crate) use self::{dialect::postgres::until_commit, fence::row_wait::TimeLeft, once::not_written};
 

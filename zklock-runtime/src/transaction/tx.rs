@@ -11,7 +11,7 @@ use sqlx::Transaction;
 use super::{
     driver::{Database, EarlyEnd, GUARD, connection_id},
     errors::{Impossible, failed, interrupted},
-    joined::{Joined, OuterOwner, kill_switch::KillSwitch},
+    joined::{Joined, OuterOwner, conflict::Stage, kill_switch::KillSwitch},
     limits,
     once::Claim,
     once_key::Once,
@@ -113,7 +113,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
             },
             Inner::Joined(_) => Box::pin(async move {
                 match &mut *self.inner {
-                    Inner::Joined(joined) => joined.undo().await,
+                    Inner::Joined(joined) => joined.roll_back().await,
                     Inner::Own(_) => false,
                 }
             }),
@@ -123,7 +123,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// Does the same as [`rollback`](Self::rollback), and also reports whether the transaction had already ended.
     pub(crate) async fn rollback_after_body(mut self) -> (bool, Option<EarlyEnd>) {
         if let Inner::Joined(joined) = &mut *self.inner {
-            return joined.undo_after_error().await;
+            return joined.roll_back_after_body().await;
         }
         let running = self.running().cloned();
         (self.rollback().await, running.and_then(|running| running.early_end()))
@@ -133,7 +133,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// caller. That error is a retryable one if a conflict has answered one of zklock's own statements.
     pub(crate) async fn rollback_after(mut self, error: Error) -> (bool, Error) {
         let is_conflict = match &mut *self.inner {
-            Inner::Joined(joined) => return boxed(joined.undo_after(error)).await,
+            Inner::Joined(joined) => return boxed(joined.roll_back_after_error(Stage::Finish, error)).await,
             Inner::Own(Some(transaction)) => transaction.confirm_conflict(&error).await,
             Inner::Own(None) => false,
         };
@@ -169,11 +169,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
             DB::suspend_autocommit(connection, &running.identity).await.map_err(to_error)
         };
 
-        tokio::select! {
-            biased;
-            prepared = prepare => prepared,
-            reason = limits::over(&hold) => Err(hold.error(reason)),
-        }
+        limits::while_held(&hold, prepare).await?
     }
 
     /// Returns the means to end the application's connection, if this is a savepoint that has them.

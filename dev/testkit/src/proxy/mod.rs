@@ -234,6 +234,12 @@ impl Proxy {
         self.link.rules.add(request.into(), nth, Action::Interrupt(statement))
     }
 
+    /// Sends `statement` to a MariaDB or MySQL server in place of the `nth` matching request. If that statement
+    /// meets a conflict, the client sees what it would see if its own request had met that conflict.
+    pub fn replace_request(&self, request: impl Into<Request>, nth: u64, statement: &str) -> Rule {
+        self.link.rules.add(request.into(), nth, Action::Replace(statement.into()))
+    }
+
     /// Counts matching requests from now on, without affecting them. Read the count with
     /// [`Rule::seen`].
     pub fn count(&self, request: impl Into<Request>) -> Rule {

@@ -25,7 +25,7 @@ struct State {
 }
 
 /// The effect of a rule on the matching request or its reply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Cuts the connection before the request reaches the server.
     DropRequest,
@@ -37,6 +37,8 @@ pub(crate) enum Action {
     HoldReply,
     /// Makes the server fail the statement with this index, and skip the rest of the request.
     Interrupt(usize),
+    /// Makes a MariaDB or MySQL server run this statement instead of the request.
+    Replace(Arc<str>),
     /// Only counts the request.
     Count,
 }
@@ -79,7 +81,7 @@ impl Rule {
     }
 
     pub(crate) fn action(&self) -> Action {
-        self.0.action
+        self.0.action.clone()
     }
 
     pub(crate) fn fire(&self) {

@@ -63,8 +63,7 @@ pub(super) async fn borrow<DB: Database>(
 
     let attempts = &mut JoinAttempts { call, start: &mut start };
     if let Err(error) = admission.run(FirstGrant::Granted(first), attempts).await {
-        start.give_up(&error).await;
-        return Err(error);
+        return Err(start.give_up(error).await);
     }
     boxed(detector.finish_reader(start)).await?;
 

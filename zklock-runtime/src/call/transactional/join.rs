@@ -45,11 +45,8 @@ pub(super) async fn join<'a, DB: Database>(
     };
 
     let states = call.guard.locks().databases().pool_states();
-    let running = if spec.unfenced {
-        call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer))
-    } else {
-        None
-    };
+    let own_transaction = call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer));
+    let running = own_transaction.clone().filter(|_| spec.unfenced);
     // On SQLite, zklock's own transactions have the write lock from the start.
     let waits_for_rows = !spec.unfenced || running.is_some() && call.guard.hold().kind().is_shared();
     let is_manual = matches!(owner, OuterOwner::Manual(_));
@@ -62,7 +59,12 @@ pub(super) async fn join<'a, DB: Database>(
     let mut start = start.await.map_err(before_the_body)?;
     if is_manual {
         let is_inner_call = chain::current().is_some_and(|frame| frame.is_in_transaction());
-        start.add_kill_switch(is_inner_call).await.map_err(before_the_body)?;
+        if let Err(error) = start.add_kill_switch(is_inner_call).await {
+            return Err(before_the_body(start.give_up(error).await));
+        }
+    }
+    if let Some(own_transaction) = own_transaction {
+        start.report_drop_to(&own_transaction);
     }
     if let Some(running) = &running {
         start.read_rows(running, false);
@@ -76,7 +78,9 @@ pub(super) async fn join<'a, DB: Database>(
         if matches!(error, Error::Busy { .. }) {
             note_repeat(call, &mut start).await;
         }
-        start.give_up(&error).await;
+        let error = start.give_up(error).await;
+        // A stored result must not hide that the caller's transaction has ended.
+        call.repeats.take_if(|_| !matches!(error, Error::Busy { .. }));
         return Err(before_the_body(error));
     }
 
@@ -116,7 +120,7 @@ pub(super) struct JoinAttempts<'s, 'a, DB: Database> {
 
 impl<DB: Database> JoinAttempts<'_, '_, DB> {
     fn note_deadlock(&self, error: &Error) {
-        if let Error::Database { source, .. } | Error::TransactionEnded { source, .. } = error
+        if let Error::Database { source, .. } = error
             && self.caller() == Caller::OpenOnInnoDb
             && source.inner().downcast_ref().is_some_and(DB::is_conflict)
         {

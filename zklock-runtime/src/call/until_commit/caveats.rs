@@ -41,7 +41,7 @@ pub(super) async fn warn(
     #[cfg(feature = "mysql")]
     if let Backend::MySql(connection) = tx.connection() {
         use crate::transaction::{
-            joined::conflict::keep_failing,
+            joined::recovery::pass_to_next_statement,
             limits::RESTORE_TIMEOUT,
             pool::idle_limit::{IdleLimit as _, UNLIMITED},
         };
@@ -52,9 +52,8 @@ pub(super) async fn warn(
             Ok(Ok(limit)) if limit < UNLIMITED => _ = caveats.settle(Caveat::TimeoutCannotFree),
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
-                let _ =
-                    tokio::time::timeout(RESTORE_TIMEOUT, keep_failing::<sqlx::MySql>(connection, &error))
-                        .await;
+                let pass_on = pass_to_next_statement::<sqlx::MySql>(connection, &error);
+                let _ = tokio::time::timeout(RESTORE_TIMEOUT, pass_on).await;
                 return;
             }
             Err(_) => return,

@@ -10,12 +10,12 @@ use crate::{
         granted::{Call, end},
         transactional::{acquire, begin::begin},
     },
-    error::{Cause, Error, code::my},
+    error::{Cause, Error},
     hold::Certainty,
     transaction::{
         AfterConflict, BoxFuture, Database, Impossible, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
         connection_id, failed,
-        joined::kill_switch::KillSwitch,
+        joined::{kill_switch::KillSwitch, recovery::may_have_ended_transaction},
         limits::{RESTORE_TIMEOUT, until_after},
         no_transaction,
     },
@@ -50,8 +50,8 @@ async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Conne
         // zklock does not see the transaction's later reads, so the call must fail now. `stale_read_error`
         // only turns off the MySQL profiling with which a joined call detects its body's reads.
         drop(tx.stale_read_error().await);
-        tx.rollback().await;
-        return Err(Error::Database { path: call.guard.path().clone(), source: Cause::new(STALE_SNAPSHOT) });
+        let error = Error::Database { path: call.guard.path().clone(), source: Cause::new(STALE_SNAPSHOT) };
+        return Err(tx.rollback_after(error).await.1);
     }
     tx.commit().await
 }
@@ -79,7 +79,7 @@ pub(super) async fn claim<DB: Database>(
             };
             if let Err(error) = marked {
                 let error = Error::Database { path: once.first_path.clone(), source: Cause::new(error) };
-                return Err(if my::is_conflict_in(&error) {
+                return Err(if may_have_ended_transaction::<DB>(&error) {
                     tx.rollback_after(error).await.1
                 } else {
                     error

@@ -7,6 +7,8 @@
 
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod caveats;
+#[cfg(feature = "mysql")]
+mod innodb;
 mod joined;
 pub(crate) mod once;
 #[cfg(feature = "postgres")]

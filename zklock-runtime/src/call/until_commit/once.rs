@@ -5,18 +5,13 @@
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
+#[cfg(feature = "mysql")]
+use super::innodb;
 use super::{joined, wait_for_turn};
 #[cfg(feature = "postgres")]
 use crate::transaction::{TimeLeft, until_commit::once as on_postgres};
 #[cfg(feature = "mysql")]
-use crate::transaction::{
-    joined::{
-        conflict::{replace_and_confirm, roll_back_and_detect},
-        kill_switch::KillSwitch,
-    },
-    limits::until_after,
-    release_and_store,
-};
+use crate::transaction::{joined::kill_switch::KillSwitch, limits::until_after, release_and_store};
 use crate::{
     call::{
         granted::{Call, end},
@@ -35,7 +30,8 @@ use crate::{
     observe,
     transaction::{
         Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError, interrupted,
-        joined::conflict::Evidence, limits::RESTORE_TIMEOUT,
+        joined::conflict::{Fate, Stage},
+        limits::RESTORE_TIMEOUT,
     },
 };
 
@@ -71,7 +67,7 @@ pub(crate) async fn claim<R>(
     let failed = |error: SqlError| error.before_the_body(&once.first_path);
     let savepoint = Savepoint::of(call);
     if let Err(error) = savepoint.set(tx).await {
-        return Err(explain_conflict(call, tx, failed(error)).await);
+        return Err(explain(call, tx, Stage::Start, failed(error)).await);
     }
 
     let (key, record) = match insert(call, tx, &once).await {
@@ -82,19 +78,18 @@ pub(crate) async fn claim<R>(
         Ok((key, Some(record))) => (key, record),
         Err(error) => {
             let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
-            return Err(match within(call, limit, savepoint.roll_back(tx)).await {
-                Some(Err(cleanup)) if my::is_conflict_in(&cleanup) => {
-                    explain_conflict(call, tx, failed(cleanup)).await
-                }
-                // The rollback may have consumed the error that was meant for the caller's next statement.
-                Some(Err(_)) => explain_conflict(call, tx, error).await,
-                Some(Ok(())) | None => error,
-            });
+            let Some(Err(cleanup)) = within(call, limit, savepoint.roll_back(tx)).await else {
+                return Err(error);
+            };
+
+            // The rollback may have consumed the error that was meant for the caller's next statement.
+            let fate = find_fate(call, tx, Stage::Start, &cleanup).await;
+            return Err(if error.has_unknown_outcome() { error } else { fate.explain(error) });
         }
     };
 
     if let Err(error) = savepoint.release(tx).await {
-        return Err(explain_conflict(call, tx, failed(error)).await);
+        return Err(explain(call, tx, Stage::Start, failed(error)).await);
     }
     let value = replayed(&once, &record, codec, key.is_mysql)?;
     observe::outcome(call.guard.span(), "repeated");
@@ -201,15 +196,12 @@ pub(crate) async fn finish<R>(
     let output = output.map_err(|interrupted| interrupted.error(call.guard.hold()));
     let error = match output.and_then(|value| call.guard.check().map(|()| value)) {
         Ok(value) if !commits(&value) => {
-            return match key.undo_failed_body(&call, tx).await {
+            return match key.roll_back_after_body(&call, tx).await {
                 Ok(outcome) => {
                     observe::outcome(call.guard.span(), outcome);
                     Ok(value)
                 }
-                Err(error) => {
-                    let error = explain_conflict(&call, tx, error).await;
-                    Err(end(call, error).await)
-                }
+                Err(error) => Err(end(call, error).await),
             };
         }
         Ok(value) => {
@@ -223,44 +215,29 @@ pub(crate) async fn finish<R>(
         Err(error) => error,
     };
 
-    let error = key.undo_after(&call, tx, error).await;
+    let error = key.roll_back_after_error(&call, tx, error).await;
     Err(end(call, error).await)
 }
 
-/// Returns `error`, unless it is a conflict that has answered one of zklock's own statements, as on Galera. The
-/// transaction is gone then, so this function refuses its later writes, and returns an error that says so.
-fn explain_conflict<'a>(
-    call: &'a Call,
-    tx: &'a mut dyn DynTransaction,
-    error: Error,
-) -> BoxFuture<'a, Error> {
-    explain_conflict_with(call, tx, error, Evidence::NoWarning)
+/// Returns the error for the caller after one of zklock's statements has failed with `error`.
+async fn explain(call: &Call, tx: &mut dyn DynTransaction, stage: Stage, error: Error) -> Error {
+    find_fate(call, tx, stage, &error).await.explain(error)
 }
 
-/// Does the same as [`explain_conflict`], but the conflict becomes safe to retry only with this `evidence`.
+/// Finds out whether the transaction has survived `error`, and refuses its later writes if not.
 #[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only InnoDB has such conflicts"))]
-fn explain_conflict_with<'a>(
+fn find_fate<'a>(
     call: &'a Call,
     tx: &'a mut dyn DynTransaction,
-    error: Error,
-    evidence: Evidence,
-) -> BoxFuture<'a, Error> {
+    stage: Stage,
+    error: &'a (dyn std::error::Error + Send + Sync + 'static),
+) -> BoxFuture<'a, Fate> {
     Box::pin(async move {
         #[cfg(feature = "mysql")]
-        if my::is_conflict_in(&error)
-            && let Backend::MySql(connection) = tx.connection()
-            && let Error::Database { path, source }
-            | Error::NotCommitted { path, source, .. }
-            | Error::TransactionEnded { path, source } = error.clone()
-        {
-            let hold = call.guard.hold();
-            let replace = replace_and_confirm(connection, hold, evidence);
-            let is_undone = until_after(hold, RESTORE_TIMEOUT, replace).await;
-            let is_undone = is_undone == Some(true) && !call.frame.may_have_committed();
-            let source = if is_undone { source.into_conflict() } else { source };
-            return Error::TransactionEnded { path, source };
+        if let Backend::MySql(connection) = tx.connection() {
+            return innodb::after_statement(call, connection, stage, error).await;
         }
-        error
+        Fate::Survived
     })
 }
 
@@ -274,33 +251,40 @@ async fn within<T>(call: &Call, limit: Duration, step: impl Future<Output = T>) 
     }
 }
 
-/// Returns whether a cleanup that has failed with `error` leaves a transaction that must not commit.
+/// Returns whether a cleanup that has failed with `error` leaves a transaction that must not commit, although that
+/// transaction is still open.
 fn may_have_aborted(error: &SqlError) -> bool {
-    my::is_conflict_in(error)
-        || error
-            .sqlstate()
-            .is_some_and(|code| INTERRUPTIONS.contains(&code) || code == pg::IN_FAILED_TRANSACTION)
+    error.sqlstate().is_some_and(|code| INTERRUPTIONS.contains(&code) || code == pg::IN_FAILED_TRANSACTION)
+}
+
+/// Makes a conflict give `TransactionEnded` even if it is not safe to retry, which callers of this form expect.
+fn as_conflict(error: Error) -> Error {
+    let is_conflict = my::is_conflict_in(&error);
+    match error {
+        Error::NotCommitted { path, source, .. } if is_conflict => Error::TransactionEnded { path, source },
+        error => error,
+    }
 }
 
 impl ClaimedKey {
     /// Undoes the claim and the writes of the body after an `error` of zklock, and returns the error for the caller.
-    async fn undo_after(&self, call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
-        if my::is_conflict_in(&error) {
-            return explain_conflict_with(call, tx, error, Evidence::OnlyTransactionalTables).await;
+    async fn roll_back_after_error(&self, call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
+        let hold = call.guard.hold();
+        let fate = find_fate(call, tx, Stage::Finish, &error).await;
+        if fate.refuses_writes() {
+            return fate.explain(as_conflict(error));
         }
 
         let returned = within(call, ROLLBACK_TIME, self.savepoint.return_to(tx)).await;
         let is_undone = matches!(returned, Some(Ok(())));
-        let failed_cleanup = if is_undone {
-            within(call, ROLLBACK_TIME, self.savepoint.release(tx))
-                .await
-                .and_then(Result::err)
-                .filter(may_have_aborted)
-        } else {
-            returned.and_then(Result::err).filter(|error| my::is_conflict_in(error))
-        };
-        if let Some(cleanup) = failed_cleanup {
-            return explain_conflict(call, tx, interrupted(call.guard.hold(), cleanup)).await;
+        let cleanup =
+            if is_undone { within(call, ROLLBACK_TIME, self.savepoint.release(tx)).await } else { returned };
+
+        if let Some(Err(cleanup)) = cleanup {
+            let fate = find_fate(call, tx, Stage::Finish, &cleanup).await;
+            if fate.is_retryable() || is_undone && (fate.refuses_writes() || may_have_aborted(&cleanup)) {
+                return fate.explain(interrupted(hold, cleanup));
+            }
         }
 
         // On MySQL, a rollback spares the tables that have no transactions.
@@ -310,7 +294,7 @@ impl ClaimedKey {
 
     /// Undoes the claim and the writes of a body that has returned its own error, and returns the outcome for the
     /// call's span. The caller may go on after the body's error, so an interrupted rollback must replace that error.
-    async fn undo_failed_body(
+    async fn roll_back_after_body(
         &self,
         call: &Call,
         tx: &mut dyn DynTransaction,
@@ -319,20 +303,21 @@ impl ClaimedKey {
 
         #[cfg(feature = "mysql")]
         if let Backend::MySql(connection) = tx.connection() {
-            let has_conflicted = roll_back_and_detect(connection, &self.savepoint.0, hold);
-            match until_after(hold, RESTORE_TIMEOUT, Box::pin(has_conflicted)).await {
-                Some(Ok(true)) => return Ok("deadlock"),
-                Some(Ok(false)) => {}
-                Some(Err(conflict)) => return Err(interrupted(hold, conflict)),
+            let undo = Box::pin(innodb::roll_back_after_body(call, connection, &self.savepoint.0));
+            match until_after(hold, RESTORE_TIMEOUT, undo).await.transpose()? {
+                Some(Fate::Survived) => {}
+                Some(Fate::RolledBack) => return Ok("deadlock"),
+                Some(_) => return Ok("unknown"),
                 None => self.kill_if_stuck(connection).await,
             }
         }
 
-        match self.savepoint.roll_back(tx).await {
-            Ok(()) => Ok("rolled back"),
-            Err(error) if may_have_aborted(&error) => Err(interrupted(hold, error)),
-            Err(_) => Ok("unknown"),
+        let Err(error) = self.savepoint.roll_back(tx).await else { return Ok("rolled back") };
+        let fate = find_fate(call, tx, Stage::Finish, &error).await;
+        if fate.refuses_writes() || may_have_aborted(&error) {
+            return Err(fate.explain(interrupted(hold, error)));
         }
+        Ok("unknown")
     }
 
     #[cfg(feature = "mysql")]
@@ -428,6 +413,7 @@ impl Savepoint {
     }
 
     /// Rolls back to the savepoint. The first attempt may get the error of a statement that the body has abandoned.
+    /// After a conflict, a second attempt could only fail, and its error would hide that conflict.
     async fn return_to(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
         let text = format!("ROLLBACK TO SAVEPOINT {}", self.0);
         match tx.query(&text, &[]).await {

@@ -13,7 +13,7 @@ use crate::{
     transaction::{
         driver::{Database, drain, innermost_savepoint},
         errors::{IgnoredFailure, Impossible, ended, not_committed},
-        joined::conflict,
+        joined::recovery,
         limits,
         own::savepoint::{SavepointState, probe_savepoint, undone},
         patience::Patience,
@@ -108,11 +108,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                 // the enclosing transaction too.
                 tx.nested().await?
             } else {
-                tokio::select! {
-                    biased;
-                    begun = tx.nested() => begun?,
-                    reason = limits::over(&hold) => return Err(hold.error(reason)),
-                }
+                limits::while_held(&hold, tx.nested()).await??
             };
 
             match transaction {
@@ -165,11 +161,12 @@ impl<DB: Database> Nested<'_, DB> {
             return Err(not_committed(hold, error));
         }
 
-        if conflict::refuse_writes::<DB>(transaction, &error).await {
-            return Err(ended(hold, error));
-        }
-
-        match probe_savepoint::<DB>(transaction, savepoint, Some(&error)).await {
+        let state = if recovery::may_have_ended_transaction::<DB>(&error) {
+            recovery::roll_back_and_record::<DB>(transaction, savepoint).await
+        } else {
+            probe_savepoint::<DB>(transaction, savepoint, Some(&error)).await
+        };
+        match state {
             SavepointState::Intact => {
                 Err(undone::<DB>(transaction, hold, IgnoredFailure::Error(error)).await)
             }
@@ -196,7 +193,7 @@ impl<DB: Database> Nested<'_, DB> {
         let limit = patience.for_pending_undo::<DB>(&self.hold);
         if timeout(limit, drain::<DB>(&mut self.transaction)).await.is_ok() {
             let innermost = innermost_savepoint::<DB>(&self.transaction);
-            let undo = conflict::roll_back_or_replace::<DB>(&mut self.transaction, &innermost);
+            let undo = recovery::roll_back_and_record::<DB>(&mut self.transaction, &innermost);
             let _ = timeout(patience.for_undo::<DB>(), undo).await;
         }
     }

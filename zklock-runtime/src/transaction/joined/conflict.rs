@@ -1,217 +1,220 @@
-//! Handles a conflict for which the database has rolled back a whole transaction, as `InnoDB` does.
+//! Decides what an inner call reports if InnoDB may have rolled back its caller's whole transaction (G12).
 //!
-//! The only sign of such a conflict is the connection's last error, and later statements would commit one by
-//! one. A call that finds its savepoint gone therefore begins a read-only transaction in place of the lost
-//! one. That transaction rejects further writes, and records the conflict for the enclosing calls (G12).
+//! InnoDB does that after a deadlock, after error 1020, and after error 1205 with `innodb_rollback_on_timeout`.
+//! Galera can do it at any request. The connection's later statements would then commit one by one. This file does
+//! no I/O: `recovery` collects the [`Facts`], and acts on the [`Fate`].
 //!
-//! If the application has begun the transaction, its COMMIT would end the read-only one and report success. A joined
-//! call looks like a savepoint, so callers go on after its error. Such a call therefore makes the next statement
-//! fail. No state of the server fails COMMIT without also failing ROLLBACK, so `until_commit` does not do that: it
-//! stands for `SELECT .. FOR UPDATE`, after whose deadlock the caller's rollback succeeds.
+//! The first matching row of this table applies. Only the first column says whether the transaction has survived.
 //!
-//! On Galera, a conflict can answer any statement, even a SAVEPOINT. No step may therefore drop the error of its
-//! statement. It must either fail its call, or put the error back with [`keep_failing`].
-
-use std::sync::Arc;
-
-use uuid::Uuid;
+//! | transaction | what has failed | further facts | fate |
+//! |---|---|---|---|
+//! | still open | anything | | `Survived` |
+//! | gone | the start | the conflict is confirmed | `RolledBack` |
+//! | gone | the start | all tables are transactional | `ProbablyRolledBack` |
+//! | gone | the body | the server lists no conflict | `EndedByBody` |
+//! | gone | the body | the conflict is confirmed, and the body has not committed | `RolledBack` |
+//! | gone | the finish | the same as in the previous row, and all tables are transactional | `RolledBack` |
+//! | gone | anything | | `Lost` |
+//!
+//! - *The start* is zklock's statements up to the claim of a `once` key, including the waits for fence rows. *The
+//!   finish* is all of zklock's later statements, such as those that store a result or release a savepoint.
+//! - The server *lists a conflict* if one of the three errors above is among the conditions of the connection's last
+//!   statement. A failed rollback to a savepoint of the body counts too, because its error hides the earlier ones.
+//! - That conflict is *confirmed* if nothing in the list suggests that a write has survived. It is unconfirmed after a
+//!   write to a non-transactional table, after the creation of a temporary table, and if its error is hidden.
+//! - The call's fence row shows whether *the body has committed*, for example through DDL.
+//! - *All tables are transactional* if the role can see no table of an engine such as MyISAM, in any database.
+//!
+//! | fate | error of zklock's statement | later writes | next statement | outer `retry` |
+//! |---|---|---|---|---|
+//! | `Survived` | stays as it is | are part of the transaction | succeeds | follows the error |
+//! | `RolledBack` | `TransactionEnded`, retryable | fail with error 1792 | see below | repeats |
+//! | `ProbablyRolledBack` | `TransactionEnded`, retryable | fail with error 1792 | fails with error 1305 | stops |
+//! | `Lost` | is final, and may have committed | fail with error 1792 | fails with error 1305 | stops |
+//! | `EndedByBody` | | commit one by one | fails with error 1305 | stops |
+//!
+//! If the body has failed, the caller gets the body's own error with every fate. After `RolledBack`, the next
+//! statement fails with a retryable error if a joined call runs in a transaction that the application began, and
+//! otherwise reaches the server. [`AfterConflict`] explains why. Once a call with `until_commit` and `once` has its
+//! lock, it never makes the next statement fail, whatever the fate.
+//!
+//! zklock cannot see a conflict in the body of a call that has no savepoint, such as a plain inner lock or
+//! `until_commit` without `once`. Such a body is in the same position as the application's own statements.
 
 use crate::{
-    boxed::boxed,
-    hold::Hold,
-    transaction::{
-        driver::{CommitOutcome, Conflict, Database, EarlyEnd},
-        fence_row::Row,
-        own::savepoint::{SavepointState, probe_savepoint_with_retries},
-    },
+    error::{Cause, Error},
+    transaction::driver::Conflict,
 };
 
-/// What the application's own transaction can do after a conflict in a call has ended it.
+/// What a failed call knows about its caller's transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Facts {
+    pub(super) has_survived: bool,
+    pub(super) stage: Stage,
+    /// The conflict that the server lists for the connection's last statement, if any.
+    pub(super) conflict: Option<Conflict>,
+    /// Whether the body is known not to have committed the transaction.
+    pub(super) is_uncommitted: bool,
+    /// Whether the role is known to see no non-transactional table.
+    pub(super) has_only_transactional_tables: bool,
+}
+
+impl Facts {
+    /// Applies the first table at the top of this file.
+    pub(super) fn decide(self) -> Fate {
+        if self.has_survived {
+            return Fate::Survived;
+        }
+
+        let is_confirmed = self.conflict.is_some_and(Conflict::is_confirmed);
+        match self.stage {
+            Stage::Start if is_confirmed => Fate::RolledBack,
+            Stage::Start if self.has_only_transactional_tables => Fate::ProbablyRolledBack,
+            Stage::Body if self.conflict.is_none() => Fate::EndedByBody,
+            Stage::Body if is_confirmed && self.is_uncommitted => Fate::RolledBack,
+            Stage::Finish if is_confirmed && self.is_uncommitted && self.has_only_transactional_tables => {
+                Fate::RolledBack
+            }
+            Stage::Start | Stage::Body | Stage::Finish => Fate::Lost,
+        }
+    }
+}
+
+/// The part of a call that has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// One of zklock's statements up to the claim of a `once` key.
+    Start,
+    /// The body, which has returned an error of its own.
+    Body,
+    /// One of zklock's later statements.
+    ///
+    /// Galera omits the warning about surviving writes if the conflict answers a prepared statement, such as the one
+    /// that binds the result of `once`. In MariaDB 10.11, `do_command` raises that conflict after the statement, in a
+    /// new list of conditions. `g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write` in
+    /// `tests/unwell/cases/galera.rs` tests this.
+    Finish,
+}
+
+/// What has become of the caller's transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// Nothing shows that the transaction has ended.
+    Survived,
+    /// The server has undone all writes of the transaction.
+    RolledBack,
+    /// The server has rolled the transaction back, and zklock can find no table in which a write could survive. The
+    /// usual reason for the missing confirmation is a temporary table. A stored program could also have written to a
+    /// table that the role cannot see, so zklock does not repeat the transaction by itself.
+    ProbablyRolledBack,
+    /// The transaction has ended, and some of its writes may remain.
+    Lost,
+    /// The body has run COMMIT, ROLLBACK or DDL, and has then failed. Later writes are not refused, because a caller
+    /// may want to record that a stored procedure has rolled back and declined its request.
+    EndedByBody,
+}
+
+impl Fate {
+    /// Returns whether a read-only transaction takes the place of the caller's.
+    pub(crate) fn refuses_writes(self) -> bool {
+        matches!(self, Self::RolledBack | Self::ProbablyRolledBack | Self::Lost)
+    }
+
+    /// Returns whether the caller may run its transaction again.
+    pub(crate) fn is_retryable(self) -> bool {
+        matches!(self, Self::RolledBack | Self::ProbablyRolledBack)
+    }
+
+    /// Returns the error for the caller after a step of zklock has failed with `error`.
+    pub(crate) fn explain(self, error: Error) -> Error {
+        if !self.refuses_writes() {
+            return error;
+        }
+
+        let (path, source) = match error {
+            Error::NotCommitted { .. } if !self.is_retryable() => return error.with_possible_commits(),
+            Error::Database { path, source }
+            | Error::NotCommitted { path, source, .. }
+            | Error::TransactionEnded { path, source } => (path, source),
+            Error::Busy { ref path, .. } => (path.clone(), Cause::new(error)),
+            error => return error.with_possible_commits(),
+        };
+
+        let ended = Error::TransactionEnded { path, source: source.into_conflict() };
+        if self.is_retryable() { ended } else { ended.with_possible_commits() }
+    }
+}
+
+/// What the application's own transaction can do after [`Fate::RolledBack`].
+///
+/// Its COMMIT would end the read-only transaction and report success. No state of the server fails COMMIT without
+/// also failing ROLLBACK, so each form of call has to choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterConflict {
-    /// Its next statement fails, whether that is COMMIT or ROLLBACK.
+    /// The next statement fails, whether that is COMMIT or ROLLBACK. A joined call needs this, because it looks like
+    /// a savepoint, so callers go on after its error.
     Fail,
-    /// It can be ended without an error.
+    /// The transaction can be ended without an error. `until_commit` stands for `SELECT .. FOR UPDATE`, after whose
+    /// deadlock the caller's rollback succeeds.
     End,
 }
 
-/// The evidence that a step requires before it accepts that no write has survived a conflict.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evidence {
-    /// The server lists the conflict without its warning about non-transactional tables.
-    NoWarning,
-    /// In addition, the role can see no non-transactional table.
-    ///
-    /// Galera omits the warning if the conflict answers a prepared statement, such as the one that binds the result of
-    /// `once`. In MariaDB 10.11, `do_command` raises that conflict after the statement, in a new list of conditions.
-    /// `g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write` in `tests/unwell/cases/galera.rs`
-    /// tests this.
-    OnlyTransactionalTables,
-}
-
-impl Evidence {
-    /// Returns `conflict` if this evidence confirms it, and otherwise [`Conflict::Unconfirmed`].
-    ///
-    /// Before a search for tables, this function replaces the transaction as for an unconfirmed conflict. Later writes
-    /// are then refused even if that search finds a table, fails or takes too long.
-    pub(super) async fn confirm<DB: Database>(
-        self,
-        connection: &mut DB::Connection,
-        conflict: Conflict,
-    ) -> Conflict {
-        if self == Self::NoWarning || !conflict.is_confirmed() {
-            return conflict;
-        }
-
-        let _ = DB::replace_transaction(connection, Conflict::Unconfirmed, None).await;
-        match DB::has_nontransactional_tables(connection).await {
-            Ok(false) => conflict,
-            Ok(true) | Err(_) => Conflict::Unconfirmed,
-        }
-    }
-}
-
-/// Makes the next statement fail with `error` too, if that error says that the transaction has ended. It is either a
-/// new conflict, or an error that an earlier call has left for the application's COMMIT.
-pub(crate) async fn keep_failing<DB: Database>(connection: &mut DB::Connection, error: &sqlx::Error) {
-    let is_conflict = refuse_writes::<DB>(connection, error).await;
-    if is_conflict || DB::ENDS_ON_CONFLICT && DB::is_no_savepoint(error, "") {
-        // Each dropped savepoint may have left an error of its own, which would take the place of the reply.
-        while DB::fail_next_statement(connection, is_conflict)
-            .await
-            .is_err_and(|error| DB::is_no_savepoint(&error, ""))
-        {}
-    }
-}
-
-/// Returns whether `error`, the connection's latest, is a conflict that has ended the transaction. If so, this
-/// function replaces that transaction.
-pub(crate) async fn refuse_writes<DB: Database>(
-    connection: &mut DB::Connection,
-    error: &sqlx::Error,
-) -> bool {
-    let is_conflict = DB::ENDS_ON_CONFLICT && DB::is_conflict(error);
-    if is_conflict {
-        boxed(roll_back_or_replace::<DB>(connection, NO_SAVEPOINT)).await;
-    }
-    is_conflict
-}
-
-/// The name of a savepoint that is never set, so that a probe undoes nothing.
-const NO_SAVEPOINT: &str = "zklock_none";
-
-/// Probes `savepoint` with a rollback, and replaces the transaction if a conflict has ended it. After a failed body,
-/// call this before any statement that would overwrite the body's last error.
-pub(crate) async fn roll_back_or_replace<DB: Database>(connection: &mut DB::Connection, savepoint: &str) {
-    if probe_savepoint_with_retries::<DB>(connection, savepoint).await == SavepointState::Gone
-        && let Ok(Some(conflict)) = DB::last_conflict(connection).await
-    {
-        // After an error, the rollback that follows finds no conflict, and the outcome is unknown.
-        let _ = DB::replace_transaction(connection, conflict, None).await;
-    }
-}
-
-/// Replaces the transaction of a joined call after a conflict has removed the call's `savepoint`. The row in
-/// `fence_table` shows whether the body had committed before.
-///
-/// sqlx is going to roll back to `savepoint`, so the replacement gets a savepoint of that name. Without one, the
-/// caller's next statement fails. That is intended if a write may have survived, because that statement may be COMMIT.
-pub(crate) async fn replace_lost_transaction<DB: Database>(
-    connection: &mut DB::Connection,
-    savepoint: &str,
-    hold: &Arc<Hold>,
-    fence_table: Option<Arc<str>>,
-    after_conflict: AfterConflict,
-    evidence: Evidence,
-) -> Option<EarlyEnd> {
-    let Some(conflict) = DB::last_conflict(connection).await.ok()? else {
-        return is_fence_undone::<DB>(connection, hold, fence_table?).await.then_some(EarlyEnd::RolledBack);
+#[cfg(test)]
+mod tests {
+    use super::{
+        Conflict::{Deadlock, RowChanged, Unconfirmed},
+        Fate::{EndedByBody, Lost, ProbablyRolledBack, RolledBack, Survived},
+        Stage::{Body, Finish, Start},
+        *,
     };
-    let conflict = evidence.confirm::<DB>(connection, conflict).await;
+    use crate::path::LockPath;
 
-    let is_fenced = fence_table.is_some();
-    if let Some(table) = fence_table
-        && !is_fence_undone::<DB>(connection, hold, table).await
-    {
-        return Some(EarlyEnd::after(conflict, CommitOutcome::Unknown));
-    }
+    #[test]
+    fn g12_a_rollback_is_claimed_only_with_its_proofs() {
+        let table = [
+            (Start, Some(Deadlock), false, false, RolledBack),
+            (Start, Some(Unconfirmed), false, true, ProbablyRolledBack),
+            (Start, None, false, true, ProbablyRolledBack),
+            (Start, Some(Unconfirmed), true, false, Lost),
+            (Start, None, true, false, Lost),
+            (Body, None, true, true, EndedByBody),
+            (Body, Some(RowChanged), true, false, RolledBack),
+            (Body, Some(Deadlock), false, true, Lost),
+            (Body, Some(Unconfirmed), true, true, Lost),
+            (Finish, Some(Deadlock), true, true, RolledBack),
+            (Finish, Some(Deadlock), true, false, Lost),
+            (Finish, Some(Deadlock), false, true, Lost),
+            (Finish, Some(Unconfirmed), true, true, Lost),
+            (Finish, None, true, true, Lost),
+        ];
 
-    if conflict.is_confirmed() {
-        DB::replace_transaction(connection, conflict, Some(savepoint)).await.ok()?;
-        if after_conflict == AfterConflict::Fail {
-            DB::fail_next_statement(connection, true).await.ok()?;
+        for (stage, conflict, is_uncommitted, has_only_transactional_tables, fate) in table {
+            let facts =
+                Facts { has_survived: false, stage, conflict, is_uncommitted, has_only_transactional_tables };
+            assert_eq!(facts.decide(), fate, "{facts:?}");
+            assert_eq!(Facts { has_survived: true, ..facts }.decide(), Survived, "{facts:?}");
         }
     }
-    Some(EarlyEnd::after(
-        conflict,
-        if is_fenced { CommitOutcome::NotCommitted } else { CommitOutcome::Unknown },
-    ))
-}
 
-/// Returns whether the fence row lacks the token that a joined call under `hold` has written to it. The body
-/// has then not committed the transaction by itself. The rollback may also have removed a new row.
-async fn is_fence_undone<DB: Database>(
-    connection: &mut DB::Connection,
-    hold: &Arc<Hold>,
-    table: Arc<str>,
-) -> bool {
-    let Some(first) = hold.parts().first() else { return false };
-    let row = Row::new(first, Uuid::new_v4(), table);
-    let stored = DB::read_row(connection, &row.table, &row.key).await;
-    stored.is_ok_and(|stored| {
-        stored.is_none_or(|stored| row.commit_outcome(&stored) == CommitOutcome::NotCommitted)
-    })
-}
+    #[test]
+    fn g12_the_error_agrees_with_the_fate() {
+        let path = || LockPath::new("/orders").unwrap();
+        let errors = [
+            Error::Database { path: path(), source: Cause::new("conflict") },
+            Error::NotCommitted { path: path(), rolled_back: true, source: Cause::new("conflict") },
+            Error::TransactionEnded { path: path(), source: Cause::conflict("conflict") },
+            Error::Busy { path: path(), waited: std::time::Duration::ZERO, holder: None },
+        ];
 
-/// Rolls back to `savepoint` for a call with `until_commit` and `once`. Returns `true` if a conflict in the body has
-/// already rolled back the whole transaction, which this function does not replace. Fails with a conflict that the
-/// body has not seen.
-#[cfg(feature = "mysql")]
-pub(crate) async fn roll_back_and_detect(
-    connection: &mut sqlx::MySqlConnection,
-    savepoint: &str,
-    hold: &Arc<Hold>,
-) -> sqlx::Result<bool> {
-    use sqlx::MySql;
+        for error in errors {
+            assert_eq!(Survived.explain(error.clone()).kind(), error.kind());
 
-    use crate::transaction::{driver::Driver, pool::tables::TABLE};
+            let retryable = RolledBack.explain(error.clone());
+            assert_eq!(retryable.kind(), "transaction ended");
+            assert!(retryable.is_retryable() && !retryable.may_have_committed(), "{retryable}");
 
-    let state = match MySql::probe(connection, savepoint).await {
-        Ok(()) => SavepointState::Intact,
-        Err(error) if MySql::is_conflict(&error) => return Err(error),
-        Err(error) if MySql::is_no_savepoint(&error, savepoint) => SavepointState::Gone,
-        Err(_) => probe_savepoint_with_retries::<MySql>(connection, savepoint).await,
-    };
-
-    Ok(state == SavepointState::Gone
-        && matches!(MySql::last_conflict(connection).await, Ok(Some(conflict)) if conflict.is_confirmed())
-        && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await)
-}
-
-/// Replaces the transaction after a conflict has answered a statement of a call with `until_commit` and `once`.
-/// Returns whether the conflict has the required `evidence`, and the fence row of `hold` shows that the body had not
-/// committed before.
-///
-/// The transaction is replaced even if the server's list of conditions does not confirm the conflict. On Galera, that
-/// list can still contain a warning or an error of the previous statement. In MariaDB 10.11, `do_command` raises the
-/// conflict of an idle transaction before it starts a new statement.
-/// `g12_a_call_does_not_hide_a_conflict_from_the_application` in `tests/unwell/cases/galera.rs` tests this.
-#[cfg(feature = "mysql")]
-pub(crate) async fn replace_and_confirm(
-    connection: &mut sqlx::MySqlConnection,
-    hold: &Arc<Hold>,
-    evidence: Evidence,
-) -> bool {
-    use sqlx::MySql;
-
-    use crate::transaction::{driver::Driver, pool::tables::TABLE};
-
-    if probe_savepoint_with_retries::<MySql>(connection, NO_SAVEPOINT).await != SavepointState::Gone {
-        return false;
+            let lost = Lost.explain(error);
+            assert!(!lost.is_retryable() && lost.may_have_committed(), "{lost}");
+        }
     }
-    let Ok(conflict) = MySql::last_conflict(connection).await else { return false };
-    let conflict = evidence.confirm::<MySql>(connection, conflict.unwrap_or(Conflict::Unconfirmed)).await;
-
-    let _ = MySql::replace_transaction(connection, conflict, None).await;
-    conflict.is_confirmed() && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await
 }

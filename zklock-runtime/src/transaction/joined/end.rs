@@ -3,7 +3,7 @@
 //! Any of these statements can fail or stay without a reply. The caller's transaction must then either be usable,
 //! or fail at its next statement, so that its COMMIT cannot report a false success (G12).
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use sqlx::Connection as _;
 use sqlx_core::transaction::TransactionManager;
@@ -11,14 +11,12 @@ use tokio::time::timeout;
 
 use super::{
     Joined,
-    conflict::{self, Evidence},
+    conflict::{AfterConflict, Fate, Stage},
+    recovery::{FailedCall, may_have_ended_transaction},
 };
 use crate::{
     boxed::boxed,
-    error::{
-        Error,
-        code::{is_interruption, my},
-    },
+    error::{Error, code::is_interruption},
     transaction::{
         driver::{Conflict, Database, EarlyEnd, drain, unwind},
         errors::{IgnoredFailure, ended, interrupted},
@@ -36,29 +34,22 @@ impl<DB: Database> Joined<'_, DB> {
         // commits nothing, so the lock must still be able to time out or be lost until the outer
         // transaction commits.
         if let Err(reason) = hold.check() {
-            return Err(hold.error(reason).with_rolled_back(self.undo().await));
+            return Err(hold.error(reason).with_rolled_back(self.roll_back().await));
         }
         if let Some(error) = self.stale_read_error().await {
-            let (is_undone, error) = boxed(self.undo_after(error)).await;
+            let (is_undone, error) = boxed(self.roll_back_after_error(Stage::Finish, error)).await;
             return Err(if is_undone { error } else { error.with_possible_commits() });
         }
 
-        let released = tokio::select! {
-            biased;
-            released = self.release() => released,
+        match limits::while_held(&hold, self.release()).await {
+            Ok(Ok(cleanup)) => cleanup.map_err(|error| interrupted(&hold, error)),
+            Ok(Err(error)) => Err(boxed(self.explain_failed_release(error)).await),
             // The lock was lost or timed out. No rollback is needed here, because dropping `self`
             // queues one.
-            reason = limits::over(&hold) => {
+            Err(error) => {
                 self.kill_if_stuck().await;
-                return Err(hold.error(reason));
+                Err(error)
             }
-        };
-        match released {
-            Ok(cleanup) => cleanup.map_err(|error| interrupted(&hold, error)),
-            Err(IgnoredFailure::Error(error)) if my::is_conflict_in(&error) => {
-                Err(boxed(self.undo_after(ended(&hold, error))).await.1)
-            }
-            Err(error) => Err(self.explain_failed_release(error).await),
         }
     }
 
@@ -70,19 +61,22 @@ impl<DB: Database> Joined<'_, DB> {
             IgnoredFailure::Depth => None,
         };
         let is_interrupted = failed.is_some_and(is_interruption);
+        // The probe also saves the connection's last error, so it must run even if its result is known.
+        let may_have_ended = failed.is_some_and(|error| may_have_ended_transaction::<DB>(error));
 
         let savepoint = self.savepoint();
-        let state = tokio::select! {
-            biased;
-            state = probe_savepoint::<DB>(&mut self.connection, &savepoint, failed) => state,
-            _ = limits::over(&hold) => {
-                self.kill_if_stuck().await;
-                SavepointState::Unknown
-            }
-        };
+        let probe =
+            probe_savepoint::<DB>(&mut self.connection, &savepoint, failed.filter(|_| !may_have_ended));
+        let state = limits::while_held(&hold, probe).await;
+        if state.is_err() {
+            self.kill_if_stuck().await;
+        }
 
-        match (state, error) {
+        match (state.unwrap_or(SavepointState::Unknown), error) {
             (SavepointState::Intact, error) => undone::<DB>(&mut self.connection, &hold, error).await,
+            (SavepointState::Gone, IgnoredFailure::Error(error)) if may_have_ended => {
+                self.after_lost_savepoint(Stage::Finish).await.0.explain(ended(&hold, error))
+            }
             (SavepointState::Gone, IgnoredFailure::Error(error)) if !is_interrupted => ended(&hold, error),
             (_, IgnoredFailure::Error(error)) => interrupted(&hold, error),
             (_, error @ IgnoredFailure::Depth) => ended(&hold, error),
@@ -98,87 +92,89 @@ impl<DB: Database> Joined<'_, DB> {
     /// Rolls back to the savepoint, and returns whether all work since then is known to be undone.
     /// A statement that is still running is not cancelled, because the connection belongs to the
     /// caller.
-    pub(crate) async fn undo(&mut self) -> bool {
-        self.roll_back(self.patience.for_pending_reply()).await.0
+    pub(crate) async fn roll_back(&mut self) -> bool {
+        self.roll_back_within(self.patience.for_pending_reply()).await.0
     }
 
-    /// Does the same as [`undo`](Self::undo) after an `error` of zklock, and also returns the error for the caller.
-    /// If a conflict has answered one of zklock's own statements, that error tells the caller to begin again.
-    pub(crate) async fn undo_after(&mut self, error: Error) -> (bool, Error) {
-        if !my::is_conflict_in(&error) {
-            return (self.undo().await, error);
-        }
-        let evidence = Evidence::OnlyTransactionalTables;
-
-        // After a failed nested BEGIN, sqlx queues a rollback to this call's savepoint, whose error would hide the
-        // conflict. The body has not run in that case, so it cannot have written anything since.
-        if let Error::Database { .. } = error {
-            let replace = async {
-                drain::<DB>(&mut self.connection).await?;
-                let conflict = evidence.confirm::<DB>(&mut self.connection, Conflict::Deadlock).await;
-                DB::replace_transaction(&mut self.connection, conflict, None).await
-            };
-            let _ = timeout(limits::RESTORE_TIMEOUT, replace).await;
+    /// Does the same as [`roll_back`](Self::roll_back) after a step of zklock has failed with `error`. Also returns the
+    /// error for the caller, which says whether the outer transaction is gone.
+    pub(crate) async fn roll_back_after_error(&mut self, stage: Stage, error: Error) -> (bool, Error) {
+        // The other errors cannot say that the transaction is gone, so the rollback in `Drop` has to report that.
+        let can_explain = matches!(
+            error,
+            Error::Busy { .. }
+                | Error::Database { .. }
+                | Error::NotCommitted { .. }
+                | Error::TransactionEnded { .. }
+        );
+        if !DB::ENDS_ON_CONFLICT || !can_explain {
+            return (self.roll_back().await, error);
         }
 
-        let (is_undone, early_end) = self.undo_and_explain(evidence).await;
-        let is_confirmed = match early_end {
-            Some(EarlyEnd::Conflict(conflict)) => conflict.is_confirmed(),
-            // An unfenced call joins only transactions of zklock, whose own rollback looks for an earlier commit.
-            Some(EarlyEnd::UnprovenConflict) => self.fence_table.is_none(),
-            Some(EarlyEnd::Committed | EarlyEnd::RolledBack | EarlyEnd::Unexplained) | None => false,
+        let precedes_body = stage == Stage::Finish && matches!(error, Error::Database { .. });
+        if precedes_body && may_have_ended_transaction::<DB>(&error) {
+            let _ = timeout(limits::RESTORE_TIMEOUT, self.record_hidden_conflict()).await;
+        }
+
+        let (is_undone, state) =
+            self.roll_back_within(self.patience.for_pending_undo::<DB>(&self.hold)).await;
+        let fate = match state {
+            SavepointState::Intact => Fate::Survived,
+            SavepointState::Gone => self.after_lost_savepoint(stage).await.0,
+            SavepointState::Unknown => FailedCall { stage, ..FailedCall::AT_START }.without_reply(&error),
         };
-
-        match error {
-            Error::Database { path, source }
-            | Error::NotCommitted { path, source, .. }
-            | Error::TransactionEnded { path, source }
-                if is_confirmed =>
-            {
-                (true, Error::TransactionEnded { path, source: source.into_conflict() })
-            }
-            error => {
-                // The caller's next statement must fail. With an open savepoint, the rollback in `Drop` fails it.
-                if !self.open {
-                    let fail = DB::fail_next_statement(&mut self.connection, false);
-                    let _ = timeout(limits::RESTORE_TIMEOUT, fail).await;
-                }
-                (is_undone, error)
-            }
-        }
+        (is_undone || fate.is_retryable(), fate.explain(error))
     }
 
-    /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also reports whether the
-    /// outer transaction had already ended.
-    pub(crate) async fn undo_after_error(&mut self) -> (bool, Option<EarlyEnd>) {
-        self.undo_and_explain(Evidence::NoWarning).await
+    /// Records a conflict that has answered the BEGIN of the body's nested transaction. sqlx then queues a rollback to
+    /// this call's savepoint, whose error hides the conflict. The body has not run, so it has written nothing since.
+    async fn record_hidden_conflict(&mut self) -> sqlx::Result<()> {
+        drain::<DB>(&mut self.connection).await?;
+
+        // The server refuses this replacement while the caller's transaction is open.
+        DB::replace_transaction(&mut self.connection, Conflict::Unconfirmed, None).await?;
+        DB::replace_transaction(&mut self.connection, Conflict::Deadlock, None).await
     }
 
-    async fn undo_and_explain(&mut self, evidence: Evidence) -> (bool, Option<EarlyEnd>) {
-        let limit = self.patience.for_pending_undo::<DB>(&self.hold);
-        let (is_undone, state) = self.roll_back(limit).await;
+    /// Does the same as [`roll_back`](Self::roll_back) after the body has returned an error of its own. Also reports
+    /// whether the outer transaction had already ended.
+    pub(crate) async fn roll_back_after_body(&mut self) -> (bool, Option<EarlyEnd>) {
+        let (is_undone, state) =
+            self.roll_back_within(self.patience.for_pending_undo::<DB>(&self.hold)).await;
         if state != SavepointState::Gone {
             return (is_undone, None);
         }
+        (false, Some(self.after_lost_savepoint(Stage::Body).await.1))
+    }
 
+    /// Acts on a probe that has just found this call's savepoint gone, as the tables in `conflict` describe.
+    async fn after_lost_savepoint(&mut self, stage: Stage) -> (Fate, EarlyEnd) {
         let savepoint = self.savepoint();
-        let replace = Box::pin(conflict::replace_lost_transaction::<DB>(
-            &mut self.connection,
-            &savepoint,
-            &self.hold,
-            self.fence_table.clone(),
-            self.after_conflict,
-            evidence,
-        ));
-        let Ok(early_end) = timeout(limits::RESTORE_TIMEOUT, replace).await else {
-            self.kill_if_stuck().await;
-            return (false, Some(EarlyEnd::Unexplained));
-        };
-        (false, Some(early_end.unwrap_or(EarlyEnd::Unexplained)))
+        let fence = self.fence_table.clone().map(|table| (&self.hold, table));
+        let call = FailedCall { stage, fence, savepoint: Some(&savepoint) };
+
+        let recover = boxed(async {
+            let (fate, early_end) = call.after_lost_savepoint::<DB>(&mut self.connection).await;
+            let must_fail_next_statement = match fate {
+                Fate::RolledBack => self.after_conflict == AfterConflict::Fail,
+                // While the savepoint counts as open, the rollback in `Drop` fails that statement.
+                _ => fate.refuses_writes() && !self.open,
+            };
+            if must_fail_next_statement {
+                DB::fail_next_statement(&mut self.connection, fate == Fate::RolledBack).await?;
+            }
+            Ok::<_, sqlx::Error>((fate, early_end))
+        });
+
+        if let Ok(Ok(recovered)) = timeout(limits::RESTORE_TIMEOUT, recover).await {
+            return recovered;
+        }
+        self.kill_if_stuck().await;
+        (Fate::Lost, EarlyEnd::Unexplained)
     }
 
     /// Rolls back to the savepoint, unless an earlier statement is still running after `pending_limit`.
-    async fn roll_back(&mut self, pending_limit: Duration) -> (bool, SavepointState) {
+    async fn roll_back_within(&mut self, pending_limit: Duration) -> (bool, SavepointState) {
         let mut state = SavepointState::Unknown;
         let mut is_undone = false;
         if !self.read_replies(pending_limit).await {
@@ -287,6 +283,12 @@ impl<DB: Database> Drop for Joined<'_, DB> {
         let levels = if DB::DEPTH_IS_CURRENT { depth.saturating_sub(self.outer_depth) } else { 1 };
         for _ in 0..levels {
             DB::TransactionManager::start_rollback(&mut self.connection);
+        }
+
+        // The call may have turned `profiling` on. `Drop` cannot turn it off, because sqlx reads all pending replies
+        // before it sends a statement, and a read that ends inside a packet makes it misread every later reply.
+        if let Some(was_dropped) = self.was_dropped.as_ref().filter(|_| levels > 0) {
+            was_dropped.store(true, Ordering::Release);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{OuterOwner, conflict::keep_failing, sql_transaction::SqlError};
+use super::{OuterOwner, recovery::pass_to_next_statement, sql_transaction::SqlError};
 use crate::transaction::{
     driver::{Database, connection_id, records::Record},
     once::{in_flight::InFlight, look_up::is_finished},
@@ -58,7 +58,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     let Some(pool) = pool else { return Ok(None) };
     let location = DB::location(connection).await;
     if let Err(error) = &location {
-        keep_failing::<DB>(connection, error).await;
+        pass_to_next_statement::<DB>(connection, error).await;
     }
     let Ok(Some(location)) = location else { return Ok(None) };
 

@@ -3,19 +3,20 @@
 //! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
 //! `unfenced` only reads them. `end` releases the savepoint or rolls back to it, and `kill_switch` ends a
 //! connection that would hang.
-//! `conflict` recognizes a transaction that the database has already rolled back, and `sql_transaction` adapts the
-//! transactions of other libraries for `until_commit`. `look_up` finds the stored result of a call
-//! that did not get its lock.
+//! `recovery` finds out whether the outer transaction has survived a failure, and `conflict` decides what follows.
+//! `sql_transaction` adapts the transactions of other libraries for `until_commit`. `look_up` finds the stored result
+//! of a call that did not get its lock.
 
 pub(crate) mod conflict;
 mod end;
 pub(crate) mod kill_switch;
 pub(super) mod look_up;
+pub(crate) mod recovery;
 pub(super) mod sql_transaction;
 mod start;
 mod unfenced;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
@@ -43,12 +44,7 @@ use super::{
     },
     spec::TxSpec,
 };
-use crate::{
-    boxed::boxed,
-    error::{Cause, Error},
-    hold::Hold,
-    observe::log,
-};
+use crate::{boxed::boxed, error::Error, hold::Hold, observe::log};
 
 /// A savepoint in the caller's transaction. The caller controls that transaction's time limits,
 /// isolation level and commit.
@@ -84,6 +80,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// `false` if the role is known to lack the INSERT privilege on the fence table.
     may_insert: bool,
     after_conflict: conflict::AfterConflict,
+    /// Tells an outer transaction of zklock that this call was dropped while it may have been counting reads.
+    was_dropped: Option<Arc<AtomicBool>>,
 }
 
 /// Says who began the outer transaction in which a call runs. This decides how zklock finds the
@@ -301,14 +299,6 @@ impl<'a, DB: Database> Joined<'a, DB> {
     }
 
     fn to_error(&self, error: sqlx::Error) -> Error {
-        if DB::ENDS_SILENTLY && DB::is_conflict(&error) {
-            // After a deadlock or a similar conflict, MySQL rolls back the whole outer transaction.
-            // The body has not run, so that transaction can be retried.
-            return Error::TransactionEnded {
-                path: self.hold.path().clone(),
-                source: Cause::conflict(error),
-            };
-        }
         let error = if DB::is_missing_table(&error) {
             NotReady::NoTable(Table::Fence, None)
         } else {

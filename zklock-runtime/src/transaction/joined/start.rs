@@ -7,12 +7,14 @@ use uuid::Uuid;
 
 use super::{
     Joined, OuterOwner,
-    conflict::{AfterConflict, keep_failing, refuse_writes},
+    conflict::{AfterConflict, Stage},
     kill_switch::KillSwitch,
+    recovery::{self, FailedCall, may_have_ended_transaction},
     unfenced::UnfencedRows,
 };
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     error::{Cause, Error, code::is_interruption},
     hold::Hold,
     transaction::{
@@ -24,9 +26,9 @@ use crate::{
             row_wait::{RowWait, TimeLeft},
         },
         fence_row::Row,
-        limits,
+        limits::{self, while_held},
         once_key::Once,
-        own::running::Running,
+        own::{running::Running, savepoint::SavepointState},
         patience::Patience,
         pool::{
             state::{PoolState, PoolStates},
@@ -69,11 +71,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         hold.check().map_err(|reason| hold.error(reason))?;
 
         let sent = Tick::now();
-        tokio::select! {
-            biased;
-            result = set_savepoint::<DB>(&mut connection, hold, &outer_owner) => result?,
-            reason = limits::over(hold) => return Err(hold.error(reason)),
-        }
+        while_held(hold, set_savepoint::<DB>(&mut connection, hold, &outer_owner)).await??;
         let patience = Patience::new(sent.elapsed());
 
         let pool = match &outer_owner {
@@ -93,6 +91,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             server_table: None,
             may_insert: true,
             after_conflict,
+            was_dropped: None,
             state: states.of_joined(pool.as_ref()),
             pool,
         };
@@ -107,11 +106,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
                 }
             }
         };
-        let names = tokio::select! {
-            biased;
-            names = names => names.map_err(|error| failed(hold, error))?,
-            reason = limits::over(hold) => return Err(hold.error(reason)),
-        };
+        let names = while_held(hold, names).await?.map_err(|error| failed(hold, error))?;
 
         joined.may_insert = names.may_insert;
         // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
@@ -132,17 +127,9 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         };
 
         if DB::LOCKS_GAPS && !spec.unfenced {
-            let has_rows = tokio::select! {
-                biased;
-                has_rows = start.create_rows() => has_rows,
-                reason = limits::over(hold) => return Err(hold.error(reason)),
-            };
-            match has_rows {
+            match while_held(hold, start.create_rows()).await? {
                 Ok(has_rows) => start.has_rows = has_rows,
-                Err(error) => {
-                    start.give_up(&error).await;
-                    return Err(error);
-                }
+                Err(error) => return Err(start.give_up(error).await),
             }
         }
         Ok(start)
@@ -165,13 +152,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             return Ok(());
         }
 
-        tokio::select! {
-            biased;
-            identified = DB::identify(&mut joined.connection, &kill_switch.identity) => {
-                identified.map_err(|error| failed(&joined.hold, error))
-            }
-            reason = limits::over(&joined.hold) => Err(joined.hold.error(reason)),
-        }
+        let identified = DB::identify(&mut joined.connection, &kill_switch.identity);
+        while_held(&joined.hold, identified).await?.map_err(|error| failed(&joined.hold, error))
+    }
+
+    /// Lets `outer`, the transaction that the call joins, restore the session's settings if the call is dropped.
+    pub(crate) fn report_drop_to(&mut self, outer: &Running<DB>) {
+        self.joined.was_dropped = Some(outer.inner_locks.drop_flag());
     }
 
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
@@ -211,12 +198,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             Ok(self.is_advanced || self.lock_rows(&rows, wait.limit).await?)
         };
 
-        let are_free = tokio::select! {
-            biased;
-            are_free = check => are_free?,
-            reason = limits::over(&hold) => return Err(hold.error(reason)),
-        };
-
+        let are_free = while_held(&hold, check).await??;
         if are_free {
             time_left.restore(&hold)?;
         }
@@ -237,11 +219,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
                 Err(error) => self.recover(error).await.map(|()| true),
             }
         };
-        tokio::select! {
-            biased;
-            are_free = check => are_free,
-            reason = limits::over(&hold) => Err(hold.error(reason)),
-        }
+        while_held(&hold, check).await?
     }
 
     /// Waits for up to `limit` for the fence rows, after the call has given up its grant. Returns whether
@@ -354,23 +332,39 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         }
     }
 
-    /// Undoes a failed check, so that `finish` can create a missing table or report the error.
+    /// Undoes a failed check, so that `finish` can create a missing table or report the error. Fails if the
+    /// transaction cannot go on.
     async fn recover(&mut self, error: sqlx::Error) -> Result<(), Error> {
+        self.checked = 0;
+
+        if may_have_ended_transaction::<DB>(&error) {
+            let savepoint = self.joined.savepoint();
+            let state = boxed(recovery::roll_back_and_record::<DB>(&mut self.joined.connection, &savepoint));
+            return match state.await {
+                SavepointState::Intact => Ok(()),
+                SavepointState::Gone | SavepointState::Unknown => Err(self.joined.to_error(error)),
+            };
+        }
+
+        // On PostgreSQL, the check would meet the same conflict again.
         if DB::is_conflict(&error) || error.as_database_error().is_none() {
             return Err(self.joined.to_error(error));
         }
-        self.checked = 0;
         self.joined.return_to_savepoint().await
     }
 
     /// Returns the connection's limit on each wait at a row, if the server replies in time.
     pub(crate) async fn lock_timeout(&mut self) -> Result<Option<Duration>, Error> {
-        let read = DB::lock_timeout(&mut self.joined.connection);
-        match tokio::time::timeout(limits::RESTORE_TIMEOUT, read).await {
-            Ok(Ok(limit)) => Ok(Some(limit)),
-            Ok(Err(error)) if DB::is_conflict(&error) => Err(self.joined.to_error(error)),
-            Ok(Err(_)) | Err(_) => Ok(None),
-        }
+        let read = async {
+            match DB::lock_timeout(&mut self.joined.connection).await {
+                Ok(limit) => Ok(Some(limit)),
+                Err(error) if may_have_ended_transaction::<DB>(&error) => {
+                    self.recover(error).await.map(|()| None)
+                }
+                Err(_) => Ok(None),
+            }
+        };
+        tokio::time::timeout(limits::RESTORE_TIMEOUT, read).await.unwrap_or(Ok(None))
     }
 
     /// Continues under a new grant of the same paths.
@@ -385,20 +379,21 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         Some((self.joined.connection(), self.once.clone()?))
     }
 
-    /// Cleans up after `error`. Dropping `self` would only queue a rollback to the
-    /// savepoint, which fails if the transaction has ended. On PostgreSQL, the savepoints of many calls that
-    /// got `Busy` would pile up.
-    pub(crate) async fn give_up(mut self, error: &Error) {
-        match error {
-            Error::Busy { .. } => _ = self.joined.undo().await,
-            Error::TransactionEnded { .. } => _ = self.joined.undo_after_error().await,
-            _ => self.joined.kill_if_stuck().await,
+    /// Cleans up after `error`, and returns the error for the caller.
+    ///
+    /// Dropping `self` would only queue a rollback to the savepoint, which fails if the transaction has ended. On
+    /// PostgreSQL, the savepoints of many calls that got `Busy` would pile up.
+    pub(crate) async fn give_up(mut self, error: Error) -> Error {
+        if matches!(error, Error::Busy { .. }) || may_have_ended_transaction::<DB>(&error) {
+            return boxed(self.joined.roll_back_after_error(Stage::Start, error)).await.1;
         }
+        self.joined.kill_if_stuck().await;
+        error
     }
 
     /// Rolls back to the savepoint, after the call has found a fence row locked.
-    pub(crate) async fn undo(mut self) {
-        self.joined.undo().await;
+    pub(crate) async fn roll_back(mut self) {
+        self.joined.roll_back().await;
     }
 
     /// Advances the fence rows, and claims the `once` key.
@@ -407,8 +402,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             self.joined.fence_table = (!self.spec.unfenced).then_some(self.names.fence);
             return Ok(self.joined);
         };
-        self.give_up(&error).await;
-        Err(error)
+        Err(self.give_up(error).await)
     }
 
     async fn advance_and_claim(&mut self) -> Result<(), Error> {
@@ -419,18 +413,11 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             let rows = self.all_rows();
             let unchecked = Vec::from_iter(&rows[self.checked..]);
             let identity = self.joined.kill_switch.as_ref().map(|switch| &switch.identity);
-            let locked = tokio::select! {
-                locked = DB::lock_or_create(&mut self.joined.connection, identity, &unchecked, None) => locked,
-                reason = limits::over(hold) => return Err(hold.error(reason)),
-            };
-            locked.map_err(|error| self.joined.to_error(error))?;
+            let locked = DB::lock_or_create(&mut self.joined.connection, identity, &unchecked, None);
+            while_held(hold, locked).await?.map_err(|error| self.joined.to_error(error))?;
         }
 
-        tokio::select! {
-            biased;
-            compared = self.unfenced_rows.compare_snapshot(&mut self.joined) => compared?,
-            reason = limits::over(hold) => return Err(hold.error(reason)),
-        }
+        while_held(hold, self.unfenced_rows.compare_snapshot(&mut self.joined)).await??;
 
         let Self { joined, spec, once, names, is_advanced, .. } = self;
         let Names { fence: table, once: records, .. } = names;
@@ -439,19 +426,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         loop {
             // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
             if !spec.unfenced && !mem::take(is_advanced) {
-                tokio::select! {
-                    advanced = joined.advance(table.clone()) => advanced?,
-                    reason = limits::over(hold) => return Err(hold.error(reason)),
-                }
+                while_held(hold, joined.advance(table.clone())).await??;
             }
 
             let Some(once) = &once else { return Ok(()) };
             let time_left = TimeLeft::now(hold);
-            let is_claimed = tokio::select! {
-                claimed = joined.claim(once, records, may_create, (!spec.unfenced).then_some(&**table)) => claimed?,
-                reason = limits::over(hold) => return Err(hold.error(reason)),
-            };
-            if is_claimed {
+            let fence_table = (!spec.unfenced).then_some(&**table);
+            if while_held(hold, joined.claim(once, records, may_create, fence_table)).await?? {
                 return time_left.restore(hold);
             }
             may_create = false;
@@ -466,28 +447,39 @@ async fn set_savepoint<DB: Database>(
     owner: &OuterOwner<DB>,
 ) -> Result<(), Error> {
     let Err(error) = DB::savepoint(connection).await else { return Ok(()) };
-    if let OuterOwner::Manual(_) = owner {
-        keep_failing::<DB>(connection, &error).await;
-    } else {
-        refuse_writes::<DB>(connection, &error).await;
+    Err(boxed(explain_failed_savepoint::<DB>(connection, hold, owner, error)).await)
+}
+
+/// Returns the error for a call whose SAVEPOINT has failed with `error`.
+async fn explain_failed_savepoint<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Hold,
+    owner: &OuterOwner<DB>,
+    error: sqlx::Error,
+) -> Error {
+    let had_ended = matches!(error, sqlx::Error::BeginFailed) || DB::is_no_savepoint(&error, "");
+
+    // The error may be one that an earlier call has left for the application's COMMIT, whatever the form of this call.
+    let fate = match owner {
+        OuterOwner::Manual(_) => Some(recovery::pass_to_next_statement::<DB>(connection, &error).await),
+        _ if had_ended => None,
+        _ => Some(FailedCall::AT_START.after_statement::<DB>(connection, &error).await),
+    };
+    if let Some(fate) = fate.filter(|_| !had_ended) {
+        return fate.explain(failed(hold, error));
     }
 
     let path = hold.path().clone();
     let source = match error {
-        error if DB::ENDS_ON_CONFLICT && DB::is_conflict(&error) => {
-            return Err(Error::TransactionEnded { path, source: Cause::conflict(error) });
-        }
         sqlx::Error::BeginFailed => Cause::after_end("the caller's transaction had ended before this call"),
-        error if DB::is_no_savepoint(&error, "") => Cause::after_end(error),
-        error => return Err(failed(hold, error)),
+        error => Cause::after_end(error),
     };
+    let OuterOwner::Ours(_) = owner else { return Error::TransactionEnded { path, source } };
 
-    // The transaction may have been committed, or rolled back after a deadlock. If zklock has begun it, the outer
-    // call's rollback finds out which, and replaces this error unless a retry is safe.
-    Err(match owner {
-        OuterOwner::Ours(_) => Error::Database { path, source },
-        OuterOwner::Manual(_) | OuterOwner::Test => Error::TransactionEnded { path, source },
-    })
+    // No repeat of this call can succeed in the same transaction, so the error is retryable only if a conflict calls
+    // for a new one. The outer call's rollback looks for an earlier commit, and then replaces this error.
+    let follows_conflict = DB::ENDS_ON_CONFLICT && recovery::record_earlier_conflict::<DB>(connection).await;
+    Error::Database { path, source: if follows_conflict { source.into_conflict() } else { source } }
 }
 
 /// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows

@@ -149,7 +149,7 @@ impl<DB: Database> OwnTransaction<DB> {
     pub(crate) async fn give_back(mut self: Box<Self>) {
         let Some(connection) = self.connection.as_deref_mut() else { return };
         let restore = async {
-            if self.running.inner_locks.has_stale_snapshot() {
+            if self.running.inner_locks.may_be_watching() {
                 DB::stop_watching(connection).await?;
             }
             DB::restore(connection, &self.running.identity).await

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use super::{
     Detector,
     rows::Access,
+    run_while_held,
     verdict::{CheckError, after_the_body, hidden_read, stale_read},
-    while_held,
 };
 use crate::{
     boxed::outlined,
@@ -152,7 +152,7 @@ impl<DB: Database> Detector<'_, DB> {
             Err(error) => return Err(error),
         };
 
-        if has_plain_read || while_held(hold, DB::may_use_snapshot(connection, dependencies)).await? {
+        if has_plain_read || run_while_held(hold, DB::may_use_snapshot(connection, dependencies)).await? {
             return Err(error);
         }
         if matches!(error, CheckError::OpenWriter) {

@@ -49,7 +49,7 @@ use super::{
         snapshots::{SnapshotTime, Visibility},
     },
     errors::failed,
-    joined::JoinStart,
+    joined::{JoinStart, recovery},
     limits,
     own::running::Running,
     pool::state::PoolStates,
@@ -107,6 +107,17 @@ impl<DB: Database> Detector<'_, DB> {
         if !self.outer.may_read_stale_data() {
             return Ok(());
         }
+        match self.add_deferred_lock(connection, hold).await {
+            Ok(()) => Ok(()),
+            Err(error) => Err(outlined(recovery::explain_failed_start::<DB>(connection, error)).await),
+        }
+    }
+
+    async fn add_deferred_lock(
+        &self,
+        connection: &mut DB::Connection,
+        hold: &Arc<Hold>,
+    ) -> Result<(), Error> {
         // Without a snapshot, a reader has nothing left to check, and no later holder needs to learn of it. Its
         // statements still use up the server's history for the earlier locks.
         let is_deferred =
@@ -126,7 +137,7 @@ impl<DB: Database> Detector<'_, DB> {
         let since = self.outer.inner_locks.deferred.lock().since;
         let is_read_committed = self.is_read_committed(connection, hold).await?;
         let counted =
-            while_held(hold, DB::count_reads(connection, &self.outer.identity, since, is_read_committed));
+            run_while_held(hold, DB::count_reads(connection, &self.outer.identity, since, is_read_committed));
         if let Some((counters, reads)) = counted.await? {
             let mut deferred = self.outer.inner_locks.deferred.lock();
             deferred.since = Some(counters);
@@ -150,7 +161,7 @@ impl<DB: Database> Detector<'_, DB> {
             return Ok(*known);
         }
         let found = stale_since.get().is_none()
-            && while_held(hold, outlined(DB::is_read_committed(connection))).await?;
+            && run_while_held(hold, outlined(DB::is_read_committed(connection))).await?;
         Ok(*is_read_committed.get_or_init(|| found))
     }
 
@@ -160,14 +171,10 @@ impl<DB: Database> Detector<'_, DB> {
     }
 }
 
-/// Awaits `statements`, unless the lock `hold` ends first.
-async fn while_held<T>(
+/// Awaits `statements` unless the lock `hold` ends first, and wraps their error.
+async fn run_while_held<T>(
     hold: &Arc<Hold>,
     statements: impl Future<Output = sqlx::Result<T>>,
 ) -> Result<T, Error> {
-    tokio::select! {
-        biased;
-        result = statements => result.map_err(|error| failed(hold, error)),
-        reason = limits::over(hold) => Err(hold.error(reason)),
-    }
+    limits::while_held(hold, statements).await?.map_err(|error| failed(hold, error))
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use uuid::Uuid;
 
-use super::{Detector, verdict::CheckError, while_held};
+use super::{Detector, run_while_held, verdict::CheckError};
 use crate::{
     boxed::outlined,
     error::{Error, code::is_outage},
@@ -107,7 +107,7 @@ impl<DB: Database> Detector<'_, DB> {
         let state = self.states.of(self.outer.pool());
         // Each batch has its own time limit on the second connection.
         for (first, rows) in self.batches(holds, &state) {
-            while_held(first, create_ahead(connection, pool, &state, rows, first.remaining())).await?;
+            run_while_held(first, create_ahead(connection, pool, &state, rows, first.remaining())).await?;
         }
         Ok(())
     }
@@ -127,7 +127,7 @@ impl<DB: Database> Detector<'_, DB> {
         let pool = self.outer.pool();
         let state = self.states.of(self.outer.pool());
         for (first, rows) in self.batches(holds, &state) {
-            if !while_held(first, DB::advance_free_rows(connection, &rows)).await? {
+            if !run_while_held(first, DB::advance_free_rows(connection, &rows)).await? {
                 return Ok(false);
             }
             drop(state.sweep_if_due(pool, self.store));
@@ -186,13 +186,10 @@ impl<DB: Database> Detector<'_, DB> {
         match start.are_rows_free_soon().await {
             Ok(true) => Ok(finish(start).await?),
             Ok(false) => {
-                start.undo().await;
+                start.roll_back().await;
                 Err(CheckError::OpenWriter)
             }
-            Err(error) => {
-                start.give_up(&error).await;
-                Err(error.into())
-            }
+            Err(error) => Err(start.give_up(error).await.into()),
         }
     }
 
@@ -220,6 +217,7 @@ impl<DB: Database> Detector<'_, DB> {
         let mut start =
             JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None, AfterConflict::End)
                 .await?;
+        start.report_drop_to(self.outer);
         if unfenced {
             start.read_rows(self.outer, access == Access::ReadBeforeCommit);
         }

@@ -9,7 +9,7 @@ use crate::{
     transaction::{
         driver::{Database, snapshots::ReadCounters},
         errors::not_committed,
-        joined::conflict,
+        joined::recovery,
         limits,
         tx::{Inner, Tx},
     },
@@ -21,10 +21,9 @@ impl<DB: Database> Tx<'_, DB> {
     pub(crate) async fn undo_and_check_reads(&mut self) -> Option<Error> {
         let savepoint = self.savepoint();
         let hold = self.hold()?.clone();
-        tokio::select! {
-            biased;
-            () = conflict::roll_back_or_replace::<DB>(self.connection().ok()?, &savepoint) => {}
-            reason = limits::over(&hold) => return Some(hold.error(reason)),
+        let undo = recovery::roll_back_and_record::<DB>(self.connection().ok()?, &savepoint);
+        if let Err(error) = limits::while_held(&hold, undo).await {
+            return Some(error);
         }
         self.stale_read_error().await
     }
@@ -60,13 +59,10 @@ pub(crate) async fn stale_read_error<DB: Database>(
     hold: &Arc<Hold>,
     since: ReadCounters,
 ) -> Option<Error> {
-    tokio::select! {
-        biased;
-        has_read = DB::has_read(connection, since) => match has_read {
-            Ok(has_read) => has_read.then(|| stale_read(hold)),
-            Err(error) => Some(not_committed(hold, error)),
-        },
-        reason = limits::over(hold) => Some(hold.error(reason)),
+    match limits::while_held(hold, DB::has_read(connection, since)).await {
+        Ok(Ok(has_read)) => has_read.then(|| stale_read(hold)),
+        Ok(Err(error)) => Some(not_committed(hold, error)),
+        Err(error) => Some(error),
     }
 }
 

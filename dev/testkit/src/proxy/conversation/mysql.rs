@@ -60,6 +60,10 @@ impl MySql {
                     packet = interrupt(&packet, index);
                     rule.inspect(Rule::fire);
                 }
+                Some(Action::Replace(statement)) => {
+                    packet = query(statement.as_bytes());
+                    rule.inspect(Rule::fire);
+                }
                 Some(Action::Count) | None => {}
             }
             steps.push(Step::Forward(packet));
@@ -146,7 +150,12 @@ fn interrupt(packet: &[u8], index: usize) -> Vec<u8> {
         Some((command::QUERY, sql)) => statements::before(sql, index),
         _ => &[],
     };
-    let body = [&[command::QUERY], kept, FAIL].concat();
+    query(&[kept, FAIL].concat())
+}
+
+/// Returns the packet that sends `sql` as text.
+fn query(sql: &[u8]) -> Vec<u8> {
+    let body = [&[command::QUERY], sql].concat();
     [&body.len().to_le_bytes()[..3], &[0], &body].concat()
 }
 

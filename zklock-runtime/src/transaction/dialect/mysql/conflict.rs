@@ -27,10 +27,14 @@ const NO_SIGNAL: &str = "(SELECT SUM(VARIABLE_VALUE) = 0 FROM information_schema
 /// that the connection has written nothing since, and that `@zklock_conflict` is current.
 const AFTER_CONFLICT: &str = "zklock_conflict";
 
+/// The number that stands for an unconfirmed conflict. It is the error of a failed rollback to a savepoint, which
+/// hides whatever has removed that savepoint.
+const UNCONFIRMED: u16 = my::DOES_NOT_EXIST;
+
 const CODES: [(Conflict, u16); 3] = [
     (Conflict::Deadlock, my::DEADLOCK),
     (Conflict::RowChanged, my::RECORD_CHANGED),
-    (Conflict::Unconfirmed, my::DOES_NOT_EXIST),
+    (Conflict::Unconfirmed, UNCONFIRMED),
 ];
 
 /// Rolls back to `savepoint`. If that is gone, [`last`] can afterwards find the conflict that has removed it.
@@ -68,35 +72,45 @@ pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> 
 }
 
 /// Finds a conflict that [`SAVE_LAST_ERROR`] alone does not confirm, among the `codes` of the last statement's
-/// errors, warnings and notes. Returns an expression for its number, which is NULL if a write may have survived.
+/// errors, warnings and notes. Returns an expression for the number that [`CODES`] has for that conflict.
 fn listed_conflict(codes: &[u16]) -> Option<String> {
+    let is_conflict = |code: &&u16| [my::DEADLOCK, my::RECORD_CHANGED].contains(code);
+    let Some(&code) = codes.iter().find(is_conflict) else {
+        if !codes.contains(&my::LOCK_WAIT_TIMEOUT) {
+            return None;
+        }
+        // With this setting, a timeout has the same effect as a deadlock.
+        let conflict = if_confirmed(codes, my::DEADLOCK);
+        return Some(format!("IF(@@innodb_rollback_on_timeout, {conflict}, NULL)"));
+    };
+
+    (!is_only_error(codes)).then(|| if_confirmed(codes, code))
+}
+
+/// Returns whether `codes` has nothing but one error, which MariaDB can list twice.
+fn is_only_error(codes: &[u16]) -> bool {
+    codes.len() <= 2 && codes.first() == codes.last()
+}
+
+/// Returns an expression that gives `code` unless the list `codes` leaves open whether a write has survived.
+fn if_confirmed(codes: &[u16], code: u16) -> String {
     if codes.contains(&my::INCOMPLETE_ROLLBACK) {
-        return None;
+        return UNCONFIRMED.to_string();
     }
 
     // Galera interrupts the running statement of a transaction that it rolls back.
     if codes == [my::INTERRUPTED, my::DEADLOCK] {
-        return Some(my::DEADLOCK.to_string());
+        return code.to_string();
     }
 
     // Only a call with `retry` or on Galera sets this variable. Other calls keep the errors that release 0.1.6
     // gave them.
-    let mut conditions = vec!["@zklock_autocommit IS NOT NULL".to_owned()];
-    let code = match codes.iter().find(|code| [my::DEADLOCK, my::RECORD_CHANGED].contains(code)) {
-        Some(&code) if codes == [code] || codes == [code, code] => return None,
-        Some(&code) => code,
-        // With this setting, a timeout has the same effect as a deadlock.
-        None if codes.contains(&my::LOCK_WAIT_TIMEOUT) => {
-            conditions.push("@@innodb_rollback_on_timeout".to_owned());
-            my::DEADLOCK
-        }
-        None => return None,
-    };
+    let is_accepted = if is_only_error(codes) { "TRUE" } else { "@zklock_autocommit IS NOT NULL" };
 
     // A handler in a trigger or procedure can pass the error on, and drop the warning about surviving writes.
     // Without `sql_notes`, the list does not show whether such a program has run.
     let is_direct = if codes.contains(&my::IN_STORED_PROGRAM) { "FALSE" } else { "@@sql_notes" };
-    Some(format!("IF({} /*M! AND ({is_direct} OR {NO_SIGNAL}) */, {code}, NULL)", conditions.join(" AND ")))
+    format!("IF({is_accepted} /*M! AND ({is_direct} OR {NO_SIGNAL}) */, {code}, {UNCONFIRMED})")
 }
 
 pub(super) async fn last(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {

@@ -21,7 +21,7 @@ use super::{
     new_rows::read_settings,
 };
 use crate::{
-    error::code::is_interruption,
+    error::code::{is_interruption, my},
     transaction::{
         driver::{
             Driver as _,
@@ -236,7 +236,7 @@ async fn watch(connection: &mut MySqlConnection, also_set: &str, limit: RowLimit
 
 /// Returns whether a statement about profiling has failed because the server does not offer it.
 fn lacks_profiling(error: &sqlx::Error) -> bool {
-    error.as_database_error().is_some() && !is_interruption(error) && !MySql::is_conflict(error)
+    error.as_database_error().is_some() && !is_interruption(error) && !my::is_transient(error)
 }
 
 /// Returns whether a SELECT may have read from the transaction's snapshot since the counters in

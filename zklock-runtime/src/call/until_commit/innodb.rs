@@ -1,0 +1,65 @@
+//! Finds out whether InnoDB has ended the transaction of a call with `until_commit` and `once` (G12).
+//!
+//! The tables in `transaction::joined::conflict` say what follows.
+
+use std::error::Error as StdError;
+
+use sqlx::{MySql, MySqlConnection};
+
+use crate::{
+    call::granted::Call,
+    error::Error,
+    transaction::{
+        TABLE, interrupted,
+        joined::{
+            conflict::{Fate, Stage},
+            recovery::{FailedCall, roll_back_after_unread_error},
+        },
+        limits::{RESTORE_TIMEOUT, until_after},
+        own::savepoint::SavepointState,
+    },
+};
+
+/// Returns the fate of the transaction after `error` has answered one of zklock's statements.
+pub(super) async fn after_statement(
+    call: &Call,
+    connection: &mut MySqlConnection,
+    stage: Stage,
+    error: &(dyn StdError + Send + Sync + 'static),
+) -> Fate {
+    let failed = failed_call(call, stage);
+    let recover = failed.after_statement::<MySql>(connection, error);
+    let fate = until_after(call.guard.hold(), RESTORE_TIMEOUT, recover).await;
+    with_inner_commits(call, fate.unwrap_or_else(|| failed.without_reply(error)))
+}
+
+/// Rolls back to `savepoint` after the body has returned an error of its own. Fails if the transaction has ended
+/// with an error that the body has not seen, because the body's error would then not tell the caller to stop.
+pub(super) async fn roll_back_after_body(
+    call: &Call,
+    connection: &mut MySqlConnection,
+    savepoint: &str,
+) -> Result<Fate, Error> {
+    let (state, unread) = roll_back_after_unread_error::<MySql>(connection, savepoint).await;
+    if state != SavepointState::Gone {
+        return Ok(Fate::Survived);
+    }
+
+    let (fate, _) = failed_call(call, Stage::Body).after_lost_savepoint::<MySql>(connection).await;
+    match unread {
+        Some(error) if fate.refuses_writes() => {
+            Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), error)))
+        }
+        _ => Ok(fate),
+    }
+}
+
+fn failed_call(call: &Call, stage: Stage) -> FailedCall<'_> {
+    let fence = (stage != Stage::Start).then(|| (call.guard.hold(), TABLE.into()));
+    FailedCall { stage, fence, savepoint: None }
+}
+
+/// The rollback of this transaction does not undo what a `requires_new` call in the body has committed.
+fn with_inner_commits(call: &Call, fate: Fate) -> Fate {
+    if fate.is_retryable() && call.frame.may_have_committed() { Fate::Lost } else { fate }
+}
