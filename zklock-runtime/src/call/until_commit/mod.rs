@@ -4,6 +4,7 @@
 //! transaction of any library. `joined` serves sqlx 0.9 on the other databases, and the transactions that
 //! zklock itself has begun. Both advance the fence rows, which makes later fenced calls wait for the
 //! transaction (G2, G4). `once` then claims an idempotency key and stores the body's result (G14).
+//! `reentered` keeps `postgres` from running a body beside a guard that the transaction has re-entered.
 
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod caveats;
@@ -13,6 +14,8 @@ mod joined;
 pub(crate) mod once;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "postgres")]
+mod reentered;
 
 use std::time::Duration;
 
@@ -54,7 +57,7 @@ pub(crate) fn lock(
     )]
     purpose: Purpose,
 ) -> BoxFuture<'_, Result<Call, Error>> {
-    let lock = async move {
+    Box::pin(async move {
         let path = request.paths.first();
         let kind = request.options.kind;
         if !matches!(kind, Kind::Fair | Kind::Unfair | Kind::Write) {
@@ -96,13 +99,14 @@ pub(crate) fn lock(
         }?;
 
         call.record_holder();
-        call.frame.set_turn(turn);
+        if let Some(turn) = turn {
+            call.frame.set_turn(turn);
+        }
         call.frame.mark_as_transactional();
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
         caveats::warn(&call, tx, has_timeout, template).await;
         Ok(call)
-    };
-    Box::pin(async move { lock.await.map_err(chain::record_failure) })
+    })
 }
 
 async fn take_turn(request: &LockRequest, transaction: usize) -> Result<TransactionTurn, Error> {
