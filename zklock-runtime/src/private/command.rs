@@ -6,6 +6,8 @@ pub use crate::api::admin::jobs::{JobList, StoredJob, list_jobs, read_job, reset
 #[cfg(feature = "sqlx")]
 pub use crate::api::admin::liveness::paths_with_live_holders;
 use crate::error::Error;
+#[cfg(feature = "mysql")]
+pub use crate::store::mysql::Topology;
 #[cfg(feature = "redis")]
 pub use crate::store::redis::RedisProbe;
 #[cfg(any(feature = "postgres", feature = "mysql"))]

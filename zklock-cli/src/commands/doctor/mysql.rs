@@ -1,6 +1,9 @@
 //! The checks for MariaDB and MySQL.
 
-use zklock::sqlx::{self, Connection, MySqlConnection, mysql::MySqlDatabaseError};
+use zklock::{
+    __private::Topology,
+    sqlx::{self, Connection, MySqlConnection, mysql::MySqlDatabaseError},
+};
 
 use super::{
     report::{Level, Report},
@@ -62,9 +65,7 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
         );
     }
 
-    let query = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'wsrep_on' AND Value = 'ON' \
-                 OR Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF'";
-    if !connection.rows(query).await?.is_empty() {
+    if Topology::read(connection).await?.sign_of_several_writers().is_some() {
         report.add(
             Level::Warning,
             "cluster",

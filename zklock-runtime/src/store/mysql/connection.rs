@@ -10,7 +10,7 @@ use sqlx::{
 use uuid::Uuid;
 
 use super::{
-    MySql, TABLES,
+    MySql, TABLES, cluster_settings,
     entry_locks::EntryLocks,
     grants,
     listeners::Listeners,
@@ -156,7 +156,7 @@ impl MySql {
     /// Warns if the server is a node of Galera, or of Group Replication with several primaries.
     pub(super) async fn warn_about_cluster(&self, connection: &mut MySqlConnection) {
         for setting in cluster_settings(connection).await {
-            warn_about_writers(&self.address(), &setting);
+            warn_about_writers(&self.address(), setting);
         }
     }
 
@@ -271,13 +271,4 @@ impl MySql {
             Err(error) => Err(Error::backend(None, error)),
         }
     }
-}
-
-/// Returns the names of the settings which show that the server is one of several writers.
-pub(crate) async fn cluster_settings(connection: &mut MySqlConnection) -> Vec<String> {
-    let text = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'wsrep_on' AND Value = 'ON' \
-                OR Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF'";
-    // A server that rejects this query is still usable.
-    let rows = raw_sql(text).fetch_all(connection).await.unwrap_or_default();
-    rows.iter().map(|row| row.try_get_unchecked(0).unwrap_or_default()).collect()
 }

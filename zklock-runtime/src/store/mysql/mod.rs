@@ -1,7 +1,7 @@
 //! Stores locks in MySQL or MariaDB tables, as a server for the [queue engine](super::queue).
 //!
 //! `address` creates the store, `location` picks its database, `connection` talks to the server, and
-//! `statements` builds the SQL.
+//! `statements` builds the SQL. `topology` asks whether the server belongs to a cluster.
 //!
 //! Row locks serialize the transactions that join a path (G1, G9). The server has no notifications.
 //! Waiters poll, unless `listeners` wake them by waiting for the named locks of `entry_locks`.
@@ -34,6 +34,7 @@ mod label;
 mod listeners;
 mod location;
 mod statements;
+mod topology;
 #[cfg(test)]
 mod wakeup_tests;
 
@@ -49,7 +50,7 @@ use sqlx::{MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
 use uuid::Uuid;
 
 pub(super) use self::address::connect;
-pub(crate) use self::connection::cluster_settings;
+pub use self::topology::Topology;
 use self::{
     connection::{Connection, begin_run, run_and_release, unlocked},
     location::Location,
@@ -57,6 +58,7 @@ use self::{
 pub(crate) use self::{
     label::Label,
     statements::{Hex, SERVER, SETTING_NAMES, SETTINGS, deciding},
+    topology::cluster_settings,
 };
 use crate::{
     error::{Error, code::my},

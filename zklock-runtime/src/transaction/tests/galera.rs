@@ -85,7 +85,8 @@ async fn g12_a_conflict_before_commit_proves_a_rollback_only_if_no_write_can_rem
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g12_an_interruption_does_not_make_a_pool_overlook_its_cluster() {
     let Node { lab, direct, proxy } = Node::shared().await;
-    let question = proxy.interrupt("LIKE 'wsrep_on'", 1, 0);
+    // The first of these queries only decides whether to log a warning.
+    let question = proxy.interrupt("'wsrep_on'", 2, 0);
     if let Ok(first) = lab.begin(&lab.hold("/a").0).await {
         soon(first.rollback()).await;
     }

@@ -8,16 +8,13 @@
 //! Other servers keep `autocommit`, because turning it off would make `SET autocommit = 1` commit a body's writes.
 //! `tests/unwell/cases/galera.rs` puts a conflict before each request.
 
-use sqlx::{MySqlConnection, Row as _, raw_sql};
+use sqlx::MySqlConnection;
 
 use super::{
     Identity,
     settings::{SUSPEND_AUTOCOMMIT, set_limits},
 };
-use crate::{
-    error::code::{is_outage, my},
-    transaction::driver::Limits,
-};
+use crate::{store::mysql::Topology, transaction::driver::Limits};
 
 impl Identity {
     /// Returns the SET statement that precedes the transaction. The first transaction of a pool asks the server
@@ -28,7 +25,7 @@ impl Identity {
         limits: Limits,
     ) -> sqlx::Result<String> {
         if self.state.is_galera.get().is_none() {
-            let is_galera = is_galera(connection).await?;
+            let is_galera = Topology::read_or_single(connection).await? == Topology::Galera;
             self.state.is_galera.get_or_init(|| is_galera);
         }
 
@@ -43,16 +40,4 @@ impl Identity {
     pub(super) fn is_on_galera(&self) -> bool {
         self.state.is_galera.get() == Some(&true)
     }
-}
-
-async fn is_galera(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-    // `@@wsrep_on` would be an error on MySQL, and on a MariaDB that was built without Galera.
-    let rows = match raw_sql("SHOW GLOBAL VARIABLES LIKE 'wsrep_on'").fetch_all(connection).await {
-        // A server that always rejects this query is still usable.
-        Err(error @ sqlx::Error::Database(_)) if !my::is_transient(&error) && !is_outage(&error) => {
-            Vec::new()
-        }
-        rows => rows?,
-    };
-    Ok(rows.iter().any(|row| row.try_get_unchecked::<&str, _>(1).is_ok_and(|value| value == "ON")))
 }

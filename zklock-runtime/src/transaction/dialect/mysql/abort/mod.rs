@@ -14,7 +14,7 @@ use crate::{
     background::clock::Tick,
     boxed::outlined,
     error::code::my,
-    store::mysql::SETTINGS,
+    store::mysql::{SETTINGS, Topology},
     transaction::{
         driver::{Abort, CommitOutcome, Driver, Options, replicas::Replicas},
         fence_row::{Row, Stored},
@@ -103,8 +103,9 @@ impl Abort for MySql {
     ///
     /// - The fence row shows the commit, and the COMMIT is no longer running on this server.
     /// - The fence row shows the rollback on the original server, also after a restart, and that server
-    ///   has no non-transactional tables. A node of Galera proves no rollback, because it may have been cut off
-    ///   after the other nodes received the commit.
+    ///   has no non-transactional tables. That server must also say that its commits go through no group.
+    ///   A node of Galera or a member of Group Replication can roll back a commit that the others have received
+    ///   and still apply, if it is cut off from them or they stall.
     async fn resolve(
         options: &Options<Self>,
         identity: &Identity,
@@ -140,7 +141,11 @@ impl Abort for MySql {
         } else if outcome.is_some() && Self::has_nontransactional_tables(&mut connection).await? {
             outcome = Some(CommitOutcome::MaybePartial);
         } else if identity.is_on_galera() {
+            // The node may since have been restarted without Galera, so its reply would not be enough.
             outcome = None;
+        } else if outcome == Some(CommitOutcome::NotCommitted) {
+            let topology = Topology::read(&mut connection).await?;
+            outcome = outcome.filter(|_| topology == Topology::Single);
         }
 
         let _ = connection.close().await;
