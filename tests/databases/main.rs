@@ -2,6 +2,7 @@
 //! settings, restricted roles, restores and failovers.
 
 mod digests;
+mod groups;
 mod hosted;
 mod mysql;
 mod postgres;

@@ -98,7 +98,9 @@ pub use self::redis::{Redis, RedisCluster, RedisSentinel};
 pub use self::secured::{SECURED_PASSWORD, SecuredPostgres, SecuredZooKeeper};
 pub use self::server::Folder;
 pub use self::signal::send as send_signal;
-pub use self::sql::{MariaDb, MariaDbBuilder, MySql, PgBouncer, Pgpool, Postgres, PostgresBuilder, Shutdown};
+pub use self::sql::{
+    MariaDb, MariaDbBuilder, MySql, MySqlGroup, PgBouncer, Pgpool, Postgres, PostgresBuilder, Shutdown,
+};
 pub use self::system::Signal;
 pub use self::wait::{until_answered, wait_until};
 pub use self::zookeeper::{Chroot, Curator, Mode, Node, ZooKeeper, ZooKeeperBuilder, expire_session};

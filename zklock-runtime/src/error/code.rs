@@ -223,8 +223,12 @@ pub(crate) mod my {
     /// Returns whether the server accepts no writes for now: a cluster node is not ready (1047), the
     /// server is stopping (1053), the transaction is read-only (1792), or a table is missing, as
     /// during a restore.
+    ///
+    /// Group Replication refuses some tables (3098) and later all statements (4094) during a switchover, and fails
+    /// the commits of a member that has left its group (3100). MariaDB uses 4094 only for a note.
     pub(crate) fn is_outage(error: &sqlx::Error) -> bool {
-        is_read_only(error) || matches!(number(error), Some(1047 | 1053 | 1792 | UNKNOWN_TABLE))
+        is_read_only(error)
+            || matches!(number(error), Some(1047 | 1053 | 1792 | 3098 | 3100 | 4094 | UNKNOWN_TABLE))
     }
 }
 

@@ -1,19 +1,21 @@
 //! SQL database servers for tests.
 //!
 //! `postgres`, `mariadb` and `mysql` each initialize a data folder and run their server as a child
-//! process. `pgbouncer` and `pgpool` run poolers in front of a PostgreSQL server. `client` runs
-//! statements through the database's own command-line client, so that a test can inspect data
-//! independently of the code under test.
+//! process. `mysql_group` joins several MySQL servers with Group Replication. `pgbouncer` and `pgpool`
+//! run poolers in front of a PostgreSQL server. `client` runs statements through the database's own
+//! command-line client, so that a test can inspect data independently of the code under test.
 
 mod client;
 mod mariadb;
 mod mysql;
+mod mysql_group;
 mod pgbouncer;
 mod pgpool;
 mod postgres;
 
 pub use self::mariadb::{MariaDb, MariaDbBuilder};
 pub use self::mysql::MySql;
+pub use self::mysql_group::MySqlGroup;
 pub use self::pgbouncer::PgBouncer;
 pub use self::pgpool::Pgpool;
 pub use self::postgres::{Postgres, PostgresBuilder, Shutdown};

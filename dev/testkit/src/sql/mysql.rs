@@ -18,7 +18,7 @@ use crate::server::{Server, port_was_taken};
 /// Debian the `mysqld` there belongs to MariaDB.
 const SEARCH_FOLDERS: [&str; 2] = ["/opt/mysql/bin", "/usr/local/mysql/bin"];
 
-const MISSING: Error = Error::NotInstalled {
+pub(super) const MISSING: Error = Error::NotInstalled {
     what: "MySQL",
     how: "run `scripts/test --mysql`, which installs it with micromamba, or set MYSQL_BIN to the folder that \
           holds `mysqld` and `mysql`",
@@ -37,7 +37,7 @@ const MISSING: Error = Error::NotInstalled {
 pub struct MySql {
     url: String,
     client: PathBuf,
-    _server: Server,
+    server: Server,
 }
 
 impl MySql {
@@ -48,6 +48,11 @@ impl MySql {
     ///
     /// Returns [`Error::Start`] with the server's log if the server fails to start.
     pub async fn start() -> Result<Option<Self>, Error> {
+        Self::start_with(|_| vec!["--skip-log-bin".into()]).await
+    }
+
+    /// Starts a server with the further command-line options that `options` returns for its port.
+    pub(super) async fn start_with(options: fn(u16) -> Vec<String>) -> Result<Option<Self>, Error> {
         let folders =
             env::var_os("MYSQL_BIN").map(PathBuf::from).into_iter().chain(SEARCH_FOLDERS.map(PathBuf::from));
         let Some(bin) = folders.into_iter().find(|folder| folder.join("mysqld").is_file()) else {
@@ -57,12 +62,12 @@ impl MySql {
         loop {
             attempts += 1;
             let folder = bin.clone();
-            let prepared = tokio::task::spawn_blocking(move || prepare(&folder)).await;
+            let prepared = tokio::task::spawn_blocking(move || prepare(&folder, options)).await;
             let server = prepared.map_err(|error| Error::io("preparing MySQL")(error.into()))??;
             match server.start().await {
                 Ok(()) => {
                     let url = format!("mysql://root@127.0.0.1:{}/mysql", server.port());
-                    return Ok(Some(Self { url, client: bin.join("mysql"), _server: server }));
+                    return Ok(Some(Self { url, client: bin.join("mysql"), server }));
                 }
                 Err(error) if attempts < 5 && port_was_taken(&error) => {}
                 Err(error) => return Err(error),
@@ -82,6 +87,10 @@ impl MySql {
         self.url.clone()
     }
 
+    pub(super) fn port(&self) -> u16 {
+        self.server.port()
+    }
+
     /// Creates the database `<name>_<random>` for one test and returns its URL.
     pub async fn create_database(&self, name: &str) -> Result<String, Error> {
         let name = format!("{name}_{:016x}", random());
@@ -95,6 +104,11 @@ impl MySql {
         args.extend(client_options(url)?);
         args.push("--execute".into());
         client::ask(&self.client, args, sql).await
+    }
+
+    /// Suspends the server with SIGSTOP. Connections stay open, but get no replies.
+    pub fn pause(&self) -> Result<(), Error> {
+        self.server.process().pause()
     }
 
     /// Runs tests of the current test executable again, with MySQL in place of MariaDB.
@@ -130,7 +144,7 @@ impl MySql {
 }
 
 /// Initializes the data folder and returns a server that has not been started yet.
-fn prepare(bin: &std::path::Path) -> Result<Server, Error> {
+fn prepare(bin: &std::path::Path, options: fn(u16) -> Vec<String>) -> Result<Server, Error> {
     let folder = Folder::create("mysql")?;
     let data = folder.path().join("data");
     let launch = || {
@@ -157,10 +171,10 @@ fn prepare(bin: &std::path::Path) -> Result<Server, Error> {
         "--socket=server.sock",
         "--pid-file=server.pid",
         "--mysqlx=OFF",
-        "--skip-log-bin",
         "--max-connections=200",
         "--innodb-flush-log-at-trx-commit=0",
         "--innodb-buffer-pool-size=64M",
     ]);
+    let launch = launch.args(options(port.number()));
     Ok(Server::new("MySQL", Process::new(launch), folder, port, "ready for connections"))
 }

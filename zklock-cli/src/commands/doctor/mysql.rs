@@ -35,6 +35,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
     if let Err(error) = check_server(report, &mut connection).await {
         report.skipped("version", error);
     }
+    check_topology(report, &mut connection).await;
     check_tables(report, &mut connection).await;
 
     report.store_id = connection.value("SELECT HEX(ensemble) FROM zklock_server").await.ok();
@@ -65,7 +66,16 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
         );
     }
 
-    if Topology::read(connection).await?.sign_of_several_writers().is_some() {
+    Ok(())
+}
+
+/// Runs the checks that depend on the server's cluster.
+async fn check_topology(report: &mut Report, connection: &mut MySqlConnection) {
+    let topology = Topology::read(connection).await.unwrap_or_else(|error| {
+        report.skipped("cluster", error);
+        Topology::Single
+    });
+    if topology.sign_of_several_writers().is_some() {
         report.add(
             Level::Warning,
             "cluster",
@@ -73,8 +83,32 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
             "A lock on one node does not block a call on another. Connect all services to the same node.",
         );
     }
-    Ok(())
+
+    let foreign_key = if let Topology::Group { .. } = topology { KEY_IN_GROUP } else { MISSING_KEY };
+    sql::run(report, connection, &[foreign_key]).await;
 }
+
+const KEY_IN_GROUP: Check = Check {
+    level: Level::Warning,
+    name: "switchover",
+    query: "SELECT 'zklock_line has a cascading foreign key, which the group refuses during a switchover', \
+            CONCAT('ALTER TABLE zklock_line DROP FOREIGN KEY `', REPLACE(CONSTRAINT_NAME, '`', '``'), '`;') \
+            FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = DATABASE() \
+            AND TABLE_NAME = 'zklock_line' AND DELETE_RULE = 'CASCADE'",
+    advice: "Every queue then stops, and jobs and leaders lose their locks. First stop every process of zklock 0.1.1, \
+             which is the only release that needs the key. Then run this in the same database:",
+};
+
+const MISSING_KEY: Check = Check {
+    level: Level::Warning,
+    name: "cascade",
+    query: "SELECT 'deleting a session does not delete its queue entries' FROM information_schema.TABLES \
+            WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'zklock_line' AND (NOT @@global.foreign_key_checks \
+            OR NOT EXISTS (SELECT 1 FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = DATABASE() \
+            AND TABLE_NAME = 'zklock_line' AND REFERENCED_TABLE_NAME = 'zklock_session'))",
+    advice: "With older zklock releases, a dead process then keeps its locks. Upgrade all services, or restore the \
+             foreign key of `zklock_line` and turn `foreign_key_checks` on.",
+};
 
 /// Finds missing tables and rights.
 async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
@@ -216,16 +250,6 @@ const CHECKS: &[Check] = &[
         name: "select-limit",
         query: "SELECT CONCAT('sql_select_limit is ', @@global.sql_select_limit) FROM DUAL WHERE @@global.sql_select_limit < 1000000",
         advice: "Older zklock releases can grant a lock twice under this limit. Upgrade all services, or remove the limit.",
-    },
-    Check {
-        level: Level::Warning,
-        name: "cascade",
-        query: "SELECT 'deleting a session does not delete its queue entries' FROM information_schema.TABLES \
-                WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'zklock_line' AND (NOT @@global.foreign_key_checks \
-                OR NOT EXISTS (SELECT 1 FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = DATABASE() \
-                AND TABLE_NAME = 'zklock_line' AND REFERENCED_TABLE_NAME = 'zklock_session'))",
-        advice: "With older zklock releases, a dead process then keeps its locks. Upgrade all services, or restore the \
-                 foreign key of `zklock_line` and turn `foreign_key_checks` on.",
     },
     Check {
         level: Level::Warning,

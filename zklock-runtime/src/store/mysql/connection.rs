@@ -10,7 +10,7 @@ use sqlx::{
 use uuid::Uuid;
 
 use super::{
-    MySql, TABLES, cluster_settings,
+    MySql, TABLES, Topology, cluster_settings,
     entry_locks::EntryLocks,
     grants,
     listeners::Listeners,
@@ -225,7 +225,7 @@ impl MySql {
             let is_missing = lacks_table || matches!(error, sqlx::Error::RowNotFound);
             if is_missing && connecting.is_idle {
                 if lacks_table && is_start {
-                    self.create_tables(connection, PROBE_CREATE).await?;
+                    self.create_tables(connection, Some(PROBE_CREATE)).await?;
                 }
                 let why = "the lock tables are missing; the next call creates them";
                 let cause =
@@ -243,7 +243,7 @@ impl MySql {
                     tokio::time::sleep(RESTORE_PAUSE.min(connecting.request_timeout / 4)).await;
                 }
             } else if lacks_table {
-                self.create_tables(connection, TABLES).await?;
+                self.create_tables(connection, None).await?;
                 return Ok(begin_run(connection, true).await);
             } else {
                 return Ok(Err(error));
@@ -251,15 +251,24 @@ impl MySql {
         }
     }
 
-    async fn create_tables(&self, connection: &mut MySqlConnection, sql: &str) -> Result<(), Error> {
+    /// Creates the lock tables, or runs the statement `probe` in their place.
+    async fn create_tables(
+        &self,
+        connection: &mut MySqlConnection,
+        probe: Option<&str>,
+    ) -> Result<(), Error> {
+        let asked = Tick::now();
+        let topology = Topology::read_or_single(connection).await;
+        let tables = tables_for(topology.map_err(|error| self.unavailable(asked, error))?);
+
         let missing = |why: &str| {
-            Error::config(format!("the lock tables are missing{why}; create them once with:\n{TABLES}"))
+            Error::config(format!("the lock tables are missing{why}; create them once with:\n{tables}"))
         };
         if !self.migrate {
             return Err(missing(""));
         }
 
-        let asked = Tick::now();
+        let sql = probe.unwrap_or(&tables);
         // Override the access mode, because the server's default may be read-only.
         let text = format!("{}; SET SESSION TRANSACTION READ WRITE; {sql}", statements::SETTINGS);
         match raw_sql(AssertSqlSafe(text)).execute(connection).await {
@@ -270,5 +279,19 @@ impl MySql {
             Err(error) if Self::is_outage(&error) => Err(self.unavailable(asked, error)),
             Err(error) => Err(Error::backend(None, error)),
         }
+    }
+}
+
+/// Returns the SQL that creates the lock tables on a server of the given `topology`.
+///
+/// While a planned switchover waits for open transactions, Group Replication refuses writes to a table with a
+/// cascading foreign key (error 3098), which would stop every queue. Only release 0.1.1 relies on that key, so a
+/// group goes without it. `tests/databases/groups.rs` shows both behaviours on MySQL 8.4.
+fn tables_for(topology: Topology) -> String {
+    const FOREIGN_KEY: &str = ",\n    FOREIGN KEY (session) REFERENCES zklock_session (id) ON DELETE CASCADE";
+
+    match topology {
+        Topology::Group { .. } => TABLES.replace(FOREIGN_KEY, ""),
+        Topology::Single | Topology::Galera => TABLES.to_owned(),
     }
 }

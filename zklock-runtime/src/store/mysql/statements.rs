@@ -370,7 +370,7 @@ pub(super) fn survey() -> String {
 }
 
 /// Marks a session as ended, and deletes up to `MAX_REMOVED` of its lock requests. The requests are
-/// deleted explicitly, because the foreign key may have been dropped or disabled.
+/// deleted explicitly, because the foreign key may be missing or disabled.
 ///
 /// No new request can slip in. A process adds requests only together with a heartbeat, which must
 /// update the session row that is locked here.
