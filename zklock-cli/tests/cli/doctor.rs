@@ -16,7 +16,7 @@ on_stores!([postgres = Postgres, mariadb = MariaDb]: missing_rights_on_the_fence
 on_stores!([postgres = Postgres, mariadb = MariaDb]: a_locked_table_is_named);
 
 /// Runs `doctor` on `url`, and returns each finding as `level check: message`.
-async fn findings(site: &Site, url: &str) -> Vec<String> {
+pub(crate) async fn findings(site: &Site, url: &str) -> Vec<String> {
     let finished = finish(site.zklock(&format!("--json doctor --url {url}"))).await;
     let report: Value = serde_json::from_str(&finished.stdout).unwrap_or_else(|_| panic!("{finished:?}"));
     let line = |finding: &Value| {
@@ -31,7 +31,7 @@ async fn findings(site: &Site, url: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn expect(findings: &[String], starts: &[&str]) {
+pub(crate) fn expect(findings: &[String], starts: &[&str]) {
     for start in starts {
         assert!(findings.iter().any(|finding| finding.starts_with(start)), "no {start:?} in {findings:#?}");
     }

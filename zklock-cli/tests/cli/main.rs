@@ -15,6 +15,7 @@ mod crashes;
 mod cron;
 mod descendants;
 mod doctor;
+mod doctor_failovers;
 mod environment;
 mod flock;
 mod jobs;

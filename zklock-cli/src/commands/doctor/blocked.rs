@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use zklock::{
     Admin,
-    sqlx::{self, Connection, MySqlConnection, PgConnection},
+    sqlx::{self, Connection, PgConnection},
 };
 
 use super::{
+    mysql,
     report::{Level, Report},
     sql::Query,
 };
@@ -86,7 +87,7 @@ async fn has_old_transaction(database: Option<&Database>) -> sqlx::Result<bool> 
     }
     match database.map(|database| (database.dialect, &database.url)) {
         Some((Dialect::Postgres, url)) => has_rows(PgConnection::connect(url).await?, OLD_ON_POSTGRES).await,
-        Some((Dialect::Mysql, url)) => has_rows(MySqlConnection::connect(url).await?, OLD_ON_MYSQL).await,
+        Some((Dialect::Mysql, url)) => has_rows(mysql::connect(url).await?, OLD_ON_MYSQL).await,
         Some((Dialect::Sqlite, _)) | None => Ok(false),
     }
 }

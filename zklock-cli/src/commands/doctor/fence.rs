@@ -4,10 +4,11 @@ use std::error::Error;
 
 use zklock::{
     Cause,
-    sqlx::{self, ConnectOptions, Connection, MySqlConnection, PgConnection, sqlite::SqliteConnectOptions},
+    sqlx::{self, ConnectOptions, Connection, PgConnection, sqlite::SqliteConnectOptions},
 };
 
 use super::{
+    mysql,
     report::{Level, Report},
     sql::{Query, is_missing_table},
 };
@@ -100,7 +101,7 @@ async fn count_rows_by_store(database: &Database) -> sqlx::Result<Vec<Vec<String
             count(PgConnection::connect(url).await?, ["encode(ensemble, 'hex')", "encode(token, 'hex')"])
                 .await
         }
-        Dialect::Mysql => count(MySqlConnection::connect(url).await?, ["HEX(ensemble)", "HEX(token)"]).await,
+        Dialect::Mysql => count(mysql::connect(url).await?, ["HEX(ensemble)", "HEX(token)"]).await,
         Dialect::Sqlite => {
             let options = url.parse::<SqliteConnectOptions>()?.read_only(true).create_if_missing(false);
             count(options.connect().await?, ["hex(ensemble)", "hex(token)"]).await

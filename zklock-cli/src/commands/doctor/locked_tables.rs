@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use zklock::sqlx::{self, Connection, MySqlConnection, PgConnection};
 
 use super::{
     mysql,
     report::{Level, Report},
-    sql::Query,
+    sql::{LASTING, Query, Sample},
 };
 use crate::store::{Database, Dialect};
-
-/// How long a table must stay locked to be reported. A service that creates the tables locks them briefly too.
-const LASTING: Duration = Duration::from_secs(2);
 
 /// The time limit for one database, after which the other checks report why it does not reply.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -22,10 +19,12 @@ const ER_LOCK_WAIT_TIMEOUT: u16 = 1205;
 
 /// Selects the table locks that conflict with writes. A lock that is not granted yet counts too, because later
 /// statements queue behind it. The second column tells the transactions of one backend apart.
+///
+/// A statement that waits for a row has a `tuple` lock, which names the table too.
 const LOCKS_ON_POSTGRES: &str = "\
     SELECT DISTINCT format('%s is locked by %s', relname, coalesce('backend ' || pid, 'a prepared transaction')), \
     virtualtransaction FROM pg_locks JOIN pg_class c ON c.oid = relation \
-    WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+    WHERE locktype = 'relation' AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') \
     AND left(relname, 7) = 'zklock_' AND relkind IN ('r', 'p') AND pg_table_is_visible(c.oid) ORDER BY 1";
 
@@ -70,12 +69,7 @@ pub(super) async fn check(databases: [Option<&Database>; 2]) -> Result<(), Locke
 
 async fn find_on_postgres(url: &str) -> sqlx::Result<Option<Locked>> {
     let mut connection = PgConnection::connect(url).await?;
-    let mut locks = connection.rows(LOCKS_ON_POSTGRES).await?;
-    if !locks.is_empty() {
-        sleep(LASTING).await;
-        let later = connection.rows(LOCKS_ON_POSTGRES).await?;
-        locks.retain(|lock| later.contains(lock));
-    }
+    let locks = connection.lasting_rows(LOCKS_ON_POSTGRES).await?;
     let _ = connection.close().await;
 
     let messages: Vec<_> = locks.iter().map(|lock| lock[0].as_str()).collect();
@@ -84,10 +78,8 @@ async fn find_on_postgres(url: &str) -> sqlx::Result<Option<Locked>> {
 
 /// Only an administrator can list the table locks here, so this asks for each table as a writer would.
 async fn find_on_mysql(url: &str) -> sqlx::Result<Option<Locked>> {
-    let mut connection = MySqlConnection::connect(url).await?;
-    connection
-        .rows(&format!("SET SESSION lock_wait_timeout = {}, autocommit = 1", LASTING.as_secs()))
-        .await?;
+    let mut connection = mysql::connect(url).await?;
+    connection.rows(&format!("SET SESSION lock_wait_timeout = {}", LASTING.as_secs())).await?;
 
     let mut locked = None;
     for table in mysql::TABLES.map(|(table, _)| table).into_iter().chain(["zklock_fence", "zklock_once"]) {

@@ -11,6 +11,7 @@ mod once_records;
 mod postgres;
 mod privileges;
 mod redis;
+mod replication;
 mod report;
 mod sql;
 mod sqlite;
@@ -63,6 +64,7 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
         Ok((listed, ())) => check_all(&mut report, target, listed).await,
         Err(locked) => locked.add_to(&mut report),
     }
+    replication::check(&mut report, target.own, target.database).await;
 
     report.findings.sort_by_key(|finding| finding.level);
     context.output.result(&text(&report), &json!(report))?;

@@ -21,15 +21,10 @@ pub(super) const TABLES: [(&str, &str); 6] = [
 ];
 
 pub(super) async fn check(report: &mut Report, url: &str) {
-    let mut connection = match MySqlConnection::connect(url).await {
+    let mut connection = match connect(url).await {
         Ok(connection) => connection,
         Err(error) => return report.unreachable(error),
     };
-
-    // A low `sql_select_limit` of the server would hide findings.
-    if let Err(error) = connection.rows("SET SESSION sql_select_limit = 1000000, autocommit = 1").await {
-        return report.unreachable(error);
-    }
 
     sql::run(report, &mut connection, CHECKS).await;
     if let Err(error) = check_server(report, &mut connection).await {
@@ -41,6 +36,18 @@ pub(super) async fn check(report: &mut Report, url: &str) {
     report.store_id = connection.value("SELECT HEX(ensemble) FROM zklock_server").await.ok();
     sql::watch_sessions(report, &mut connection, "HEX(id)").await;
     let _ = connection.close().await;
+}
+
+/// Opens a connection on which the server's defaults can neither hide a finding nor cut a check short.
+pub(super) async fn connect(url: &str) -> sqlx::Result<MySqlConnection> {
+    const SETTINGS: &str = "SET SESSION sql_select_limit = 1000000, sql_big_selects = 1, sql_safe_updates = 0, \
+        autocommit = 1, wait_timeout = 28800 /*M!100300 , max_statement_time = 0 */ /*!50708 , max_execution_time = 0 */";
+
+    let mut connection = MySqlConnection::connect(url).await?;
+    connection.rows(SETTINGS).await?;
+    // A read-only transaction would refuse the probes for locked tables and missing rights.
+    connection.rows("SET SESSION TRANSACTION READ WRITE").await?;
+    Ok(connection)
 }
 
 async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> sqlx::Result<()> {

@@ -171,8 +171,9 @@ const CHECKS: &[Check] = &[
         name: "durability",
         query: "SELECT 'the standbys are asynchronous' \
                 WHERE current_setting('synchronous_standby_names') = '' AND EXISTS (SELECT FROM pg_stat_replication)",
-        advice: "After a failover, a lock can have two holders for up to `session_timeout`. Synchronous replication \
-                 prevents that.",
+        advice: "A failover can lose the last commits and locks, so a lock can have two holders. That lasts for \
+                 `session_timeout`, or for as long as the old primary accepts writes. Synchronous replication prevents \
+                 the loss. See \"Failovers\" in the manual.",
     },
     Check {
         level: Level::Warning,

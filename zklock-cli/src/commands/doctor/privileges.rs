@@ -1,6 +1,6 @@
 //! Checks the privileges on the tables that transactions write: `zklock_fence` and `zklock_once`.
 
-use zklock::sqlx::{self, Connection, MySqlConnection, PgConnection};
+use zklock::sqlx::{self, Connection, PgConnection};
 
 use super::{
     mysql,
@@ -42,7 +42,7 @@ async fn check_postgres(report: &mut Report, url: &str) -> sqlx::Result<()> {
 }
 
 async fn check_mysql(report: &mut Report, url: &str) -> sqlx::Result<()> {
-    let mut connection = MySqlConnection::connect(url).await?;
+    let mut connection = mysql::connect(url).await?;
     let login = mysql::Login::read(&mut connection).await.ok_or(sqlx::Error::RowNotFound)?;
     for (table, option) in TABLES {
         let access = mysql::Access::test(&mut connection, table, "path").await;

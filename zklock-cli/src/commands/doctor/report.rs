@@ -65,6 +65,19 @@ impl Report {
         self.add(Level::Note, check, format_args!("not checked: {error}"), "");
     }
 
+    /// Returns whether `check` has reported a problem.
+    pub(super) fn has(&self, check: &str) -> bool {
+        self.findings.iter().any(|finding| finding.check == check && finding.level >= Level::Warning)
+    }
+
+    /// Replaces the findings of `check`, if it has any, by a note that gives the reason `why` they mean nothing.
+    pub(super) fn withdraw(&mut self, check: &'static str, why: &str) {
+        if self.findings.iter().any(|finding| finding.check == check) {
+            self.findings.retain(|finding| finding.check != check);
+            self.skipped(check, why);
+        }
+    }
+
     pub(super) fn unreachable(&mut self, error: impl Display) {
         self.add(Level::Error, "connection", error, "Check the address, the credentials and the network.");
     }
@@ -104,7 +117,8 @@ impl Report {
                     "dead-session",
                     format_args!("{identity} has stopped sending heartbeats, and its session still exists"),
                     "Any process that stays connected for one `session_timeout` removes the session and its \
-                     locks. To free a lock now, run `zklock break PATH`.",
+                     locks. If that process still runs, find out why the store does not accept its writes. Otherwise, \
+                     `zklock break PATH` frees a lock now.",
                 );
             }
         }

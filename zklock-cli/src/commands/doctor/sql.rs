@@ -45,10 +45,10 @@ pub(super) trait Query {
 }
 
 macro_rules! impl_query {
-    ($($connection:ty),*) => {$(
+    ($($connection:ty: $prefix:expr),*) => {$(
         impl Query for $connection {
             async fn rows(&mut self, query: &str) -> sqlx::Result<Vec<Vec<String>>> {
-                let rows = raw_sql(AssertSqlSafe(query)).fetch_all(self).await?;
+                let rows = raw_sql(AssertSqlSafe([$prefix, query].concat())).fetch_all(self).await?;
                 let mut texts = Vec::new();
                 for row in rows {
                     let text = |index| row.try_get_unchecked::<Option<String>, _>(index).map(Option::unwrap_or_default);
@@ -60,7 +60,39 @@ macro_rules! impl_query {
     )*};
 }
 
-impl_query!(PgConnection, MySqlConnection, SqliteConnection);
+/// Lifts the default time limits of PostgreSQL for one message. Behind a pooler, a setting of the session would
+/// reach other clients.
+const NO_LIMITS: &str = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; ";
+
+impl_query!(PgConnection: NO_LIMITS, MySqlConnection: "", SqliteConnection: "");
+
+/// How long a locked table or a waiting commit must last to be reported. Both are normal for a moment.
+pub(super) const LASTING: Duration = Duration::from_secs(2);
+
+/// A connection that can observe a state of its server twice.
+pub(super) trait Sample: Query {
+    /// The SQL function that sleeps. The server could close a connection that was idle instead.
+    const SLEEP: &str;
+
+    /// Returns the rows that `query` selects both now and after [`LASTING`].
+    async fn lasting_rows(&mut self, query: &str) -> sqlx::Result<Vec<Vec<String>>> {
+        let mut rows = self.rows(query).await?;
+        if !rows.is_empty() {
+            self.rows(&format!("SELECT {}({})", Self::SLEEP, LASTING.as_secs())).await?;
+            let later = self.rows(query).await?;
+            rows.retain(|row| later.contains(row));
+        }
+        Ok(rows)
+    }
+}
+
+impl Sample for PgConnection {
+    const SLEEP: &str = "pg_sleep";
+}
+
+impl Sample for MySqlConnection {
+    const SLEEP: &str = "SLEEP";
+}
 
 pub(super) async fn run(report: &mut Report, connection: &mut impl Query, checks: &[Check]) {
     for Check { level, name, query, advice } in checks {
