@@ -4,6 +4,7 @@
 mod digests;
 mod groups;
 mod hosted;
+mod maintenance;
 mod mysql;
 mod postgres;
 mod sqlite;

@@ -12,6 +12,7 @@
 //! | isolate a test on a shared server | [`ZooKeeper::chroot`], [`Postgres::create_database`], [`MariaDb::create_database`] |
 //! | start a server that the test may pause, kill or wipe | [`ZooKeeper::start`], [`Postgres::start`], [`MariaDb::start`] |
 //! | test elections, replication lag and partitions | [`Ensemble::start`] |
+//! | switch a database over to another server | [`MySqlGroup::start`], [`Patroni::start`], [`Haproxy::start`] |
 //! | put a connection pooler in front of PostgreSQL | [`PgBouncer::shared`], [`PgBouncer::start`], [`Pgpool::start`] |
 //! | start a server that requires TLS and a password | [`SecuredZooKeeper::start`], [`SecuredPostgres::start`] |
 //! | lose a reply, a request or a connection | [`Proxy`] |
@@ -99,7 +100,8 @@ pub use self::secured::{SECURED_PASSWORD, SecuredPostgres, SecuredZooKeeper};
 pub use self::server::Folder;
 pub use self::signal::send as send_signal;
 pub use self::sql::{
-    MariaDb, MariaDbBuilder, MySql, MySqlGroup, PgBouncer, Pgpool, Postgres, PostgresBuilder, Shutdown,
+    Haproxy, MariaDb, MariaDbBuilder, MySql, MySqlGroup, Patroni, PgBouncer, Pgpool, Postgres,
+    PostgresBuilder, Shutdown,
 };
 pub use self::system::Signal;
 pub use self::wait::{until_answered, wait_until};

@@ -149,11 +149,7 @@ impl PostgresBuilder {
 
     /// Initializes the data folder. Returns the unstarted server and the folder of its executables.
     fn prepare(&self) -> Result<(Server, PathBuf), Error> {
-        let initdb = find_program(&["initdb"], &bin_folders()).ok_or(MISSING)?;
-        // Take all executables from the folder of the real `initdb`, so that their versions match.
-        // On Debian, `PATH` only leads to wrappers.
-        let bin =
-            initdb.canonicalize().ok().and_then(|file| Some(file.parent()?.to_owned())).ok_or(MISSING)?;
+        let bin = bin_folder()?;
         let account = Account::unprivileged("postgres")?;
         let folder = Folder::create("postgres")?;
         if let Some(account) = &account {
@@ -168,7 +164,7 @@ impl PostgresBuilder {
                 "--dbname",
                 url,
             ]),
-            None => Launch::new(initdb, folder.path())
+            None => Launch::new(bin.join("initdb"), folder.path())
                 .args(["--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "--no-sync"])
                 .arg("--no-instructions"),
         };
@@ -369,6 +365,13 @@ pub(super) fn with_database(url: &str, database: &str) -> String {
     let end = url[authority..].find('/').map_or(url.len(), |slash| authority + slash);
     let options = options.map(|options| format!("?{options}")).unwrap_or_default();
     format!("{}/{database}{options}", &url[..end])
+}
+
+/// Returns the folder of the real `initdb`. All executables should come from it, so that their
+/// versions match. On Debian, `PATH` only leads to wrappers.
+pub(super) fn bin_folder() -> Result<PathBuf, Error> {
+    let initdb = find_program(&["initdb"], &bin_folders()).ok_or(MISSING)?;
+    initdb.canonicalize().ok().and_then(|file| Some(file.parent()?.to_owned())).ok_or(MISSING)
 }
 
 /// Returns the folders to search before `PATH`, which on Debian contains only wrappers for the
