@@ -18,7 +18,7 @@
 #[macro_use]
 mod releases;
 
-#[path = "../../../../target/released/40e52b8/dev/fixtures/src/child.rs"]
+#[path = "../../../../target/released/ce526ce/dev/fixtures/src/child.rs"]
 #[allow(dead_code, reason = "these tests use only a part of the module")]
 mod child;
 mod contention;
@@ -32,7 +32,7 @@ mod function;
 #[cfg(feature = "all-releases")]
 mod kinds;
 mod roles;
-#[path = "../../../../target/released/40e52b8/dev/fixtures/src/size.rs"]
+#[path = "../../../../target/released/ce526ce/dev/fixtures/src/size.rs"]
 mod size;
 mod slow_commits;
 mod stored;

@@ -1,8 +1,8 @@
 //! The releases that this binary links: the last one, and with the feature `all-releases` the older ones.
 
-pub(crate) use zklock_40e52b8 as last_zklock;
+pub(crate) use zklock_ce526ce as last_zklock;
 
-pub(crate) use crate::versions::v40e52b8 as last;
+pub(crate) use crate::versions::vce526ce as last;
 
 /// Calls `$each!(module, crate, arguments..)` once for each linked release, where `module` is the release's
 /// module in `versions`.
@@ -12,7 +12,7 @@ macro_rules! linked_releases {
     ($each:ident $(, $argument:tt)*) => {
         #[cfg(feature = "all-releases")]
         older_releases!($each $(, $argument)*);
-        $each!(v40e52b8, zklock_40e52b8 $(, $argument)*);
+        $each!(vce526ce, zklock_ce526ce $(, $argument)*);
     };
 }
 
@@ -28,6 +28,7 @@ macro_rules! older_releases {
         $each!(v10cb625, zklock_10cb625 $(, $argument)*);
         $each!(vac175ee, zklock_ac175ee $(, $argument)*);
         $each!(v851b765, zklock_851b765 $(, $argument)*);
+        $each!(v40e52b8, zklock_40e52b8 $(, $argument)*);
     };
 }
 

@@ -1,6 +1,6 @@
 //! `until_commit` on every supported library excludes the `transactional` calls of a release.
 
-#[path = "../../../../target/released/40e52b8/tests/until_commit/libraries.rs"]
+#[path = "../../../../target/released/ce526ce/tests/until_commit/libraries.rs"]
 #[allow(dead_code, reason = "these tests use only a part of the module")]
 mod libraries;
 
