@@ -74,6 +74,7 @@ pub mod operating {
         migrations: "operating/migrations.md",
         monitoring: "operating/monitoring.md" ["metrics"],
         runbook: "operating/runbook.md",
+        failovers: "operating/failovers.md",
         restoring_and_moving: "operating/restoring-and-moving.md",
         upgrading: "operating/upgrading.md",
         older_releases: "operating/older-releases.md",
