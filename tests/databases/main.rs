@@ -2,7 +2,9 @@
 //! settings, restricted roles, restores and failovers.
 
 mod digests;
+mod groups;
 mod hosted;
+mod maintenance;
 mod mysql;
 mod postgres;
 mod sqlite;

@@ -12,6 +12,7 @@
 //! | isolate a test on a shared server | [`ZooKeeper::chroot`], [`Postgres::create_database`], [`MariaDb::create_database`] |
 //! | start a server that the test may pause, kill or wipe | [`ZooKeeper::start`], [`Postgres::start`], [`MariaDb::start`] |
 //! | test elections, replication lag and partitions | [`Ensemble::start`] |
+//! | switch a database over to another server | [`MySqlGroup::start`], [`Patroni::start`], [`Haproxy::start`] |
 //! | put a connection pooler in front of PostgreSQL | [`PgBouncer::shared`], [`PgBouncer::start`], [`Pgpool::start`] |
 //! | start a server that requires TLS and a password | [`SecuredZooKeeper::start`], [`SecuredPostgres::start`] |
 //! | lose a reply, a request or a connection | [`Proxy`] |
@@ -98,7 +99,10 @@ pub use self::redis::{Redis, RedisCluster, RedisSentinel};
 pub use self::secured::{SECURED_PASSWORD, SecuredPostgres, SecuredZooKeeper};
 pub use self::server::Folder;
 pub use self::signal::send as send_signal;
-pub use self::sql::{MariaDb, MariaDbBuilder, MySql, PgBouncer, Pgpool, Postgres, PostgresBuilder, Shutdown};
+pub use self::sql::{
+    Haproxy, MariaDb, MariaDbBuilder, MySql, MySqlGroup, Patroni, PgBouncer, Pgpool, Postgres,
+    PostgresBuilder, Shutdown,
+};
 pub use self::system::Signal;
 pub use self::wait::{until_answered, wait_until};
 pub use self::zookeeper::{Chroot, Curator, Mode, Node, ZooKeeper, ZooKeeperBuilder, expire_session};
