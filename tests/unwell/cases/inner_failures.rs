@@ -234,6 +234,26 @@ async fn g12_a_handled_inner_error_does_not_replace_the_error_of_a_body_that_has
 }
 
 #[tokio::test]
+async fn a_call_that_finds_its_transaction_ended_invites_no_repeat_in_it() -> Result<()> {
+    let (url, _owner) = empty_database().await?;
+    let locks = &with_long_limits("memory:").pool(create_tables(&url).await?).await?;
+
+    for inner in [Inner::Joined, Inner::JoinedOnce, Inner::UntilCommit] {
+        let mut seen = None;
+        let body = async |tx: &mut Connection| {
+            sqlx::raw_sql("ROLLBACK").execute(&mut *tx).await?;
+            let result = inner.call(Order::new(locks, "free", 1), tx).await;
+            seen = result.as_ref().err().map(|error| (is_retryable(&**error), error.to_string()));
+            result
+        };
+
+        Box::pin(locks.mutex("/payment").transaction(body)).await.unwrap_err();
+        assert!(matches!(seen, Some((false, _))), "{inner:?}: {seen:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn g12_a_refused_inner_call_does_not_hide_an_early_commit() -> Result<()> {
     check(Failure::LocksClosed).await?;
     check(Failure::InvalidPath).await

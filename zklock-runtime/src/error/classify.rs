@@ -20,7 +20,7 @@ impl Error {
     /// its `timeout` again, unless the call has `once` and its database was replaced or stopped responding.
     /// [`Database`](Self::Database) is not retryable if the pool has been
     /// closed, if the database rejected the credentials, if a privilege is missing, or if the
-    /// transaction that the call was given is read-only. If the TLS
+    /// transaction that the call was given is read-only or has ended without a conflict. If the TLS
     /// settings are wrong, neither `Database` nor an [`Unavailable`](Self::Unavailable) from
     /// `connect` is retryable. While zklock reconnects in the background, the `Unavailable` of a
     /// call is retryable regardless of its cause.
@@ -42,6 +42,8 @@ impl Error {
                 (*rolled_back || source.is_idempotent) && !source.is_permanent() && !source.is_violation()
             }
             Self::Unavailable { source, .. } => !source.as_ref().is_some_and(Cause::is_mistake),
+            #[cfg(feature = "sqlx")]
+            Self::Database { source, .. } if source.follows_end() => source.is_rolled_back,
             Self::Database { path, source } => !source.is_permanent() && !Mark::ReadOnly.is_on(path),
             Self::CommitUnknown { source, .. } => source.is_idempotent,
             Self::Overrun { path, .. } => Mark::Repeatable.is_on(path),

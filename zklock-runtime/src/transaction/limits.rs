@@ -34,7 +34,7 @@ pub(crate) async fn while_held<T>(hold: &Arc<Hold>, step: impl Future<Output = T
 
 /// How long a check that the call has not asked for waits for a locked row. This outlasts another call's
 /// unsuccessful attempt at the row.
-pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(250);
+pub(crate) const ROW_CHECK_WAIT: Duration = Duration::from_millis(250);
 
 /// Awaits `step`, but for at most `allowance` once the lock `hold` has ended.
 pub(crate) async fn until_after<T>(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use super::{Driver, SqlFuture};
-use crate::transaction::{fence_row::Row, limits::BRIEF_WAIT, pool::state::PoolState};
+use crate::transaction::{fence_row::Row, limits::ROW_CHECK_WAIT, pool::state::PoolState};
 
 /// The statements that find out whether another transaction has locked a fence row.
 pub trait RowLocks: Driver {
@@ -28,7 +28,7 @@ pub trait RowLocks: Driver {
     /// Does the same as [`are_free`](Self::are_free) with a brief wait. This tries to avoid a deadlock, even if a row's
     /// owner is waiting for this transaction.
     fn are_free_soon(connection: &mut Self::Connection, rows: &[&Row]) -> impl SqlFuture<bool> {
-        Self::are_free(connection, rows, BRIEF_WAIT)
+        Self::are_free(connection, rows, ROW_CHECK_WAIT)
     }
 
     /// Does the same as [`are_free`](Self::are_free) for a shared lock, whose holders must not block each other.

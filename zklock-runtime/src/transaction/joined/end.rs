@@ -155,6 +155,10 @@ impl<DB: Database> Joined<'_, DB> {
 
         let recover = boxed(async {
             let (fate, early_end) = call.after_lost_savepoint::<DB>(&mut self.connection).await;
+            if self.stale_since.take().is_some() {
+                DB::stop_watching(&mut self.connection).await?;
+            }
+
             let must_fail_next_statement = match fate {
                 Fate::RolledBack => self.after_conflict == AfterConflict::Fail,
                 // While the savepoint counts as open, the rollback in `Drop` fails that statement.
@@ -194,7 +198,7 @@ impl<DB: Database> Joined<'_, DB> {
                 state = probe_nested::<DB>(&mut self.connection).await;
             }
 
-            if is_undone && self.stale_since.take().is_some() {
+            if state == SavepointState::Intact && self.stale_since.take().is_some() {
                 DB::stop_watching(&mut self.connection).await?;
             }
             if is_undone && levels == 1 {

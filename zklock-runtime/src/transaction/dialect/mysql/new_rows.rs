@@ -28,7 +28,7 @@ use crate::transaction::{
     driver::{fence_table::FenceTable, row_locks::Creation},
     fence::{list::ROWS_PER_MESSAGE, unused},
     fence_row::{CLOSED, Row},
-    limits::BRIEF_WAIT,
+    limits::ROW_CHECK_WAIT,
     pool::{
         second_connection::{self, IfPoolIsFull},
         state::PoolState,
@@ -198,7 +198,7 @@ fn insert(rows: &[&Row], may_be_blocked: bool) -> String {
     format!(
         "SET @zklock_insert_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = 1; \
          START TRANSACTION; {}{insert}; {COMMIT}; SET SESSION innodb_lock_wait_timeout = @zklock_insert_wait",
-        no_snapshot_check_within(2 * BRIEF_WAIT),
+        no_snapshot_check_within(2 * ROW_CHECK_WAIT),
     )
 }
 

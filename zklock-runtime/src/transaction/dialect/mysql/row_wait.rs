@@ -22,7 +22,7 @@ use crate::{
         },
         fence::list::ROWS_PER_MESSAGE,
         fence_row::Row,
-        limits::BRIEF_WAIT,
+        limits::ROW_CHECK_WAIT,
         pool::{
             second_connection::{self, IfPoolIsFull},
             state::PoolState,
@@ -48,14 +48,14 @@ impl RowLocks for MySql {
         // With this setting, a failure of NOWAIT would roll back the whole transaction.
         let read = format!("{MARKER}SELECT 1 FROM DUAL WHERE @@innodb_rollback_on_timeout LIMIT 1");
         if !raw_sql(AssertSqlSafe(read)).fetch_all(&mut *connection).await?.is_empty() {
-            return Self::are_free(connection, rows, BRIEF_WAIT).await;
+            return Self::are_free(connection, rows, ROW_CHECK_WAIT).await;
         }
 
         for rows in rows.chunks(ROWS_PER_MESSAGE) {
             let try_row = |row: &&Row| lock(NO_SNAPSHOT_CHECK, row, None, Mode::Exclusive, "1") + " NOWAIT";
             let text = rows.iter().map(try_row).collect::<Vec<_>>().join("; ");
 
-            let mut pauses = 0..BRIEF_WAIT.as_millis() / 10;
+            let mut pauses = 0..ROW_CHECK_WAIT.as_millis() / 10;
             while let Err(error) = message::send(connection, &text, &mut Vec::new()).await {
                 if !my::is_locked(&error) {
                     return Err(error);

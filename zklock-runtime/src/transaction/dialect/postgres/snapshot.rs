@@ -15,7 +15,7 @@ use super::{
 use crate::transaction::{
     driver::snapshots::{ReadCounters, Snapshots, Visibility},
     fence_row::Row,
-    limits::BRIEF_WAIT,
+    limits::ROW_CHECK_WAIT,
 };
 
 impl Snapshots for Postgres {
@@ -35,7 +35,7 @@ impl Snapshots for Postgres {
 async fn compare(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
     // A longer wait is useless, because the snapshot would not include the commit of an open writer either.
     if let RowState::Free | RowState::Forbidden =
-        row_wait::wait(connection, rows, BRIEF_WAIT, Waiter::Reader).await?
+        row_wait::wait(connection, rows, ROW_CHECK_WAIT, Waiter::Reader).await?
     {
         return Ok(Visibility::Current);
     }
