@@ -162,6 +162,7 @@ impl Service {
             match out {
                 ::zklock::__private::core::result::Result::Ok(out) => out,
                 ::zklock::__private::core::result::Result::Err(error) => {
+                    let error = ::zklock::__private::note_failure(error);
                     return ::zklock::__private::FromLockError::from_lock_error(error);
                 }
             }

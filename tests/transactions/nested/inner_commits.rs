@@ -1,13 +1,16 @@
 //! After a nested call has committed its own transaction, zklock advises against a retry of the outer one.
 
+use std::{cell::Cell, time::Duration};
+
 use anyhow::Result;
 use axum::response::IntoResponse as _;
 use zklock::{
-    Error, Locks, is_retryable,
-    sqlx::{PgConnection, PgPool},
+    Error, Guard, Locks, is_retryable, may_have_committed,
+    sqlx::{PgConnection, PgPool, Postgres},
     zk_lock,
 };
-use zklock_fixtures::empty;
+use zklock_fixtures::{empty, patient};
+use zklock_testkit::Proxy;
 
 #[zk_lock(path = "/cards", locks = locks, transactional(requires_new))]
 async fn charge(locks: &Locks, succeeds: bool, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
@@ -65,4 +68,248 @@ async fn a_permanent_error_also_reports_an_inner_commit() -> Result<()> {
         assert_eq!((error.kind(), error.may_have_committed()), ("nested transaction", is_charged));
     }
     Ok(())
+}
+
+/// The forms of an inner call that fails before its body.
+#[derive(Clone, Copy, Debug)]
+enum Inner {
+    Plain,
+    Guard,
+    Blocking,
+    Joined,
+    JoinedClosure,
+    UntilCommit,
+    Token,
+    ClosedPool,
+    UnreachableStore,
+}
+
+const INNER_CALLS: [Inner; 9] = [
+    Inner::Plain,
+    Inner::Guard,
+    Inner::Blocking,
+    Inner::Joined,
+    Inner::JoinedClosure,
+    Inner::UntilCommit,
+    Inner::Token,
+    Inner::ClosedPool,
+    Inner::UnreachableStore,
+];
+
+/// The forms of the call around the failed one.
+#[derive(Clone, Copy, Debug)]
+enum Outer {
+    Own,
+    OnceWithRetry,
+    Joined,
+    UntilCommit,
+    UntilCommitOnce,
+}
+
+const OUTER_CALLS: [Outer; 5] =
+    [Outer::Own, Outer::OnceWithRetry, Outer::Joined, Outer::UntilCommit, Outer::UntilCommitOnce];
+
+/// What the outer body does besides its failed inner call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Plan {
+    FailWithoutCharge,
+    ChargeFirstAndFail,
+    ChargeLaterAndFail,
+    ChargeLaterAndSucceed,
+}
+
+/// A shop whose stock is locked by another holder.
+struct Shop {
+    locks: Locks,
+    pool: PgPool,
+    closed_pool: PgPool,
+    unreachable: Locks,
+    /// The error of the latest inner call.
+    refusal: Cell<Option<Error>>,
+    orders: Cell<u32>,
+    _owners: (Guard, Proxy, empty::Owner),
+}
+
+impl Shop {
+    async fn open() -> Result<Self> {
+        let (url, database) = empty::postgres().await?;
+        let pool = PgPool::connect(&url).await?;
+        let locks = patient("memory:").pool(pool.clone()).await?;
+        let holder = locks.mutex("/stock").acquire().await?;
+
+        let closed_pool = PgPool::connect_lazy(&url)?;
+        closed_pool.close().await;
+        let proxy = Proxy::start(&url).await?;
+        proxy.refuse();
+        let unreachable = Locks::builder(&proxy.url(&url)).connect_lazy()?;
+
+        let _owners = (holder, proxy, database);
+        Ok(Self {
+            locks,
+            pool,
+            closed_pool,
+            unreachable,
+            refusal: Cell::new(None),
+            orders: 0.into(),
+            _owners,
+        })
+    }
+
+    /// Returns the error of the inner call, as it is after the outer call has ended.
+    async fn check_out(&self, outer: Outer, inner: Inner, plan: Plan) -> Result<Error> {
+        let order = self.orders.replace(self.orders.get() + 1);
+        let lock = self.locks.mutex("/orders");
+        let body = async |tx: &mut PgConnection| Box::pin(self.steps(inner, plan, tx)).await;
+
+        let mut tx = self.pool.begin().await?;
+        let result = match outer {
+            Outer::Own => lock.transaction(body).await,
+            Outer::OnceWithRetry => self.order_once(order, inner, plan).await,
+            Outer::Joined => lock.transaction_on(&mut tx, body).await,
+            Outer::UntilCommit => self.order_until_commit(inner, plan, &mut tx).await,
+            Outer::UntilCommitOnce => self.order_once_until_commit(order, inner, plan, &mut tx).await,
+        };
+        tx.commit().await?;
+
+        assert_eq!(result.is_ok(), plan == Plan::ChargeLaterAndSucceed, "{result:?}");
+        Ok(result.err().or(self.refusal.take()).unwrap())
+    }
+
+    #[zk_lock(path = "/orders", locks = self.locks, once = "{order}", retry = 1, transactional)]
+    async fn order_once(
+        &self,
+        order: u32,
+        inner: Inner,
+        plan: Plan,
+        #[tx] tx: &mut PgConnection,
+    ) -> Result<(), Error> {
+        Box::pin(self.steps(inner, plan, tx)).await
+    }
+
+    #[zk_lock(path = "/orders", locks = self.locks, until_commit = tx)]
+    async fn order_until_commit(&self, inner: Inner, plan: Plan, tx: &mut PgConnection) -> Result<(), Error> {
+        Box::pin(self.steps(inner, plan, tx)).await
+    }
+
+    #[zk_lock(path = "/orders", locks = self.locks, once = "{order}", until_commit = tx)]
+    async fn order_once_until_commit(
+        &self,
+        order: u32,
+        inner: Inner,
+        plan: Plan,
+        tx: &mut PgConnection,
+    ) -> Result<(), Error> {
+        Box::pin(self.steps(inner, plan, tx)).await
+    }
+
+    async fn steps(&self, inner: Inner, plan: Plan, tx: &mut PgConnection) -> Result<(), Error> {
+        if plan == Plan::ChargeFirstAndFail {
+            charge(&self.locks, true).await?;
+        }
+        let refusal = Box::pin(self.reserve(inner, tx)).await.unwrap_err();
+        if matches!(plan, Plan::ChargeLaterAndFail | Plan::ChargeLaterAndSucceed) {
+            charge(&self.locks, true).await?;
+        }
+
+        if plan == Plan::ChargeLaterAndSucceed {
+            self.refusal.set(Some(refusal));
+            return Ok(());
+        }
+        Err(refusal)
+    }
+
+    async fn reserve(&self, inner: Inner, tx: &mut PgConnection) -> Result<(), Error> {
+        let stock = self.locks.mutex("/stock").wait(Duration::ZERO);
+        let nothing = async |_: &mut PgConnection| Ok::<_, Error>(());
+        match inner {
+            Inner::Plain => reserve(&self.locks).await,
+            Inner::Guard => stock.acquire().await.map(drop),
+            Inner::Blocking => stock.timeout(None).run_blocking(|_| ()),
+            Inner::Joined => self.reserve_joined(tx).await,
+            Inner::JoinedClosure => stock.transaction_on::<Postgres, _, _>(tx, nothing).await,
+            Inner::UntilCommit => self.reserve_until_commit(tx).await,
+            Inner::Token => stock.until_commit(tx).await.map(drop),
+            Inner::ClosedPool => self.reserve_elsewhere().await,
+            Inner::UnreachableStore => {
+                self.unreachable.mutex("/stock").wait(Duration::from_millis(1)).acquire().await.map(drop)
+            }
+        }
+    }
+
+    #[zk_lock(path = "/stock", locks = self.locks, wait = "0s", transactional(pool = outer))]
+    async fn reserve_joined(
+        &self,
+        outer: &mut PgConnection,
+        #[tx] _tx: &mut PgConnection,
+    ) -> Result<(), Error> {
+        Ok(())
+    }
+
+    #[zk_lock(path = "/stock", locks = self.locks, wait = "0s", until_commit = tx)]
+    async fn reserve_until_commit(&self, tx: &mut PgConnection) -> Result<(), Error> {
+        let _ = tx;
+        Ok(())
+    }
+
+    #[zk_lock(path = "/depot", locks = self.locks, transactional(pool = self.closed_pool, requires_new))]
+    async fn reserve_elsewhere(&self, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g12_an_inner_error_invites_no_repeat_of_a_call_that_fails_after_a_commit() -> Result<()> {
+    let shop = Shop::open().await?;
+    for (outer, inner) in OUTER_CALLS.into_iter().flat_map(|outer| INNER_CALLS.map(|inner| (outer, inner))) {
+        for plan in [Plan::ChargeFirstAndFail, Plan::ChargeLaterAndFail] {
+            let error = Box::pin(shop.check_out(outer, inner, plan)).await?;
+            let message = error.to_string();
+            let scene = format!("{outer:?}, {inner:?}, {plan:?}: {message}");
+
+            assert!(!is_retryable(&error) && may_have_committed(&error), "{scene}");
+            assert!(message.contains("check the data") && !message.contains("try again"), "{scene}");
+            assert!(!error.into_response().headers().contains_key("retry-after"), "{scene}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_inner_error_stays_as_it_is_unless_the_outer_call_fails_after_a_commit() -> Result<()> {
+    let shop = Shop::open().await?;
+    for (outer, inner) in OUTER_CALLS.into_iter().flat_map(|outer| INNER_CALLS.map(|inner| (outer, inner))) {
+        for plan in [Plan::FailWithoutCharge, Plan::ChargeLaterAndSucceed] {
+            let error = Box::pin(shop.check_out(outer, inner, plan)).await?;
+            let scene = format!("{outer:?}, {inner:?}, {plan:?}: {error}");
+
+            assert_eq!(is_retryable(&error), !matches!(inner, Inner::ClosedPool), "{scene}");
+            assert!(!may_have_committed(&error) && !error.to_string().contains("check the data"), "{scene}");
+        }
+    }
+    Ok(())
+}
+
+/// The first attempt finds the stock locked, and then frees it.
+#[zk_lock(path = "/parcels", locks = locks, retry = 1, transactional(requires_new))]
+async fn pack(
+    locks: &Locks,
+    holder: &Cell<Option<Guard>>,
+    #[tx] _tx: &mut PgConnection,
+) -> Result<(), Error> {
+    let reserved = reserve(locks).await;
+    drop(holder.take());
+    reserved
+}
+
+#[tokio::test]
+async fn a_commit_of_an_enclosing_call_does_not_end_the_retry_of_a_call_in_between() -> Result<()> {
+    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
+    let locks = &patient("memory:").pool(pool).await?;
+    let holder = Cell::new(Some(locks.mutex("/stock").acquire().await?));
+
+    let body = async |_: &mut PgConnection| {
+        charge(locks, true).await?;
+        pack(locks, &holder).await
+    };
+    Ok(locks.mutex("/orders").transaction(body).await?)
 }

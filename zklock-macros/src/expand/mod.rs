@@ -168,7 +168,7 @@ impl Expansion<'_> {
             (None, _) => {
                 let lend_guard = self.lend_guard();
                 let body = self.checking_connection(brace, body);
-                let run = self.run(&self.body(brace, &quote!(#bind_guard), &body));
+                let run = self.noting_output(self.run(&self.body(brace, &quote!(#bind_guard), &body)));
                 let released = self.wait(&quote!(#error));
 
                 self.check_snapshots(
@@ -230,7 +230,10 @@ impl Expansion<'_> {
             #attempts
             match #out {
                 #ok(#out) => #out,
-                #err(#error) => return #fail,
+                #err(#error) => {
+                    let #error = #rt::note_failure(#error);
+                    return #fail;
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     plan::{Given, Passing, UntilCommit},
-    syntax::mentions,
+    syntax::{mentions, ungrouped},
 };
 
 impl Expansion<'_> {
@@ -82,6 +82,25 @@ impl Expansion<'_> {
                 }
                 #result::Err(#error) => #abandon,
             }
+        }
+    }
+
+    /// Makes a call without `once` tell the runtime whether `run` has yielded an `Ok`. No other value counts as a
+    /// success, because it may contain the error of an inner call.
+    pub(super) fn noting_output(&self, run: TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        // The compiler may not know these types yet, and `body_error` would make it infer a `Result`.
+        let is_inferred = matches!(ungrouped(plan.shape.output().0), Type::Never(_) | Type::ImplTrait(_));
+        if is_inferred || !matches!(plan.until_commit, Some(UntilCommit::Given(_))) {
+            return run;
+        }
+
+        let [call, out] = ["call", "out"].map(local);
+        quote! {
+            #rt::until_commit::note_output(#run, &#call, |#out| {
+                use #rt::retry::methods::*;
+                #rt::retry::Returned(#out).body_error().is_none()
+            })
         }
     }
 

@@ -76,6 +76,10 @@ impl Lock {
     ///
     /// Panics if the operating system refuses to start the thread of [`wait`].
     pub fn run_blocking<T>(self, body: impl FnOnce(&Guard) -> T) -> Result<T, Error> {
+        self.lock_and_run_blocking(body).map_err(note_failure)
+    }
+
+    fn lock_and_run_blocking<T>(self, body: impl FnOnce(&Guard) -> T) -> Result<T, Error> {
         if self.timeout_is_default {
             return Err(Error::config(format!(
                 "`run_blocking` needs a `timeout` for lock \"{}\", because zklock cannot stop a thread, and the \
@@ -89,6 +93,6 @@ impl Lock {
             .map_err(|interrupted| interrupted.error(call.guard.hold()))
             .and_then(|output| call.guard.check().map(|()| output));
         observe::outcome(call.guard.span(), result.as_ref().map_or_else(Error::kind, |_| "released"));
-        result.map_err(note_failure)
+        result
     }
 }

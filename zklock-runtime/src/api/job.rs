@@ -7,6 +7,7 @@ use crate::{
     boxed::BoxFuture,
     call::{
         blocking::{self, BlockingCall},
+        chain::note_failure,
         job::{self, JobCall, JobRun},
     },
     error::Error,
@@ -111,11 +112,11 @@ impl OncePerJob {
         body: impl AsyncFnOnce(&Guard) -> Result<(), E>,
     ) -> Result<bool, E> {
         let function = type_name_of_val(&body);
-        let Some(run) = self.start(function, None).await? else { return Ok(false) };
+        let Some(run) = self.start(function, None).await.map_err(note_failure)? else { return Ok(false) };
         let guard = run.guard();
         // The `async` block also puts the code before the closure's own future under the lock.
         let output = guard.supervise_in(run.call().frame.clone(), async move { body(guard).await }).await;
-        run.leave(output, Result::is_ok).await?.map(|()| true)
+        run.leave(output, Result::is_ok).await.map_err(note_failure)?.map(|()| true)
     }
 
     /// Does the same as [`run`](Self::run) for synchronous code, and blocks this thread.
@@ -141,11 +142,13 @@ impl OncePerJob {
     /// Panics if the operating system refuses to start the thread of [`wait`].
     pub fn run_blocking<E: From<Error>>(self, body: impl FnOnce(&Guard) -> Result<(), E>) -> Result<bool, E> {
         let mut blocking = BlockingCall::new(Some(&self.lock.locks));
-        let Some(run) = blocking.enter_job(self.start(type_name_of_val(&body), None))? else {
+        let Some(run) =
+            blocking.enter_job(self.start(type_name_of_val(&body), None)).map_err(note_failure)?
+        else {
             return Ok(false);
         };
         let output = blocking::run(run.call(), || body(run.guard()));
-        wait(run.leave(output, Result::is_ok))?.map(|()| true)
+        wait(run.leave(output, Result::is_ok)).map_err(note_failure)?.map(|()| true)
     }
 
     /// Starts the call. Unless the user has named the function, the job is named after the type of its

@@ -5,7 +5,7 @@ use std::{panic::Location, time::Duration};
 use crate::{
     call::{
         acquire::{Acquiring, LockRequest, Period, Via, Written},
-        chain::record_failure,
+        chain::note_failure,
     },
     error::Error,
     handle::{guard::Guard, locks::Locks},
@@ -234,7 +234,7 @@ impl Lock {
             template: None,
             skips_max_calls: self.skips_max_calls,
         };
-        let paths = self.paths.map_err(record_failure)?;
+        let paths = self.paths?;
         let request = LockRequest { locks: self.locks, paths, options: self.options, written };
         if let Some(period) = self.at_least {
             period.check_wait(&request);
@@ -362,13 +362,13 @@ impl Lock {
     pub async fn acquire(self) -> Result<Guard, Error> {
         let period = self.period();
         let finish = move |result: Result<Guard, Error>| {
-            let guard = result.map_err(|error| error.with_period(period))?;
+            let guard = result.map_err(|error| note_failure(error.with_period(period)))?;
             guard.hold().mark_as_plain_guard();
             guard.span().end_wait();
             guard.keep_at_least(period);
             Ok(guard)
         };
-        let waits = match self.request()?.start(Via::Queue) {
+        let waits = match self.request().map_err(note_failure)?.start(Via::Queue) {
             Acquiring::Ready(result) => return finish(result),
             Acquiring::Pending(waits) => waits,
         };

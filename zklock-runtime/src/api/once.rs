@@ -7,6 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     api::lock::Lock,
     call::{
+        chain::note_failure,
         closure,
         transactional::once::{IS_REPLAYED, answers, set_replayed},
     },
@@ -117,17 +118,17 @@ impl OnceCall {
         set_replayed(false);
 
         let Self { lock, name, function, key, same, keep } = self;
-        let mut once =
-            Once::named(lock.paths.as_ref().map_err(Clone::clone)?, &name, &key, same.as_deref(), keep)?;
+        let paths = lock.paths.as_ref().map_err(|error| note_failure(error.clone()))?;
+        let mut once = Once::named(paths, &name, &key, same.as_deref(), keep).map_err(note_failure)?;
         if let Some(function) = function {
             if function.trim().is_empty() {
                 let reason = "the `name` of a `once` call is blank; pass a name, or do not call `name`";
-                return Err(Error::config(reason).into());
+                return Err(note_failure(Error::config(reason)).into());
             }
             once.rename(&function);
         }
 
-        closure::run(lock.transaction_request()?, source, Some((Arc::new(once), answers())), body).await
+        closure::run(lock.transaction_request(), source, Some((Arc::new(once), answers())), body).await
     }
 }
 

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr, time::Duration};
 use uuid::Uuid;
 
 use crate::{
-    call::acquire,
+    call::{acquire, chain::note_failure},
     error::Error,
     handle::{guard::Guard, locks::Locks},
     kind::Kind,
@@ -102,7 +102,7 @@ impl Guard {
         let hold = self.hold().clone();
         drop(self);
         hold.released().await;
-        hold.release_error().map_or(Ok(token), Err)
+        hold.release_error().map_or(Ok(token), |error| Err(note_failure(error)))
     }
 }
 
@@ -175,7 +175,8 @@ impl Resume {
     /// This method is cancel safe. If the future is dropped, the lock stays held and the token
     /// stays valid.
     pub async fn acquire(self) -> Result<Guard, Error> {
-        let guard = acquire::resume(self.locks, self.token.path, self.options, self.token.id).await?;
+        let guard = acquire::resume(self.locks, self.token.path, self.options, self.token.id).await;
+        let guard = guard.map_err(note_failure)?;
         guard.hold().detach_on_release(false);
         guard.hold().mark_as_plain_guard();
         Ok(guard)

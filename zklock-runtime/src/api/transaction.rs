@@ -46,7 +46,7 @@ impl Lock {
         C: sqlx::Connection<Database = DB>,
         E: From<Error>,
     {
-        closure::run::<DB, T, E>(self.transaction_request()?, Installed, None, body).await
+        closure::run::<DB, T, E>(self.transaction_request(), Installed, None, body).await
     }
 
     /// Does the same as [`transaction`](Self::transaction) on `source`, which is a pool or an open
@@ -64,6 +64,6 @@ impl Lock {
         source: impl Source<'a, DB>,
         body: impl AsyncFnOnce(&mut DB::Connection) -> Result<T, E>,
     ) -> Result<T, E> {
-        closure::run(self.transaction_request()?, source, None, body).await
+        closure::run(self.transaction_request(), source, None, body).await
     }
 }

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use super::lock::Lock;
 use crate::{
-    call::until_commit::{self, Purpose},
+    call::{
+        chain::note_failure,
+        until_commit::{self, Purpose},
+    },
     error::Error,
     observe,
     token::FencingToken,
@@ -56,7 +59,8 @@ impl Lock {
     /// be running a statement, which delays the transaction's next one by 100 ms. If the transaction has other
     /// locks and so may be part of a deadlock, the delay can reach 3 seconds.
     pub async fn until_commit(self, tx: &mut impl SqlTransaction) -> Result<FencingToken, Error> {
-        let call = until_commit::lock(self.transaction_request()?, tx, Purpose::Token).await?;
+        let request = self.transaction_request().map_err(note_failure)?;
+        let call = until_commit::lock(request, tx, Purpose::Token).await.map_err(note_failure)?;
         observe::outcome(call.guard.span(), "joined");
         Ok(call.guard.fencing_token())
     }

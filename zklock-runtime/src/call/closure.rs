@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{
     acquire::LockRequest,
+    chain::note_failure,
     granted::end,
     joining::acquire_in,
     route,
@@ -26,11 +27,12 @@ type Key<R> = (Arc<Once>, ResultCodec<R>);
 
 /// Acquires the lock, runs `body` in a transaction from `source`, and commits if `body` returns `Ok`.
 pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
-    request: LockRequest,
+    request: Result<LockRequest, Error>,
     mut source: impl Source<'a, DB>,
     key: Option<Key<Result<T, E>>>,
     body: impl AsyncFnOnce(&mut DB::Connection) -> Result<T, E>,
 ) -> Result<T, E> {
+    let request = request.map_err(note_failure)?;
     let (once, codec) = key.unzip();
     let locks = request.locks.clone();
     let kind = request.options.kind;
@@ -39,7 +41,7 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
         let reason = format!(
             "`Lock::{method}` needs an exclusive lock to fence its transaction; use a mutex or a write lock"
         );
-        return Err(Error::config(reason).into());
+        return Err(note_failure(Error::config(reason)).into());
     }
 
     let via = route::via(&locks, kind, SPEC, &source, once.as_ref());
@@ -49,16 +51,18 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
         (Ok(call), ..) => call,
         (Err(busy @ Error::Busy { .. }), Some(once), Some(codec)) => {
             let replay = replay_without_lock(Some(&locks), source.origin(), Ok(once.clone()), codec, busy);
-            return refusal.finish(replay.await)?;
+            return refusal.finish(replay.await).map_err(note_failure)?;
         }
-        (Err(error), ..) => return Err(error.into()),
+        (Err(error), ..) => return Err(note_failure(error).into()),
     };
 
     let begun = engine().begin(&mut call, SPEC, source.origin(), once, false);
     let mut tx = match (begun.await, &codec) {
         (Ok(tx), _) => tx,
-        (Err(error), Some(codec)) => return abandon::<_, DB>(call, error, codec).await?,
-        (Err(error), None) => return Err(end(call, error).await.into()),
+        (Err(error), Some(codec)) => {
+            return abandon::<_, DB>(call, error, codec).await.map_err(note_failure)?;
+        }
+        (Err(error), None) => return Err(note_failure(end(call, error).await).into()),
     };
 
     let stored = codec.as_ref().and_then(|codec| stored_result(&call, &mut tx, codec));
@@ -73,5 +77,5 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
         }
     };
 
-    finish(call, tx, verdict).await?
+    finish(call, tx, verdict).await.map_err(note_failure)?
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::{
     boxed::BoxFuture,
-    call::chain::{Frame, OwnedFrame, note_failure},
+    call::chain::{Frame, OwnedFrame},
     error::Error,
     handle::guard::Guard,
     observe,
@@ -90,6 +90,6 @@ pub(crate) fn end(call: Call, error: Error) -> BoxFuture<'static, Error> {
         observe::outcome(call.guard.span(), error.kind());
         drop(call);
         locks.wait_for_release(&hold).await;
-        note_failure(error)
+        error
     })
 }

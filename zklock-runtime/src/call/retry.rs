@@ -11,14 +11,14 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     acquire::{LockRequest, Via},
-    chain::{Frame, Rollback},
+    chain::{self, Frame, Rollback},
     granted::Call,
 };
 use crate::{
     background::clock::Tick,
     backoff::{Backoff, jitter},
     call_limit::CallPermit,
-    error::{Cause, Error},
+    error::{Cause, Error, FailedAttempt},
     hold::Hold,
     observe::log,
     transaction::BoxFuture,
@@ -110,14 +110,12 @@ impl Retry {
         Ok(())
     }
 
-    /// Returns whether the body has returned an error of its own, and all of its writes were rolled back.
-    pub(crate) fn is_body_undone(&self) -> bool {
-        self.body.as_ref().is_some_and(Body::is_undone)
-    }
-
     /// Ends an attempt whose result is a value: a success, a stored result or the body's own error. `cause`
     /// describes that error if it is retryable. Returns the [`pause`](Self::pause) if there is one.
-    pub(crate) fn after_value(&mut self, cause: Option<String>) -> Option<BoxFuture<'static, bool>> {
+    pub(crate) fn after_value(
+        &mut self,
+        cause: &mut dyn FnMut() -> Option<String>,
+    ) -> Option<BoxFuture<'static, bool>> {
         let Some(body) = self.body.take().filter(|body| body.frame.rollback().is_some()) else {
             self.unknown = None;
             return None;
@@ -129,7 +127,10 @@ impl Retry {
             return None;
         }
         self.spend_wait(body.started);
-        self.pause(cause?, Some(body.hold))
+
+        let callers = chain::current().map(|frame| frame.callers()).unwrap_or_default();
+        let cause = FailedAttempt { callers }.judge(cause)?;
+        self.pause(cause, Some(body.hold))
     }
 
     /// Ends an attempt that has failed with an `error` of zklock. Returns the [`pause`](Self::pause) if there

@@ -1,8 +1,8 @@
 //! The underlying error of a driver or a server, and what zklock concludes from it.
 
-use std::{error::Error as StdError, fmt, sync::Arc};
+use std::{error::Error as StdError, fmt, ops::Deref, sync::Arc};
 
-use super::{Error, client_fault::ClientFault};
+use super::{Caller, Error, client_fault::ClientFault};
 use crate::typed::bounded;
 
 #[cfg(feature = "sqlx")]
@@ -15,7 +15,7 @@ use super::{
 #[derive(Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "each flag is an independent fact about the failure")]
 pub struct Cause {
-    error: Arc<dyn StdError + Send + Sync>,
+    error: Wrapped,
     /// `true` if the failed call has an idempotency key (`once`) that makes a repeat safe. This flag
     /// and the next are stored here because the public variants of `Error` cannot gain fields.
     pub(super) is_idempotent: bool,
@@ -30,10 +30,29 @@ pub struct Cause {
     is_unencodable: bool,
     /// `true` if a deferred trigger has refused the data at COMMIT.
     is_trigger_refusal: bool,
-    /// Stands in for `Mark::AfterCommit` in an error that has no path.
-    pub(super) follows_commit: bool,
+    /// `true` if this cause comes from `placeholder`.
+    pub(super) is_placeholder: bool,
     /// Set by the lock store's code if it knows that the server responded and declined the request.
     reply: Option<Reply>,
+}
+
+/// The error inside a `Cause`, with the links of an `Error` that has no path to store them in. A field for the
+/// links would enlarge every `Error`, and so the future of every call.
+#[derive(Clone)]
+enum Wrapped {
+    Plain(Arc<dyn StdError + Send + Sync>),
+    Linked(Arc<(Self, Vec<Caller>)>),
+}
+
+impl Deref for Wrapped {
+    type Target = dyn StdError + Send + Sync;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Self::Plain(error) => &**error,
+            Self::Linked(linked) => &*linked.0,
+        }
+    }
 }
 
 /// The way in which a server that did respond declined a request, or a mistake in the settings
@@ -61,7 +80,7 @@ impl Cause {
         #[cfg(feature = "sqlx")]
         let error = error.downcast_ref().and_then(without_pem).map_or(error, Into::into);
         Self {
-            error: Arc::from(error),
+            error: Wrapped::Plain(Arc::from(error)),
             is_idempotent: false,
             hides_state: false,
             is_rolled_back: false,
@@ -69,7 +88,7 @@ impl Cause {
             follows_end: false,
             is_unencodable: false,
             is_trigger_refusal: false,
-            follows_commit: false,
+            is_placeholder: false,
             reply: None,
         }
     }
@@ -83,6 +102,24 @@ impl Cause {
     /// Returns the wrapped error, which can be downcast to its concrete type.
     pub fn inner(&self) -> &(dyn StdError + Send + Sync + 'static) {
         &*self.error
+    }
+
+    /// Returns a cause that only stores the links of an `Error::Unavailable` without a source. The error's message
+    /// and its method `source` leave this cause out.
+    pub(super) fn placeholder() -> Self {
+        Self { is_placeholder: true, ..Self::new("the lock store did not answer") }
+    }
+
+    pub(super) fn callers(&self) -> &[Caller] {
+        match &self.error {
+            Wrapped::Plain(_) => &[],
+            Wrapped::Linked(linked) => &linked.1,
+        }
+    }
+
+    /// Adds `callers` to this cause, but not to its earlier clones.
+    pub(super) fn add_callers(&mut self, callers: &[Caller]) {
+        self.error = Wrapped::Linked(Arc::new((self.error.clone(), [self.callers(), callers].concat())));
     }
 
     /// Wraps an error that a server sent as its response. An `Error::Unavailable` with this source
@@ -336,7 +373,7 @@ pub(crate) fn is_tls_mistake(error: &sqlx::Error) -> bool {
 
 impl fmt::Debug for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.error, f)
+        fmt::Debug::fmt(&*self.error, f)
     }
 }
 

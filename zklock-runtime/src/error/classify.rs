@@ -152,9 +152,10 @@ impl Error {
     /// reply may have committed, and is still safe to repeat with the same key.
     ///
     /// The result describes the call that has produced the error. **If a body passes on the error of a nested
-    /// call, `false` does not prove that the body's earlier steps have committed nothing.** zklock includes an
-    /// earlier `requires_new` commit where it can, but errors such as `InvalidPath` and `Config` cannot carry
-    /// that fact. The finished steps of a function without a transaction never count.
+    /// call, `false` does not prove that the body's other steps have committed nothing.** zklock includes the
+    /// commit of a `requires_new` call in that body, whether it came before or after the error. Errors without a
+    /// path or a source, such as `Closed` and `Config`, cannot carry that fact. The finished steps of a function
+    /// without a transaction never count.
     ///
     /// ```
     /// # use zklock_runtime as zklock;

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use super::{Cause, Error};
+#[cfg(feature = "sqlx")]
+use super::Cause;
+use super::Error;
 use crate::path::LockPath;
 
 #[derive(Clone, Copy)]
@@ -14,8 +16,6 @@ pub(super) enum Mark {
     Repeatable,
     /// A lock that zklock kept on a guess has caused the error.
     Guessed,
-    /// An enclosing call has committed a separate transaction, which its retry would repeat.
-    AfterCommit,
     /// The transaction of the caller is read-only.
     ReadOnly,
     /// The call has `at_least`, so the holder of its lock may have finished.
@@ -35,44 +35,6 @@ impl Mark {
 }
 
 impl Error {
-    /// Records that an enclosing call cannot be repeated, because a part of its work may be committed.
-    pub(crate) fn after_inner_commit(mut self) -> Self {
-        match &mut self {
-            Self::Busy { path, .. }
-            | Self::Overrun { path, .. }
-            | Self::Lost { path, .. }
-            | Self::Fenced { path }
-            | Self::NotCommitted { path, .. }
-            | Self::CommitUnknown { path, .. }
-            | Self::TransactionEnded { path, .. }
-            | Self::Deadlock { path, .. }
-            | Self::ForeignFence { path, .. }
-            | Self::KeyReused { path, .. }
-            | Self::JobFailed { path, .. }
-            | Self::WrongKind { path, .. }
-            | Self::NestedTransaction { path, .. }
-            | Self::Refused { path: Some(path), .. }
-            | Self::Backend { path: Some(path), .. }
-            | Self::Overloaded { path, .. }
-            | Self::Database { path, .. } => Mark::AfterCommit.put_on(path),
-            Self::Unavailable { source, .. } => {
-                let explanation = || Cause::new("an earlier nested call has committed its own transaction");
-                source.get_or_insert_with(explanation).follows_commit = true;
-            }
-            // The other errors have no room for a mark, and are never retryable.
-            _ => {}
-        }
-        self
-    }
-
-    /// Returns whether [`after_inner_commit`](Self::after_inner_commit) has marked this error.
-    pub(super) fn follows_commit(&self) -> bool {
-        match self {
-            Self::Unavailable { source, .. } => source.as_ref().is_some_and(|source| source.follows_commit),
-            _ => self.path().is_some_and(|path| Mark::AfterCommit.is_on(path)),
-        }
-    }
-
     /// Makes the error permanent if it says that the caller's transaction is read-only. A retry helps only
     /// with zklock's own transactions, because zklock replaces a connection that leads to a standby.
     #[cfg(feature = "sqlx")]
@@ -129,7 +91,6 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
-    use crate::path::list::Paths;
 
     #[test]
     fn a_mark_stays_with_its_error_and_does_not_change_the_path() {
@@ -142,26 +103,5 @@ mod tests {
         assert!(marked.cmp(&path).is_eq() && HashSet::from([path]).contains(&marked));
         assert_eq!(format!("{marked} {marked:?}"), r#"/a LockPath("/a")"#);
         assert_eq!(size_of::<LockPath>(), size_of::<&str>());
-    }
-
-    #[test]
-    fn a_call_on_the_path_of_an_error_does_not_inherit_its_marks() {
-        let error = Error::Fenced { path: LockPath::new("/a").unwrap() }.after_inner_commit();
-        assert!(error.follows_commit());
-        let path = || error.path().unwrap().clone();
-        for paths in [Paths::from(path()), Paths::new([Ok(path())]).unwrap()] {
-            assert!(!Error::Fenced { path: paths.first().clone() }.follows_commit());
-        }
-    }
-
-    #[test]
-    fn g12_an_outage_after_an_inner_commit_forbids_a_retry_of_the_outer_call() {
-        for source in [None, Some(Cause::new("connection refused"))] {
-            let error = Error::Unavailable { servers: String::new(), waited: Duration::ZERO, source };
-            assert!(crate::is_retryable(&error) && !error.may_have_committed());
-
-            let error = error.after_inner_commit();
-            assert!(!crate::is_retryable(&error) && error.may_have_committed());
-        }
     }
 }

@@ -33,6 +33,10 @@ pub(crate) const TLS_ADVICE: &str = "enable zklock's feature `sqlx-tls`";
 const GUESS_ADVICE: &str = ". zklock kept the lock of an inner function until the outer commit, because an \
     argument could contain the connection; if that function never uses it, write `until_commit = false`";
 
+/// Ends the message of an error that follows an inner commit. The advice before it concerns only the failed call.
+const INNER_COMMIT_REMARK: &str = ". This call is part of a transactional call in which a separate transaction may \
+    have been committed, as with `requires_new`, so check the data before you repeat that outer call";
+
 /// Ends the advice of `ForeignFence`. An adoption through one chroot shuts out the chroots that have another id.
 const CHROOT_ADVICE: &str = if cfg!(feature = "zookeeper") {
     ". If several ZooKeeper chroots share the database, first stop their services and delete the copy of \
@@ -62,6 +66,9 @@ impl fmt::Display for Error {
         if self.path().is_some_and(|path| Mark::Guessed.is_on(path)) {
             f.write_str(GUESS_ADVICE)?;
         }
+        if self.follows_commit() {
+            f.write_str(INNER_COMMIT_REMARK)?;
+        }
         Ok(())
     }
 }
@@ -69,7 +76,9 @@ impl fmt::Display for Error {
 impl Error {
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Busy { path, waited, holder } => busy(f, path, *waited, holder.as_deref()),
+            Self::Busy { path, waited, holder } => {
+                busy(f, path, *waited, holder.as_deref(), self.follows_commit())
+            }
             Self::Overrun { path, held, .. } if self.is_retryable() => write!(
                 f,
                 "lock \"{path}\" exceeded its `timeout` after {held:.1?}, and the database has been replaced \
@@ -107,6 +116,13 @@ impl Error {
                  to COMMIT was lost or inconclusive ({source}); {}",
                 self.advice()
             ),
+            Self::TransactionEnded { path, source } if source.is_rolled_back && self.follows_commit() => {
+                write!(
+                    f,
+                    "the database rolled back the whole outer transaction because of a conflict at lock \"{path}\" \
+                 ({source}); do not continue in that transaction"
+                )
+            }
             Self::TransactionEnded { path, source } => ended(f, path, source, self.advice()),
             Self::InvalidPath { path, argument: Some(argument), reason } => {
                 let path = shown(path);
@@ -139,7 +155,8 @@ impl Error {
             ),
             Self::NotInstalled { what } => f.write_str(what),
             Self::Unavailable { servers, waited, source } => {
-                unavailable(f, &excerpt(servers), *waited, source.as_ref())
+                let source = source.as_ref().filter(|source| !source.is_placeholder);
+                unavailable(f, &excerpt(servers), *waited, source, self.follows_commit())
             }
             Self::Refused { path: Some(path), reason } => {
                 write!(f, "the lock store refused access to lock \"{path}\": {}", bounded(reason))
@@ -163,7 +180,8 @@ impl Error {
             }
             Self::Database { path, source } => write!(
                 f,
-                "the database failed before the body under lock \"{path}\" ran, so nothing was written: {source}{}",
+                "the database failed before the body under lock \"{path}\" ran, so {}: {source}{}",
+                if self.follows_commit() { "that body wrote nothing" } else { "nothing was written" },
                 source.role_hint()
             ),
         }
@@ -174,6 +192,7 @@ impl Error {
     /// Returns the advice on retrying a call whose body has run. It follows `is_retryable`.
     fn advice(&self) -> &'static str {
         match (self.is_retryable(), self.has_unknown_outcome()) {
+            (true, _) if self.follows_commit() => "only this inner call is safe to retry",
             (true, false) if matches!(self, Self::NotCommitted { source, .. } if source.is_idempotent) => {
                 "it is safe to retry the call with the same idempotency key"
             }
@@ -187,7 +206,13 @@ impl Error {
     }
 }
 
-fn busy(f: &mut fmt::Formatter<'_>, path: &LockPath, waited: Duration, holder: Option<&str>) -> fmt::Result {
+fn busy(
+    f: &mut fmt::Formatter<'_>,
+    path: &LockPath,
+    waited: Duration,
+    holder: Option<&str>,
+    follows_commit: bool,
+) -> fmt::Result {
     if is_immediate(waited) {
         write!(f, "lock \"{path}\" is not free")?;
     } else {
@@ -207,6 +232,9 @@ fn busy(f: &mut fmt::Formatter<'_>, path: &LockPath, waited: Duration, holder: O
         );
     }
 
+    if follows_commit {
+        return Ok(());
+    }
     let advice = library_or_command("allow the call to wait longer", "wait longer with --wait");
     write!(f, "; try again later, or {advice}")
 }
@@ -356,6 +384,7 @@ fn unavailable(
     servers: &str,
     waited: Duration,
     source: Option<&Cause>,
+    follows_commit: bool,
 ) -> fmt::Result {
     let fault = source.and_then(Cause::client_fault);
     if let Some(source) = source
@@ -363,6 +392,7 @@ fn unavailable(
         && let Some(reply) = source.reply()
     {
         let advice = match reply {
+            _ if follows_commit => return write!(f, "{servers} cannot grant locks ({source})"),
             Reply::ReadOnly => {
                 "connect to the primary server, which accepts writes, or wait for a failover to finish"
             }

@@ -3,10 +3,12 @@
 //! This file defines the variants. `classify` decides what an error means for the caller, in
 //! particular whether a retry is safe, `cause` interprets the underlying error of a driver, and
 //! `message` has the text of each error. An error never claims that writes were rolled back unless
-//! that is known (G12). `retry` also classifies the errors of a body, and `http` and `axum` build responses.
+//! that is known (G12). `callers` links the error of an inner call to the calls around it. `retry` also
+//! classifies the errors of a body, and `http` and `axum` build responses.
 
 #[cfg(feature = "axum")]
 mod axum;
+mod callers;
 mod cause;
 mod classify;
 pub(crate) mod client_fault;
@@ -27,8 +29,11 @@ use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
 #[cfg(feature = "axum")]
 pub(crate) use self::axum::KEY_HEADER;
+pub(crate) use self::callers::Caller;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::cause::is_tls_mistake;
+#[cfg(feature = "sqlx")]
+pub(crate) use self::retry::FailedAttempt;
 pub use self::{
     cause::Cause,
     retry::{is_retryable, may_have_committed},
@@ -339,8 +344,8 @@ impl StdError for Error {
             | Self::TransactionEnded { source, .. }
             | Self::Backend { source, .. }
             | Self::Database { source, .. }
-            | Self::FenceTable { source }
-            | Self::Unavailable { source: Some(source), .. } => Some(source.inner()),
+            | Self::FenceTable { source } => Some(source.inner()),
+            Self::Unavailable { source: Some(source), .. } if !source.is_placeholder => Some(source.inner()),
             _ => None,
         }
     }

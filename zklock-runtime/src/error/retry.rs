@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, error::Error as StdError};
 
-use super::Error;
+use super::{Caller, Error};
 
 /// Returns `true` if a `transactional` call that failed with `error` can safely be repeated, and a
 /// later attempt may succeed. Unlike [`Error::is_retryable`], this also covers the body's errors.
@@ -16,8 +16,8 @@ use super::Error;
 /// repeat exactly one transaction, and stop at an error that [may have committed](may_have_committed),
 /// because the error of a later attempt would hide that outcome.
 ///
-/// Retry the outermost transaction. Once a nested call has committed a transaction of its own, as with
-/// `requires_new`, zklock's errors from the rest of the outer call are therefore not retryable. For the
+/// Retry the outermost transaction. If that call fails after a nested call has committed a transaction of its
+/// own, as with `requires_new`, none of zklock's errors from inside it is therefore retryable. For the
 /// body's own errors, the answer assumes that all of its writes were rolled back. That is not true for
 /// such nested calls, for other connections or non-transactional tables, or if `commit_if` commits the error.
 ///
@@ -130,6 +130,31 @@ fn is_conflict(reply: &dyn sqlx::error::DatabaseError) -> bool {
     false
 }
 
+/// What the option `retry` knows about an attempt whose body has returned an error.
+#[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions are retried"))]
+pub(crate) struct FailedAttempt {
+    /// The calls around the one that has `retry`. Their commits are not repeated by another attempt.
+    pub(crate) callers: Vec<Caller>,
+}
+
+impl FailedAttempt {
+    /// Runs `predicate`, inside which [`is_retryable`] uses the facts of this attempt. The facts cannot be an
+    /// argument, because a function that the user has named with `retry_if` calls `is_retryable` too.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn judge(self, predicate: &mut dyn FnMut() -> Option<String>) -> Option<String> {
+        ATTEMPT.sync_scope(self, predicate)
+    }
+
+    fn is_inside(&self, caller: &Caller) -> bool {
+        self.callers.iter().any(|around| around.is_same_call(caller))
+    }
+}
+
+tokio::task_local! {
+    /// Set inside [`FailedAttempt::judge`].
+    static ATTEMPT: FailedAttempt;
+}
+
 /// What a search needs to know about an [`Error`].
 #[derive(Clone, Copy)]
 struct Visited {
@@ -149,8 +174,11 @@ thread_local! {
 /// those wrappers only forward `source`. The search would then find the deadlock that caused a
 /// `TransactionEnded`, and would allow the retry of a call that was partly committed.
 pub(super) fn visit(error: &Error) {
+    let forbids_repeat = |caller: &Caller| {
+        caller.forbids_repeat() && !ATTEMPT.try_with(|attempt| attempt.is_inside(caller)).unwrap_or(false)
+    };
     LAST_VISITED.set(Some(Visited {
-        is_retryable: error.is_retryable() && !error.follows_commit(),
+        is_retryable: error.is_retryable() && !error.callers().iter().any(forbids_repeat),
         may_have_committed: error.may_have_committed(),
     }));
 }

@@ -1,5 +1,5 @@
 //! The contents of a `LockPath`. Besides its text, the path of an error can have marks, which are bits that
-//! `error::marks` defines. Comparisons, hashing and `Debug` see only the text.
+//! `error::marks` defines, and links to the enclosing calls. Comparisons, hashing and `Debug` see only the text.
 
 use std::{
     cmp::Ordering,
@@ -9,19 +9,26 @@ use std::{
 };
 
 use super::LockPath;
+use crate::error::Caller;
 
 /// This enum has the size of an `Arc<str>`. A field for the marks would enlarge every lock, future and error.
 #[derive(Clone)]
 pub(super) enum Text {
     Plain(Arc<str>),
-    Marked(Arc<(Arc<str>, u8)>),
+    Marked(Arc<Marked>),
+}
+
+pub(super) struct Marked {
+    text: Arc<str>,
+    marks: u8,
+    callers: Vec<Caller>,
 }
 
 impl Text {
     pub(super) fn get(&self) -> &Arc<str> {
         match self {
             Self::Plain(text) => text,
-            Self::Marked(marked) => &marked.0,
+            Self::Marked(marked) => &marked.text,
         }
     }
 }
@@ -30,17 +37,37 @@ impl LockPath {
     pub(crate) fn marks(&self) -> u8 {
         match &self.0 {
             Text::Plain(_) => 0,
-            Text::Marked(marked) => marked.1,
+            Text::Marked(marked) => marked.marks,
         }
     }
 
     /// Adds `marks` to this path, but not to its earlier clones.
     pub(crate) fn add_marks(&mut self, marks: u8) {
-        self.0 = Text::Marked(Arc::new((self.text().clone(), self.marks() | marks)));
+        self.set_facts(self.marks() | marks, self.callers().to_vec());
     }
 
+    pub(crate) fn callers(&self) -> &[Caller] {
+        match &self.0 {
+            Text::Plain(_) => &[],
+            Text::Marked(marked) => &marked.callers,
+        }
+    }
+
+    /// Adds `callers` to this path, but not to its earlier clones.
+    pub(crate) fn add_callers(&mut self, callers: &[Caller]) {
+        self.set_facts(self.marks(), [self.callers(), callers].concat());
+    }
+
+    fn set_facts(&mut self, marks: u8, callers: Vec<Caller>) {
+        self.0 = Text::Marked(Arc::new(Marked { text: self.text().clone(), marks, callers }));
+    }
+
+    /// Returns the path without its marks and links.
     pub(crate) fn unmarked(self) -> Self {
-        if self.marks() == 0 { self } else { Self(Text::Plain(self.text().clone())) }
+        match &self.0 {
+            Text::Plain(_) => self,
+            Text::Marked(marked) => Self(Text::Plain(marked.text.clone())),
+        }
     }
 }
 

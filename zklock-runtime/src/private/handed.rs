@@ -37,9 +37,7 @@ pub fn keep_until_commit() {
 pub fn wait_for_writers(call: &mut Call) -> BoxFuture<'_, Result<(), Error>> {
     use crate::call::transactional::{errors::before_the_body, open_writers};
 
-    Box::pin(async move {
-        open_writers::wait_for_writers(call).await.map_err(before_the_body).map_err(chain::record_failure)
-    })
+    Box::pin(async move { open_writers::wait_for_writers(call).await.map_err(before_the_body) })
 }
 
 /// Lets no transaction keep the lock of the running call, as `until_commit = false` asks.
@@ -208,6 +206,6 @@ fn watch<'a, DB: Database>(
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
         let watched = crate::call::transactional::engine::engine::<DB>().borrow(call, connection).await;
-        watched.map_err(crate::call::transactional::errors::before_the_body).map_err(chain::record_failure)
+        watched.map_err(crate::call::transactional::errors::before_the_body)
     })
 }

@@ -3,7 +3,8 @@
 //!
 //! For a function without a transaction, the generated code builds the `path`, calls `enter` to
 //! acquire the lock, `run` to poll the body while the lock is held, and `leave` to release the lock
-//! (G3, G5). `transaction` adapts the steps of `call::transactional`, `once` builds idempotency keys,
+//! (G3, G5). Every error of zklock passes through `note_failure` before the function returns it.
+//! `transaction` adapts the steps of `call::transactional`, `once` builds idempotency keys,
 //! and `handed` deals with connections that are passed to the function as arguments.
 //!
 //! `command` has the items that the `zklock` command uses instead.
@@ -70,6 +71,7 @@ pub use crate::{
     api::outcome::{Commits, FromLockError},
     call::{
         acquire::Via,
+        chain::note_failure,
         granted::Call,
         job::{JobCall, JobRun},
         run_body::{Interrupted, Run},
@@ -85,7 +87,6 @@ use crate::{
     boxed::BoxFuture,
     call::{
         acquire::{Acquiring, LockRequest, Period, Written},
-        chain::record_failure,
         granted::end,
     },
     error::Error,
@@ -294,8 +295,8 @@ impl Spec {
         locks: Option<&Locks>,
         paths: Result<Paths, Error>,
     ) -> Result<LockRequest, Error> {
-        let paths = paths.map_err(record_failure)?;
-        let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok).map_err(record_failure)?;
+        let paths = paths?;
+        let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok)?;
 
         let defaults = locks.defaults();
         let timeout = self.timeout.or(defaults.timeout);

@@ -1,5 +1,5 @@
 //! The functions that the macro calls for `until_commit = tx`: `enter`, and with `once` also `claim`
-//! before the body and `finish` after it.
+//! before the body and `finish` after it. Without `once`, `note_output` follows the body.
 
 use std::{marker::PhantomData, ops::ControlFlow, sync::Arc};
 
@@ -50,7 +50,21 @@ pub async fn finish<R>(
     output: Result<R, Interrupted>,
     commits: fn(&R) -> bool,
 ) -> Result<R, Error> {
+    let output = note_output(output, &call, commits);
     once::finish(call, tx, key, codec, output, commits).await
+}
+
+/// Tells the call whether its body has succeeded, and returns `output`. If the generated code borrowed `output`
+/// instead, the compiler would count it as held across the next await, and it would have to be `Send`.
+pub fn note_output<R>(
+    output: Result<R, Interrupted>,
+    call: &Call,
+    is_success: impl FnOnce(&R) -> bool,
+) -> Result<R, Interrupted> {
+    if call.frame.may_have_committed() && output.as_ref().is_ok_and(is_success) {
+        call.frame.note_success();
+    }
+    output
 }
 
 /// Returns the stored result for a call that did not get its lock, if an earlier call with the same

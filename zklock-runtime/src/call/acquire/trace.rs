@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use super::LockRequest;
 use crate::{
     background::clock::Tick,
-    call::chain,
     call_limit::CallPermit,
     error::Error,
     handle::{guard::Guard, locks::Locks},
@@ -55,7 +54,7 @@ impl Trace {
                 span.refused(&error);
                 #[cfg(feature = "sqlx")]
                 crate::observe::Refusal::keep(span);
-                Err(chain::note_failure(error))
+                Err(error)
             }
         }
     }

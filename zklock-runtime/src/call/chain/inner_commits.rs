@@ -1,12 +1,16 @@
 //! Records that a nested call may have committed a transaction of its own. A rollback of an enclosing
-//! call does not undo that transaction, so its error must not claim a complete rollback (G12).
+//! call does not undo that transaction, so its error must not claim a complete rollback (G12). Neither may the
+//! error of any other nested call, which the enclosing body can return as its own (see `error::callers`).
 
-use std::sync::{Arc, atomic::Ordering};
-
+use std::sync::Arc;
 #[cfg(feature = "sqlx")]
-use super::polling::is_current;
-use super::{Body, Frame, current};
-use crate::error::Error;
+use std::sync::atomic::Ordering;
+
+use super::Frame;
+#[cfg(feature = "sqlx")]
+use super::{Body, current, polling::is_current};
+#[cfg(feature = "sqlx")]
+use crate::error::Caller;
 
 /// Tells the enclosing locked calls that a nested call's transaction may have been committed.
 ///
@@ -65,17 +69,38 @@ impl Frame {
     pub(crate) fn may_have_committed(&self) -> bool {
         self.bodies().next().is_some_and(|body| body.may_have_committed.load(Ordering::Acquire))
     }
+
+    /// Returns the links to this call and the enclosing ones. Calls without a transaction do not count, because
+    /// they commit step by step on purpose.
+    pub(crate) fn callers(&self) -> Vec<Caller> {
+        self.bodies().filter(|body| body.is_transactional.load(Ordering::Relaxed)).map(Body::link).collect()
+    }
+
+    /// Records that this call's body has succeeded. It has therefore handled the errors of its inner calls, and
+    /// a caller that gets one of them, such as the error of a skipped item, repeats only that inner call.
+    pub(crate) fn note_success(&self) {
+        if let Some(body) = self.as_body().filter(|body| body.may_have_committed.load(Ordering::Acquire))
+            && let Some(extras) = &mut *body.extras.lock()
+        {
+            extras.has_failed_after_commit = None;
+        }
+    }
 }
 
-/// Marks the `error` of a nested call if a retry of an enclosing transaction would repeat a commit.
-/// Enclosing calls without a transaction do not count, because they commit step by step on purpose.
-pub(super) fn mark(error: Error) -> Error {
-    let is_partly_committed = |body: &Body| {
-        body.is_transactional.load(Ordering::Relaxed) && body.may_have_committed.load(Ordering::Acquire)
-    };
-    if current().is_some_and(|frame| frame.bodies().any(is_partly_committed)) {
-        error.after_inner_commit()
-    } else {
-        error
+#[cfg(feature = "sqlx")]
+impl Body {
+    fn link(&self) -> Caller {
+        let mut extras = self.extras.lock();
+        let flag = extras.get_or_insert_default().has_failed_after_commit.get_or_insert_default();
+        Caller::new(self.may_have_committed.load(Ordering::Acquire), flag.clone())
+    }
+
+    /// Gives up the call's turn, and tells the errors of its inner calls if it has failed after a commit. Every
+    /// end without [`Frame::note_success`] is a failure, including a panic and a cancellation.
+    pub(super) fn end(&self) {
+        let Some(extras) = self.extras.lock().take() else { return };
+        if let Some(flag) = &extras.has_failed_after_commit {
+            flag.store(self.may_have_committed.load(Ordering::Acquire), Ordering::Release);
+        }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use super::{Frame, current};
+use super::Frame;
 use crate::error::{Error, code::my};
 
 /// What the error of a nested call says about the transaction of an enclosing call.
@@ -39,17 +39,19 @@ impl InnerFailure {
 #[derive(Default)]
 pub(super) struct InnerFailureCell(AtomicU8);
 
-/// Records in all enclosing calls that a nested call has failed with `error`.
-pub(super) fn record(error: &Error) {
-    let Some(frame) = current().filter(|_| !error.may_have_committed()) else { return };
-
-    let failure = InnerFailure::of(error);
-    for body in frame.bodies() {
-        body.inner_failure.0.store(failure as u8 + 1, Ordering::Release);
-    }
-}
-
 impl Frame {
+    /// Records in this call and the enclosing ones that a nested call has failed with `error`.
+    pub(super) fn record_inner_failure(&self, error: &Error) {
+        if error.may_have_committed() {
+            return;
+        }
+
+        let failure = InnerFailure::of(error);
+        for body in self.bodies() {
+            body.inner_failure.0.store(failure as u8 + 1, Ordering::Release);
+        }
+    }
+
     /// Returns the latest failure of a call that was nested in this body.
     pub(in crate::call) fn inner_failure(&self) -> Option<InnerFailure> {
         let stored = self.as_body()?.inner_failure.0.load(Ordering::Acquire);

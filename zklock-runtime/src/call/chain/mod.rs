@@ -14,7 +14,8 @@
 //! - `boundary` says whether synchronous code may re-enter those locks.
 //! - `open_transaction` has the transaction that a call has begun, and `borrowers` the nested calls that
 //!   use it without a savepoint.
-//! - `inner_commits` records that a nested call may have committed a transaction of its own.
+//! - `inner_commits` records that a nested call may have committed a transaction of its own, and passes
+//!   that fact to the errors of the other nested calls.
 //! - `inner_failure` records that the body may be passing on the error of a nested call.
 //! - `rollback` records whether the writes of a failed body were undone.
 //! - `work_list` has the work that must start after the commit.
@@ -89,6 +90,7 @@ struct Body {
     just_granted: AtomicBool,
     /// Set if a nested call ran a separate transaction that may have been committed. A rollback of
     /// the enclosing call then cannot undo everything that the user's function wrote.
+    #[cfg(feature = "sqlx")]
     may_have_committed: AtomicBool,
     /// Set if the call writes in a transaction, whether zklock or the application began that transaction.
     is_transactional: AtomicBool,
@@ -99,16 +101,25 @@ struct Body {
     rollback: RollbackCell,
     #[cfg(feature = "sqlx")]
     inner_failure: InnerFailureCell,
-    /// Makes concurrent `until_commit` calls wait for this call, if they all use one transaction
-    /// through shared references.
     #[cfg(feature = "sqlx")]
-    turn: Mutex<Option<Box<TransactionTurn>>>,
+    extras: Mutex<Option<Box<Extras>>>,
     /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
     /// small.
     transaction: Mutex<Option<Box<OpenTransaction>>>,
     /// The work to run after the commit. This is unset if the call cannot register any.
     #[cfg(feature = "sqlx")]
     work_list: OnceLock<Arc<WorkList>>,
+}
+
+/// The state that few calls have. It shares one box, which keeps the frames of all other calls small.
+#[cfg(feature = "sqlx")]
+#[derive(Default)]
+struct Extras {
+    /// Makes concurrent `until_commit` calls wait for this call, if they all use one transaction
+    /// through shared references.
+    turn: Option<TransactionTurn>,
+    /// The flag that this call shares with the errors of its inner calls. The first such error creates it.
+    has_failed_after_commit: Option<Arc<AtomicBool>>,
 }
 
 /// The reference that a locked call keeps to its own `Frame`. Nested calls that joined the call's
@@ -129,10 +140,11 @@ impl Deref for OwnedFrame {
 
 impl Drop for OwnedFrame {
     fn drop(&mut self) {
-        let open = self.as_body().and_then(|body| body.transaction.lock().take());
+        let Some(body) = self.as_body() else { return };
+        let open = body.transaction.lock().take();
         drop(open);
         #[cfg(feature = "sqlx")]
-        self.set_turn(None);
+        body.end();
     }
 }
 
@@ -202,6 +214,7 @@ impl Body {
             locks,
             hold,
             just_granted: AtomicBool::new(just_granted),
+            #[cfg(feature = "sqlx")]
             may_have_committed: AtomicBool::new(false),
             is_transactional: AtomicBool::new(false),
             #[cfg(feature = "sqlx")]
@@ -211,7 +224,7 @@ impl Body {
             #[cfg(feature = "sqlx")]
             inner_failure: InnerFailureCell::default(),
             #[cfg(feature = "sqlx")]
-            turn: Mutex::new(None),
+            extras: Mutex::new(None),
             transaction: Mutex::new(None),
             #[cfg(feature = "sqlx")]
             work_list: OnceLock::new(),
@@ -221,11 +234,10 @@ impl Body {
 
 #[cfg(feature = "sqlx")]
 impl Frame {
-    /// Stores this call's exclusive right to use a transaction that concurrent calls share. `None`
-    /// gives that right up.
-    pub(super) fn set_turn(&self, turn: Option<TransactionTurn>) {
+    /// Stores this call's exclusive right to use a transaction that concurrent calls share.
+    pub(super) fn set_turn(&self, turn: TransactionTurn) {
         if let Some(body) = self.as_body() {
-            *body.turn.lock() = turn.map(Box::new);
+            body.extras.lock().get_or_insert_default().turn = Some(turn);
         }
     }
 
@@ -237,9 +249,8 @@ impl Frame {
     /// Counts the calls of this chain that have a `TransactionTurn` for the transaction with the
     /// address `transaction`.
     pub(super) fn turns_in(&self, transaction: usize) -> usize {
-        self.bodies()
-            .filter(|body| body.turn.lock().as_ref().is_some_and(|turn| turn.transaction == transaction))
-            .count()
+        let turn_of = |body: &Body| Some(body.extras.lock().as_ref()?.turn.as_ref()?.transaction);
+        self.bodies().filter(|body| turn_of(body) == Some(transaction)).count()
     }
 
     /// Makes sure that the lock's deadline is checked before the user's function starts. That check
@@ -253,15 +264,17 @@ impl Frame {
 }
 
 /// Prepares the `error` of a failed call for the bodies around that call, which may pass it on as their own.
-pub(crate) fn note_failure(error: Error) -> Error {
-    record_failure(inner_commits::mark(error))
-}
-
-/// Does the same as [`note_failure`], but leaves `error` as it is. The mark of an earlier commit in an enclosing
-/// call would also end the `retry` of a call in between, which that commit does not concern.
-pub(crate) fn record_failure(error: Error) -> Error {
+///
+/// Every form of call passes its error through this function as its last step: the generated code, and each
+/// public method that takes a lock. The steps below them therefore need not know about the enclosing calls.
+#[cold]
+pub fn note_failure(error: Error) -> Error {
     #[cfg(feature = "sqlx")]
-    inner_failure::record(&error);
+    if let Some(frame) = current() {
+        let error = error.inside(&frame.callers());
+        frame.record_inner_failure(&error);
+        return error;
+    }
     error
 }
 

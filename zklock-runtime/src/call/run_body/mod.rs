@@ -62,7 +62,7 @@ impl Guard {
         let hold = self.hold().clone();
         async move {
             let output = run.await.map_err(|interrupted| note_failure(interrupted.error(&hold)))?;
-            hold.check().map_err(|reason| hold.error(reason))?;
+            hold.check().map_err(|reason| note_failure(hold.error(reason)))?;
             Ok(output)
         }
     }

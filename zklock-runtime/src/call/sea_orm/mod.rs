@@ -117,7 +117,7 @@ async fn lend<'s, DB: SeaOrmDatabase>(
         call.borrow_transaction(id, Certainty::Known);
         let watched =
             crate::call::transactional::engine::engine::<DB>().watch_snapshot(connection, call).await;
-        watched.map_err(chain::record_failure)?;
+        watched.map_err(chain::note_failure)?;
     }
     Ok(connection)
 }

@@ -38,6 +38,10 @@ pub(super) async fn finish<DB: Database>(
         // that nested `once` calls may have set, because the flag must describe the outer call.
         set_replayed(matches!(end, Ok(End::Repeat)));
     }
+    if matches!(end, Ok(End::Commit)) {
+        call.frame.note_success();
+    }
+
     // The rarer paths are boxed, to keep their size out of every call's future.
     match end {
         Ok(End::Commit) if tx.is_joined() => boxed(commit_joined(call, tx)).await,
@@ -211,7 +215,9 @@ fn is_repeatable<DB: Database>(has_key: bool, running: Option<&Running<DB>>, err
 /// transactions of their own, the error claims no rollback and allows no repeat.
 fn fail(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
     let error = if call.frame.may_have_committed() {
-        transaction::after_rollback(call.guard.hold(), error, false)
+        let error = transaction::after_rollback(call.guard.hold(), error, false);
+        // An error such as `Fenced` has no field that could admit the commit.
+        if error.has_unknown_outcome() { error } else { error.inside(&call.frame.callers()) }
     } else if is_repeatable {
         error.repeatable()
     } else {

@@ -52,7 +52,7 @@ pub(crate) fn lock(
     )]
     purpose: Purpose,
 ) -> BoxFuture<'_, Result<Call, Error>> {
-    let lock = async move {
+    Box::pin(async move {
         let path = request.paths.first();
         let kind = request.options.kind;
         if !matches!(kind, Kind::Fair | Kind::Unfair | Kind::Write) {
@@ -94,13 +94,14 @@ pub(crate) fn lock(
         }?;
 
         call.record_holder();
-        call.frame.set_turn(turn);
+        if let Some(turn) = turn {
+            call.frame.set_turn(turn);
+        }
         call.frame.mark_as_transactional();
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
         caveats::warn(&call, tx, has_timeout, template).await;
         Ok(call)
-    };
-    Box::pin(async move { lock.await.map_err(chain::record_failure) })
+    })
 }
 
 async fn take_turn(request: &LockRequest, transaction: usize) -> Result<TransactionTurn, Error> {

@@ -77,7 +77,10 @@ impl Attempts {
     ) -> Option<BoxFuture<'static, bool>> {
         let retry = (*self.0).as_mut().ok()?;
         match result {
-            Ok(value) => retry.after_value(if retry.is_body_undone() { cause(value) } else { None }),
+            Ok(value) => {
+                let mut cause = Some(cause);
+                retry.after_value(&mut || cause.take()?(value))
+            }
             Err(error) => retry.after_error(error),
         }
     }
