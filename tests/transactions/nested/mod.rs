@@ -8,6 +8,7 @@ mod deadlines;
 mod guess;
 mod inner_commits;
 mod innodb_costs;
+mod live_guards;
 mod lock_timeout;
 mod locking_reads;
 mod lost_transaction;

@@ -187,6 +187,46 @@ impl Hold {
         self.is_given_away() && outer.any(|hold| hold.is_in_use())
     }
 
+    /// Returns `true` while a call or a guard uses this grant of the store. A transaction that only keeps the lock
+    /// is no user.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn has_user(&self) -> bool {
+        self.is_in_use() || self.has_live_inner_guard()
+    }
+
+    /// Waits until [`has_user`](Self::has_user) is `false`. This future is cancel safe.
+    #[cfg(feature = "postgres")]
+    pub(crate) async fn unused(&self) {
+        loop {
+            let change = self.change();
+            if !self.has_user() {
+                return;
+            }
+            change.await;
+        }
+    }
+
+    /// Records that this hold belongs to a plain guard that has re-entered a lock.
+    pub(super) fn register_inner_guard(self: &Arc<Self>) {
+        let mut slot = self.root().slot.lock();
+        let guards = &mut slot.work().inner_guards;
+        if guards.len() == guards.capacity() {
+            guards.retain(|guard| guard.strong_count() > 0);
+        }
+        guards.push(Arc::downgrade(self));
+    }
+
+    /// Returns `true` while a plain guard that has re-entered the same grant of the store is held.
+    pub(crate) fn has_live_inner_guard(&self) -> bool {
+        // Inspecting or dropping a guard's hold may lock the root's `slot` mutex, so copy the list first.
+        let guards = self.root().slot.lock().work.as_ref().map(|work| work.inner_guards.clone());
+        guards
+            .iter()
+            .flatten()
+            .filter_map(Weak::upgrade)
+            .any(|guard| guard.is_in_use() && guard.status().is_ok())
+    }
+
     fn is_in_use(&self) -> bool {
         matches!(self.state(), State::Held | State::Committing) && !self.is_given_away()
     }

@@ -302,7 +302,12 @@ impl Hold {
     }
 
     pub(crate) fn mark_as_plain_guard(self: &Arc<Self>) {
-        self.parts().iter().for_each(|part| part.life.update(|life| life.has_plain_guard = true));
+        for part in self.parts() {
+            part.life.update(|life| life.has_plain_guard = true);
+            if part.is_nested() {
+                part.register_inner_guard();
+            }
+        }
     }
 
     fn has_plain_guard(&self) -> bool {

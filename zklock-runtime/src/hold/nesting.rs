@@ -86,6 +86,12 @@ impl Hold {
         root
     }
 
+    /// Does the same as [`root`](Self::root) for a caller that needs the `Arc`.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn grant(self: &Arc<Self>) -> &Arc<Self> {
+        self.parents().first().map_or(self, Self::grant)
+    }
+
     /// Returns `true` if the path stays locked after this call releases it. That happens if an
     /// outer call still holds the same lock, or if this call wrote in an outer transaction that is
     /// still open.

@@ -50,6 +50,9 @@ pub(super) struct Work {
     /// The hold of the latest inner call to use this lock, if the lock stays taken for an outer
     /// transaction. Concurrent calls of that transaction wait until that inner call has returned.
     pub(super) turn: Weak<Hold>,
+    /// The plain guards that have re-entered this lock. Unlike a call, such a guard can outlive the holder that it
+    /// has re-entered.
+    pub(super) inner_guards: Vec<Weak<Hold>>,
     pub(super) release_wanted: bool,
     /// The error from removing the lock from the store, if that failed. The field is in this lazily
     /// allocated struct because errors are rare, and it would otherwise enlarge every `Hold`.

@@ -24,13 +24,15 @@ use crate::{
 /// A lock with `at_least` is skipped, because its next call must not run within the minimum period.
 ///
 /// A `Guard` that the store has granted does not have the turn if only a joined call under it has written in
-/// the transaction. That guard still excludes other calls until it is dropped.
+/// the transaction. Nor does a guard that has re-entered the lock, and has outlived its enclosing holder. Such
+/// guards still exclude other calls until they are dropped.
 pub(super) fn try_enter<'k>(
     locks: &Locks,
     kept: impl IntoIterator<Item = &'k Arc<Hold>>,
     options: LockOptions,
 ) -> Option<Result<Arc<Hold>, Error>> {
-    let is_in_use = |kept: &Hold| kept.is_turn_taken() || kept.is_kept_for_running_call();
+    let is_in_use =
+        |kept: &Hold| kept.is_turn_taken() || kept.is_kept_for_running_call() || kept.has_live_inner_guard();
     let mut candidates = kept.into_iter().filter(|kept| !kept.has_minimum_period());
     let free = candidates.find(|kept| kept.granted_kind() == Kind::Read || !is_in_use(kept))?;
 

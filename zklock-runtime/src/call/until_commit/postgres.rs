@@ -8,10 +8,11 @@ use std::{sync::Arc, time::Duration};
 
 use uuid::Uuid;
 
-use super::Purpose;
+use super::{Purpose, reentered};
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
+    boxed::boxed,
     call::{
         acquire::{
             Acquired, LockRequest, Trace, Via, acquire_all, as_running_call, busy::OPEN_TRANSACTION,
@@ -115,6 +116,14 @@ impl Locking<'_> {
             match entry.filter(|entry| entry.is_transaction_lock || self.purpose == Purpose::Token) {
                 Some(entry) => listed.push((path, *entry)),
                 None => missing.push(Ok(path.clone())),
+            }
+        }
+
+        // A call without a body adds no holder, because its transaction already has these paths.
+        if self.purpose != Purpose::Token {
+            for (path, entry) in &listed {
+                boxed(reentered::wait_for_holder(self.request, path, entry.attempt, self.asked, self.until))
+                    .await?;
             }
         }
 
@@ -336,6 +345,7 @@ impl Locking<'_> {
             Outcome::Ready { is_local, .. } => {
                 hold.check().map_err(|reason| hold.error(reason).with_rolled_back(true))?;
                 if may_lock {
+                    reentered::remember(hold);
                     list(is_local).write(self.tx).await.map_err(|error| self.failed(error))?;
                 }
                 if !is_local {
