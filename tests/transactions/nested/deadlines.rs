@@ -1,13 +1,17 @@
 //! A kept lock follows the outer deadline, and its end stops the outer body.
 
-use std::{future::pending, time::Duration};
+use std::{
+    future::pending,
+    thread,
+    time::{Duration, Instant},
+};
 
 use zklock::{
     Database, Error, Locks, TestClock,
     sqlx::{MySql, Pool, Postgres, Sqlite, Transaction},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, soon};
+use zklock_fixtures::{Outcome, PATIENCE, Problem, soon};
 
 use super::{
     Called, declared, guessed, joined, mariadb_url, on_every_store, outer, postgres_url, sqlite_url,
@@ -80,6 +84,36 @@ async fn g06_only_a_written_timeout_limits_a_kept_lock() -> Outcome {
     check_deadlines::<MySql>(&mariadb_url().await?).await?;
     let folder = tempfile::tempdir()?;
     check_deadlines::<Sqlite>(&sqlite_url(&folder)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g06_a_call_under_a_kept_lock_reports_the_timeout_that_has_ended_its_transaction() -> Outcome {
+    let clock = TestClock::new();
+    let pool = Pool::<Postgres>::connect(&postgres_url().await?).await?;
+    let builder = Locks::builder("memory:").default_timeout(None).grace(100 * HOUR);
+    let locks = &builder.test_clock(&clock).pool(pool).await?;
+
+    let mut checked = Ok(());
+    let stopped = outer::<Postgres, _>(locks, async |tx| {
+        declared(locks).await?;
+        let brief = locks.mutex("/brief").timeout(HOUR);
+        brief.transaction_on::<Postgres, _, Error>(tx, async |_| Ok(())).await?;
+        let guard = locks.mutex("/inner").acquire().await?;
+
+        // The body must not yield, because zklock would stop it before it has checked the guard.
+        clock.advance(2 * HOUR);
+        let deadline = Instant::now() + PATIENCE;
+        while guard.is_held() && Instant::now() < deadline {
+            thread::yield_now();
+        }
+        checked = guard.check();
+        Ok(())
+    })
+    .await;
+
+    assert!(matches!(checked, Err(Error::Overrun { .. })), "{checked:?}");
+    assert!(matches!(stopped, Err(Problem::Lock(Error::Overrun { .. }))), "{stopped:?}");
+    Ok(())
 }
 
 #[tokio::test]

@@ -107,7 +107,10 @@ impl Hold {
 
     fn recorded_outer_end(&self) -> Option<LostReason> {
         let end = |parent: &Arc<Self>| {
-            if parent.is_kept() { parent.recorded_outer_end() } else { parent.recorded_end() }
+            if parent.is_kept() {
+                return parent.recorded_outer_end();
+            }
+            parent.recorded_end().map(|reason| parent.cause_of_end(reason))
         };
         self.parents().iter().find_map(end)
     }

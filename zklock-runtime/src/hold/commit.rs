@@ -58,7 +58,8 @@ impl Hold {
         let mut start = || {
             for outer in self.outer() {
                 let requires = if outer.is_kept() { Requires::HeldOrKept } else { requires };
-                outer.life.update(|life| life.start_nested_commit(requires))?;
+                let started = outer.life.update(|life| life.start_nested_commit(requires));
+                started.map_err(|reason| outer.cause_of_end(reason))?;
                 counted.push(outer);
             }
             self.life.update(Life::start_commit)

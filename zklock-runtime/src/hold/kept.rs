@@ -103,6 +103,21 @@ impl Hold {
         self.state() == State::Released && self.is_needed_outside()
     }
 
+    /// Returns the reason to report to the calls that have re-entered this lock, which has ended for `reason`.
+    ///
+    /// A kept lock was released when its inner call returned, and has ended only because its keeper has. The
+    /// release would hide that cause, which is usually a `timeout`.
+    pub(super) fn cause_of_end(&self, reason: LostReason) -> LostReason {
+        if reason != LostReason::Released {
+            return reason;
+        }
+        let end_of = |(keeper, _): (Arc<Self>, _)| match keeper.state() {
+            State::Ended(reason) => Some(reason),
+            State::Held | State::Committing | State::Released => None,
+        };
+        self.keepers().into_iter().find_map(end_of).unwrap_or(reason)
+    }
+
     /// Returns `true` if this guard belongs to a transaction that keeps the lock only on a guess.
     pub(crate) fn is_kept_on_guess(&self) -> bool {
         let slot = self.root().slot.lock();

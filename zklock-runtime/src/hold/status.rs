@@ -19,7 +19,12 @@ impl Hold {
         if self.state() == State::Released {
             return Err(LostReason::Released);
         }
-        let ended = |parent: &Arc<Self>| if parent.is_kept() { parent.loss() } else { parent.status().err() };
+        let ended = |parent: &Arc<Self>| {
+            if parent.is_kept() {
+                return parent.loss();
+            }
+            parent.status().err().map(|reason| parent.cause_of_end(reason))
+        };
         self.own_loss().or_else(|| self.parents().iter().find_map(ended)).map_or(Ok(()), Err)
     }
 
