@@ -6,9 +6,17 @@ use zklock_testkit::MySql;
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     // The other cases run only on MariaDB, and some of them use its settings.
-    for cases in
-        ["forms", "retry", "retry_innodb", "retry_nested", "routes", "sharing", "two_writers", "waiting"]
-    {
+    for cases in [
+        "forms",
+        "retry",
+        "retry_broken",
+        "retry_innodb",
+        "retry_nested",
+        "routes",
+        "sharing",
+        "two_writers",
+        "waiting",
+    ] {
         MySql::repeat(&format!("mariadb::{cases}::"), &[]).await?;
     }
     for test in ["a_locking_read_after_a_fenced_call", "a_connection_returns_to_its_pool"] {
@@ -33,9 +41,14 @@ async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     }
     MySql::repeat("innodb_costs::", &counting).await?;
     // A non-transactional table affects the whole server, so these tests run alone too.
-    for test in
-        ["g12_a_deadlock_that", "g12_a_deadlock_with", "g12_a_lock_timeout", "g12_no_write", "g14_an_outage"]
-    {
+    for test in [
+        "g12_a_deadlock_that",
+        "g12_a_deadlock_with",
+        "g12_a_lock_timeout",
+        "g12_no_write",
+        "g14_an_outage",
+        "g14_a_demotion",
+    ] {
         MySql::repeat(&format!("surviving_writes::{test}"), &[]).await?;
     }
     Ok(())

@@ -118,6 +118,28 @@ impl Shop {
         Ok(())
     }
 
+    /// Does the same as `meet_outage`, but a statement of the body meets the outage.
+    #[zk_lock(path = "/orders/3", locks = self.locks, once, retry = 3, transactional(pool = self.reconnect()))]
+    async fn meet_outage_in_body(&mut self, #[tx] tx: &mut MySqlConnection) -> Result<()> {
+        if self.write_journal(tx).await? == 1 {
+            self.proxy.refuse();
+            self.proxy.cut();
+        }
+        Ok(raw_sql("DO 0").execute(tx).await.map(drop)?)
+    }
+
+    /// The server is read-only during one statement of the first run.
+    #[zk_lock(path = "/orders/4", locks = self.locks, once, retry = 3, transactional(pool = pool))]
+    async fn meet_demotion(&mut self, pool: &MySqlPool, #[tx] tx: &mut MySqlConnection) -> Result<()> {
+        if self.write_journal(tx).await? > 1 {
+            return Ok(());
+        }
+        raw_sql("SET GLOBAL read_only = 1").execute(&self.direct).await?;
+        let refused = raw_sql(UPDATE).execute(tx).await.unwrap_err();
+        raw_sql("SET GLOBAL read_only = 0").execute(&self.direct).await?;
+        Err(refused.into())
+    }
+
     fn reconnect(&self) -> MySqlPool {
         self.proxy.heal().unwrap();
         self.proxied.clone()
@@ -248,6 +270,33 @@ async fn g14_an_outage_is_retried_unless_a_write_may_have_survived() -> Result<(
                 result.map_err(|error| (zklock::may_have_committed(&*error), zklock::is_retryable(&*error)));
             assert_eq!(advice, if runs == 2 { Ok(()) } else { Err((true, false)) });
         }
+
+        let result = soon("the call", Box::pin(shop.meet_outage_in_body())).await;
+        assert_eq!(
+            (shop.runs_and_rows().await?, result.is_ok()),
+            ((runs, 1), runs == 2),
+            "{engine}: {result:?}"
+        );
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_demotion_under_the_body_is_retried_unless_a_write_has_survived() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for (engine, runs) in ENGINES {
+        let mut shop = Shop::open(&server, engine).await?;
+        // `read_only` does not apply to the administrator.
+        raw_sql("CREATE USER IF NOT EXISTS shop; GRANT ALL ON * TO shop").execute(&shop.direct).await?;
+        let pool = MySqlPool::connect_with((*shop.direct.connect_options()).clone().username("shop")).await?;
+
+        let result = soon("the call", Box::pin(shop.meet_demotion(&pool))).await;
+        assert_eq!(
+            (shop.runs_and_rows().await?, result.is_ok()),
+            ((runs, 1), runs == 2),
+            "{engine}: {result:?}"
+        );
         shop.drop_journal().await?;
     }
     Ok(())

@@ -10,6 +10,7 @@ mod idle_limit;
 mod inner_arguments;
 mod long_lists;
 mod retry;
+mod retry_broken;
 mod retry_innodb;
 mod retry_lost_replies;
 mod retry_nested;
@@ -35,6 +36,10 @@ const TIMEOUTS: &str = "SELECT CAST(variable_value AS SIGNED) FROM information_s
                         WHERE variable_name = 'MAX_STATEMENT_TIME_EXCEEDED'";
 
 const IDLE_FOR_TWO_MINUTES: &str = "SET idle_transaction_timeout = 120";
+
+/// A statement with which the server ends the connection that sends it, as it does in a shutdown.
+const DISCONNECT: &str = "KILL CONNECTION_ID()";
+
 const BEGIN_READ_ONLY: &str = "START TRANSACTION READ ONLY";
 
 #[tokio::test]

@@ -9,6 +9,7 @@ mod idle_limit;
 mod inner_arguments;
 mod long_lists;
 mod retry;
+mod retry_broken;
 mod retry_lost_replies;
 mod retry_nested;
 mod retrying;
@@ -32,6 +33,10 @@ const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
 const TIMEOUTS: &str = "SELECT 0::int8";
 
 const IDLE_FOR_TWO_MINUTES: &str = "SET idle_in_transaction_session_timeout = '2min'";
+
+/// A statement with which the server ends the connection that sends it, as it does in a shutdown.
+const DISCONNECT: &str = "SELECT pg_terminate_backend(pg_backend_pid())";
+
 const BEGIN_READ_ONLY: &str = "BEGIN READ ONLY";
 
 #[zk_lock(path = "/orders", locks = locks, transactional(isolation = "repeatable read"))]

@@ -6,8 +6,12 @@
 //! - An attempt is repeated only if it has committed nothing, or if its `once` key covers everything that it
 //!   may have committed.
 //! - An unknown outcome remains the result of the call until a later attempt succeeds.
+//!
+//! If the connection breaks under a body with a key, the attempt is repeated without a confirmed rollback. zklock
+//! has sent no COMMIT, and a COMMIT of the body would have included the key's record. The next attempt therefore
+//! settles the outcome when it claims the key: either the key is free, or `Claim::leftover_error` judges its record.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use super::{
     acquire::{LockRequest, Via},
@@ -21,7 +25,7 @@ use crate::{
     error::{Cause, Error, FailedAttempt},
     hold::Hold,
     observe::log,
-    transaction::BoxFuture,
+    transaction::{BoxFuture, Once},
 };
 
 /// The upper bounds of the random pauses between the attempts.
@@ -51,6 +55,8 @@ pub(crate) struct Retry {
     unknown: Option<Error>,
     /// The time at which the first such attempt asked for its lock.
     unknown_since: Option<Tick>,
+    /// Set from an attempt whose connection broke under its body until another attempt has claimed the key.
+    has_unsettled_break: bool,
     /// Whether the server must be asked for non-transactional tables before the body runs again. No key covers
     /// writes to such tables, and an attempt with an unknown outcome may not have reached the server to ask.
     pub(crate) must_check_tables: bool,
@@ -60,6 +66,7 @@ pub(crate) struct Retry {
 struct Body {
     frame: Arc<Frame>,
     hold: Arc<Hold>,
+    has_key: bool,
     started: Tick,
 }
 
@@ -76,6 +83,7 @@ impl Retry {
             body: None,
             unknown: None,
             unknown_since: None,
+            has_unsettled_break: false,
             must_check_tables: false,
         }
     }
@@ -94,11 +102,12 @@ impl Retry {
         Ok(self.request.clone())
     }
 
-    /// Records that the body of `call` is about to run. `keep` is the lifetime of its `once` key.
+    /// Records that the body of `call` is about to run, and that the call has claimed the key `once`.
     ///
     /// After an unknown outcome, a missing record proves that nothing was committed only if the record cannot
     /// have expired. Half of `keep` leaves room for the rounding and the drift of the database's clock.
-    pub(crate) fn start_body(&mut self, call: &Call, keep: Option<Duration>) -> Result<(), Error> {
+    pub(crate) fn start_body(&mut self, call: &Call, once: Option<&Once>) -> Result<(), Error> {
+        let keep = once.and_then(|once| once.keep);
         let started = self.request.locks.clock().now();
         if self.unknown_since.zip(keep).is_some_and(|(since, keep)| started.since(since) >= keep / 2) {
             return Err(Error::config(
@@ -106,8 +115,20 @@ impl Retry {
                  choose a longer `keep`",
             ));
         }
-        self.body = Some(Body { frame: Arc::clone(&call.frame), hold: call.guard.hold().clone(), started });
+
+        let frame = Arc::clone(&call.frame);
+        self.body = Some(Body { frame, hold: call.guard.hold().clone(), has_key: once.is_some(), started });
         Ok(())
+    }
+
+    /// Records that the last checks before the body have passed. The key was free and all tables are
+    /// transactional, so an attempt whose connection broke has committed nothing.
+    pub(crate) fn pass_checks(&mut self) {
+        self.must_check_tables = false;
+        self.has_unsettled_break = false;
+        if self.unknown.is_none() {
+            self.unknown_since = None;
+        }
     }
 
     /// Ends an attempt whose result is a value: a success, a stored result or the body's own error. `cause`
@@ -118,18 +139,26 @@ impl Retry {
     ) -> Option<BoxFuture<'static, bool>> {
         let Some(body) = self.body.take().filter(|body| body.frame.rollback().is_some()) else {
             self.unknown = None;
+            self.has_unsettled_break = false;
             return None;
         };
+
+        let is_disconnected = body.frame.is_disconnected();
         if !body.is_undone() {
-            log!(info: path = %self.request.paths.first(), function = self.request.options.function,
-                "the body has failed, and is not retried, because it or an inner call may have committed writes");
-            self.forbid_repeat_by_caller();
-            return None;
+            if !is_disconnected {
+                log!(info: path = %self.request.paths.first(), function = self.request.options.function,
+                    "the body has failed, and is not retried, because it or an inner call may have committed writes");
+                self.forbid_repeat_by_caller();
+                return None;
+            }
+            self.has_unsettled_break = true;
+            self.unknown_since.get_or_insert(self.asked);
+            self.must_check_tables = true;
         }
         self.spend_wait(body.started);
 
         let callers = chain::current().map(|frame| frame.callers()).unwrap_or_default();
-        let cause = FailedAttempt { callers }.judge(cause)?;
+        let cause = FailedAttempt { callers, has_key: body.has_key, is_disconnected }.judge(cause)?;
         self.pause(cause, Some(body.hold))
     }
 
@@ -147,7 +176,7 @@ impl Retry {
             self.unknown = Some(error.clone());
             self.unknown_since.get_or_insert(self.asked);
             self.must_check_tables = true;
-        } else if self.unknown.is_some() {
+        } else if self.unknown.is_some() || self.has_unsettled_break {
             log!(warn: path = %self.request.paths.first(), %error, "a repeat has failed, so the outcome of \
                 an earlier attempt is still unknown");
         }
@@ -185,9 +214,25 @@ impl Retry {
         self.pause(error.to_string(), None)
     }
 
-    /// Returns the error that replaces the result of the last attempt, if an outcome is still unknown.
-    pub(crate) fn take_unknown(&mut self) -> Option<Error> {
-        self.unknown.take()
+    /// Returns the error that replaces the result of the last attempt, if an outcome is still unknown. `last` is
+    /// that attempt's error, unless it has returned a value.
+    pub(crate) fn take_unknown(&mut self, last: Option<&Error>) -> Option<Error> {
+        let unknown = self.unknown.take();
+        if !mem::take(&mut self.has_unsettled_break) || last.is_some_and(Error::has_unknown_outcome) {
+            return unknown;
+        }
+
+        log!(warn: path = %self.request.paths, function = self.request.options.function,
+            "the body failed, and the rollback of its transaction could not be confirmed; some writes may have \
+             been committed, so check the data before retrying");
+
+        // The application's own error stays. An error of zklock could invite a new call with the same key, and that
+        // call would take the record of the body's own COMMIT for a success.
+        let later = last.or(unknown.as_ref())?;
+        let reason =
+            format!("the connection broke under the body, and another attempt ended as `{}`", later.kind());
+        let source = Cause::hiding_state(reason);
+        Some(Error::TransactionEnded { path: self.request.paths.first().clone(), source })
     }
 
     /// The error of an earlier unknown outcome invites the caller to repeat the call with the same key. This
@@ -224,6 +269,7 @@ impl Retry {
         let function = options.function;
         let until = locks.clock().now() + jitter(self.pauses.next_pause());
         let is_unknown = self.unknown.is_some();
+        let is_after_break = self.has_unsettled_break;
 
         Some(Box::pin(async move {
             let paused = async {
@@ -242,6 +288,9 @@ impl Retry {
             if is_unknown {
                 log!(warn: %path, function, retry, limit, cause, "retrying a call, one of whose attempts may \
                     have committed; if so, the call returns its stored result, and its `after_commit` work does not run");
+            } else if is_after_break {
+                log!(info: %path, function, retry, limit, cause, "retrying a call whose connection has broken before \
+                    its COMMIT; its `once` key keeps it from committing twice");
             } else {
                 log!(info: %path, function, retry, limit, cause, "retrying a call that has committed nothing");
             }

@@ -4,8 +4,11 @@
 //! particular whether a retry is safe, `cause` interprets the underlying error of a driver, and
 //! `message` has the text of each error. An error never claims that writes were rolled back unless
 //! that is known (G12). `callers` links the error of an inner call to the calls around it. `retry` also
-//! classifies the errors of a body, and `http` and `axum` build responses.
+//! classifies the errors of a body, for the option `retry` with the help of `attempt` and `failover`. `http` and
+//! `axum` build responses.
 
+#[cfg(feature = "sqlx")]
+mod attempt;
 #[cfg(feature = "axum")]
 mod axum;
 mod callers;
@@ -17,6 +20,8 @@ pub(crate) mod code;
 #[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
 pub(crate) mod diesel;
 mod dns;
+#[cfg(feature = "sqlx")]
+mod failover;
 mod http;
 pub(crate) mod login;
 mod marks;
@@ -27,13 +32,13 @@ mod sea_orm;
 
 use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
+#[cfg(feature = "sqlx")]
+pub(crate) use self::attempt::FailedAttempt;
 #[cfg(feature = "axum")]
 pub(crate) use self::axum::KEY_HEADER;
 pub(crate) use self::callers::Caller;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::cause::is_tls_mistake;
-#[cfg(feature = "sqlx")]
-pub(crate) use self::retry::FailedAttempt;
 pub use self::{
     cause::Cause,
     retry::{is_retryable, may_have_committed},

@@ -2,7 +2,9 @@
 
 use std::{cell::Cell, error::Error as StdError};
 
-use super::{Caller, Error};
+use super::Error;
+#[cfg(feature = "sqlx")]
+use super::FailedAttempt;
 
 /// Returns `true` if a `transactional` call that failed with `error` can safely be repeated, and a
 /// later attempt may succeed. Unlike [`Error::is_retryable`], this also covers the body's errors.
@@ -10,7 +12,9 @@ use super::{Caller, Error};
 /// The function searches `error` and its sources. If it finds a zklock [`Error`], that error
 /// decides. An error of a database library whose cargo feature is on is retryable if it reports a conflict with another
 /// transaction: a serialization failure, a deadlock, or a row or file that stayed locked. No other
-/// error is retryable, not even a broken connection, whose last statement may have taken effect.
+/// error is retryable, not even a broken connection, whose last statement may have taken effect. Only inside
+/// the `retry_if` of a call with `once` does this function also accept the errors of a failover, because the key
+/// makes that call safe to repeat.
 ///
 /// Prefer the attribute's option `retry`, which also knows what the body has committed. In a loop of your own,
 /// repeat exactly one transaction, and stop at an error that [may have committed](may_have_committed),
@@ -30,6 +34,11 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
     let (visited, source) = inspect(error);
     if let Some(visited) = visited {
         return visited.is_retryable;
+    }
+
+    #[cfg(feature = "sqlx")]
+    if FailedAttempt::with(|attempt| attempt.is_failover(error)) {
+        return true;
     }
 
     #[cfg(feature = "sqlx")]
@@ -130,31 +139,6 @@ fn is_conflict(reply: &dyn sqlx::error::DatabaseError) -> bool {
     false
 }
 
-/// What the option `retry` knows about an attempt whose body has returned an error.
-#[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions are retried"))]
-pub(crate) struct FailedAttempt {
-    /// The calls around the one that has `retry`. Their commits are not repeated by another attempt.
-    pub(crate) callers: Vec<Caller>,
-}
-
-impl FailedAttempt {
-    /// Runs `predicate`, inside which [`is_retryable`] uses the facts of this attempt. The facts cannot be an
-    /// argument, because a function that the user has named with `retry_if` calls `is_retryable` too.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn judge(self, predicate: &mut dyn FnMut() -> Option<String>) -> Option<String> {
-        ATTEMPT.sync_scope(self, predicate)
-    }
-
-    fn is_inside(&self, caller: &Caller) -> bool {
-        self.callers.iter().any(|around| around.is_same_call(caller))
-    }
-}
-
-tokio::task_local! {
-    /// Set inside [`FailedAttempt::judge`].
-    static ATTEMPT: FailedAttempt;
-}
-
 /// What a search needs to know about an [`Error`].
 #[derive(Clone, Copy)]
 struct Visited {
@@ -174,11 +158,9 @@ thread_local! {
 /// those wrappers only forward `source`. The search would then find the deadlock that caused a
 /// `TransactionEnded`, and would allow the retry of a call that was partly committed.
 pub(super) fn visit(error: &Error) {
-    let forbids_repeat = |caller: &Caller| {
-        caller.forbids_repeat() && !ATTEMPT.try_with(|attempt| attempt.is_inside(caller)).unwrap_or(false)
-    };
-    LAST_VISITED.set(Some(Visited {
-        is_retryable: error.is_retryable() && !error.callers().iter().any(forbids_repeat),
-        may_have_committed: error.may_have_committed(),
-    }));
+    let is_retryable = error.is_retryable() && !error.follows_commit();
+    #[cfg(feature = "sqlx")]
+    let is_retryable = is_retryable || FailedAttempt::with(|attempt| attempt.may_repeat_inner_call(error));
+
+    LAST_VISITED.set(Some(Visited { is_retryable, may_have_committed: error.may_have_committed() }));
 }

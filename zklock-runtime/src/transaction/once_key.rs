@@ -38,6 +38,9 @@ pub struct Once {
     /// Set if a COMMIT of this call got no reply. A later attempt must then prove that the synchronous replicas have
     /// the record, and this is the time limit for each step of that proof.
     pub(crate) proof_limit: OnceLock<Duration>,
+    /// Set if an attempt of this call has failed before zklock's COMMIT, and its rollback was not confirmed. A
+    /// record may then come from that body's own COMMIT.
+    pub(crate) has_unconfirmed_rollback: AtomicBool,
     /// The value of PostgreSQL's setting `role` when the key was claimed.
     #[cfg(feature = "postgres")]
     pub(crate) role: crate::sync::Mutex<String>,
@@ -156,6 +159,7 @@ impl Once {
             role: crate::sync::Mutex::default(),
             is_table_off_path: AtomicBool::new(false),
             proof_limit: OnceLock::new(),
+            has_unconfirmed_rollback: AtomicBool::new(false),
             template: stored(template),
             key: stored(key),
             function: stored(function),

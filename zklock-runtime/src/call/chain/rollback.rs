@@ -18,6 +18,7 @@ pub(crate) enum Rollback {
 pub(super) struct RollbackCell {
     is_set: AtomicBool,
     is_certain: AtomicBool,
+    is_disconnected: AtomicBool,
 }
 
 impl Frame {
@@ -26,6 +27,19 @@ impl Frame {
             body.rollback.is_certain.store(rollback == Rollback::Certain, Ordering::Relaxed);
             body.rollback.is_set.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Records that the connection of a call with `once` and `retry` has failed under its body, and that nothing
+    /// suggests a partial commit.
+    pub(in crate::call) fn mark_as_disconnected(&self) {
+        if let Some(body) = self.as_body() {
+            body.rollback.is_disconnected.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether [`mark_as_disconnected`](Self::mark_as_disconnected) was called.
+    pub(in crate::call) fn is_disconnected(&self) -> bool {
+        self.as_body().is_some_and(|body| body.rollback.is_disconnected.load(Ordering::Relaxed))
     }
 
     /// Returns `None` unless the call has rolled back without trying to commit.

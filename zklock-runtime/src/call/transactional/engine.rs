@@ -77,6 +77,9 @@ pub(crate) trait Engine<DB: Database>: Sync {
         tx: &'f mut Tx<'_, DB>,
         checks_tables: bool,
     ) -> BoxFuture<'f, Result<(), Error>> {
+        if let Some(running) = tx.running() {
+            running.mark_as_attempt_of_retry();
+        }
         Box::pin(tx.prepare_for_retry(checks_tables))
     }
 

@@ -1,6 +1,9 @@
 //! Ends the transaction of a call, releases its lock, and chooses the result that the caller gets.
 
-use std::{mem, sync::Arc};
+use std::{
+    mem,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{
     after_commit::{self, TakenWork},
@@ -14,7 +17,7 @@ use crate::{
     boxed::{BoxFuture, boxed},
     call::{
         chain::{
-            InnerFailure, OpenTransaction,
+            InnerFailure, OpenTransaction, Rollback,
             work_list::{Work, WorkList},
         },
         granted::Call,
@@ -60,7 +63,8 @@ async fn roll_back<DB: Database>(
 ) -> Step<'static> {
     let hold = call.guard.hold();
     let running = tx.running().cloned();
-    let has_key = tx.claim().is_some();
+    let once = tx.claim().map(|claim| claim.once.clone());
+    let has_key = once.is_some();
     let proof = if end == End::Repeat { replication_proof(&mut tx).await } else { None };
 
     let inner_failure = inner_failure(&call, &mut tx);
@@ -78,6 +82,14 @@ async fn roll_back<DB: Database>(
         open.inside.undone();
     }
     call.frame.set_rollback(rollback);
+    if let Some((once, running)) = once.zip(running.as_ref()) {
+        if rollback == Rollback::Unconfirmed {
+            once.has_unconfirmed_rollback.store(true, Ordering::Relaxed);
+        }
+        if running.may_retry_after_disconnect() && !call.frame.may_have_committed() {
+            call.frame.mark_as_disconnected();
+        }
+    }
 
     match report {
         Report::Value(ending) => {
@@ -89,7 +101,12 @@ async fn roll_back<DB: Database>(
                 return fail(call, error, false);
             }
 
-            observe_rollback(&call, ending);
+            // `retry` warns only if no later attempt settles the outcome.
+            if matches!(ending, Ending::Unknown) && call.frame.is_disconnected() {
+                observe::outcome(call.guard.span(), "unknown");
+            } else {
+                observe_rollback(&call, ending);
+            }
             Step::Done
         }
         Report::RowChanged => {

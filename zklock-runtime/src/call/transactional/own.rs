@@ -54,6 +54,11 @@ pub(super) async fn begin_own<'a, DB: Database>(
         return Err(nested);
     }
 
+    if let Some(leftover) = tx.claim().and_then(|claim| claim.leftover_error()) {
+        tx.rollback().await;
+        return Err(leftover);
+    }
+
     if let (Some(running), Some(connection)) = (tx.running().cloned(), tx.connection_id()) {
         if running.row.is_some() {
             // The sweep is a task of its own, and keeps running when its handle is dropped.

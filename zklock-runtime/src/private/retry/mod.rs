@@ -55,13 +55,13 @@ impl Attempts {
         call: &Call,
         tx: &'t mut Tx<'_, T::Database>,
     ) -> BoxFuture<'t, Result<T::Slot<'t>, Error>> {
-        let keep = tx.claim().and_then(|claim| claim.once.keep);
-        let started = (*self.0).as_mut().map_or(Ok(()), |retry| retry.start_body(call, keep));
+        let once = tx.claim().map(|claim| &*claim.once);
+        let started = (*self.0).as_mut().map_or(Ok(()), |retry| retry.start_body(call, once));
         Box::pin(async move {
             started?;
             let retry = (*self.0).as_mut().map_err(|error| error.clone())?;
             engine().prepare_for_retry(tx, retry.must_check_tables).await.map_err(before_the_body)?;
-            retry.must_check_tables = false;
+            retry.pass_checks();
             T::open(tx).await
         })
     }
@@ -87,7 +87,8 @@ impl Attempts {
 
     /// Returns the result of the call, given that of its last attempt.
     pub fn finish<R>(&mut self, last: Result<R, Error>) -> Result<R, Error> {
-        (*self.0).as_mut().ok().and_then(Retry::take_unknown).map_or(last, Err)
+        let Ok(retry) = &mut *self.0 else { return last };
+        retry.take_unknown(last.as_ref().err()).map_or(last, Err)
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::UNFINISHED;
+use super::{UNFINISHED, record::may_be_leftover};
 use crate::{
     background::clock::Tick,
     observe::SharedSpan,
@@ -61,7 +61,7 @@ pub(crate) async fn finished_record<DB: Database>(
         };
         if let Ok(Ok(record)) = timeout(RESTORE_TIMEOUT, read).await {
             state.shortage.overload.record_lookup(record.is_some(), is_slow);
-            return record;
+            return record.filter(|record| !may_be_leftover(record, &once));
         }
 
         // The query failed or timed out, so close the connection in case a transaction is still

@@ -1,15 +1,18 @@
 //! Claims an idempotency key by inserting its record into `zklock_once`.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use super::{CLAIM_TRIES, in_flight::InFlight};
-use crate::transaction::{
-    driver::{
-        Database, connection_id,
-        records::{Claimed, PendingResult, Record},
+use crate::{
+    error::{Cause, Error},
+    transaction::{
+        driver::{
+            Database, connection_id,
+            records::{Claimed, PendingResult, Record},
+        },
+        fence_row::Row,
+        once_key::Once,
     },
-    fence_row::Row,
-    once_key::Once,
 };
 
 /// The state of an idempotency key within one transaction.
@@ -39,6 +42,23 @@ impl Claim {
         matches!(self.state, State::Runs { .. })
     }
 
+    /// Returns the error for a key whose record [may be a leftover](may_be_leftover).
+    pub(crate) fn leftover_error(&self) -> Option<Error> {
+        if !matches!(&self.state, State::Repeats(record) if may_be_leftover(record, &self.once)) {
+            return None;
+        }
+
+        let reason = format!(
+            "an attempt failed before its COMMIT, and the next attempt found a record of the `once` key {:?}. \
+             Either the body has committed a part of its work by itself, or another call with that key has succeeded",
+            self.once.shown_key()
+        );
+        Some(Error::TransactionEnded {
+            path: self.once.first_path.clone(),
+            source: Cause::hiding_state(reason),
+        })
+    }
+
     /// Takes the result that still has to be stored before COMMIT, if there is one.
     pub(crate) fn pending_result(&mut self) -> Option<PendingResult> {
         let State::Ends(answer) = &mut self.state else { return None };
@@ -48,6 +68,14 @@ impl Claim {
             answer: std::mem::take(answer),
         })
     }
+}
+
+/// Returns whether an earlier attempt of this call may have left `record` behind without finishing.
+///
+/// A body's own COMMIT also commits the key's record. That record has no result, and on PostgreSQL and SQLite,
+/// neither has the record of a call that has returned `()` or `None`. Only a stored result proves a success.
+pub(super) fn may_be_leftover(record: &Record, once: &Once) -> bool {
+    record.answer.is_none() && once.has_unconfirmed_rollback.load(Ordering::Relaxed)
 }
 
 #[derive(Debug)]

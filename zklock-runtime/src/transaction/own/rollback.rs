@@ -207,6 +207,10 @@ impl<DB: Database> OwnTransaction<DB> {
             lost_commit::query_outcome(&self.running).await;
         }
 
+        if failure == Failure::Error && !DB::IN_PROCESS {
+            self.running.mark_disconnected();
+        }
+
         // If the abort failed, dropping `self` starts a background task that keeps retrying it.
         if has_ended {
             if failure == Failure::Error {

@@ -67,6 +67,11 @@ struct End {
     /// The connection failed, and the server has since confirmed that the transaction is over.
     /// zklock has not committed the transaction.
     is_severed: bool,
+    /// The connection failed during the rollback. Unlike `is_severed`, this needs no confirmation, which no server
+    /// can give during a switchover.
+    is_disconnected: bool,
+    /// The call has the option `retry`.
+    has_retry: bool,
     /// zklock has seen a sign that the body committed writes, which an idempotency key may not cover.
     may_be_partial: bool,
     /// Set if the rollback has found that the transaction had already ended.
@@ -166,6 +171,21 @@ impl<DB: Database> Running<DB> {
     /// committed it.
     pub(crate) fn mark_severed(&self) {
         self.end.lock().is_severed = true;
+    }
+
+    pub(super) fn mark_disconnected(&self) {
+        self.end.lock().is_disconnected = true;
+    }
+
+    pub(crate) fn mark_as_attempt_of_retry(&self) {
+        self.end.lock().has_retry = true;
+    }
+
+    /// Returns whether the option `retry` may repeat a call with an idempotency key whose body has failed, because
+    /// the connection has failed too. The signs that forbid this are those of [`may_repeat`](Self::may_repeat).
+    pub(crate) fn may_retry_after_disconnect(&self) -> bool {
+        let end = self.end.lock();
+        end.has_retry && end.is_disconnected && !end.may_be_partial
     }
 
     /// Records a sign that the body has committed writes, so that even a call with an idempotency

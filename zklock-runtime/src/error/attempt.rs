@@ -1,0 +1,62 @@
+//! Lets [`is_retryable`](super::is_retryable) use what the option `retry` knows about a failed attempt.
+//!
+//! The facts cannot be an argument, because a function that the user has named with `retry_if` calls
+//! `is_retryable` too. They only decide whether another attempt may succeed. `call::retry` has already decided
+//! that it is safe.
+
+use std::{error::Error as StdError, iter::successors};
+
+use super::{Caller, Error, failover};
+
+/// An attempt whose body has returned an error.
+pub(crate) struct FailedAttempt {
+    /// The calls around the one that has `retry`. Another attempt does not repeat their commits.
+    pub(crate) callers: Vec<Caller>,
+    /// Whether the call has an idempotency key.
+    pub(crate) has_key: bool,
+    /// Whether the connection of the attempt's transaction has failed.
+    pub(crate) is_disconnected: bool,
+}
+
+tokio::task_local! {
+    /// Set inside [`FailedAttempt::judge`].
+    static ATTEMPT: FailedAttempt;
+}
+
+impl FailedAttempt {
+    /// Runs `cause`, which describes the body's error if that error is retryable.
+    pub(crate) fn judge(self, cause: &mut dyn FnMut() -> Option<String>) -> Option<String> {
+        ATTEMPT.sync_scope(self, cause)
+    }
+
+    /// Asks `question` about the attempt that is being judged. Returns `false` if there is none.
+    pub(super) fn with(question: impl FnOnce(&Self) -> bool) -> bool {
+        ATTEMPT.try_with(question).unwrap_or(false)
+    }
+
+    /// Returns whether a failover explains `error`, which is the body's error or one of its sources.
+    pub(super) fn is_failover(&self, error: &(dyn StdError + 'static)) -> bool {
+        self.has_key
+            && (failover::is_demotion(error) || self.is_disconnected && failover::is_disconnect(error))
+    }
+
+    /// Returns whether another attempt may cure `error`, which the body has got from an inner call.
+    pub(super) fn may_repeat_inner_call(&self, error: &Error) -> bool {
+        let is_around = |caller: &Caller| self.callers.iter().any(|around| around.is_same_call(caller));
+        if error.callers().iter().any(|caller| caller.forbids_repeat() && !is_around(caller)) {
+            return false;
+        }
+
+        match error {
+            _ if error.is_retryable() => true,
+            // A joined call cannot confirm its rollback on a broken connection, but the key of this call covers it.
+            Error::NotCommitted { source, .. } | Error::TransactionEnded { source, .. }
+                if self.is_disconnected =>
+            {
+                let first: &(dyn StdError + 'static) = source.inner();
+                successors(Some(first), |&error| error.source()).any(|error| self.is_failover(error))
+            }
+            _ => false,
+        }
+    }
+}
