@@ -26,6 +26,9 @@ const LOCK_FIRST: &str = "SELECT * FROM accounts WHERE id = 1 FOR UPDATE";
 const UPDATE: &str = "UPDATE accounts SET balance = 10 WHERE id = 2";
 const ROUND: &str = "UPDATE accounts SET balance = 10.001 + id";
 
+/// The server gives the same warning for a temporary table as for a write that has survived.
+const TEMPORARY_TABLE: &str = "CREATE TEMPORARY TABLE drafts (id int); INSERT INTO drafts VALUES (1)";
+
 /// The engines of the table `journal`, each with the number of runs that a call may make.
 const ENGINES: [(&str, u32); 2] = [("InnoDB", 2), ("MyISAM", 1)];
 
@@ -231,9 +234,6 @@ async fn g12_a_deadlock_that_the_body_has_missed_is_retryable_unless_a_write_has
 
 #[tokio::test]
 async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
-    // The server gives the same warning for a temporary table as for a write that has survived.
-    const TEMPORARY_TABLE: &str = "CREATE TEMPORARY TABLE drafts (id int); INSERT INTO drafts VALUES (1)";
-
     let server = MariaDb::start().await?;
     for (engine, statement) in [("InnoDB", "DO 0"), ("InnoDB", TEMPORARY_TABLE), ("MyISAM", "DO 0")] {
         let mut shop = Shop::open(&server, engine).await?;
@@ -262,6 +262,31 @@ async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
         let refused = raw_sql("INSERT INTO imports VALUES (2)").execute(&mut *tx).await.unwrap_err();
         assert!(refused.to_string().contains("READ ONLY"), "{engine}: {refused}");
         tx.rollback().await?;
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_busy_inner_lock_invites_no_repeat_of_a_surviving_write() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for (engine, statement) in [("InnoDB", "DO 0"), ("InnoDB", TEMPORARY_TABLE), ("MyISAM", "DO 0")] {
+        let mut shop = Shop::open(&server, engine).await?;
+        let locks = shop.locks.clone();
+        let _holder = locks.mutex("/stock").timeout(None).acquire().await?;
+
+        let body = async |tx: &mut MySqlConnection| {
+            shop.write_journal(tx).await?;
+            raw_sql(statement).execute(&mut *tx).await?;
+            anyhow::Ok(locks.mutex("/stock").wait(std::time::Duration::ZERO).acquire().await?)
+        };
+        let error = Box::pin(locks.mutex("/orders/1").transaction(body)).await.unwrap_err();
+
+        let has_survived = engine == "MyISAM";
+        assert_eq!(shop.runs_and_rows().await?, (1, u64::from(has_survived)), "{engine}: {error}");
+        assert!(matches!(error.downcast_ref(), Some(zklock::Error::Busy { .. })), "{engine}: {error}");
+        let advice = (zklock::may_have_committed(&*error), zklock::is_retryable(&*error));
+        assert_eq!(advice, (has_survived, !has_survived), "{engine}, {statement}: {error}");
         shop.drop_journal().await?;
     }
     Ok(())

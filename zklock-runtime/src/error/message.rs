@@ -34,8 +34,8 @@ const GUESS_ADVICE: &str = ". zklock kept the lock of an inner function until th
     argument could contain the connection; if that function never uses it, write `until_commit = false`";
 
 /// Ends the message of an error that follows an inner commit. The advice before it concerns only the failed call.
-const INNER_COMMIT_REMARK: &str = ". This call is part of a transactional call in which a separate transaction may \
-    have been committed, as with `requires_new`, so check the data before you repeat that outer call";
+const INNER_COMMIT_REMARK: &str = ". This call is part of a transactional call of which some writes may have \
+    been committed, as with `requires_new` or a non-transactional table, so check the data before you repeat that outer call";
 
 /// Ends the advice of `ForeignFence`. An adoption through one chroot shuts out the chroots that have another id.
 const CHROOT_ADVICE: &str = if cfg!(feature = "zookeeper") {

@@ -70,6 +70,14 @@ impl Frame {
         self.bodies().next().is_some_and(|body| body.may_have_committed.load(Ordering::Acquire))
     }
 
+    /// Records that a write of this body may have survived its rollback. To the errors of the inner calls, such a
+    /// write is the same as a nested call's commit.
+    pub(crate) fn note_surviving_write(&self) {
+        if let Some(body) = self.as_body() {
+            body.may_have_committed.store(true, Ordering::Release);
+        }
+    }
+
     /// Returns the links to this call and the enclosing ones. Calls without a transaction do not count, because
     /// they commit step by step on purpose.
     pub(crate) fn callers(&self) -> Vec<Caller> {

@@ -101,6 +101,13 @@ async fn roll_back<DB: Database>(
                 return fail(call, error, false);
             }
 
+            // The body may be returning the error of an inner call, which must not invite a repeat of such a write.
+            if let (Ending::Unknown, Some(_), Some(running)) = (ending, inner_failure, &running)
+                && boxed(running.may_have_surviving_write(hold.remaining())).await
+            {
+                call.frame.note_surviving_write();
+            }
+
             // `retry` warns only if no later attempt settles the outcome.
             if matches!(ending, Ending::Unknown) && call.frame.is_disconnected() {
                 observe::outcome(call.guard.span(), "unknown");

@@ -22,7 +22,10 @@ use crate::{
         driver::{Database, EarlyEnd, Options},
         fence_row::Row,
         patience::Patience,
-        pool::state::PoolState,
+        pool::{
+            second_connection::{self, IfPoolIsFull},
+            state::PoolState,
+        },
         stale_reads::InnerLocks,
     },
 };
@@ -186,6 +189,20 @@ impl<DB: Database> Running<DB> {
     pub(crate) fn may_retry_after_disconnect(&self) -> bool {
         let end = self.end.lock();
         end.has_retry && end.is_disconnected && !end.may_be_partial
+    }
+
+    /// Returns whether an unconfirmed rollback may have left a write in a non-transactional table. The server gives
+    /// the same warning for a temporary table, so this looks for such a table, within a part of the `remaining` time.
+    pub(crate) async fn may_have_surviving_write(&self, remaining: Option<Duration>) -> bool {
+        if DB::UNDOES_ALL || !self.end.lock().may_be_partial {
+            return false;
+        }
+
+        let has_tables =
+            second_connection::run(self.pool(), IfPoolIsFull::Connect, remaining, |connection| {
+                Box::pin(DB::has_nontransactional_tables(connection))
+            });
+        has_tables.await != Some(false)
     }
 
     /// Records a sign that the body has committed writes, so that even a call with an idempotency
