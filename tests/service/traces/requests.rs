@@ -2,13 +2,18 @@
 
 use std::{
     future::pending,
+    sync::atomic::{AtomicUsize, Ordering},
     thread,
     time::{Duration, SystemTime},
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use tracing::{Instrument as _, Subscriber, info_span, instrument::WithSubscriber as _, span::Id};
-use tracing_subscriber::{Layer, layer::Context, prelude::*};
+use tracing::{
+    Event, Instrument as _, Span, Subscriber, info_span,
+    instrument::WithSubscriber as _,
+    span::{Attributes, Id},
+};
+use tracing_subscriber::{Layer, layer::Context, prelude::*, registry::LookupSpan};
 use zklock::{
     Locks, TestClock,
     sqlx::{self, PgConnection, PgPool},
@@ -120,6 +125,89 @@ async fn a_chain_of_work_does_not_keep_the_request_open() -> Outcome {
     let request = exported.span("request").await;
     assert_ne!(exported.span("/batches/1").await.span_context.trace_id(), request.span_context.trace_id());
     paused.go_on();
+    Ok(())
+}
+
+/// Registers work that spawns a task for the following batch, until none is `left`.
+#[zk_lock(path = "/batches/{left}", locks = locks, transactional)]
+async fn spawn_batch(locks: &Locks, left: u32, #[tx] tx: &mut PgConnection) -> Outcome {
+    fn next(locks: Locks, left: u32) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if left > 0 {
+                let batch = async move { spawn_batch(&locks, left - 1).await };
+                tokio::spawn(batch.instrument(info_span!("batch")));
+            }
+        })
+    }
+    Ok(zklock::after_commit(tx, next(locks.clone(), left)).await?)
+}
+
+#[tokio::test]
+async fn a_chain_of_spawned_work_does_not_nest_its_spans() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
+    let exported = Exported::install("info");
+    let locks = locks_in_postgres().await?;
+
+    spawn_batch(&locks, 3).instrument(info_span!("request")).await?;
+
+    let trace_of = async |name| exported.span(name).await.span_context.trace_id();
+    assert_eq!(trace_of("/batches/2").await, trace_of("request").await);
+    assert_ne!(trace_of("/batches/1").await, trace_of("/batches/2").await);
+    assert_ne!(trace_of("/batches/0").await, trace_of("/batches/1").await);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_lines_of_other_requests_keep_their_span() -> Outcome {
+    static LINES_WITH_SPAN: AtomicUsize = AtomicUsize::new(0);
+    static LINES_WITHOUT_SPAN: AtomicUsize = AtomicUsize::new(0);
+
+    /// Lets another thread log a line whenever a span of zklock starts, is left or closes.
+    struct OtherRequests;
+    impl OtherRequests {
+        fn log_if_of_zklock<S: for<'a> LookupSpan<'a> + Subscriber>(id: &Id, context: &Context<'_, S>) {
+            if context.metadata(id).is_some_and(|span| span.target() == "zklock") {
+                let request = || info_span!("other").in_scope(|| tracing::info!(target: "other", "working"));
+                thread::spawn(request).join().unwrap();
+            }
+        }
+    }
+    impl<S: for<'a> LookupSpan<'a> + Subscriber> Layer<S> for OtherRequests {
+        fn on_new_span(&self, _: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+            Self::log_if_of_zklock(id, &context);
+        }
+
+        fn on_exit(&self, id: &Id, context: Context<'_, S>) {
+            Self::log_if_of_zklock(id, &context);
+        }
+
+        fn on_close(&self, id: Id, context: Context<'_, S>) {
+            Self::log_if_of_zklock(&id, &context);
+        }
+
+        fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+            if event.metadata().target() == "other" {
+                let lines = if Span::current().is_none() { &LINES_WITHOUT_SPAN } else { &LINES_WITH_SPAN };
+                lines.fetch_add(1, Ordering::SeqCst);
+            }
+        }
+    }
+
+    if !alone() {
+        return Ok(());
+    }
+    tracing_subscriber::registry().with(OtherRequests).init();
+    let locks = locks_in_postgres().await?;
+    let (pause, mut mail) = pause();
+    mail.go_on();
+
+    pay(&locks, pause).await?;
+    assert!(locks.shutdown(PATIENCE).await);
+
+    assert_ne!(LINES_WITH_SPAN.load(Ordering::SeqCst), 0);
+    assert_eq!(LINES_WITHOUT_SPAN.load(Ordering::SeqCst), 0);
     Ok(())
 }
 

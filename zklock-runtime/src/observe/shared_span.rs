@@ -6,14 +6,20 @@
 
 use std::{
     pin::Pin,
+    ptr,
     sync::{Arc, Weak},
     task::{Context, Poll},
 };
 
-use tracing::{Dispatch, Span, dispatcher::with_default};
+use tracing::{Dispatch, Span, dispatcher};
+use tracing_subscriber::Registry;
 
 use super::tell;
 use crate::boxed::{BoxFuture, boxed};
+
+/// The name of the span in which `after_commit` work runs.
+#[cfg(feature = "sqlx")]
+const AFTER_COMMIT: &str = "after_commit";
 
 /// A handle that keeps a span open. It is empty, and allocates nothing, if the span is disabled.
 ///
@@ -66,18 +72,20 @@ impl SharedSpan {
     /// Starts a child span for `after_commit` work. Entering the parent instead would add the work to the
     /// parent's duration.
     ///
-    /// If other such work has made the call, `is_chained` is set, and the new span starts a trace of its own. A
-    /// chain of batches would otherwise nest its spans without a limit, and closing them would overflow the stack.
+    /// If other such work has led to the call, the new span starts a trace of its own. A chain of batches would
+    /// otherwise nest its spans without a limit, and closing them would overflow the stack. `is_chained` says that
+    /// the other work has awaited the call. If it has spawned a task instead, only the parents of the span show that.
     #[cfg(feature = "sqlx")]
     pub(crate) fn start_after_commit(&self, is_chained: bool) -> Self {
         let Some(OpenSpan(parent)) = self.0.as_deref() else { return Self::default() };
 
         // The id of the parent is valid only in the parent's subscriber, which may not be this thread's.
         let start = |(id, subscriber): (&tracing::Id, &Dispatch)| {
+            let is_chained = is_chained || is_inside_after_commit(id, subscriber);
             let parent = (!is_chained).then(|| id.clone());
             let span = with_default(
                 subscriber,
-                || tracing::info_span!(target: "zklock", parent: parent, "after_commit"),
+                || tracing::info_span!(target: "zklock", parent: parent, AFTER_COMMIT),
             );
             if is_chained {
                 span.follows_from(id);
@@ -88,6 +96,18 @@ impl SharedSpan {
         tell(|| child = parent.with_subscriber(start));
         child.unwrap_or_default()
     }
+}
+
+/// Returns whether the span `id` or one of its parents belongs to `after_commit` work. Only a subscriber that is
+/// built on a [`Registry`] reveals the parents.
+#[cfg(feature = "sqlx")]
+fn is_inside_after_commit(id: &tracing::Id, subscriber: &Dispatch) -> bool {
+    use tracing_subscriber::registry::LookupSpan as _;
+
+    let Some(span) = subscriber.downcast_ref::<Registry>().and_then(|registry| registry.span(id)) else {
+        return false;
+    };
+    span.scope().any(|span| span.name() == AFTER_COMMIT && span.metadata().target() == "zklock")
 }
 
 /// A span that any thread may close.
@@ -114,6 +134,19 @@ fn drop_with(subscriber: Option<Dispatch>, value: impl Sized) {
         Some(subscriber) => with_default(&subscriber, || drop(value)),
         None => drop(value),
     });
+}
+
+/// Runs `work` while `subscriber` is the default of this thread, but sets no scoped default if it already is.
+///
+/// In tracing-core 0.1.37, a scoped default on any thread makes `get_default` refuse nested calls on all threads.
+/// A layer that asks for `Span::current()` would then find no span. `tests/service/traces` has such a layer.
+fn with_default<T>(subscriber: &Dispatch, work: impl FnOnce() -> T) -> T {
+    let is_default = subscriber.downcast_ref::<Registry>().is_some_and(|registry| {
+        dispatcher::get_default(|default| {
+            default.downcast_ref().is_some_and(|other| ptr::eq(registry, other))
+        })
+    });
+    if is_default { work() } else { dispatcher::with_default(subscriber, work) }
 }
 
 /// A handle to a span that does not keep the span open.
