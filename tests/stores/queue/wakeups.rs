@@ -19,7 +19,7 @@ const LISTENER_WAIT: &str = "SELECT GET_LOCK('zklock:";
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_same_holds_on_mysql() -> Outcome {
-    Ok(MySql::repeat("wakeups::", &["on_mysql", "short_of_connections"]).await?)
+    Ok(MySql::repeat("wakeups::", &["on_mysql", "short_of_connections", "rejected_login"]).await?)
 }
 
 #[tokio::test]
@@ -134,34 +134,30 @@ async fn g07_a_listener_that_hangs_costs_neither_a_grant_nor_a_held_lock() -> Ou
 }
 
 #[tokio::test]
-async fn handovers_go_on_if_a_listener_loses_its_connection() -> Outcome {
+async fn listeners_that_keep_losing_their_connections_log_in_only_twice() -> Outcome {
     let scene = Scene::new().await?;
-    let cut = scene.proxy.drop_request(LISTENER_WAIT, 1);
+    let logins = scene.proxy.accepted();
+    let _cuts = [1, 2].map(|nth| scene.proxy.drop_request(LISTENER_WAIT, nth));
 
-    scene.hand_over_until("a listener's wait", || cut.has_fired()).await?;
-    scene.hand_over_until("another handover", || true).await
-}
-
-#[tokio::test]
-async fn a_server_that_would_be_short_of_connections_with_full_pools_gets_no_listener() -> Outcome {
-    // Each of the two processes could need a pool of ten, two connections of its own and two listeners.
-    let server = MariaDb::builder().max_connections(25).start().await?;
-    let scene = Scene::on(&server).await?;
-    let connections = scene.proxy.accepted();
-
-    let budgets = scene.proxy.count("@@max_user_connections");
-    scene.hand_over_until("two readings of the limit", || budgets.seen() >= 2).await?;
-
-    assert_eq!(scene.proxy.accepted(), connections);
+    scene.hand_over_until("two logins", || scene.proxy.accepted() >= logins + 2).await?;
+    scene.expect_no_further_login().await?;
+    assert_eq!(scene.proxy.accepted(), logins + 2);
     Ok(())
 }
 
 #[tokio::test]
+async fn a_server_that_would_be_short_of_connections_with_full_pools_gets_no_listener() -> Outcome {
+    // Each of the two processes could need a pool of ten and two connections of its own, which is 24 in all.
+    let server = MariaDb::builder().max_connections(47).start().await?;
+    Scene::on(&server).await?.expect_no_further_login().await
+}
+
+#[tokio::test]
 async fn a_server_that_has_been_short_of_connections_keeps_them_for_the_application() -> Outcome {
-    let server = MariaDb::builder().max_connections(30).start().await?;
+    let server = MariaDb::builder().max_connections(50).start().await?;
     let scene = Scene::on(&server).await?;
 
-    // Another program takes the server to 27 connections for a moment, which leaves no room for four listeners.
+    // Another program takes the server to 27 connections for a moment, which is more than half of its limit.
     let mut others = Vec::new();
     for _ in 0..25 {
         others.push(MySqlConnection::connect(&scene.url).await?);
@@ -173,7 +169,24 @@ async fn a_server_that_has_been_short_of_connections_keeps_them_for_the_applicat
     let has_closed = || checks.seen() > 0 && scene.proxy.connections() == 1;
     scene.hand_over_until("a listener that closes after its check", has_closed).await?;
 
+    scene.expect_no_further_login().await?;
     assert_eq!(waits.seen(), 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rejected_login_is_not_repeated() -> Outcome {
+    let mut scene = Scene::new().await?;
+    scene.sql("CREATE USER rotated IDENTIFIED BY 'old'; GRANT ALL ON * TO rotated").await?;
+    scene.waiter.close().await;
+    scene.waiter = at(&scene.proxy.url(&scene.url).replace("root@", "rotated:old@")).await?;
+
+    scene.sql("ALTER USER rotated IDENTIFIED BY 'new'").await?;
+    let logins = scene.proxy.accepted();
+    scene.hand_over_until("a listener's login", || scene.proxy.accepted() > logins).await?;
+
+    scene.expect_no_further_login().await?;
+    assert_eq!(scene.proxy.accepted(), logins + 1);
     Ok(())
 }
 
@@ -217,6 +230,17 @@ impl<'a> Scene<'a> {
             is_done()
         };
         until(what, repeat).await
+    }
+
+    /// Repeats handovers until the waiter has twice read how many connections the server can spare, and checks
+    /// that it has not logged in meanwhile.
+    async fn expect_no_further_login(&self) -> Outcome {
+        let logins = self.proxy.accepted();
+        let budgets = self.proxy.count("@@max_user_connections");
+        self.hand_over_until("two readings of the limit", || budgets.seen() >= 2).await?;
+
+        assert_eq!(self.proxy.accepted(), logins);
+        Ok(())
     }
 
     async fn wait_behind_holder(&self, path: &str) -> Outcome<(Guard, Waiter)> {

@@ -65,7 +65,8 @@ pub(crate) async fn mariadb(
 
 /// Returns a limit that has room for the pools, for zklock's own connections and for those of JDBC.
 fn connection_limit(sizes: &[u32]) -> u32 {
-    50 + sizes.iter().max().unwrap_or(&0) * 2 * CONNECTIONS
+    // On MariaDB, zklock opens listeners only while half of the limit is unused.
+    2 * (50 + sizes.iter().max().unwrap_or(&0) * 2 * CONNECTIONS)
 }
 
 /// Prints the table of one database, and adds its rows to `jobs`. Each run of zklock gets a new database,

@@ -1,13 +1,13 @@
 //! Decides whether the server can spare connections for listeners.
 //!
 //! The application's pools grow within milliseconds during a backlog, and a refused connection fails one of
-//! their calls. It is therefore not enough that connections are free now. The server's limit must have room
-//! for the listeners of all processes beside their full pools, and beside the most connections that the
-//! server has ever had, which includes other programs.
+//! their calls. It is therefore not enough that connections are free now. A process listens only while half of
+//! the server's limit is enough for everything else. Two figures must stay within that half: the full pools of
+//! the processes that use these lock tables, and the most connections that the server has ever had, which
+//! includes other databases and programs.
 
 use sqlx::{Row as _, mysql::MySqlRow};
 
-use super::MAX_LISTENERS;
 use crate::store::{mysql::statements::BUDGET, queue::server::MAX_WATCHED};
 
 /// The server's limit on connections, and the number of processes that use the lock tables.
@@ -34,12 +34,11 @@ impl Budget {
         (processes > 0).then_some(Self { limit, processes })
     }
 
-    /// Returns the most connections that the server may have had, so that all listeners still fit. Returns
-    /// `None` if they would not fit beside a pool of `pool_size`, a lock connection and a connection for jobs in
-    /// each process.
+    /// Returns the most connections that the server may have had, which is half of the limit. Returns `None` if
+    /// that is too little for a pool of `pool_size`, a lock connection and a connection for jobs in each process.
     pub(super) fn highest_peak(self, pool_size: u32) -> Option<u64> {
-        let remaining = self.limit.checked_sub(self.processes * MAX_LISTENERS as u64)?;
-        (self.processes * (u64::from(pool_size) + 2) <= remaining).then_some(remaining)
+        let half = self.limit / 2;
+        (self.processes * (u64::from(pool_size) + 2) <= half).then_some(half)
     }
 }
 
@@ -48,10 +47,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listeners_get_only_the_connections_that_full_pools_leave() {
-        assert_eq!(Budget { limit: 151, processes: 10 }.highest_peak(10), Some(131));
-        assert_eq!(Budget { limit: 60, processes: 4 }.highest_peak(11), Some(52));
-        assert_eq!(Budget { limit: 59, processes: 4 }.highest_peak(11), None);
-        assert_eq!(Budget { limit: 5, processes: 4 }.highest_peak(1), None);
+    fn listeners_need_a_limit_of_twice_the_full_pools() {
+        assert_eq!(Budget { limit: 151, processes: 6 }.highest_peak(10), Some(75));
+        assert_eq!(Budget { limit: 151, processes: 7 }.highest_peak(10), None);
+        assert_eq!(Budget { limit: 104, processes: 4 }.highest_peak(11), Some(52));
+        assert_eq!(Budget { limit: 103, processes: 4 }.highest_peak(11), None);
     }
 }

@@ -26,7 +26,6 @@ use self::{
 use super::entry_locks;
 use crate::{
     background::clock::Tick,
-    backoff::Backoff,
     path::LockPath,
     store::{
         queue::server::{Batch, GrantState, Predecessor, Reply},
@@ -43,8 +42,9 @@ const MAX_LISTENERS: usize = 2;
 const WAITS_IN_A_ROW: u32 = 3;
 const LONGEST_GAP: Duration = Duration::from_secs(5);
 
-/// How long a process opens no listener after one has failed, or has found the server short of connections.
-const FAILURE_PAUSE: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_mins(5));
+/// A process logs in at most `MAX_LISTENERS` times within this period, because an account can have a quota of
+/// logins, which the application's pool needs too.
+const LOGIN_PERIOD: Duration = Duration::from_mins(10);
 
 /// How often a process that keeps waiting reads its [`Budget`].
 const BUDGET_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,8 +59,10 @@ pub(super) struct Listeners {
     last_wait: Tick,
     budget: Option<Budget>,
     next_budget: Tick,
-    pause: Backoff,
-    paused_until: Tick,
+    /// The earliest time of each of the next logins.
+    next_logins: [Tick; MAX_LISTENERS],
+    /// Set after [`Event::Refused`]. It lasts until the next lock connection, whose own login has then succeeded.
+    is_refused: bool,
 }
 
 struct Listener {
@@ -83,8 +85,8 @@ impl Listeners {
             last_wait: Tick::from_nanos(0),
             budget: None,
             next_budget: Tick::from_nanos(0),
-            pause: FAILURE_PAUSE,
-            paused_until: Tick::from_nanos(0),
+            next_logins: [Tick::from_nanos(0); MAX_LISTENERS],
+            is_refused: false,
         }
     }
 
@@ -175,13 +177,25 @@ impl Listeners {
         }
 
         let is_connecting = self.open.iter().any(|listener| matches!(listener.state, State::Connecting));
-        if !is_connecting && self.open.len() < MAX_LISTENERS && Tick::now() >= self.paused_until {
+        if !is_connecting && self.open.len() < MAX_LISTENERS && self.reserve_login() {
             self.open.push(Listener {
                 task: Task::spawn(options.quiet(), highest_peak),
                 state: State::Connecting,
             });
         }
         false
+    }
+
+    /// Returns whether another listener may log in now, and if so, counts that login.
+    fn reserve_login(&mut self) -> bool {
+        let now = Tick::now();
+        match self.next_logins.iter_mut().find(|next| **next <= now) {
+            Some(next) if !self.is_refused => {
+                *next = now + LOGIN_PERIOD;
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Returns the id of the next waiter whose listener stops waiting, for whatever reason. This method is
@@ -192,12 +206,11 @@ impl Listeners {
             let state = std::mem::replace(&mut self.open[index].state, State::Idle);
 
             match event {
-                Event::Connected => self.pause = FAILURE_PAUSE,
-                Event::Released | Event::StillHeld => {}
+                Event::Connected | Event::Released | Event::StillHeld => {}
                 Event::Closed => drop(self.open.remove(index)),
-                Event::Failed => {
+                Event::Refused => {
                     self.open.remove(index);
-                    self.paused_until = Tick::now() + self.pause.next_pause();
+                    self.is_refused = true;
                 }
             }
 

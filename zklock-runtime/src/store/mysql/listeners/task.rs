@@ -20,8 +20,9 @@ use tokio::{
 use super::super::statements::SETTINGS;
 use crate::{background::clock::Tick, boxed::boxed, observe::log};
 
-/// How long a listener keeps its connection without a wait.
-const IDLE_TIME: Duration = Duration::from_secs(2);
+/// How long a listener keeps its connection without a wait. This exceeds the longest gap between the waits of a
+/// process that listens, so a trickle of waits needs only one login.
+const IDLE_TIME: Duration = super::LONGEST_GAP.saturating_mul(3);
 
 /// The time limit for connecting and for each request. The server ends a wait after a second.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,10 +44,11 @@ pub(super) enum Event {
     Released,
     /// The wait has reached its time limit.
     StillHeld,
-    /// The listener has closed its idle connection.
+    /// The listener has closed its idle connection, has lost it, or could not reach the server.
     Closed,
-    /// The listener has lost its connection, could not open one, or must leave it to others.
-    Failed,
+    /// The server has rejected the login, or cannot spare the connection. Another listener would fare no better,
+    /// and repeated wrong passwords can block the account.
+    Refused,
 }
 
 impl Task {
@@ -57,7 +59,7 @@ impl Task {
 
         let handle = tokio::spawn(boxed(async move {
             match run(options, highest_peak, name_receiver, &event_sender).await {
-                Ok(()) => _ = event_sender.send(Event::Closed),
+                Ok(last_event) => _ = event_sender.send(last_event),
                 Err(error) => {
                     log!(debug: %error, "zklock has no connection for wakeups, so its waiters poll instead");
                 }
@@ -72,7 +74,7 @@ impl Task {
     }
 
     pub(super) fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Event> {
-        self.events.poll_recv(context).map(|event| event.unwrap_or(Event::Failed))
+        self.events.poll_recv(context).map(|event| event.unwrap_or(Event::Closed))
     }
 }
 
@@ -82,14 +84,22 @@ impl Drop for Task {
     }
 }
 
+/// Opens the connection, serves waits on it, and returns the event that reports its end.
 async fn run(
     options: MySqlConnectOptions,
     highest_peak: u64,
     names: UnboundedReceiver<String>,
     events: &UnboundedSender<Event>,
-) -> sqlx::Result<()> {
+) -> sqlx::Result<Event> {
     // A named lock belongs to no database, so the connection needs none of the pool's hooks.
-    let mut connection = in_time(options.connect()).await?;
+    let mut connection = match in_time(options.connect()).await {
+        Ok(connection) => connection,
+        Err(error @ sqlx::Error::Io(_)) => return Err(error),
+        Err(error) => {
+            log!(debug: %error, "zklock cannot log in for wakeups, so its waiters poll instead");
+            return Ok(Event::Refused);
+        }
+    };
     let result = serve(&mut connection, highest_peak, names, events).await;
 
     // The server logs a warning for a connection that is only dropped.
@@ -102,36 +112,38 @@ async fn serve(
     highest_peak: u64,
     mut names: UnboundedReceiver<String>,
     events: &UnboundedSender<Event>,
-) -> sqlx::Result<()> {
-    in_time(check_spare_connections(connection, highest_peak)).await?;
+) -> sqlx::Result<Event> {
+    if !in_time(can_spare_connection(connection, highest_peak)).await? {
+        return Ok(Event::Refused);
+    }
     let mut last_check = Tick::now();
     let _ = events.send(Event::Connected);
 
     while let Ok(Some(name)) = timeout(IDLE_TIME, names.recv()).await {
         if last_check.elapsed() >= SPARE_CHECK_INTERVAL {
-            in_time(check_spare_connections(connection, highest_peak)).await?;
+            if !in_time(can_spare_connection(connection, highest_peak)).await? {
+                return Ok(Event::Refused);
+            }
             last_check = Tick::now();
         }
         let _ = events.send(in_time(wait_for_release(connection, &name)).await?);
     }
-    Ok(())
+    Ok(Event::Closed)
 }
 
-/// Fails if the server has had more than `highest_peak` connections at once. The server does not report how many
-/// of them belonged to this account, so all of them count against the account's limit too.
+/// Returns whether the server has had at most `highest_peak` connections at once. The server does not report how
+/// many of them belonged to this account, so all of them count against the account's limit too.
 ///
 /// The lock connection does not ask for this figure, because the statement waits for several mutexes of the server.
-async fn check_spare_connections(connection: &mut MySqlConnection, highest_peak: u64) -> sqlx::Result<()> {
+async fn can_spare_connection(connection: &mut MySqlConnection, highest_peak: u64) -> sqlx::Result<bool> {
     let text = format!("{SETTINGS}; SHOW GLOBAL STATUS LIKE 'Max_used_connections'");
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
     let peak: u64 = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked(1)?;
 
     if peak > highest_peak {
-        return Err(
-            io::Error::other(format!("the server has had {peak} connections, and can spare none")).into()
-        );
+        log!(debug: peak, "the server has used more than half of its connections, so zklock's waiters poll");
     }
-    Ok(())
+    Ok(peak <= highest_peak)
 }
 
 /// Waits for up to a second, which is the shortest limit that MySQL accepts, until the lock `name` is free.
