@@ -317,6 +317,9 @@ impl Drop for Guard {
     fn drop(&mut self) {
         observe::tell(|| self.span.released(self.hold()));
         self.give_up();
+        if let Some(pending_releases) = self.locks.pending_releases() {
+            pending_releases.finish_before_runtime_ends();
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     background::{clock::Clock, thread::Background},
     call_limit::CallLimit,
     error::Error,
-    handle::{deadlock::WaitGraph, health::Reporter},
+    handle::{deadlock::WaitGraph, health::Reporter, runtime_end::PendingReleases},
     hold::{Hold, MinimumPeriods, reaper::Reaper},
     kind::Kind,
     observe::{Health, HeldLock, Observer, Snapshot, Throttle, WaitingLock},
@@ -32,6 +32,9 @@ use crate::{handle::mixed_use::MixedUse, transaction::own::commit_work::WorkLedg
 ///
 /// When the last clone and the last guard are dropped, the session is closed in the background
 /// after any remaining transactions have ended. Call [`close`](Self::close) to wait for that.
+///
+/// When a Tokio runtime that has used the `Locks` ends, it waits up to one second for the releases that the
+/// store has not confirmed yet. A program that returns from `main` therefore leaves no released lock taken.
 ///
 /// If the session expires, `Locks` opens a new one, and waiting calls rejoin their queues. Locks
 /// that were held at the time are lost. The builder's `session_timeout` determines how long an
@@ -63,6 +66,8 @@ pub(crate) struct Inner {
     /// that connects to the real store in the background.
     lazy: Option<Lazy>,
     reaper: Arc<Reaper>,
+    /// This is `None` if the locks are in memory, where a release takes effect at once.
+    pending_releases: Option<Arc<PendingReleases>>,
     pub(super) minimum_periods: MinimumPeriods,
     wait_graph: Arc<WaitGraph>,
     background: Arc<Background>,
@@ -143,6 +148,7 @@ impl Locks {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             process: (!parts.is_in_memory).then(std::process::id),
             reaper,
+            pending_releases: (!parts.is_in_memory).then(|| PendingReleases::new(&store)),
             minimum_periods: MinimumPeriods::default(),
             wait_graph: WaitGraph::new(store.clone()),
             store,
@@ -275,10 +281,10 @@ impl Locks {
         }
 
         let periods = inner.minimum_periods.clone();
-        let store = inner.store.clone();
+        let close_store = inner.close_store();
         inner.background.stop_after(async move {
             periods.released().await;
-            store.close().await;
+            close_store.await;
         });
         inner.background.ended().await;
 
@@ -350,6 +356,10 @@ impl Locks {
         &self.0.reaper
     }
 
+    pub(crate) fn pending_releases(&self) -> Option<&Arc<PendingReleases>> {
+        self.0.pending_releases.as_ref()
+    }
+
     pub(crate) fn wait_graph(&self) -> &Arc<WaitGraph> {
         &self.0.wait_graph
     }
@@ -409,6 +419,20 @@ impl Locks {
     }
 }
 
+impl Inner {
+    /// Returns a future that closes the store, and that does not keep the `Locks` alive.
+    fn close_store(&self) -> impl Future<Output = ()> + Send + use<> {
+        let store = self.store.clone();
+        let pending_releases = self.pending_releases.clone();
+        async move {
+            match pending_releases {
+                Some(pending_releases) => pending_releases.close(&*store).await,
+                None => store.close().await,
+            }
+        }
+    }
+}
+
 /// Closes the session in the background if the user did not call `close`.
 impl Drop for Inner {
     fn drop(&mut self) {
@@ -417,7 +441,7 @@ impl Drop for Inner {
         }
         let reaper = self.reaper.clone();
         let periods = self.minimum_periods.clone();
-        let store = self.store.clone();
+        let close_store = self.close_store();
 
         self.background.stop_after(async move {
             // The transaction of a cancelled call finishes in the background without keeping the
@@ -426,7 +450,7 @@ impl Drop for Inner {
             periods.end_all();
             reaper.empty().await;
             periods.released().await;
-            store.close().await;
+            close_store.await;
         });
     }
 }

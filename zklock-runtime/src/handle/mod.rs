@@ -7,8 +7,9 @@
 //! Each `Locks` also has a wait graph (in `deadlock`), which detects deadlocks among the calls of
 //! this process (G10), and its knowledge of each `waiting_room`, in which calls queue for a locked fence
 //! row (G9). `health` and `shutdown` add the methods for readiness probes and for a
-//! graceful shutdown, and `flush` waits for the releases that run in the background. `mixed_use` warns
-//! about plain locks that do not wait for `until_commit`.
+//! graceful shutdown, and `flush` waits for the releases that run in the background. `runtime_end` does
+//! that when the application's runtime ends. `mixed_use` warns about plain locks that do not wait for
+//! `until_commit`.
 
 pub(crate) mod deadlock;
 mod flush;
@@ -17,6 +18,7 @@ mod health;
 pub(crate) mod locks;
 #[cfg(feature = "sqlx")]
 pub(crate) mod mixed_use;
+pub(crate) mod runtime_end;
 mod shutdown;
 #[cfg(feature = "sqlx")]
 pub(crate) mod waiting_room;

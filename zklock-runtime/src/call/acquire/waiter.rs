@@ -1,13 +1,13 @@
 //! Keeps a waiting call registered for deadlock detection, even if its future moves to another
 //! task.
 
-use std::task::Poll;
+use std::{sync::Arc, task::Poll};
 
 use crate::{
     background::clock::Tick,
     call::chain::{self, Chain},
     error::Error,
-    handle::{deadlock::Registration, locks::Locks},
+    handle::{deadlock::Registration, locks::Locks, runtime_end::PendingReleases},
     path::LockPath,
 };
 
@@ -16,6 +16,7 @@ use crate::{
 pub(super) struct Waiter {
     registration: Registration,
     chain: Option<Chain>,
+    pending_releases: Option<Arc<PendingReleases>>,
 }
 
 impl Waiter {
@@ -36,7 +37,7 @@ impl Waiter {
         if HAS_CONNECTION.try_with(|()| ()).is_ok() || is_in_transaction() {
             registration.note_connection(path);
         }
-        Ok(Self { registration, chain })
+        Ok(Self { registration, chain, pending_releases: locks.pending_releases().cloned() })
     }
 
     #[cfg(feature = "sqlx")]
@@ -52,6 +53,15 @@ impl Waiter {
         match self.registration.set_enclosing(enclosing) {
             Ok(()) => Poll::Pending,
             Err(error) => Poll::Ready(error),
+        }
+    }
+}
+
+/// A call that has given up its wait may have left a queue entry, which would block the next program too.
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        if let Some(pending_releases) = &self.pending_releases {
+            pending_releases.finish_before_runtime_ends();
         }
     }
 }

@@ -1,0 +1,199 @@
+//! The end of a runtime waits for pending releases, so that a program without `close` leaves no lock taken.
+
+use std::time::{Duration, Instant};
+
+use tokio::runtime::{Builder, Handle, Runtime};
+use zklock::{Guard, Locks};
+use zklock_fixtures::{Outcome, World, queued, until, with_long_limits};
+use zklock_testkit::{Direction, Proxy};
+
+const PATH: &str = "/newsletter";
+
+/// The longest time for which the end of a runtime waits.
+const LIMIT: Duration = Duration::from_secs(1);
+
+macro_rules! on_each_server {
+    ($($store:ident),+) => {$(
+        mod $store {
+            use super::{Outcome, Scene, World};
+
+            #[test]
+            fn g05_a_program_that_drops_its_locks_leaves_the_path_free() -> Outcome {
+                super::drop_the_locks(&Scene::new(World::$store())?)
+            }
+
+            #[test]
+            fn g05_a_program_that_keeps_its_locks_leaves_the_path_free() -> Outcome {
+                super::keep_the_locks(&Scene::new(World::$store())?)
+            }
+
+            #[test]
+            fn g05_a_guard_in_an_unfinished_task_is_released() -> Outcome {
+                super::leave_guards_in_tasks(&Scene::new(World::$store())?)
+            }
+        }
+    )+};
+}
+on_each_server!(postgres, mariadb, redis, zookeeper);
+
+fn drop_the_locks(scene: &Scene) -> Outcome {
+    for runtime in runtimes()? {
+        runtime.block_on(async {
+            let locks = scene.connect().await?;
+            scene.release_slowly(locks.mutex(PATH).acquire().await?);
+            Outcome::Ok(())
+        })?;
+        scene.end_and_expect_entries(runtime, 0)?;
+    }
+    Ok(())
+}
+
+/// The `Locks` outlives each runtime, as an installed one does, and has connected on none of them.
+fn keep_the_locks(scene: &Scene) -> Outcome {
+    let locks = scene.runtime.block_on(scene.connect())?;
+    for runtime in runtimes()? {
+        let guard = runtime.block_on(locks.mutex(PATH).acquire())?;
+        scene.release_slowly(guard);
+        scene.end_and_expect_entries(runtime, 0)?;
+    }
+    Ok(())
+}
+
+/// Tokio spreads the tasks over several lists, so it drops some of these guards after zklock's own task.
+fn leave_guards_in_tasks(scene: &Scene) -> Outcome {
+    let locks = scene.runtime.block_on(scene.connect())?;
+    for runtime in runtimes()? {
+        for _ in 0..4 {
+            let guard = runtime.block_on(locks.read(PATH).acquire())?;
+            runtime.spawn(async move {
+                let _guard = guard;
+                std::future::pending::<()>().await;
+            });
+        }
+        scene.proxy.delay(Duration::from_millis(50), Direction::ToServer);
+        scene.end_and_expect_entries(runtime, 0)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn g08_a_waiter_in_an_unfinished_task_leaves_the_queue() -> Outcome {
+    let scene = Scene::new(World::postgres())?;
+    let locks = scene.runtime.block_on(scene.connect())?;
+    let _holder = scene.runtime.block_on(scene.observer.mutex(PATH).timeout(None).acquire())?;
+
+    for runtime in runtimes()? {
+        runtime.spawn(locks.mutex(PATH).acquire());
+        runtime.block_on(queued(&scene.observer, PATH, 2))?;
+        scene.proxy.delay(Duration::from_millis(50), Direction::ToServer);
+        scene.end_and_expect_entries(runtime, 1)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn g13_a_silent_server_delays_the_end_once_for_all_locks_even_with_paused_time() -> Outcome {
+    const COUNT: u32 = 10;
+
+    let scene = Scene::new(World::postgres())?;
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
+    let mut guards = Vec::new();
+    for number in 0..COUNT {
+        let locks = scene.runtime.block_on(scene.connect())?;
+        guards.push(runtime.block_on(locks.mutex(format!("/orders/{number}")).acquire())?);
+    }
+
+    scene.proxy.black_hole(Direction::ToServer);
+    runtime.block_on(async { drop(guards) });
+    let waited = end(runtime);
+    assert!((LIMIT..LIMIT * COUNT).contains(&waited), "the runtime ended after {waited:?}");
+    Ok(())
+}
+
+#[test]
+fn the_end_does_not_wait_for_a_silent_server_if_no_release_is_pending() -> Outcome {
+    let scene = Scene::new(World::postgres())?;
+
+    // A wait would delay every attempt, whereas a busy machine delays only some.
+    for attempt in 0..5 {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async {
+            let locks = scene.connect().await?;
+            locks.mutex(format!("/orders/{attempt}")).acquire().await?.release().await?;
+            scene.proxy.black_hole(Direction::ToServer);
+            Outcome::Ok(())
+        })?;
+
+        if end(runtime) < LIMIT {
+            return Ok(());
+        }
+        scene.proxy.let_through();
+    }
+    Err("the runtime has waited five times".into())
+}
+
+#[tokio::test]
+async fn a_closed_locks_leaves_no_task_on_the_runtime() -> Outcome {
+    let world = World::postgres().await?;
+    let tasks = || Handle::current().metrics().num_alive_tasks();
+    let tasks_before = tasks();
+
+    let locks = with_long_limits(&world.url()).await?;
+    drop(locks.mutex(PATH).acquire().await?);
+    locks.close().await;
+
+    until("the end of zklock's task", async || tasks() <= tasks_before).await
+}
+
+/// Returns a runtime of each kind.
+fn runtimes() -> Outcome<[Runtime; 2]> {
+    Ok([
+        Builder::new_current_thread().enable_all().build()?,
+        Builder::new_multi_thread().worker_threads(2).enable_all().build()?,
+    ])
+}
+
+/// Ends `runtime`, and returns how long that took.
+fn end(runtime: Runtime) -> Duration {
+    let start = Instant::now();
+    drop(runtime);
+    start.elapsed()
+}
+
+/// A store, a proxy through which the program under test reaches it, and an observer with a direct connection.
+struct Scene {
+    observer: Locks,
+    proxy: Proxy,
+    world: World,
+    runtime: Runtime,
+}
+
+impl Scene {
+    fn new(world: impl Future<Output = Outcome<World>>) -> Outcome<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let world = runtime.block_on(world)?;
+        let proxy = runtime.block_on(Proxy::start(world.url()))?;
+        let observer = runtime.block_on(with_long_limits(&world.url()).connect())?;
+        Ok(Self { observer, proxy, world, runtime })
+    }
+
+    async fn connect(&self) -> Outcome<Locks> {
+        Ok(with_long_limits(&self.proxy.url(&self.world.url())).await?)
+    }
+
+    /// Delays the release, so that the observer would overtake it if the runtime did not wait.
+    fn release_slowly(&self, guard: Guard) {
+        self.proxy.delay(Duration::from_millis(200), Direction::ToServer);
+        drop(guard);
+    }
+
+    fn end_and_expect_entries(&self, runtime: Runtime, expected: usize) -> Outcome {
+        let waited = end(runtime);
+        let entries = self.runtime.block_on(self.observer.inspect(PATH))?;
+        // On a slow machine, the release may need more time than the runtime waits.
+        assert!(entries.len() == expected || waited >= LIMIT, "after {waited:?}, the queue was {entries:#?}");
+
+        self.proxy.delay(Duration::ZERO, Direction::ToServer);
+        self.runtime.block_on(queued(&self.observer, PATH, expected))
+    }
+}
