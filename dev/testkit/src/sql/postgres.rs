@@ -275,7 +275,22 @@ impl Postgres {
         if env::var_os("ZKLOCK_TEST_NO_FUNCTION").is_some() {
             self.sql(&self.url_of(&name), include_str!("no_function.sql")).await?;
         }
+        if env::var_os("ZKLOCK_TEST_IMPLICIT_CASTS").is_some() {
+            self.add_implicit_casts(&self.url_of(&name)).await?;
+        }
         Ok(self.url_of(&name))
+    }
+
+    /// Gives the database at `url` implicit casts to `text`, as some have after a migration. If
+    /// `ZKLOCK_TEST_IMPLICIT_CASTS` is set, [`create_database`](Self::create_database) does that too.
+    pub async fn add_implicit_casts(&self, url: &str) -> Result<(), Error> {
+        let types = ["int2", "int4", "int8", "oid", "float8", "numeric", "uuid", "timestamptz", "interval"];
+        let statements = types.map(|source| {
+            format!(
+                "DROP CAST IF EXISTS ({source} AS text); CREATE CAST ({source} AS text) WITH INOUT AS IMPLICIT"
+            )
+        });
+        self.sql(url, &statements.join("; ")).await.map(drop)
     }
 
     /// Returns `url` with the login of a superuser who needs a password (SCRAM). Call this at most once for

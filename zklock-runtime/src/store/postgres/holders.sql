@@ -7,7 +7,7 @@ SELECT
          WHERE s.id BETWEEN rpad(label[1], 32, '0')::uuid AND rpad(label[1], 32, 'f')::uuid LIMIT 1),
         label[3],
         nullif(activity.application_name, ''),
-        'process ' || held.pid
+        'process ' || held.pid::text
     ) AS identity,
     label[4] AS function,
     activity.xact_start AS since,

@@ -249,7 +249,7 @@ pub(super) fn inspect(path: &LockPath) -> String {
     format!(
         "SELECT {NOTHING}, identity, function, 'transaction', (date_part('epoch', since) * 1000000)::int8, 0::int8, NULL \
          FROM ({HOLDERS}) holders WHERE key = {key}; \
-         SELECT {NOTHING}, s.identity, l.function, 'ticket ' || l.ticket, \
+         SELECT {NOTHING}, s.identity, l.function, 'ticket ' || l.ticket::text, \
          (date_part('epoch', l.since) * 1000000)::int8, {KIND}, l.session::text \
          FROM zklock_line l JOIN zklock_session s ON s.id = l.session WHERE l.path = {path} \
          ORDER BY l.ticket LIMIT 1000; "

@@ -105,8 +105,8 @@ impl RowLocks for Postgres {
 /// Returns a text that identifies the server, the database and the table of `row`, unless that table is missing.
 async fn table_id(connection: &mut PgConnection, row: &Row) -> sqlx::Result<Option<String>> {
     let text = format!(
-        "SELECT to_regclass({})::oid || ' ' || current_database() || ' ' || \
-         date_part('epoch', pg_postmaster_start_time())",
+        "SELECT to_regclass({})::oid::text || ' ' || current_database()::text || ' ' || \
+         date_part('epoch', pg_postmaster_start_time())::text",
         Text(&row.table)
     );
     raw_sql(AssertSqlSafe(text))

@@ -247,7 +247,7 @@ BEGIN
 -- An exception undoes the locks, rows and settings above, and writes nothing to the log.
 EXCEPTION
     WHEN lock_not_available OR deadlock_detected THEN
-        RETURN coalesce(outcome, 'busy ' || nth);
+        RETURN coalesce(outcome, 'busy ' || nth::text);
     WHEN undefined_table OR insufficient_privilege THEN
         IF is_direct THEN
             RETURN 'queue';
