@@ -1,5 +1,7 @@
-//! Tests of the manual's pages on production and on tenants, and of its advice for bodies.
+//! Tests of the manual's pages on production and on tenants, and of its advice for bodies, grants and tests.
 
 mod bodies;
 mod production;
+mod public_grants;
+mod sqlx_test;
 mod tenants;
