@@ -313,3 +313,24 @@ async fn a_commit_of_an_enclosing_call_does_not_end_the_retry_of_a_call_in_betwe
     };
     Ok(locks.mutex("/orders").transaction(body).await?)
 }
+
+#[tokio::test]
+async fn g12_a_failed_release_reports_the_commit_of_the_call_around_it() -> Result<()> {
+    const KEEP_ENTRIES: &str = "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no''; END'; \
+                                CREATE TRIGGER refuse BEFORE DELETE ON zklock_line FOR EACH ROW EXECUTE FUNCTION refuse()";
+
+    let (url, _owner) = empty::postgres().await?;
+    let pool = PgPool::connect(&url).await?;
+    let locks = &patient("memory:").pool(pool.clone()).await?;
+    let in_database = patient(&url).await?;
+    let guard = in_database.mutex("/stock").acquire().await?;
+    zklock::sqlx::raw_sql(KEEP_ENTRIES).execute(&pool).await?;
+
+    let body = async |_: &mut PgConnection| {
+        charge(locks, true).await?;
+        guard.release().await
+    };
+    let error = Box::pin(locks.mutex("/orders").transaction(body)).await.unwrap_err();
+    assert!(matches!(error, Error::Backend { .. }) && may_have_committed(&error), "{error}");
+    Ok(())
+}

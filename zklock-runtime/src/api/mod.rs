@@ -14,6 +14,7 @@
 //! - `until_commit` gives a lock to a transaction that the application commits (G4).
 //! - `idempotency_key` reads the key for `once` from a request's header.
 //! - `after_commit` registers work that runs after a transaction has committed.
+//! - `release` releases or downgrades a guard, and waits for the store.
 //! - `resume` passes a lock with a TTL from one process to another.
 //! - `fences` lets operators clean up and adopt fence rows (G2).
 //! - `admin` lets operators list and break the locks of all processes.
@@ -36,6 +37,7 @@ pub(crate) mod lock_database;
 #[cfg(feature = "sqlx")]
 pub(crate) mod once;
 pub(crate) mod outcome;
+mod release;
 pub(crate) mod resume;
 #[cfg(feature = "sqlx")]
 mod transaction;
