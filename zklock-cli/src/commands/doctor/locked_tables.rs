@@ -22,7 +22,7 @@ const ER_LOCK_WAIT_TIMEOUT: u16 = 1205;
 ///
 /// A statement that waits for a row has a `tuple` lock, which names the table too.
 const LOCKS_ON_POSTGRES: &str = "\
-    SELECT DISTINCT format('%s is locked by %s', relname, coalesce('backend ' || pid, 'a prepared transaction')), \
+    SELECT DISTINCT format('%s is locked by %s', relname, coalesce('backend ' || pid::text, 'a prepared transaction')), \
     virtualtransaction FROM pg_locks JOIN pg_class c ON c.oid = relation \
     WHERE locktype = 'relation' AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') \
