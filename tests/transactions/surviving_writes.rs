@@ -269,15 +269,24 @@ async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
 
 #[tokio::test]
 async fn g12_a_busy_inner_lock_invites_no_repeat_of_a_surviving_write() -> Result<()> {
+    const DISCONNECT: &str = "KILL CONNECTION_ID()";
+
     let server = MariaDb::start().await?;
-    for (engine, statement) in [("InnoDB", "DO 0"), ("InnoDB", TEMPORARY_TABLE), ("MyISAM", "DO 0")] {
+    for (engine, statement) in [
+        ("InnoDB", "DO 0"),
+        ("InnoDB", TEMPORARY_TABLE),
+        ("InnoDB", DISCONNECT),
+        ("MyISAM", "DO 0"),
+        ("MyISAM", DISCONNECT),
+    ] {
         let mut shop = Shop::open(&server, engine).await?;
         let locks = shop.locks.clone();
         let _holder = locks.mutex("/stock").timeout(None).acquire().await?;
 
         let body = async |tx: &mut MySqlConnection| {
             shop.write_journal(tx).await?;
-            raw_sql(statement).execute(&mut *tx).await?;
+            let sent = raw_sql(statement).execute(&mut *tx).await;
+            assert_eq!(sent.is_err(), statement == DISCONNECT, "{sent:?}");
             anyhow::Ok(locks.mutex("/stock").wait(std::time::Duration::ZERO).acquire().await?)
         };
         let error = Box::pin(locks.mutex("/orders/1").transaction(body)).await.unwrap_err();

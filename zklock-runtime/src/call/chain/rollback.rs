@@ -18,7 +18,7 @@ pub(crate) enum Rollback {
 pub(super) struct RollbackCell {
     is_set: AtomicBool,
     is_certain: AtomicBool,
-    is_disconnected: AtomicBool,
+    has_disconnected: AtomicBool,
 }
 
 impl Frame {
@@ -33,13 +33,13 @@ impl Frame {
     /// suggests a partial commit.
     pub(in crate::call) fn mark_as_disconnected(&self) {
         if let Some(body) = self.as_body() {
-            body.rollback.is_disconnected.store(true, Ordering::Relaxed);
+            body.rollback.has_disconnected.store(true, Ordering::Relaxed);
         }
     }
 
     /// Returns whether [`mark_as_disconnected`](Self::mark_as_disconnected) was called.
     pub(in crate::call) fn is_disconnected(&self) -> bool {
-        self.as_body().is_some_and(|body| body.rollback.is_disconnected.load(Ordering::Relaxed))
+        self.as_body().is_some_and(|body| body.rollback.has_disconnected.load(Ordering::Relaxed))
     }
 
     /// Returns `None` unless the call has rolled back without trying to commit.

@@ -10,7 +10,7 @@ use sqlx::{
 use uuid::Uuid;
 
 use super::{
-    MySql, TABLES, Topology, cluster_settings,
+    MySql, TABLES, Topology,
     entry_locks::EntryLocks,
     grants,
     listeners::Listeners,
@@ -155,7 +155,7 @@ impl MySql {
 
     /// Warns if the server is a node of Galera, or of Group Replication with several primaries.
     pub(super) async fn warn_about_cluster(&self, connection: &mut MySqlConnection) {
-        for setting in cluster_settings(connection).await {
+        if let Some(setting) = Topology::sign_on(connection).await {
             warn_about_writers(&self.address(), setting);
         }
     }

@@ -58,7 +58,6 @@ use self::{
 pub(crate) use self::{
     label::Label,
     statements::{Hex, SERVER, SETTING_NAMES, SETTINGS, deciding},
-    topology::cluster_settings,
 };
 use crate::{
     error::{Error, code::my},

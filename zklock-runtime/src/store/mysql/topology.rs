@@ -63,9 +63,10 @@ impl Topology {
             Self::Group { has_several_primaries: false } | Self::Single => None,
         }
     }
-}
 
-/// Returns the settings that a warning about several writers should name. An error only costs that warning.
-pub(crate) async fn cluster_settings(connection: &mut MySqlConnection) -> Vec<&'static str> {
-    Vec::from_iter(Topology::read(connection).await.ok().and_then(Topology::sign_of_several_writers))
+    /// Asks the server for its [sign of several writers](Self::sign_of_several_writers). The sign only causes a
+    /// warning, so an error counts as no sign.
+    pub(crate) async fn sign_on(connection: &mut MySqlConnection) -> Option<&'static str> {
+        Self::read(connection).await.ok()?.sign_of_several_writers()
+    }
 }

@@ -23,7 +23,7 @@
 //! - That conflict is *confirmed* if nothing in the list suggests that a write has survived. It is unconfirmed after a
 //!   write to a non-transactional table, after the creation of a temporary table, and if its error is hidden.
 //! - The call's fence row shows whether *the body has committed*, for example through DDL.
-//! - *All tables are transactional* if the role can see no table of an engine such as MyISAM, in any database.
+//! - *All tables are transactional* if the role can see no table of an engine such as `MyISAM`, in any database.
 //!
 //! | fate | error of zklock's statement | later writes | next statement | outer `retry` |
 //! |---|---|---|---|---|

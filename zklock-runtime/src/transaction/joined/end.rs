@@ -116,9 +116,9 @@ impl<DB: Database> Joined<'_, DB> {
             let _ = timeout(limits::RESTORE_TIMEOUT, self.record_hidden_conflict()).await;
         }
 
-        let (is_undone, state) =
+        let (is_undone, savepoint) =
             self.roll_back_within(self.patience.for_pending_undo::<DB>(&self.hold)).await;
-        let fate = match state {
+        let fate = match savepoint {
             SavepointState::Intact => Fate::Survived,
             SavepointState::Gone => self.after_lost_savepoint(stage).await.0,
             SavepointState::Unknown => FailedCall { stage, ..FailedCall::AT_START }.without_reply(&error),

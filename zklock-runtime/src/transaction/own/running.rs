@@ -193,8 +193,9 @@ impl<DB: Database> Running<DB> {
 
     /// Returns whether an unconfirmed rollback may have left a write in a non-transactional table. The server gives
     /// the same warning for a temporary table, so this looks for such a table, within a part of the `remaining` time.
+    /// If the server does not answer, only an earlier sign of a partial commit counts, so that an outage stays retryable.
     pub(crate) async fn may_have_surviving_write(&self, remaining: Option<Duration>) -> bool {
-        if DB::UNDOES_ALL || !self.end.lock().may_be_partial {
+        if DB::UNDOES_ALL {
             return false;
         }
 
@@ -202,7 +203,7 @@ impl<DB: Database> Running<DB> {
             second_connection::run(self.pool(), IfPoolIsFull::Connect, remaining, |connection| {
                 Box::pin(DB::has_nontransactional_tables(connection))
             });
-        has_tables.await != Some(false)
+        has_tables.await.unwrap_or_else(|| self.end.lock().may_be_partial)
     }
 
     /// Records a sign that the body has committed writes, so that even a call with an idempotency

@@ -29,7 +29,7 @@ use crate::{
     background::clock::Tick,
     error::code::my,
     observe::log,
-    store::mysql::{Hex, cluster_settings},
+    store::mysql::{Hex, Topology},
     sync::Mutex,
     transaction::{
         driver::{Conflict, DialectName, Driver, GUARD, Limits, MayRun, is_named, snapshots::Visibility},
@@ -244,7 +244,7 @@ impl Driver for MySql {
     }
 
     async fn warn_about_cluster(connection: &mut MySqlConnection) {
-        for sign in cluster_settings(connection).await {
+        if let Some(sign) = Topology::sign_on(connection).await {
             log!(warn: sign, "the pool's server belongs to a cluster that can have several writers. A holder on \
                 one node may not see the previous holder's commit on another; connect all services to the same \
                 node");
