@@ -143,7 +143,6 @@ impl Shop {
         proxy.refuse();
         let unreachable = Locks::builder(&proxy.url(&url)).connect_lazy()?;
 
-        let _owners = (holder, proxy, database);
         Ok(Self {
             locks,
             pool,
@@ -151,7 +150,7 @@ impl Shop {
             unreachable,
             refusal: Cell::new(None),
             orders: 0.into(),
-            _owners,
+            _owners: (holder, proxy, database),
         })
     }
 

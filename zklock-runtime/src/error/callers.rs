@@ -19,6 +19,7 @@ use std::{
 };
 
 use super::{Cause, Error};
+use crate::path::LockPath;
 
 /// The link from an error to one enclosing call.
 #[derive(Clone)]
@@ -100,7 +101,7 @@ impl Error {
             Self::Backend { path: None, source }
             | Self::FenceTable { source }
             | Self::Unavailable { source: Some(source), .. } => source.callers(),
-            _ => self.path().map_or(&[], |path| path.callers()),
+            _ => self.path().map_or(&[], LockPath::callers),
         }
     }
 
@@ -115,7 +116,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::path::{LockPath, list::Paths};
+    use crate::path::list::Paths;
 
     #[test]
     fn g12_an_error_and_its_clones_learn_of_a_later_commit() {

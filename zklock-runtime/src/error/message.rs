@@ -116,14 +116,9 @@ impl Error {
                  to COMMIT was lost or inconclusive ({source}); {}",
                 self.advice()
             ),
-            Self::TransactionEnded { path, source } if source.is_rolled_back && self.follows_commit() => {
-                write!(
-                    f,
-                    "the database rolled back the whole outer transaction because of a conflict at lock \"{path}\" \
-                 ({source}); do not continue in that transaction"
-                )
+            Self::TransactionEnded { path, source } => {
+                ended(f, path, source, self.advice(), self.follows_commit())
             }
-            Self::TransactionEnded { path, source } => ended(f, path, source, self.advice()),
             Self::InvalidPath { path, argument: Some(argument), reason } => {
                 let path = shown(path);
                 write!(f, "the value {path:?} of `{argument}` cannot be used in a lock path: {reason}")
@@ -178,12 +173,7 @@ impl Error {
                     "the fence table could not be updated: {source}; it is safe to repeat the operation"
                 )
             }
-            Self::Database { path, source } => write!(
-                f,
-                "the database failed before the body under lock \"{path}\" ran, so {}: {source}{}",
-                if self.follows_commit() { "that body wrote nothing" } else { "nothing was written" },
-                source.role_hint()
-            ),
+            Self::Database { path, source } => database(f, path, source, self.follows_commit()),
         }
     }
 }
@@ -310,12 +300,19 @@ fn not_committed(
     f.write_str(advice)
 }
 
-fn ended(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause, advice: &str) -> fmt::Result {
+fn ended(
+    f: &mut fmt::Formatter<'_>,
+    path: &LockPath,
+    source: &Cause,
+    advice: &str,
+    follows_commit: bool,
+) -> fmt::Result {
     if source.is_rolled_back {
+        let repeat = if follows_commit { "" } else { ", but run it again from its start" };
         return write!(
             f,
             "the database rolled back the whole outer transaction because of a conflict at lock \"{path}\" \
-             ({source}); do not continue in that transaction, but run it again from its start"
+             ({source}); do not continue in that transaction{repeat}"
         );
     }
 
@@ -332,6 +329,20 @@ fn ended(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause, advice: &s
         "the transaction under lock \"{path}\" ended before zklock could commit it ({source}); some writes \
          may have been committed, so {advice}. Make sure that the body does not run COMMIT, ROLLBACK or DDL, \
          and does not continue after a database error"
+    )
+}
+
+fn database(
+    f: &mut fmt::Formatter<'_>,
+    path: &LockPath,
+    source: &Cause,
+    follows_commit: bool,
+) -> fmt::Result {
+    let outcome = if follows_commit { "that body wrote nothing" } else { "nothing was written" };
+    write!(
+        f,
+        "the database failed before the body under lock \"{path}\" ran, so {outcome}: {source}{}",
+        source.role_hint()
     )
 }
 
