@@ -333,3 +333,75 @@ async fn g12_a_failed_release_reports_the_commit_of_the_call_around_it() -> Resu
     assert!(matches!(error, Error::Backend { .. }) && may_have_committed(&error), "{error}");
     Ok(())
 }
+
+/// A batch whose report lists the errors of the items that it has skipped.
+#[zk_lock(path = "/batch", locks = locks, until_commit = tx, on_error = no_report)]
+async fn run_batch(locks: &Locks, tx: &mut PgConnection) -> Vec<Error> {
+    let _ = tx;
+    let skipped = reserve(locks).await.err();
+    charge(locks, true).await.unwrap();
+    Vec::from_iter(skipped)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "`on_error` passes the error by value")]
+fn no_report<T>(error: Error) -> T {
+    panic!("{error}")
+}
+
+trait Function {
+    type Output;
+}
+
+impl<T> Function for fn() -> T {
+    type Output = T;
+}
+
+/// The generated code must not take an alias of `!` for a `Result`.
+#[expect(dead_code, reason = "this function only has to compile")]
+#[allow(unreachable_code, reason = "`on_error` does not return either")]
+#[zk_lock(path = "/batch", until_commit = tx, on_error = no_report)]
+async fn never_return(tx: &mut PgConnection) -> <fn() -> ! as Function>::Output {
+    let _ = tx;
+    panic!("this body never returns")
+}
+
+#[tokio::test]
+async fn the_report_of_a_batch_keeps_its_skipped_items_retryable() -> Result<()> {
+    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
+    let locks = &patient("memory:").pool(pool.clone()).await?;
+    let _holder = locks.mutex("/stock").acquire().await?;
+
+    let mut tx = pool.begin().await?;
+    let skipped = run_batch(locks, &mut tx).await;
+    tx.commit().await?;
+    assert!(matches!(&skipped[..], [item] if is_retryable(item) && !may_have_committed(item)), "{skipped:?}");
+    Ok(())
+}
+
+fn is_safe_to_repeat(error: &Error) -> bool {
+    !may_have_committed(error) && is_retryable(error)
+}
+
+#[zk_lock(path = "/parcels", locks = locks, retry = 1, retry_if = is_safe_to_repeat, transactional(requires_new))]
+async fn pack_with_care(
+    locks: &Locks,
+    holder: &Cell<Option<Guard>>,
+    #[tx] _tx: &mut PgConnection,
+) -> Result<(), Error> {
+    let reserved = reserve(locks).await;
+    drop(holder.take());
+    reserved
+}
+
+#[tokio::test]
+async fn retry_if_does_not_count_the_commit_of_an_enclosing_call() -> Result<()> {
+    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
+    let locks = &patient("memory:").pool(pool).await?;
+    let holder = Cell::new(Some(locks.mutex("/stock").acquire().await?));
+
+    let body = async |_: &mut PgConnection| {
+        charge(locks, true).await?;
+        pack_with_care(locks, &holder).await
+    };
+    Ok(locks.mutex("/orders").transaction(body).await?)
+}

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use anyhow::Result;
 use tokio::{sync::oneshot, task::JoinHandle};
 use zklock::{
-    Locks, may_have_committed,
+    Locks, is_retryable, may_have_committed,
     sqlx::{self, AssertSqlSafe, MySqlPool},
     zk_lock,
 };
@@ -307,6 +307,55 @@ async fn a_transaction_that_survives_error_1205_goes_on() -> Result<()> {
         tx.commit().await?;
         let entries = (copies(&bank.direct, id).await?, copies(&bank.direct, -id).await?);
         assert_eq!(entries, (1, 1), "{inner:?}, {request}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_an_unread_error_after_a_commit_is_not_called_a_rollback() -> Result<()> {
+    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
+
+    for (inner, id) in [(Inner::Joined, 1), (Inner::UntilCommit, 2)] {
+        let mut tx = bank.pool.begin().await?;
+        insert(&mut tx, id).await?;
+        sqlx::raw_sql("TRUNCATE imports").execute(&mut *tx).await?;
+
+        // The application sees the same if it has abandoned a statement, and that statement fails.
+        bank.proxy.replace_request("SAVEPOINT", 1, "SELECT * FROM missing");
+        let error = inner.call(Order::new(&bank.locks, "free", id), &mut tx).await.unwrap_err();
+        assert!(may_have_committed(&*error) && !is_retryable(&*error), "{inner:?}: {error}");
+
+        assert!(!tx.commit().await.is_err_and(|error| is_retryable(&error)), "{inner:?}");
+        assert_eq!(copies(&bank.direct, id).await?, 1);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_caller_can_record_that_a_procedure_has_rolled_back_and_declined() -> Result<()> {
+    #[zk_lock(path = "/charges", once = "{id}", locks = locks, until_commit = tx)]
+    async fn charge(locks: &Locks, id: i64, has_savepoint: bool, tx: &mut Connection) -> Result<()> {
+        if has_savepoint {
+            let mut savepoint = sqlx::Connection::begin(tx).await?;
+            sqlx::raw_sql("CALL decline()").execute(&mut *savepoint).await?;
+        } else {
+            sqlx::raw_sql("CALL decline()").execute(tx).await?;
+        }
+        Ok(())
+    }
+
+    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
+    let procedure = "CREATE PROCEDURE decline() BEGIN ROLLBACK; SIGNAL SQLSTATE '45000'; END";
+    sqlx::raw_sql(procedure).execute(&bank.direct).await?;
+
+    for (has_savepoint, id) in [(false, 1), (true, 2)] {
+        let mut tx = bank.direct.begin().await?;
+        let error = Box::pin(charge(&bank.locks, id, has_savepoint, &mut tx)).await.unwrap_err();
+        assert!(error.is::<sqlx::Error>(), "{error}");
+
+        insert(&mut tx, id).await?;
+        tx.commit().await?;
+        assert_eq!(copies(&bank.direct, id).await?, 1);
     }
     Ok(())
 }

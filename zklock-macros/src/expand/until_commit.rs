@@ -2,10 +2,10 @@
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};
-use syn::{FnArg, Pat, Type, spanned::Spanned, token::Brace};
+use syn::{FnArg, Pat, Type, spanned::Spanned, token::Brace, visit_mut::VisitMut as _};
 
 use super::{
-    Expansion,
+    Expansion, InferImplTrait,
     spans::{covered_block, local, respan},
 };
 use crate::{
@@ -85,21 +85,23 @@ impl Expansion<'_> {
         }
     }
 
-    /// Makes a call without `once` tell the runtime whether `run` has yielded an `Ok`. No other value counts as a
-    /// success, because it may contain the error of an inner call.
+    /// Makes a call without `once` tell the runtime whether `run` has yielded a success. A failure may contain the
+    /// error of an inner call, and so may an `impl Trait`, whose type the compiler does not know yet.
     pub(super) fn noting_output(&self, run: TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;
-        // The compiler may not know these types yet, and `body_error` would make it infer a `Result`.
-        let is_inferred = matches!(ungrouped(plan.shape.output().0), Type::Never(_) | Type::ImplTrait(_));
-        if is_inferred || !matches!(plan.until_commit, Some(UntilCommit::Given(_))) {
+        let mut output = plan.shape.output().0.clone();
+        let is_unknown = matches!(ungrouped(&output), Type::Never(_) | Type::ImplTrait(_));
+        if is_unknown || !matches!(plan.until_commit, Some(UntilCommit::Given(_))) {
             return run;
         }
 
+        // Without the type, the compiler would infer a `Result` for a body that never returns.
+        InferImplTrait.visit_type_mut(&mut output);
         let [call, out] = ["call", "out"].map(local);
         quote! {
             #rt::until_commit::note_output(#run, &#call, |#out| {
-                use #rt::retry::methods::*;
-                #rt::retry::Returned(#out).body_error().is_none()
+                use #rt::until_commit::methods::*;
+                #rt::until_commit::Output::<#output>(#out).zklock_is_success()
             })
         }
     }

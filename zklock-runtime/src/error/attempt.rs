@@ -40,10 +40,15 @@ impl FailedAttempt {
             && (failover::is_demotion(error) || self.is_disconnected && failover::is_disconnect(error))
     }
 
+    /// Returns whether `error` follows a commit inside this attempt, as opposed to one in the calls around it.
+    pub(super) fn would_repeat_commit(&self, error: &Error) -> bool {
+        let is_around = |caller: &Caller| self.callers.iter().any(|around| around.is_same_call(caller));
+        error.callers().iter().any(|caller| caller.forbids_repeat() && !is_around(caller))
+    }
+
     /// Returns whether another attempt may cure `error`, which the body has got from an inner call.
     pub(super) fn may_repeat_inner_call(&self, error: &Error) -> bool {
-        let is_around = |caller: &Caller| self.callers.iter().any(|around| around.is_same_call(caller));
-        if error.callers().iter().any(|caller| caller.forbids_repeat() && !is_around(caller)) {
+        if self.would_repeat_commit(error) {
             return false;
         }
 

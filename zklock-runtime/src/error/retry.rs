@@ -162,5 +162,12 @@ pub(super) fn visit(error: &Error) {
     #[cfg(feature = "sqlx")]
     let is_retryable = is_retryable || FailedAttempt::with(|attempt| attempt.may_repeat_inner_call(error));
 
-    LAST_VISITED.set(Some(Visited { is_retryable, may_have_committed: error.may_have_committed() }));
+    // Inside `retry_if`, both answers describe the attempt, which does not repeat the commits of the calls around it.
+    let follows_commit = error.follows_commit();
+    #[cfg(feature = "sqlx")]
+    let follows_commit =
+        follows_commit && !FailedAttempt::with(|attempt| !attempt.would_repeat_commit(error));
+    let may_have_committed = error.has_unknown_outcome() || follows_commit;
+
+    LAST_VISITED.set(Some(Visited { is_retryable, may_have_committed }));
 }

@@ -5,7 +5,7 @@ use std::{marker::PhantomData, ops::ControlFlow, sync::Arc};
 
 use super::{Call, Interrupted, Kind, Locks, Once, Paths, Spec, once::ResultCodec};
 use crate::{
-    api::blocking::wait,
+    api::{blocking::wait, outcome::Commits},
     boxed::BoxFuture,
     call::chain,
     call::until_commit::{
@@ -65,6 +65,30 @@ pub fn note_output<R>(
         call.frame.note_success();
     }
     output
+}
+
+/// The value that a body without `once` has returned, whose type need not implement [`Commits`].
+#[derive(Debug)]
+pub struct Output<'a, R>(pub &'a R);
+
+impl<R: Commits> Output<'_, R> {
+    /// Asks the value whether it is a success. The compiler prefers this method to that in [`methods`].
+    pub fn zklock_is_success(self) -> bool {
+        self.0.commits()
+    }
+}
+
+/// The trait that the generated code imports.
+pub mod methods {
+    /// Takes any other value for a success, such as the report of a batch that has skipped some items.
+    pub trait ZklockAnyOutput: Sized {
+        /// Returns `true`.
+        fn zklock_is_success(self) -> bool {
+            true
+        }
+    }
+
+    impl<R> ZklockAnyOutput for super::Output<'_, R> {}
 }
 
 /// Returns the stored result for a call that did not get its lock, if an earlier call with the same

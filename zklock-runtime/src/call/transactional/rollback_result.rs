@@ -167,7 +167,7 @@ mod tests {
                 "undone" => facts.is_undone = true,
                 "deadlock" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::Deadlock)),
                 "row changed" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::RowChanged)),
-                "hidden conflict" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::Unconfirmed)),
+                "hidden conflict" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::Hidden)),
                 "unproven conflict" => facts.early_end = Some(EarlyEnd::UnprovenConflict),
                 "committed" => facts.early_end = Some(EarlyEnd::Committed),
                 "fence undone" => facts.early_end = Some(EarlyEnd::RolledBack),

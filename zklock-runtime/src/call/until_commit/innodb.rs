@@ -45,7 +45,7 @@ pub(super) async fn roll_back_after_body(
         return Ok(Fate::Survived);
     }
 
-    let (fate, _) = failed_call(call, Stage::Body).after_lost_savepoint::<MySql>(connection).await;
+    let (fate, _) = failed_call(call, Stage::Body).after_lost_savepoint::<MySql>(connection, None).await;
     match unread {
         Some(error) if fate.refuses_writes() => {
             Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), error)))

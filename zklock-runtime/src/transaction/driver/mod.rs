@@ -84,15 +84,16 @@ pub enum Conflict {
     Deadlock,
     /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
     RowChanged,
-    /// The outcome is unknown. Either a write may have survived in a non-transactional table, or the last statement
-    /// was a failed rollback to a savepoint. Its error has overwritten the cause, and the body may have written
-    /// before that statement.
+    /// The database has rolled the transaction back, but a write may have survived in a non-transactional table.
     Unconfirmed,
+    /// The last statement was a failed rollback to a savepoint, whose error has overwritten the cause. The body may
+    /// have ended the transaction itself, or have written between a conflict and that statement.
+    Hidden,
 }
 
 impl Conflict {
     pub(crate) fn is_confirmed(self) -> bool {
-        self != Self::Unconfirmed
+        matches!(self, Self::Deadlock | Self::RowChanged)
     }
 }
 

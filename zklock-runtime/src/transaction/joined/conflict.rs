@@ -10,33 +10,38 @@
 //! |---|---|---|---|
 //! | still open | anything | | `Survived` |
 //! | gone | the start | the conflict is confirmed | `RolledBack` |
-//! | gone | the start | all tables are transactional | `ProbablyRolledBack` |
-//! | gone | the body | the server lists no conflict | `EndedByBody` |
+//! | gone | the start | the conflict is unconfirmed or hidden, and all tables are transactional | `ProbablyRolledBack` |
+//! | gone | the body | there is no conflict, or it is hidden | `EndedByBody` |
 //! | gone | the body | the conflict is confirmed, and the body has not committed | `RolledBack` |
 //! | gone | the finish | the same as in the previous row, and all tables are transactional | `RolledBack` |
 //! | gone | anything | | `Lost` |
 //!
 //! - *The start* is zklock's statements up to the claim of a `once` key, including the waits for fence rows. *The
-//!   finish* is all of zklock's later statements, such as those that store a result or release a savepoint.
-//! - The server *lists a conflict* if one of the three errors above is among the conditions of the connection's last
-//!   statement. A failed rollback to a savepoint of the body counts too, because its error hides the earlier ones.
-//! - That conflict is *confirmed* if nothing in the list suggests that a write has survived. It is unconfirmed after a
-//!   write to a non-transactional table, after the creation of a temporary table, and if its error is hidden.
+//!   body* has failed if it returns an error. *The finish* is all of zklock's later statements, such as those that
+//!   store a result or release a savepoint.
+//! - There is a *conflict* if the connection's last statement has failed with one of the three errors above.
+//! - The conflict is *confirmed* if the server lists nothing else for that statement. Under an outer `retry` or on
+//!   Galera, other notes and warnings are accepted too. It is never confirmed after a write to a non-transactional
+//!   table, of which the server warns. A conflict that is not confirmed is *unconfirmed*.
+//! - A conflict is *hidden* if the last statement has failed because its savepoint was gone. That happens if the body
+//!   fails inside a savepoint of its own. It also happens in the finish, if the body has ignored a conflict.
 //! - The call's fence row shows whether *the body has committed*, for example through DDL.
 //! - *All tables are transactional* if the role can see no table of an engine such as `MyISAM`, in any database.
 //!
-//! | fate | error of zklock's statement | later writes | next statement | outer `retry` |
+//! | fate | error after the start or the finish | later writes | next statement | outer `retry` |
 //! |---|---|---|---|---|
-//! | `Survived` | stays as it is | are part of the transaction | succeeds | follows the error |
+//! | `Survived` | the step's own, such as `Database` | are part of the transaction | succeeds | follows the error |
 //! | `RolledBack` | `TransactionEnded`, retryable | fail with error 1792 | see below | repeats |
 //! | `ProbablyRolledBack` | `TransactionEnded`, retryable | fail with error 1792 | fails with error 1305 | stops |
-//! | `Lost` | is final, and may have committed | fail with error 1792 | fails with error 1305 | stops |
+//! | `Lost` | `TransactionEnded`, final | fail with error 1792 | fails with error 1305 | stops |
 //! | `EndedByBody` | | commit one by one | fails with error 1305 | stops |
 //!
-//! If the body has failed, the caller gets the body's own error with every fate. After `RolledBack`, the next
-//! statement fails with a retryable error if a joined call runs in a transaction that the application began, and
-//! otherwise reaches the server. [`AfterConflict`] explains why. Once a call with `until_commit` and `once` has its
-//! lock, it never makes the next statement fail, whatever the fate.
+//! - If the body has failed, the caller gets the body's own error with every fate.
+//! - With `Lost`, a result that could not be stored and a stale read can give a final `NotCommitted` instead.
+//! - After `RolledBack`, the next statement fails with a retryable error if a joined call runs in a transaction that
+//!   the application began. Otherwise that statement reaches the server. [`AfterConflict`] explains why.
+//! - Once a call with `until_commit` and `once` has its lock, it never makes the next statement fail, whatever the
+//!   fate. That statement reaches the server, which still refuses a write as the third column says.
 //!
 //! zklock cannot see a conflict in the body of a call that has no savepoint, such as a plain inner lock or
 //! `until_commit` without `once`. Such a body is in the same position as the application's own statements.
@@ -69,8 +74,10 @@ impl Facts {
         let is_confirmed = self.conflict.is_some_and(Conflict::is_confirmed);
         match self.stage {
             Stage::Start if is_confirmed => Fate::RolledBack,
-            Stage::Start if self.has_only_transactional_tables => Fate::ProbablyRolledBack,
-            Stage::Body if self.conflict.is_none() => Fate::EndedByBody,
+            Stage::Start if self.conflict.is_some() && self.has_only_transactional_tables => {
+                Fate::ProbablyRolledBack
+            }
+            Stage::Body if matches!(self.conflict, None | Some(Conflict::Hidden)) => Fate::EndedByBody,
             Stage::Body if is_confirmed && self.is_uncommitted => Fate::RolledBack,
             Stage::Finish if is_confirmed && self.is_uncommitted && self.has_only_transactional_tables => {
                 Fate::RolledBack
@@ -103,14 +110,15 @@ pub(crate) enum Fate {
     Survived,
     /// The server has undone all writes of the transaction.
     RolledBack,
-    /// The server has rolled the transaction back, and zklock can find no table in which a write could survive. The
-    /// usual reason for the missing confirmation is a temporary table. A stored program could also have written to a
-    /// table that the role cannot see, so zklock does not repeat the transaction by itself.
+    /// The server has rolled the transaction back, and zklock can find no table in which a write could survive. MySQL,
+    /// for example, adds a warning to a conflict if the transaction has created a temporary table. A stored program
+    /// could have written to a table that the role cannot see, so zklock does not repeat the transaction by itself.
     ProbablyRolledBack,
     /// The transaction has ended, and some of its writes may remain.
     Lost,
-    /// The body has run COMMIT, ROLLBACK or DDL, and has then failed. Later writes are not refused, because a caller
-    /// may want to record that a stored procedure has rolled back and declined its request.
+    /// The body has run COMMIT, ROLLBACK or DDL, and has then failed, or a conflict that looks the same is hidden. Later
+    /// writes are not refused, because a caller may want to record that a stored procedure has rolled back and
+    /// declined its request.
     EndedByBody,
 }
 
@@ -162,7 +170,7 @@ pub(crate) enum AfterConflict {
 #[cfg(test)]
 mod tests {
     use super::{
-        Conflict::{Deadlock, RowChanged, Unconfirmed},
+        Conflict::{Deadlock, Hidden, RowChanged, Unconfirmed},
         Fate::{EndedByBody, Lost, ProbablyRolledBack, RolledBack, Survived},
         Stage::{Body, Finish, Start},
         *,
@@ -174,9 +182,10 @@ mod tests {
         let table = [
             (Start, Some(Deadlock), false, false, RolledBack),
             (Start, Some(Unconfirmed), false, true, ProbablyRolledBack),
-            (Start, None, false, true, ProbablyRolledBack),
+            (Start, Some(Hidden), false, true, ProbablyRolledBack),
+            (Start, None, true, true, Lost),
             (Start, Some(Unconfirmed), true, false, Lost),
-            (Start, None, true, false, Lost),
+            (Body, Some(Hidden), true, true, EndedByBody),
             (Body, None, true, true, EndedByBody),
             (Body, Some(RowChanged), true, false, RolledBack),
             (Body, Some(Deadlock), false, true, Lost),
@@ -185,7 +194,7 @@ mod tests {
             (Finish, Some(Deadlock), true, false, Lost),
             (Finish, Some(Deadlock), false, true, Lost),
             (Finish, Some(Unconfirmed), true, true, Lost),
-            (Finish, None, true, true, Lost),
+            (Finish, Some(Hidden), true, true, Lost),
         ];
 
         for (stage, conflict, is_uncommitted, has_only_transactional_tables, fate) in table {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{
     Joined,
     conflict::{AfterConflict, Fate, Stage},
-    recovery::{FailedCall, may_have_ended_transaction},
+    recovery::{FailedCall, may_have_ended_transaction, reported_conflict},
 };
 use crate::{
     boxed::boxed,
@@ -75,7 +75,7 @@ impl<DB: Database> Joined<'_, DB> {
         match (state.unwrap_or(SavepointState::Unknown), error) {
             (SavepointState::Intact, error) => undone::<DB>(&mut self.connection, &hold, error).await,
             (SavepointState::Gone, IgnoredFailure::Error(error)) if may_have_ended => {
-                self.after_lost_savepoint(Stage::Finish).await.0.explain(ended(&hold, error))
+                self.after_lost_savepoint(Stage::Finish, None).await.0.explain(ended(&hold, error))
             }
             (SavepointState::Gone, IgnoredFailure::Error(error)) if !is_interrupted => ended(&hold, error),
             (_, IgnoredFailure::Error(error)) => interrupted(&hold, error),
@@ -120,7 +120,7 @@ impl<DB: Database> Joined<'_, DB> {
             self.roll_back_within(self.patience.for_pending_undo::<DB>(&self.hold)).await;
         let fate = match savepoint {
             SavepointState::Intact => Fate::Survived,
-            SavepointState::Gone => self.after_lost_savepoint(stage).await.0,
+            SavepointState::Gone => self.after_lost_savepoint(stage, reported_conflict(&error)).await.0,
             SavepointState::Unknown => FailedCall { stage, ..FailedCall::AT_START }.without_reply(&error),
         };
         (is_undone || fate.is_retryable(), fate.explain(error))
@@ -144,17 +144,17 @@ impl<DB: Database> Joined<'_, DB> {
         if state != SavepointState::Gone {
             return (is_undone, None);
         }
-        (false, Some(self.after_lost_savepoint(Stage::Body).await.1))
+        (false, Some(self.after_lost_savepoint(Stage::Body, None).await.1))
     }
 
     /// Acts on a probe that has just found this call's savepoint gone, as the tables in `conflict` describe.
-    async fn after_lost_savepoint(&mut self, stage: Stage) -> (Fate, EarlyEnd) {
+    async fn after_lost_savepoint(&mut self, stage: Stage, reported: Option<Conflict>) -> (Fate, EarlyEnd) {
         let savepoint = self.savepoint();
         let fence = self.fence_table.clone().map(|table| (&self.hold, table));
         let call = FailedCall { stage, fence, savepoint: Some(&savepoint) };
 
         let recover = boxed(async {
-            let (fate, early_end) = call.after_lost_savepoint::<DB>(&mut self.connection).await;
+            let (fate, early_end) = call.after_lost_savepoint::<DB>(&mut self.connection, reported).await;
             if self.stale_since.take().is_some() {
                 DB::stop_watching(&mut self.connection).await?;
             }

@@ -47,16 +47,18 @@ impl FailedCall<'_> {
     pub(crate) const AT_START: Self = Self { stage: Stage::Start, fence: None, savepoint: None };
 
     /// Acts on a probe that has just found the call's savepoint gone. Also returns how the transaction has ended.
+    /// `reported` is the conflict that the failed step's own error shows, in case the server's list does not.
     pub(crate) async fn after_lost_savepoint<DB: Database>(
         &self,
         connection: &mut DB::Connection,
+        reported: Option<Conflict>,
     ) -> (Fate, EarlyEnd) {
         let Ok(conflict) = DB::last_conflict(connection).await else {
             return (self.without_proof(Some(Conflict::Unconfirmed)).decide(), EarlyEnd::Unexplained);
         };
 
         // The proofs come second, so that later writes are refused even if a proof fails or takes too long.
-        let facts = self.without_proof(conflict);
+        let facts = self.without_proof(conflict.or(reported));
         if facts.decide().refuses_writes() {
             let _ = DB::replace_transaction(connection, Conflict::Unconfirmed, None).await;
         }
@@ -78,16 +80,17 @@ impl FailedCall<'_> {
 
         // The server refuses this replacement while the caller's transaction is open.
         let is_replaced = DB::replace_transaction(connection, Conflict::Unconfirmed, None).await.is_ok();
-        let has_survived = !is_replaced && !my::is_conflict_in(error);
-        self.prove_and_record::<DB>(connection, Facts { has_survived, ..self.without_proof(conflict) })
-            .await
-            .0
+        let reported = reported_conflict(error);
+        let has_survived = !is_replaced && reported.is_none();
+
+        let facts = Facts { has_survived, ..self.without_proof(conflict.or(reported)) };
+        self.prove_and_record::<DB>(connection, facts).await.0
     }
 
     /// Returns the fate if the server has not answered the question about its state, so that only `error` is known.
     pub(crate) fn without_reply(&self, error: &(dyn StdError + 'static)) -> Fate {
-        Facts { has_survived: !my::is_conflict_in(error), ..self.without_proof(Some(Conflict::Unconfirmed)) }
-            .decide()
+        let conflict = reported_conflict(error);
+        Facts { has_survived: conflict.is_none(), ..self.without_proof(conflict) }.decide()
     }
 
     fn without_proof(&self, conflict: Option<Conflict>) -> Facts {
@@ -156,6 +159,12 @@ impl FailedCall<'_> {
             Ok(Some(_)) | Err(_) => CommitOutcome::Unknown,
         }
     }
+}
+
+/// Returns the conflict that `error` shows by itself. The server's list of conditions is empty with
+/// `max_error_count = 0`, for example, and the server may not answer the question about its state at all.
+pub(super) fn reported_conflict(error: &(dyn StdError + 'static)) -> Option<Conflict> {
+    my::is_conflict_in(error).then_some(Conflict::Unconfirmed)
 }
 
 /// Returns whether `error` is a reply of the server after which zklock must ask whether the transaction has survived.

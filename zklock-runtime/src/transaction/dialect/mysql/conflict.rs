@@ -27,14 +27,14 @@ const NO_SIGNAL: &str = "(SELECT SUM(VARIABLE_VALUE) = 0 FROM information_schema
 /// that the connection has written nothing since, and that `@zklock_conflict` is current.
 const AFTER_CONFLICT: &str = "zklock_conflict";
 
-/// The number that stands for an unconfirmed conflict. It is the error of a failed rollback to a savepoint, which
-/// hides whatever has removed that savepoint.
-const UNCONFIRMED: u16 = my::DOES_NOT_EXIST;
+/// The number that stands for an unconfirmed conflict, whether or not the server has listed this warning.
+const UNCONFIRMED: u16 = my::INCOMPLETE_ROLLBACK;
 
-const CODES: [(Conflict, u16); 3] = [
+const CODES: [(Conflict, u16); 4] = [
     (Conflict::Deadlock, my::DEADLOCK),
     (Conflict::RowChanged, my::RECORD_CHANGED),
     (Conflict::Unconfirmed, UNCONFIRMED),
+    (Conflict::Hidden, my::DOES_NOT_EXIST),
 ];
 
 /// Rolls back to `savepoint`. If that is gone, [`last`] can afterwards find the conflict that has removed it.
