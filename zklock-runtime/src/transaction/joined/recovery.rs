@@ -53,9 +53,8 @@ impl FailedCall<'_> {
         connection: &mut DB::Connection,
         reported: Option<Conflict>,
     ) -> (Fate, EarlyEnd) {
-        let Ok(conflict) = DB::last_conflict(connection).await else {
-            return (self.without_proof(Some(Conflict::Unconfirmed)).decide(), EarlyEnd::Unexplained);
-        };
+        // If the server does not say why the transaction has ended, a conflict may have ended it.
+        let conflict = DB::last_conflict(connection).await.unwrap_or(Some(Conflict::Unconfirmed));
 
         // The proofs come second, so that later writes are refused even if a proof fails or takes too long.
         let facts = self.without_proof(conflict.or(reported));
@@ -76,7 +75,7 @@ impl FailedCall<'_> {
         {
             return Fate::Survived;
         }
-        let Ok(conflict) = read_conflict::<DB>(connection).await else { return self.without_reply(error) };
+        let conflict = read_conflict::<DB>(connection).await.unwrap_or(None);
 
         // The server refuses this replacement while the caller's transaction is open.
         let is_replaced = DB::replace_transaction(connection, Conflict::Unconfirmed, None).await.is_ok();

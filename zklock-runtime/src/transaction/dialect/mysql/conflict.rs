@@ -5,7 +5,7 @@ use sqlx_core::transaction::TransactionManager;
 
 use super::{echo, message::send};
 use crate::{
-    error::code::my,
+    error::code::{is_interruption, my},
     transaction::{
         dialect::unread_error::leave_unread,
         driver::{Conflict, GUARD},
@@ -137,7 +137,23 @@ async fn select(connection: &mut MySqlConnection, first: &str, code: &str) -> sq
     Ok(CODES.iter().find(|(_, code)| Some(*code) == found).map(|(conflict, _)| *conflict))
 }
 
+/// Begins the read-only transaction. This repeats an interrupted attempt, because the caller's later writes would
+/// otherwise commit one by one.
 pub(super) async fn replace_transaction(
+    connection: &mut MySqlConnection,
+    conflict: Conflict,
+    savepoint: Option<&str>,
+) -> sqlx::Result<()> {
+    let mut repeats = 0..3;
+    loop {
+        match begin_replacement(connection, conflict, savepoint).await {
+            Err(error) if is_interruption(&error) && repeats.next().is_some() => {}
+            replaced => return replaced,
+        }
+    }
+}
+
+async fn begin_replacement(
     connection: &mut MySqlConnection,
     conflict: Conflict,
     savepoint: Option<&str>,
