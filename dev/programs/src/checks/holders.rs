@@ -1,0 +1,64 @@
+//! Checks that a path never has more holders than its kind of lock admits (G1 and G4).
+
+use std::collections::BTreeSet;
+
+use super::{Rule, Violation};
+use crate::history::{History, Hold, Outcome, Tick};
+use crate::language::{Form, Kind, PERMITS};
+
+pub(super) fn check(history: &History, found: &mut Vec<Violation>) {
+    let holds: Vec<_> = history.holds.iter().filter(|hold| is_proven(history, hold)).collect();
+
+    for &second in &holds {
+        let beside: Vec<_> =
+            holds.iter().copied().filter(|first| starts_beside(history, first, second)).collect();
+        let is_too_many = if second.kind == Kind::Permit {
+            // The calls of one program can share a permit, so only programs count.
+            let programs: BTreeSet<_> = beside.iter().chain([&second]).map(|hold| hold.program).collect();
+            programs.len() > PERMITS as usize
+        } else {
+            beside.iter().any(|first| first.kind.is_exclusive() || second.kind.is_exclusive())
+        };
+
+        if is_too_many {
+            found.push(Rule::SecondHolder.because(format!("{second:?} starts beside {beside:?}")));
+        }
+    }
+}
+
+/// Returns `true` if the database cannot have freed the lock of `hold` early.
+///
+/// reference/limits.md: if "A transaction lock's connection breaks, or its transaction ends early", "The lock is
+/// free at once". Any hold in a transaction may have re-entered such a lock, so that transaction must have committed.
+fn is_proven(history: &History, hold: &Hold) -> bool {
+    let scopes = [hold.scope, history.holds[hold.root].scope];
+    let mut enclosing = scopes.into_iter().flatten().flat_map(|scope| history.enclosing(scope));
+    enclosing.all(|id| {
+        history.scopes[id].outcome == Outcome::Committed && history.scopes[id].early_commit.is_none()
+    })
+}
+
+/// Returns `true` if `second` has begun during `first`, and zklock has confirmed both afterwards.
+fn starts_beside(history: &History, first: &Hold, second: &Hold) -> bool {
+    let both_held_until = excludes_until(history, first, second).min(excludes_until(history, second, first));
+    first.account == second.account
+        && first.root != second.root
+        && first.from < second.from
+        && second.from < both_held_until
+}
+
+/// Returns the tick until which `hold` must keep `other` out.
+fn excludes_until(history: &History, hold: &Hold, other: &Hold) -> Tick {
+    // A transaction may lock its own path again.
+    let Some(scope) = hold.scope.filter(|_| hold.is_kept && hold.program != other.program) else {
+        return hold.until;
+    };
+
+    // guides/other-libraries.md: a plain lock "waits for your transaction only if the locks are stored in that
+    // transaction's PostgreSQL database. Otherwise it is granted as soon as the `until_commit` call has returned."
+    let transaction = history.transaction_of(scope);
+    if transaction.form == Form::Begin && !other.is_fenced {
+        return hold.until;
+    }
+    transaction.body_ended.unwrap_or(hold.until)
+}

@@ -1,0 +1,63 @@
+//! Compares what the programs were told with what they have left in the database.
+//!
+//! These checks do no I/O. `outcomes` checks the results of calls, `repeats` checks keys and retries, and
+//! `holders` checks exclusion. The [lane](crate::lane) checks the rules that need the servers.
+
+mod holders;
+mod outcomes;
+mod repeats;
+#[cfg(test)]
+mod tests;
+
+use crate::history::{EffectKind, Facts, History, ScopeId};
+
+#[derive(Debug)]
+pub(crate) struct Violation {
+    pub(crate) rule: Rule,
+    pub(crate) details: String,
+}
+
+/// The ways in which a round can fail. README.md says what each one means.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Rule {
+    LostUpdate,
+    MissingWrite,
+    SurvivingWrite,
+    FalseSuccess,
+    MissingWork,
+    MisplacedWork,
+    UnexpectedError,
+    DoubledKey,
+    FalseReplay,
+    UnsafeRepeat,
+    HiddenCommit,
+    MissingRepeat,
+    SecondHolder,
+    Hang,
+    UncleanConnection,
+    LeftoverLock,
+    Panic,
+}
+
+impl Rule {
+    pub(crate) fn because(self, details: impl Into<String>) -> Violation {
+        Violation { rule: self, details: details.into() }
+    }
+}
+
+pub(crate) fn check(history: &History, facts: &Facts) -> Vec<Violation> {
+    let mut found = Vec::new();
+    outcomes::check(history, facts, &mut found);
+    repeats::check(history, facts, &mut found);
+    holders::check(history, &mut found);
+    found
+}
+
+/// Returns `true` if the ledger has a row of `scope`, or of a savepoint inside it.
+fn has_left_rows(history: &History, facts: &Facts, scope: ScopeId) -> bool {
+    history.effects_inside(scope).any(|(tag, effect)| {
+        effect.kind == EffectKind::LedgerRow
+            && history.is_same_transaction(effect.scope, scope)
+            && facts.count(tag) > 0
+    })
+}

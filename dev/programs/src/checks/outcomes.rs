@@ -1,0 +1,138 @@
+//! Checks that the data and the `after_commit` work agree with the result of each call (G4 and G12).
+
+use super::{Rule, Violation, has_left_rows};
+use crate::history::{EarlyCommit, Effect, EffectKind, Facts, History, Outcome, ScopeId, Tag};
+use crate::language::{ACCOUNTS, Account, Form};
+
+pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
+    found.extend((0..ACCOUNTS).filter_map(|account| check_balance(history, facts, account)));
+
+    for (tag, effect) in history.effects.iter().enumerate() {
+        found.extend(match effect.kind {
+            EffectKind::LedgerRow => check_row(history, facts, tag, effect),
+            EffectKind::AfterCommit => check_work(history, facts, tag, effect),
+            // No rollback undoes such a row, so only the checks of repeats apply.
+            EffectKind::MyIsamRow => None,
+        });
+    }
+    if facts.work.iter().any(|(tag, _)| *tag >= history.effects.len()) {
+        found.push(Rule::MisplacedWork.because("work has run although zklock had refused it"));
+    }
+
+    for (id, scope) in history.scopes.iter().enumerate() {
+        if scope.early_commit == Some(EarlyCommit::Confirmed) && scope.outcome == Outcome::Committed {
+            found.push(
+                Rule::FalseSuccess.because(format!("scope {id} has succeeded after its body's own commit")),
+            );
+        }
+    }
+
+    let unexpected = history.errors.iter().filter(|(kind, _)| !is_expected(kind));
+    found.extend(
+        unexpected.map(|(kind, message)| Rule::UnexpectedError.because(format!("{kind}: {message}"))),
+    );
+}
+
+/// Each payment adds one row and one to the balance, so the two must be equal.
+fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<Violation> {
+    // guides/shared-locks.md: if an unfenced call loses its lock, "nothing rejects a COMMIT that it has already sent."
+    let may_have_committed_late = history.unfenced_payments.iter().any(|(other, scope)| {
+        let transaction = history.transaction_of(*scope);
+        *other == account && (transaction.has_slow_commit || transaction.outcome == Outcome::Unknown)
+    });
+
+    let rows = facts.rows.iter().filter(|(_, other)| *other == Some(account)).count();
+    let balance = facts.balances.get(&account).copied().unwrap_or(0);
+    (rows != balance && !may_have_committed_late).then(|| {
+        Rule::LostUpdate.because(format!("account {account} has {rows} payments, but the balance {balance}"))
+    })
+}
+
+fn check_row(history: &History, facts: &Facts, tag: Tag, effect: &Effect) -> Option<Violation> {
+    // reference/errors.md: after a body's own commit, the writes are committed "possibly in part".
+    if history.transaction_of(effect.scope).early_commit.is_some() {
+        return None;
+    }
+
+    let rule = match (must_survive(history, facts, effect.scope), facts.count(tag)) {
+        (true, 1) | (false, 0) => return None,
+        (true, 0) => Rule::MissingWrite,
+        _ => Rule::SurvivingWrite,
+    };
+    Some(rule.because(format!(
+        "the ledger has row {tag} of scope {} {} times",
+        effect.scope,
+        facts.count(tag)
+    )))
+}
+
+fn check_work(history: &History, facts: &Facts, tag: Tag, effect: &Effect) -> Option<Violation> {
+    let transaction = history.transaction_of(effect.scope);
+    let describe = |problem| format!("work {tag} of scope {} {problem}", effect.scope);
+
+    let Some((_, tick)) = facts.work.iter().find(|(other, _)| *other == tag) else {
+        // guides/transactions.md: "A crash or an unknown outcome skips them". A call with `once` and `retry` can
+        // hide such an outcome, because its next attempt returns the stored result.
+        let may_be_skipped = transaction.outcome == Outcome::Unknown
+            || (transaction.form == Form::Retry && transaction.key.is_some());
+        let is_due = must_survive(history, facts, effect.scope) && !may_be_skipped;
+        return is_due.then(|| Rule::MissingWork.because(describe("has not run")));
+    };
+
+    let problem = if is_undone(history, facts, effect.scope) {
+        "has run without a commit"
+    } else if transaction.body_ended.is_none_or(|end| *tick < end) {
+        "has run before the commit"
+    } else if facts.count(tag) > 1 {
+        "has run twice"
+    } else {
+        return None;
+    };
+    Some(Rule::MisplacedWork.because(describe(problem)))
+}
+
+/// Returns `true` if the rows of `scope` must be there. After an unknown outcome, one row calls for all others.
+fn must_survive(history: &History, facts: &Facts, scope: ScopeId) -> bool {
+    savepoints_and_transaction(history, scope).all(|id| match history.scopes[id].outcome {
+        Outcome::Committed => true,
+        Outcome::Undone => false,
+        Outcome::Unknown => has_left_rows(history, facts, id),
+    })
+}
+
+/// Returns `true` if `scope` is known not to have committed. An unknown outcome without any write stays unknown.
+fn is_undone(history: &History, facts: &Facts, scope: ScopeId) -> bool {
+    savepoints_and_transaction(history, scope).any(|id| match history.scopes[id].outcome {
+        Outcome::Committed => false,
+        Outcome::Undone => true,
+        Outcome::Unknown => {
+            let has_written = history
+                .effects
+                .iter()
+                .any(|effect| effect.scope == id && effect.kind == EffectKind::LedgerRow);
+            has_written && !has_left_rows(history, facts, id)
+        }
+    })
+}
+
+fn savepoints_and_transaction(history: &History, scope: ScopeId) -> impl Iterator<Item = ScopeId> {
+    history.enclosing(scope).filter(move |outer| history.is_same_transaction(*outer, scope))
+}
+
+/// Returns `true` for the errors that contention, a broken connection or a slow machine can cause.
+fn is_expected(kind: &str) -> bool {
+    matches!(
+        kind,
+        "busy"
+            | "commit unknown"
+            | "database"
+            | "deadlock"
+            | "fenced"
+            | "lost"
+            | "not committed"
+            | "overrun"
+            | "transaction ended"
+            | "unavailable"
+            | "wrong kind"
+    )
+}

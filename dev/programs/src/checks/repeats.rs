@@ -1,0 +1,141 @@
+//! Checks that a key commits once (G14), and that nothing repeats a commit or invites its caller to.
+
+use super::{Rule, Violation, has_left_rows};
+use crate::history::{EffectKind, Facts, Failure, History, Outcome, Replay, ScopeId};
+use crate::language::Form;
+
+pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
+    check_keys(history, facts, found);
+    found.extend(history.replays.iter().filter_map(|replay| check_replay(history, facts, replay)));
+
+    for (id, scope) in history.scopes.iter().enumerate() {
+        let survivors = survivors(history, facts, id);
+        if let Some(survivor) = survivors.first().filter(|_| scope.is_repeated) {
+            found.push(
+                Rule::UnsafeRepeat.because(format!("`retry` has repeated scope {id} despite {survivor:?}")),
+            );
+        }
+        if let Some(failure) = scope.failure {
+            found.extend(survivors.iter().find_map(|survivor| check_error(history, id, failure, *survivor)));
+        }
+        if scope.deserves_repeat && !scope.is_repeated {
+            found.push(
+                Rule::MissingRepeat.because(format!("scope {id} has lost its connection, and has a key")),
+            );
+        }
+    }
+}
+
+fn check_keys(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
+    let has_committed_key = |id: &ScopeId| {
+        // After an early commit, an inner call's statements commit one by one, with or without its record.
+        let scope = &history.scopes[*id];
+        let is_atomic = scope.transaction == *id || history.transaction_of(*id).early_commit.is_none();
+        scope.key.is_some() && is_atomic && has_left_rows(history, facts, *id)
+    };
+
+    let authors: Vec<_> = (0..history.scopes.len()).filter(has_committed_key).collect();
+    for (index, first) in authors.iter().enumerate() {
+        let has_same_key = |second: &&ScopeId| history.scopes[**second].key == history.scopes[*first].key;
+        if let Some(second) = authors[index + 1..].iter().find(has_same_key) {
+            found.push(
+                Rule::DoubledKey.because(format!("the scopes {first} and {second} have committed one key")),
+            );
+        }
+    }
+}
+
+fn check_replay(history: &History, facts: &Facts, replay: &Replay) -> Option<Violation> {
+    let Replay { key, author, transaction, attempts } = replay;
+    let has_committed_early = |id: ScopeId| history.transaction_of(id).early_commit.is_some();
+
+    let Some(author) = *author else {
+        if attempts.iter().copied().any(has_committed_early) {
+            return Some(
+                Rule::FalseSuccess
+                    .because(format!("a call has taken its own early commit of key {key} for a result")),
+            );
+        }
+        // reference/limits.md: if "A body with `once` sends its own COMMIT", "a repeat may return `Ok(())` or `Ok(None)`."
+        let is_explained = (0..history.scopes.len())
+            .any(|id| history.scopes[id].key == Some(*key) && has_committed_early(id));
+        return (!is_explained)
+            .then(|| Rule::FalseReplay.because(format!("key {key} has returned an empty result")));
+    };
+
+    // A transaction sees its own record, even if it rolls back later.
+    let scope = &history.scopes[author];
+    let is_own_record = *transaction == Some(scope.transaction) && scope.outcome != Outcome::Undone;
+    let is_true = scope.key == Some(*key) && (is_own_record || has_left_rows(history, facts, author));
+    (!is_true)
+        .then(|| Rule::FalseReplay.because(format!("key {key} has returned the result of scope {author}")))
+}
+
+/// A write inside a scope that is in the database, and that a repeat of the scope would make again.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Survivor {
+    /// A row of an inner `requires_new` call.
+    SeparateCommit,
+    /// A row that the body's own COMMIT or DDL has committed.
+    EarlyCommit,
+    MyIsamRow,
+    /// A row of the scope's own commit.
+    OwnCommit,
+}
+
+fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
+    let scope = &history.scopes[id];
+    let present = history.effects_inside(id).filter(|(tag, _)| facts.count(*tag) > 0);
+    let classified = present.filter_map(|(_, effect)| match effect.kind {
+        EffectKind::AfterCommit => None,
+        EffectKind::MyIsamRow => Some(Survivor::MyIsamRow),
+        EffectKind::LedgerRow if !history.is_same_transaction(effect.scope, id) => {
+            Some(Survivor::SeparateCommit)
+        }
+        // A savepoint's rows are committed by its transaction, whose own result has to report that.
+        EffectKind::LedgerRow if scope.transaction != id => None,
+        EffectKind::LedgerRow if scope.early_commit.is_some() => Some(Survivor::EarlyCommit),
+        EffectKind::LedgerRow => Some(Survivor::OwnCommit),
+    });
+    classified.collect()
+}
+
+/// Checks that the error of the call that ran scope `id` admits `survivor`, and invites no harmful repeat.
+fn check_error(history: &History, id: ScopeId, failure: Failure, survivor: Survivor) -> Option<Violation> {
+    let scope = &history.scopes[id];
+    // Only the error of a call that begins a transaction describes that transaction. In the application's
+    // transaction, the outermost locked call describes what has happened inside it.
+    let describes_transaction = scope.form.takes_lock()
+        && (scope.transaction == id
+            || (history.transaction_of(id).form == Form::Begin && survivor == Survivor::SeparateCommit));
+    if !describes_transaction || is_documented_limit(history, id, failure, survivor) {
+        return None;
+    }
+
+    // The key's record is committed together with the scope's own rows, so a repeat does not write them again.
+    let is_repeat_harmless =
+        scope.key.is_some() && matches!(survivor, Survivor::OwnCommit | Survivor::EarlyCommit);
+    let Failure { kind, .. } = failure;
+    if failure.is_retryable && !is_repeat_harmless {
+        Some(
+            Rule::UnsafeRepeat
+                .because(format!("the error `{kind}` of scope {id} is retryable despite {survivor:?}")),
+        )
+    } else if !failure.may_have_committed {
+        Some(Rule::HiddenCommit.because(format!("the error `{kind}` of scope {id} denies {survivor:?}")))
+    } else {
+        None
+    }
+}
+
+fn is_documented_limit(history: &History, id: ScopeId, failure: Failure, survivor: Survivor) -> bool {
+    match survivor {
+        // reference/nested-failures.md: an inner error can hide an early commit if "The connection fails before
+        // the rollback".
+        Survivor::EarlyCommit => failure.is_passed_on && history.cuts > 0,
+        // reference/retry-rules.md: "zklock cannot check whether an unreachable server has non-transactional
+        // tables, and does not check in an `unfenced` call. The error is then retryable."
+        Survivor::MyIsamRow => history.cuts > 0 && !history.scopes[id].is_fenced,
+        Survivor::SeparateCommit | Survivor::OwnCommit => false,
+    }
+}

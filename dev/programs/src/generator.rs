@@ -1,0 +1,368 @@
+//! Turns a seed into a round of programs.
+//!
+//! Each round first draws a [`Mix`], which leaves most features out. The remaining ones then meet each
+//! other far more often than they would if every round used everything.
+
+use std::time::Duration;
+
+use crate::exclusions::Position;
+use crate::language::{
+    Account, Call, Cancel, CommitIf, Form, Kind, Loss, OnError, READ_WRITE, Round, SEMAPHORE, Step,
+};
+use crate::random::Random;
+use crate::setups::{Dialect, LOCK_WAIT_TIMEOUT, Setup};
+
+/// How many calls and other blocks can enclose a step.
+const MAX_DEPTH: usize = 3;
+
+pub(crate) fn generate(setup: &'static Setup, seed: u64) -> Round {
+    let mut random = Random::new(seed);
+    let mix = Mix::draw(setup, &mut random);
+    let position = Position::outermost(setup, mix.forms.contains(&Form::Begin));
+    let count = random.pick(&[2, 2, 3, 3, 4]);
+
+    let mut generator = Generator { random, mix, program: 0, latest_lock: None };
+    Round { programs: (0..count).map(|number| generator.program(number, &position)).collect() }
+}
+
+/// The features of one round. The numbers are chances in percent.
+struct Mix {
+    forms: Vec<Form>,
+    kinds: Vec<Kind>,
+    /// The steps without a body, other than those that every round has.
+    steps: Vec<Step>,
+    shared_mutexes: Vec<Account>,
+    /// The chance that a mutex belongs to one program. Such programs meet at rows and keys instead.
+    private_paths: u64,
+    keys: u64,
+    guards: u64,
+    cuts: u64,
+    /// The chance that a transaction begins by locking a counter that another program wants later.
+    deadlocks: u64,
+    /// The chance that a transaction stays open for longer than InnoDB waits for a row.
+    stalls: u64,
+    /// The chance of each failure, short limit and cancellation.
+    trouble: u64,
+}
+
+impl Mix {
+    fn draw(setup: &Setup, random: &mut Random) -> Self {
+        let mut forms = vec![Form::Transactional, Form::Joined];
+        let optional_forms = [
+            Form::Retry,
+            Form::RequiresNew,
+            Form::Joined,
+            Form::UntilCommit,
+            Form::BareUntilCommit,
+            Form::Plain,
+            Form::Begin,
+            Form::Savepoint,
+        ];
+        forms.extend(optional_forms.into_iter().filter(|_| random.percent(50)));
+
+        let mut steps = vec![Step::Write, Step::Read(0), Step::Read(1), Step::AfterCommit];
+        let optional_steps =
+            [(Step::Commit, 10), (Step::Ddl, 10), (Step::WriteMyIsam, 70), (Step::Migrate, 50)];
+        steps.extend(
+            optional_steps.into_iter().filter_map(|(step, chance)| random.percent(chance).then_some(step)),
+        );
+
+        // SQLite runs one transaction at a time, so its programs cannot meet at rows.
+        let meets_at_rows = setup.dialect() != Dialect::Sqlite && random.percent(45);
+        let deadlocks = if meets_at_rows { random.pick(&[0, 80]) } else { 0 };
+        let can_stall = meets_at_rows && deadlocks == 0 && setup.dialect() == Dialect::MySql;
+        let kinds: [&[Kind]; 6] = [
+            &[Kind::Mutex],
+            &[Kind::Mutex],
+            &[Kind::Mutex],
+            &[Kind::Mutex, Kind::Write, Kind::Read],
+            &[Kind::Write, Kind::Write, Kind::Read],
+            &[Kind::Mutex, Kind::Permit],
+        ];
+
+        Self {
+            forms,
+            kinds: if meets_at_rows { vec![Kind::Mutex] } else { random.pick(&kinds).to_vec() },
+            steps,
+            shared_mutexes: (0..random.pick(&[1, 2, 3, 4])).collect(),
+            private_paths: if meets_at_rows { 85 } else { 25 },
+            keys: if meets_at_rows { random.pick(&[30, 70]) } else { random.pick(&[0, 30, 70]) },
+            guards: if meets_at_rows { 0 } else { random.pick(&[0, 0, 25]) },
+            cuts: if setup.has_proxy { random.pick(&[15, 30]) } else { 0 },
+            deadlocks,
+            stalls: if can_stall { random.pick(&[0, 40]) } else { 0 },
+            trouble: random.pick(&[0, 4, 8, 16]),
+        }
+    }
+}
+
+struct Generator {
+    random: Random,
+    mix: Mix,
+    program: u8,
+    /// The program's latest lock. Calls often ask for it again, which tests re-entry and kept locks.
+    latest_lock: Option<(Kind, Account)>,
+}
+
+impl Generator {
+    fn program(&mut self, number: u8, position: &Position) -> Vec<Step> {
+        self.program = number;
+        self.latest_lock = None;
+
+        let mut steps = Vec::new();
+        if self.random.percent(30) {
+            steps.push(Step::Pause(self.time(20)));
+        }
+        if self.random.percent(self.mix.cuts) {
+            steps.push(self.cut_of_request());
+        }
+        if self.random.percent(self.mix.guards) {
+            steps.extend(self.guard(position, 0));
+        }
+        steps.extend(self.call(position, 0).map(Step::Call));
+        steps
+    }
+
+    fn body(&mut self, position: &Position, depth: usize) -> Vec<Step> {
+        let mut position = position.clone();
+        let mut steps = Vec::new();
+        for _ in 0..=self.random.below(if depth == 1 { 4 } else { 2 }) {
+            if depth < MAX_DEPTH && self.random.percent(self.mix.guards) {
+                steps.extend(self.guard(&position, depth));
+                continue;
+            }
+            let Some(step) = self.step(&position, depth).filter(|step| position.allows(step)) else {
+                continue;
+            };
+            if let Step::Call(call) = &step
+                && call.form.keeps_lock()
+            {
+                position.add_locks_of(call);
+            }
+            steps.push(step);
+        }
+
+        if position.has_connection && self.random.percent(self.mix.cuts / depth as u64) {
+            let cut = self.cut_in_body();
+            self.insert(&mut steps, cut);
+        }
+        if self.random.percent(self.mix.trouble * 2) {
+            steps.push(self.random.pick(&[
+                Step::Fail,
+                Step::Fail,
+                Step::FailOnce,
+                Step::FailOnce,
+                Step::Panic,
+            ]));
+        }
+        steps
+    }
+
+    fn step(&mut self, position: &Position, depth: usize) -> Option<Step> {
+        match self.random.below(100) {
+            0..50 if depth < MAX_DEPTH => self.call(position, depth).map(Step::Call),
+            50..55 if depth < MAX_DEPTH => Some(self.join(position, depth)),
+            55..60 => Some(Step::Pause(self.time(20))),
+            _ if !position.has_connection => Some(Step::Pause(self.time(5))),
+            _ if self.random.percent(self.mix.deadlocks / 2) => Some(Step::Count(1 - self.program % 2)),
+            60..70 if !position.payable.is_empty() => Some(Step::Pay(self.random.pick(&position.payable).0)),
+            _ => Some(self.random.pick(&self.mix.steps)),
+        }
+    }
+
+    fn join(&mut self, position: &Position, depth: usize) -> Step {
+        let mut beside = position.clone();
+        beside.has_connection = false;
+
+        let first = self.call(position, depth).map(Step::Call);
+        let second = self.call(&beside, depth).map(Step::Call);
+        Step::Join(Vec::from_iter(first), Vec::from_iter(second))
+    }
+
+    /// Returns steps that acquire a guard, and may use and release it. Otherwise the guard outlives its caller.
+    fn guard(&mut self, position: &Position, depth: usize) -> Vec<Step> {
+        let (kind, account) = self.lock(60);
+        let mut steps = vec![Step::Acquire(kind, account)];
+        if self.random.percent(60) {
+            steps.push(Step::UnderGuard(Vec::from_iter(self.call(position, depth).map(Step::Call))));
+        }
+        if self.random.percent(50) {
+            steps.extend(self.call(position, depth).map(Step::Call));
+        }
+        if self.random.percent(if depth == 0 { 90 } else { 50 }) {
+            steps.push(Step::Release);
+        }
+        steps
+    }
+
+    fn call(&mut self, position: &Position, depth: usize) -> Option<Call> {
+        const TRIES: usize = 12;
+
+        let mut call = (0..TRIES).find_map(|_| {
+            let call = self.call_without_body();
+            position.allows(&Step::Call(call.clone())).then_some(call)
+        })?;
+        self.latest_lock = call.paths.first().map(|account| (call.kind, *account)).or(self.latest_lock);
+
+        call.body = self.body(&position.inside(&call), depth + 1);
+        self.add_typical_steps(&mut call);
+        self.add_trouble(&mut call);
+        if depth > 0 {
+            call.on_error = self.random.pick(&[OnError::Return, OnError::Ignore, OnError::ReturnLater]);
+        }
+        Some(call)
+    }
+
+    /// Chooses a form, a lock and options for which the interpreter has a function.
+    fn call_without_body(&mut self) -> Call {
+        let form = self.random.pick(&self.mix.forms);
+        let mut call = Call::new(form, Vec::new(), Vec::new());
+        if !form.takes_lock() {
+            return call;
+        }
+
+        let repeats = if form == Form::RequiresNew { 0 } else { 15 + 2 * self.mix.guards };
+        let (kind, account) = self.lock(repeats);
+        let needs_fence = matches!(form, Form::Retry | Form::RequiresNew | Form::UntilCommit);
+        (call.kind, call.paths) = match kind {
+            Kind::Read if needs_fence => (Kind::Write, vec![account]),
+            Kind::Permit if needs_fence => (Kind::Mutex, vec![self.mutex()]),
+            Kind::Mutex if self.random.percent(15) => (kind, vec![account, self.mutex()]),
+            _ => (kind, vec![account]),
+        };
+        call.paths.dedup();
+
+        let has_closure = matches!(form, Form::Transactional | Form::Joined);
+        call.is_method = match call.kind {
+            Kind::Write if has_closure => true,
+            Kind::Mutex | Kind::Write => {
+                (has_closure || form == Form::UntilCommit) && self.random.percent(25)
+            }
+            Kind::Read | Kind::Permit => false,
+        };
+
+        let takes_key =
+            if call.is_method { has_closure } else { call.is_fenced() && call.kind == Kind::Mutex };
+        if takes_key && self.random.percent(self.mix.keys) {
+            call.key = Some(self.random.pick(&[0, 0, 0, 1, 2]));
+        }
+        if has_closure && !call.is_method && call.kind == Kind::Mutex && self.random.percent(15) {
+            call.commit_if = Some(self.random.pick(&[CommitIf::CommitsOk, CommitIf::RollsBackOk]));
+        }
+        call
+    }
+
+    /// Chooses a lock, which is the program's latest one with a chance of `repeats` percent.
+    fn lock(&mut self, repeats: u64) -> (Kind, Account) {
+        if let Some(lock) = self.latest_lock.filter(|_| self.random.percent(repeats)) {
+            return lock;
+        }
+        match self.random.pick(&self.mix.kinds) {
+            Kind::Mutex => (Kind::Mutex, self.mutex()),
+            Kind::Permit => (Kind::Permit, SEMAPHORE),
+            kind => (kind, self.random.pick(&READ_WRITE)),
+        }
+    }
+
+    fn mutex(&mut self) -> Account {
+        if self.random.percent(self.mix.private_paths) {
+            SEMAPHORE + 1 + 3 * self.program + self.random.pick(&[0, 1, 2])
+        } else {
+            self.random.pick(&self.mix.shared_mutexes)
+        }
+    }
+
+    /// Makes most bodies use their lock, and adds the conflicts in the database that the mix asks for.
+    fn add_typical_steps(&mut self, call: &mut Call) {
+        if call.form.takes_lock() && call.form != Form::Plain && self.random.percent(75) {
+            let account = self.random.pick(&call.paths);
+            let step = if call.kind.is_exclusive() { Step::Pay(account) } else { Step::Read(account) };
+            self.insert(&mut call.body, step);
+        }
+        if call.commit_if == Some(CommitIf::CommitsOk) && self.random.percent(60) {
+            call.body.push(Step::Decline);
+        }
+
+        if call.form.begins_transaction() && call.form != Form::RequiresNew {
+            if self.random.percent(self.mix.deadlocks) {
+                let index = self.random.index(2).min(call.body.len());
+                call.body.splice(index..index, [Step::Count(self.program % 2), Step::Meet]);
+            }
+            if self.random.percent(self.mix.stalls) {
+                call.body.push(Step::Pause(LOCK_WAIT_TIMEOUT + Duration::from_millis(300)));
+            }
+        }
+    }
+
+    fn add_trouble(&mut self, call: &mut Call) {
+        if !call.form.takes_lock() {
+            return;
+        }
+        if self.random.percent(self.mix.trouble + 10) {
+            call.wait = Some(Duration::from_millis(self.random.pick(&[0, 0, 20, 70])));
+        }
+        if self.random.percent(self.mix.trouble / 2) {
+            let timeout = self.time(100) + Duration::from_millis(5);
+            call.timeout = Some(timeout);
+            if self.random.percent(50) {
+                call.body.push(Step::Pause(timeout));
+            }
+        }
+        if self.random.percent(self.mix.trouble) {
+            let polls = Cancel::AfterPolls(self.random.below(25));
+            let time = Cancel::After(self.time(30));
+            call.cancel = Some(self.random.pick(&[polls, polls, time]));
+        }
+    }
+
+    fn cut_in_body(&mut self) -> Step {
+        match self.random.below(3) {
+            0 => Step::CutCommit(self.loss()),
+            1 => Step::CutStatement(self.loss()),
+            _ => self.cut_of_request(),
+        }
+    }
+
+    fn cut_of_request(&mut self) -> Step {
+        Step::CutRequest { nth: 1 + self.random.below(12), loss: self.loss() }
+    }
+
+    fn loss(&mut self) -> Loss {
+        self.random.pick(&[Loss::Request, Loss::Reply])
+    }
+
+    fn insert(&mut self, steps: &mut Vec<Step>, step: Step) {
+        steps.insert(self.random.index(steps.len() + 1), step);
+    }
+
+    fn time(&mut self, longest_millis: u64) -> Duration {
+        Duration::from_millis(self.random.below(longest_millis + 1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::setups::SETUPS;
+
+    #[test]
+    fn a_seed_determines_its_round() {
+        let setup = &SETUPS[0];
+        assert_eq!(generate(setup, 7), generate(setup, 7));
+        assert_ne!(generate(setup, 7), generate(setup, 8));
+    }
+
+    #[test]
+    fn the_setups_together_use_every_step() {
+        let rounds = SETUPS.iter().flat_map(|setup| (0..100).map(move |seed| generate(setup, seed)));
+        let text: String = rounds.map(|round| round.to_string()).collect();
+
+        let words = "Pay Read Write Count WriteMyIsam AfterCommit Commit Ddl Migrate Pause Meet Fail FailOnce Decline \
+            Panic CutRequest CutCommit CutStatement Acquire Guard Release join Transactional Retry RequiresNew Joined \
+            UntilCommit BareUntilCommit Plain Begin Savepoint Permit method once CommitsOk RollsBackOk AfterPolls";
+        let used: std::collections::BTreeSet<_> =
+            text.split(|letter: char| !letter.is_alphabetic()).collect();
+        let unused: Vec<_> = words.split(' ').filter(|word| !used.contains(word)).collect();
+        assert_eq!(unused, [""; 0]);
+    }
+}

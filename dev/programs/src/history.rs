@@ -1,0 +1,198 @@
+//! What the programs of a round have done and were told. The interpreter writes it, and the checks read it.
+//!
+//! The checks compare [ticks](Tick) instead of times, so they do not depend on the machine's speed.
+
+use std::collections::BTreeMap;
+use std::iter::successors;
+
+use crate::language::{Account, Form, Kind};
+
+/// A position in the order of a round's events.
+pub(crate) type Tick = u64;
+/// An index into [`History::scopes`].
+pub(crate) type ScopeId = usize;
+/// An index into [`History::effects`], which the effect also stores in the database.
+pub(crate) type Tag = usize;
+
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) scopes: Vec<Scope>,
+    pub(crate) effects: Vec<Effect>,
+    pub(crate) holds: Vec<Hold>,
+    pub(crate) replays: Vec<Replay>,
+    /// The payments that only an unfenced lock has protected.
+    pub(crate) unfenced_payments: Vec<(Account, ScopeId)>,
+    /// The kind and the message of each error of zklock.
+    pub(crate) errors: Vec<(&'static str, String)>,
+    /// How many cuts the programs have asked the proxies for.
+    pub(crate) cuts: usize,
+    /// A line for each event, for the person who reads a failure.
+    pub(crate) log: Vec<String>,
+}
+
+/// One run of a body whose writes are committed or undone together: a transaction or a savepoint.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "these facts are independent of each other")]
+pub(crate) struct Scope {
+    pub(crate) form: Form,
+    pub(crate) is_fenced: bool,
+    pub(crate) key: Option<u8>,
+    /// The scope in which the call was made. For `requires_new`, it belongs to another transaction.
+    pub(crate) caller: Option<ScopeId>,
+    /// The scope that has begun this scope's transaction.
+    pub(crate) transaction: ScopeId,
+    pub(crate) outcome: Outcome,
+    pub(crate) failure: Option<Failure>,
+    pub(crate) body_ended: Option<Tick>,
+    /// Whether `retry` has run the body again.
+    pub(crate) is_repeated: bool,
+    /// Whether the connection broke under the body, and nothing stood against another attempt.
+    pub(crate) deserves_repeat: bool,
+    /// Whether the commit took so long that zklock may have taken the locks back meanwhile.
+    pub(crate) has_slow_commit: bool,
+    /// For a transaction, whether a body has gone on after an error that may have ended it.
+    pub(crate) has_ignored_error: bool,
+    /// For a transaction, whether a body has committed it.
+    pub(crate) early_commit: Option<EarlyCommit>,
+}
+
+/// What the caller knows about the writes of a scope. A savepoint's writes also need the commit of its callers.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Outcome {
+    Committed,
+    Undone,
+    /// The caller may only assume that all writes or none were committed.
+    Unknown,
+}
+
+/// What an error of zklock has told the caller.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Failure {
+    pub(crate) kind: &'static str,
+    pub(crate) is_retryable: bool,
+    pub(crate) may_have_committed: bool,
+    /// Whether the body has returned this error of an inner call.
+    pub(crate) is_passed_on: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum EarlyCommit {
+    Sent,
+    Confirmed,
+}
+
+#[derive(Debug)]
+pub(crate) struct Effect {
+    pub(crate) scope: ScopeId,
+    pub(crate) kind: EffectKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum EffectKind {
+    LedgerRow,
+    MyIsamRow,
+    AfterCommit,
+}
+
+/// The time for which a body or a guard has had a lock.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    pub(crate) program: usize,
+    pub(crate) account: Account,
+    pub(crate) kind: Kind,
+    pub(crate) is_fenced: bool,
+    /// The index of the outermost hold on this path among the callers. Holds with one root are one holder.
+    pub(crate) root: usize,
+    pub(crate) scope: Option<ScopeId>,
+    pub(crate) from: Tick,
+    /// The last tick at which zklock has confirmed the lock.
+    pub(crate) until: Tick,
+    /// Whether the transaction has kept the lock after the call.
+    pub(crate) is_kept: bool,
+}
+
+/// A call with `once` has returned `Ok` without a commit of its own.
+#[derive(Debug)]
+pub(crate) struct Replay {
+    pub(crate) key: u8,
+    /// The scope whose result the call has returned, or `None` for a record that has no result.
+    pub(crate) author: Option<ScopeId>,
+    /// The transaction in which the call has read the record, unless the call has begun its own.
+    pub(crate) transaction: Option<ScopeId>,
+    /// The runs of this call's own body.
+    pub(crate) attempts: Vec<ScopeId>,
+}
+
+/// What the database and the `after_commit` work show once a round has ended.
+#[derive(Debug, Default)]
+pub(crate) struct Facts {
+    /// The rows of the ledger and of the non-transactional table. The row of a payment names its account.
+    pub(crate) rows: Vec<(Tag, Option<Account>)>,
+    /// The balances other than zero.
+    pub(crate) balances: BTreeMap<Account, usize>,
+    /// The `after_commit` work that has run, and when it ran.
+    pub(crate) work: Vec<(Tag, Tick)>,
+}
+
+impl History {
+    /// Adds a scope whose body is about to run. Its writes count as undone until that body has succeeded.
+    pub(crate) fn begin_scope(
+        &mut self,
+        form: Form,
+        is_fenced: bool,
+        key: Option<u8>,
+        caller: Option<ScopeId>,
+    ) -> ScopeId {
+        let id = self.scopes.len();
+        let joined = caller.filter(|_| !form.begins_transaction());
+        self.scopes.push(Scope {
+            form,
+            is_fenced,
+            key,
+            caller,
+            transaction: joined.map_or(id, |caller| self.scopes[caller].transaction),
+            outcome: Outcome::Undone,
+            failure: None,
+            body_ended: None,
+            is_repeated: false,
+            deserves_repeat: false,
+            has_slow_commit: false,
+            has_ignored_error: false,
+            early_commit: None,
+        });
+        id
+    }
+
+    pub(crate) fn add_effect(&mut self, scope: ScopeId, kind: EffectKind) -> Tag {
+        self.effects.push(Effect { scope, kind });
+        self.effects.len() - 1
+    }
+
+    pub(crate) fn transaction_of(&self, scope: ScopeId) -> &Scope {
+        &self.scopes[self.scopes[scope].transaction]
+    }
+
+    /// Returns `scope` and all scopes around it, including those of other transactions.
+    pub(crate) fn enclosing(&self, scope: ScopeId) -> impl Iterator<Item = ScopeId> {
+        successors(Some(scope), |scope| self.scopes[*scope].caller)
+    }
+
+    /// Returns the effects of `scope` and of all calls inside it, including their separate transactions.
+    pub(crate) fn effects_inside(&self, scope: ScopeId) -> impl Iterator<Item = (Tag, &Effect)> {
+        let effects = self.effects.iter().enumerate();
+        effects.filter(move |(_, effect)| self.enclosing(effect.scope).any(|outer| outer == scope))
+    }
+
+    pub(crate) fn is_same_transaction(&self, first: ScopeId, second: ScopeId) -> bool {
+        self.scopes[first].transaction == self.scopes[second].transaction
+    }
+}
+
+impl Facts {
+    /// Returns how often an effect has taken place.
+    pub(crate) fn count(&self, tag: Tag) -> usize {
+        let rows = self.rows.iter().filter(|(other, _)| *other == tag);
+        let work = self.work.iter().filter(|(other, _)| *other == tag);
+        rows.count() + work.count()
+    }
+}

@@ -1,0 +1,355 @@
+//! Runs the programs of a round, and records their [`History`].
+//!
+//! This file runs the steps. `call` runs a locked call and records what it returns, and `functions` has the
+//! annotated functions. All programs of a round run on one thread, so their events have one order.
+
+mod call;
+mod functions;
+mod stage;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use tokio::time::sleep;
+use zklock::{Error, Guard};
+use zklock_testkit::Request;
+
+pub(crate) use self::stage::{Instance, Stage, TIMEOUT, WAIT};
+use crate::database::Connection;
+use crate::exclusions::{Position, is_taken_by_outer_transaction};
+use crate::history::{EarlyCommit, EffectKind, Hold, Scope, ScopeId};
+use crate::language::{Account, FIRST_COUNTER, Form, Kind, Loss, Step};
+use crate::setups::Dialect;
+
+/// Runs one program to its end. The history has the results, so this function returns nothing.
+pub(crate) async fn run_program(stage: Rc<Stage>, number: usize, steps: Vec<Step>, position: Position) {
+    let program = Rc::new(Program { number, guards: RefCell::default(), paths: RefCell::default() });
+    let context = Context {
+        stage,
+        program: Rc::clone(&program),
+        position,
+        scope: None,
+        is_first_attempt: true,
+        roots: BTreeMap::new(),
+        outer_paths: Vec::new(),
+    };
+
+    let _ = AssertUnwindSafe(context.clone().run(&steps, None)).catch_unwind().await;
+    context.confirm_guards();
+}
+
+/// The errors of the application.
+#[derive(Debug, thiserror::Error)]
+enum Planned {
+    #[error("the body has failed")]
+    Failed,
+    #[error("the body has failed, and asks for another attempt")]
+    FailedOnce,
+    #[error("the body has declined")]
+    Declined,
+    #[error("the caller has dropped the call")]
+    Cancelled,
+}
+
+struct Program {
+    number: usize,
+    /// The guards that the program has acquired and not yet dropped, each with the index of its hold.
+    guards: RefCell<Vec<Rc<(Guard, usize)>>>,
+    /// The paths that the program has asked for.
+    paths: RefCell<Vec<Account>>,
+}
+
+/// What encloses the running step.
+#[derive(Clone)]
+struct Context {
+    stage: Rc<Stage>,
+    program: Rc<Program>,
+    position: Position,
+    scope: Option<ScopeId>,
+    is_first_attempt: bool,
+    /// For each path that the callers hold, the index of their outermost hold.
+    roots: BTreeMap<Account, usize>,
+    /// The paths that the transactions around a `requires_new` call may have locked.
+    outer_paths: Vec<Account>,
+}
+
+impl Context {
+    fn run<'a>(
+        mut self,
+        steps: &'a [Step],
+        mut connection: Option<Connection<'a>>,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut postponed = None;
+            for step in steps {
+                if !self.allows(step) {
+                    continue;
+                }
+                let connection = connection.as_mut().map(Connection::reborrow);
+                match (step, connection) {
+                    (Step::Call(call), connection) => {
+                        let error = call::run(&mut self, call, connection).await?;
+                        postponed = postponed.or(error);
+                    }
+                    (step, connection) => self.step(step, connection).await?,
+                }
+            }
+            postponed.map_or(Ok(()), Err)
+        })
+    }
+
+    fn allows(&self, step: &Step) -> bool {
+        let history = self.stage.history.borrow();
+        let transaction = self.scope.map(|scope| history.transaction_of(scope));
+
+        let is_allowed_now = match step {
+            // An early commit has freed the transaction's locks, and each further statement commits alone.
+            Step::Pay(_) | Step::Count(_) => transaction.is_some_and(|scope| scope.early_commit.is_none()),
+            // stores/mysql.md: "If a body ignores a conflict and then commits by itself, a second conflict can
+            // still be reported as safe to retry."
+            Step::Commit | Step::Ddl => transaction.is_some_and(|scope| !scope.has_ignored_error),
+            Step::Call(call) => {
+                let outer_paths = self.outer_paths_for(call.form);
+                !call.paths.iter().any(|account| is_taken_by_outer_transaction(*account, &outer_paths))
+            }
+            _ => true,
+        };
+        is_allowed_now && self.position.allows(step)
+    }
+
+    fn outer_paths_for(&self, form: Form) -> Vec<Account> {
+        if form == Form::RequiresNew { self.program.paths.borrow().clone() } else { self.outer_paths.clone() }
+    }
+
+    async fn step(&self, step: &Step, connection: Option<Connection<'_>>) -> Result<()> {
+        match step {
+            Step::Pause(time) => sleep(*time).await,
+            Step::Meet => self.stage.meet().await,
+            Step::Fail => bail!(Planned::Failed),
+            Step::FailOnce if self.is_first_attempt => bail!(Planned::FailedOnce),
+            Step::FailOnce => {}
+            Step::Decline => bail!(Planned::Declined),
+            // Unlike `panic!`, this bypasses the hook that reports unplanned panics.
+            Step::Panic => resume_unwind(Box::new(Planned::Failed)),
+            Step::Migrate => {
+                self.log("migrates");
+                self.stage.admin.script("ALTER TABLE ledger COMMENT 'migrated'").await?;
+            }
+
+            Step::CutRequest { nth, loss } => self.arm_cut(Request::Any, *nth, *loss),
+            Step::CutCommit(loss) => self.arm_cut(Request::Commit, 1, *loss),
+
+            Step::Acquire(kind, account) => self.acquire(*kind, *account).await?,
+            Step::UnderGuard(steps) => self.run_under_guard(steps, connection).await?,
+            Step::Release => {
+                self.confirm_guards();
+                self.log("drops its newest guard");
+                self.program.guards.borrow_mut().pop();
+            }
+
+            Step::Join(first, second) => {
+                let mut beside = self.clone();
+                beside.position.has_connection = false;
+                let (first, second) =
+                    tokio::join!(self.clone().run(first, connection), beside.run(second, None));
+                first.and(second)?;
+            }
+            step => self.statement(step, &mut connection.context("the step needs a connection")?).await?,
+        }
+        Ok(())
+    }
+
+    async fn statement(&self, step: &Step, tx: &mut Connection<'_>) -> Result<()> {
+        const READ: &str = "SELECT balance FROM accounts WHERE id = $1";
+
+        let scope = self.scope.context("a connection belongs to a scope")?;
+        match *step {
+            Step::Read(account) => drop(tx.query(READ, &[account.into()]).await?),
+            Step::Write => self.add_row(tx, None).await?,
+            Step::Pay(account) => {
+                if !self.position.payable.contains(&(account, true)) {
+                    self.stage.history.borrow_mut().unfenced_payments.push((account, scope));
+                }
+                let balance = tx.query(READ, &[account.into()]).await?.context("the account exists")?;
+                self.add_row(tx, Some(account)).await?;
+                tx.query("UPDATE accounts SET balance = $1 WHERE id = $2", &[balance + 1, account.into()])
+                    .await?;
+            }
+            Step::Count(counter) => {
+                // A separate transaction has its own counters, or it would only wait for its caller.
+                let account = FIRST_COUNTER + 2 * self.position.independence + counter;
+                tx.query("UPDATE accounts SET balance = balance + 1 WHERE id = $1", &[account.into()])
+                    .await?;
+                self.add_row(tx, Some(account)).await?;
+            }
+            Step::WriteMyIsam => {
+                let tag = self.add_effect(EffectKind::MyIsamRow)?;
+                tx.query("INSERT INTO notes VALUES ($1, $2, -1)", &[self.stage.number.into(), tag]).await?;
+            }
+            Step::CutStatement(loss) => {
+                let (round, tag) = (self.stage.number, self.add_effect(EffectKind::LedgerRow)?);
+                let sql = format!("INSERT INTO ledger VALUES ({round}, {tag}, -1)");
+                self.arm_cut(Request::Sql(sql.clone()), 1, loss);
+                tx.script(&sql).await?;
+            }
+            Step::AfterCommit => self.register_work(tx).await?,
+            Step::Commit => self.commit_early(tx, "COMMIT").await?,
+            Step::Ddl => {
+                // The table exists, which spares the server the work. MariaDB and MySQL commit all the same.
+                let sql = "CREATE TABLE IF NOT EXISTS scratch (id int)";
+                match self.stage.setup.dialect() {
+                    Dialect::MySql => self.commit_early(tx, sql).await?,
+                    Dialect::Postgres | Dialect::Sqlite => drop(tx.script(sql).await?),
+                }
+            }
+            _ => bail!("{step:?} is no statement"),
+        }
+        Ok(())
+    }
+
+    async fn add_row(&self, tx: &mut Connection<'_>, account: Option<Account>) -> Result<()> {
+        let tag = self.add_effect(EffectKind::LedgerRow)?;
+        let values = [self.stage.number.into(), tag, account.map_or(-1, i64::from)];
+        tx.query("INSERT INTO ledger VALUES ($1, $2, $3)", &values).await?;
+        Ok(())
+    }
+
+    /// Records an effect before its statement is sent, and returns its tag.
+    fn add_effect(&self, kind: EffectKind) -> Result<i64> {
+        let scope = self.scope.context("a connection belongs to a scope")?;
+        let tag = self.stage.history.borrow_mut().add_effect(scope, kind);
+        self.log(&format!("adds {kind:?} {tag} in scope {scope}"));
+        Ok(tag.try_into()?)
+    }
+
+    async fn register_work(&self, tx: &mut Connection<'_>) -> Result<()> {
+        // zklock may refuse the work, so it gets its tag only afterwards.
+        let tag = Arc::new(OnceLock::new());
+        let work = {
+            let tag = Arc::clone(&tag);
+            let clock = self.stage.clock.clone();
+            let finished = Arc::clone(&self.stage.finished_work);
+            async move { finished.lock().unwrap_or_else(PoisonError::into_inner).push((tag, clock.tick())) }
+        };
+
+        match tx.after_commit(Box::pin(work)).await {
+            Ok(()) => {
+                let number = usize::try_from(self.add_effect(EffectKind::AfterCommit)?)?;
+                tag.get_or_init(|| number);
+                Ok(())
+            }
+            // guides/transactions.md: "Registering fails with `Error::Config` in a transaction or savepoint that
+            // you began, and under `until_commit` with `once`."
+            Err(Error::Config { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn commit_early(&self, tx: &mut Connection<'_>, sql: &str) -> Result<()> {
+        self.log(&format!("sends {sql}"));
+        self.update_transaction(|scope| scope.early_commit = scope.early_commit.or(Some(EarlyCommit::Sent)));
+        tx.script(sql).await?;
+        self.update_transaction(|scope| scope.early_commit = Some(EarlyCommit::Confirmed));
+        Ok(())
+    }
+
+    fn arm_cut(&self, request: Request, nth: u64, loss: Loss) {
+        let Some(proxy) = &self.instance().proxy else { return };
+        self.log(&format!("loses the {loss:?} of match {nth} of {request:?}"));
+        self.stage.history.borrow_mut().cuts += 1;
+        match loss {
+            Loss::Request => proxy.drop_request(request, nth),
+            Loss::Reply => proxy.swallow_reply(request, nth),
+        };
+    }
+
+    /// Adds a guard to the program, unless the lock is busy.
+    async fn acquire(&self, kind: Kind, account: Account) -> Result<()> {
+        self.note_request(&[account]);
+        let lock = self.stage.lock(self.instance(), kind, &[account]).wait(Duration::from_millis(50));
+        let result = lock.acquire().await;
+        self.log(&format!(
+            "acquires a guard for {kind:?}[{account}]: {:?}",
+            result.as_ref().map(drop).map_err(Error::kind)
+        ));
+
+        match result {
+            Ok(guard) => {
+                let hold = self.begin_hold(kind, account, false);
+                self.program.guards.borrow_mut().push(Rc::new((guard, hold)));
+                Ok(())
+            }
+            Err(Error::Busy { .. }) => Ok(()),
+            Err(error) => {
+                self.stage.history.borrow_mut().errors.push((error.kind(), error.to_string()));
+                Err(error.into())
+            }
+        }
+    }
+
+    async fn run_under_guard(&self, steps: &[Step], connection: Option<Connection<'_>>) -> Result<()> {
+        let newest = self.program.guards.borrow().last().cloned();
+        let Some((guard, hold)) = newest.as_deref() else { return self.clone().run(steps, connection).await };
+
+        let mut inner = self.clone();
+        let Hold { account, root, .. } = self.stage.history.borrow().holds[*hold];
+        inner.roots.entry(account).or_insert(root);
+        guard.run(inner.run(steps, connection)).await?
+    }
+
+    fn note_request(&self, accounts: &[Account]) {
+        self.program.paths.borrow_mut().extend(accounts);
+        self.stage.requested.borrow_mut().extend(accounts);
+    }
+
+    /// Records that a lock is held from now on, and returns the index of that hold.
+    fn begin_hold(&self, kind: Kind, account: Account, is_fenced: bool) -> usize {
+        let now = self.stage.clock.tick();
+        let holds = &mut self.stage.history.borrow_mut().holds;
+        let index = holds.len();
+        holds.push(Hold {
+            program: self.program.number,
+            account,
+            kind,
+            is_fenced,
+            root: self.roots.get(&account).copied().unwrap_or(index),
+            scope: self.scope,
+            from: now,
+            until: now,
+            is_kept: false,
+        });
+        index
+    }
+
+    /// Extends the holds of the program's guards to the present, if zklock confirms them.
+    fn confirm_guards(&self) {
+        for (guard, hold) in self.program.guards.borrow().iter().map(|entry| &**entry) {
+            let now = self.stage.clock.tick();
+            if guard.is_held() {
+                self.stage.history.borrow_mut().holds[*hold].until = now;
+            }
+        }
+    }
+
+    fn update_transaction(&self, update: impl FnOnce(&mut Scope)) {
+        let scopes = &mut self.stage.history.borrow_mut().scopes;
+        if let Some(transaction) = self.scope.map(|scope| scopes[scope].transaction) {
+            update(&mut scopes[transaction]);
+        }
+    }
+
+    fn instance(&self) -> &Instance {
+        &self.stage.instances[self.program.number % 2]
+    }
+
+    fn log(&self, text: &str) {
+        self.stage.log(self.program.number, text);
+    }
+}

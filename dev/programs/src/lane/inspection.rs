@@ -1,0 +1,162 @@
+//! Waits until a round's background work has ended, and checks its connections, its locks and its data.
+
+use std::collections::BTreeSet;
+use std::iter::from_fn;
+
+use anyhow::{Context, Result, ensure};
+
+use super::{Lane, eventually};
+use crate::checks::{Rule, Violation, check};
+use crate::database::Pool;
+use crate::history::Facts;
+use crate::interpreter::Stage;
+use crate::language::{Account, Kind, PERMITS, READ_WRITE, SEMAPHORE};
+use crate::setups::{Dialect, Setup};
+
+pub(super) async fn inspect(lane: &Lane, stage: &Stage) -> Vec<Violation> {
+    let mut facts = match settle(lane, stage).await {
+        Ok(facts) => facts,
+        Err(violation) => return vec![violation],
+    };
+
+    // `after_commit` work runs in the background, so it counts as missing only once the patience has run out.
+    let mut found = Vec::new();
+    let _ = eventually(lane.patience, async || {
+        facts.work = stage.finished_work();
+        found = check(&stage.history.borrow(), &facts);
+        ensure!(found.is_empty() || found.iter().any(|violation| violation.rule != Rule::MissingWork));
+        Ok(())
+    })
+    .await;
+    found
+}
+
+/// Checks that the round has left nothing open, and takes its data out of the database.
+async fn settle(lane: &Lane, stage: &Stage) -> Result<Facts, Violation> {
+    let broken = |rule: Rule| move |error: anyhow::Error| rule.because(format!("{error:#}"));
+
+    for proxy in lane.instances.iter().filter_map(|instance| instance.proxy.as_ref()) {
+        // This discards the cuts that have not happened. It cannot fail, because no proxy refuses connections.
+        let _ = proxy.heal();
+    }
+    let distinct = if stage.setup.has_locks_in_memory() { 1 } else { 2 };
+    for instance in &lane.instances[..distinct] {
+        check_connections(lane, &instance.pool).await.map_err(broken(Rule::UncleanConnection))?;
+    }
+    eventually(lane.patience, async || lock_all_paths(stage).await)
+        .await
+        .map_err(broken(Rule::LeftoverLock))?;
+    eventually(lane.patience, async || take_facts(stage).await).await.map_err(broken(Rule::Hang))
+}
+
+/// Checks that every connection returns to the pool, with no transaction, lock or changed setting.
+async fn check_connections(lane: &Lane, pool: &Pool) -> Result<()> {
+    eventually(lane.patience, async || {
+        pool.is_idle().then_some(()).context("a connection has not returned to its pool")
+    })
+    .await?;
+
+    let connections: Vec<_> = from_fn(|| pool.try_acquire()).collect();
+    for mut pooled in connections {
+        let mut connection = pooled.connection();
+        ensure!(!connection.is_in_transaction(), "sqlx counts an open transaction on a pooled connection");
+
+        let reply =
+            tokio::time::timeout(lane.patience, connection.script(state_query(lane.servers.setup))).await;
+        match reply.context("a pooled connection does not reply")? {
+            Ok(state) => ensure!(
+                state == lane.clean_state,
+                "a pooled connection has {state:?}, not {:?}",
+                lane.clean_state
+            ),
+            Err(error) if lane.servers.setup.dialect() == Dialect::Sqlite => return Err(error.into()),
+            // The proxy or zklock has ended this connection, which the pool would notice too.
+            Err(_) => pooled.close_on_drop(),
+        }
+    }
+    Ok(())
+}
+
+/// Returns a query for the state that no call may leave changed on a connection.
+pub(super) fn state_query(setup: &Setup) -> &'static str {
+    match setup.dialect() {
+        Dialect::Postgres => include_str!("../../../testkit/src/torture/unwell/postgres_state.sql"),
+        Dialect::MySql => include_str!("../../../testkit/src/torture/unwell/mysql_state.sql"),
+        // BEGIN fails inside a transaction.
+        Dialect::Sqlite => {
+            "BEGIN; ROLLBACK; SELECT timeout || ' ' || query_only FROM pragma_busy_timeout, pragma_query_only"
+        }
+    }
+}
+
+/// Proves that the round's paths are free, by taking each one for a moment.
+async fn lock_all_paths(stage: &Stage) -> Result<()> {
+    let accounts: BTreeSet<Account> = stage.requested.borrow().clone();
+    let mutexes: Vec<_> = accounts
+        .iter()
+        .copied()
+        .filter(|account| !READ_WRITE.contains(account) && *account != SEMAPHORE)
+        .collect();
+
+    let mut wanted = Vec::new();
+    if !mutexes.is_empty() {
+        wanted.push((Kind::Mutex, mutexes));
+    }
+    wanted.extend(
+        READ_WRITE
+            .iter()
+            .filter(|account| accounts.contains(account))
+            .map(|account| (Kind::Write, vec![*account])),
+    );
+    if accounts.contains(&SEMAPHORE) {
+        wanted.extend((0..PERMITS).map(|_| (Kind::Permit, vec![SEMAPHORE])));
+    }
+
+    let mut guards = Vec::new();
+    for (kind, accounts) in wanted {
+        guards.push(stage.lock(&stage.instances[0], kind, &accounts).acquire().await?);
+    }
+    for guard in guards {
+        guard.release().await?;
+    }
+    Ok(())
+}
+
+/// Reads the round's data, and resets the balances.
+///
+/// The server may still be working on the COMMIT of a connection that has been closed. The script therefore
+/// begins by waiting for every transaction that has written to the ledger.
+async fn take_facts(stage: &Stage) -> Result<Facts> {
+    let (begin, locking) = match stage.setup.dialect() {
+        Dialect::Postgres => {
+            ("BEGIN ISOLATION LEVEL READ COMMITTED; LOCK TABLE ledger IN EXCLUSIVE MODE", "")
+        }
+        Dialect::MySql => ("BEGIN", "FOR UPDATE"),
+        Dialect::Sqlite => ("BEGIN IMMEDIATE", ""),
+    };
+    let line = |name: &str, first: &str, second: &str| match stage.setup.dialect() {
+        Dialect::Sqlite => format!("'{name} ' || {first} || ' ' || {second}"),
+        Dialect::Postgres | Dialect::MySql => format!("concat_ws(' ', '{name}', {first}, {second})"),
+    };
+    let row = line("row", "tag", "account");
+    let balance = line("balance", "id", "balance");
+    let round = stage.number;
+
+    let script = format!(
+        "{begin};
+        SELECT {row} FROM ledger WHERE round = {round} {locking};
+        SELECT {balance} FROM accounts WHERE balance <> 0 {locking};
+        SELECT {row} FROM notes WHERE round = {round};
+        UPDATE accounts SET balance = 0 WHERE balance <> 0;
+        COMMIT"
+    );
+    let mut facts = Facts::default();
+    for line in stage.admin.script(&script).await? {
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["row", tag, account] => facts.rows.push((tag.parse()?, account.parse().ok())),
+            ["balance", account, balance] => drop(facts.balances.insert(account.parse()?, balance.parse()?)),
+            _ => anyhow::bail!("the database has returned {line:?}"),
+        }
+    }
+    Ok(facts)
+}

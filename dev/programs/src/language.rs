@@ -1,0 +1,266 @@
+//! The language in which the generator writes its programs, and the text that a failure prints.
+
+use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
+
+/// Programs that run at the same time. Even and odd programs belong to two instances of a service.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Round {
+    pub(crate) programs: Vec<Vec<Step>>,
+}
+
+/// The number of a row in `accounts`, and of the path that guards that row.
+pub(crate) type Account = u8;
+
+/// The accounts whose paths are read-write locks. All other paths but [`SEMAPHORE`] are mutexes.
+pub(crate) const READ_WRITE: [Account; 2] = [4, 5];
+/// The account whose path is a semaphore with [`PERMITS`] permits.
+pub(crate) const SEMAPHORE: Account = 6;
+pub(crate) const PERMITS: u32 = 2;
+/// The first of the accounts that have no path, and that [`Step::Count`] increments.
+pub(crate) const FIRST_COUNTER: Account = 20;
+pub(crate) const ACCOUNTS: Account = 32;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Step {
+    /// Reads a balance, adds a row to the ledger, and writes the balance plus one. Only the lock protects that.
+    Pay(Account),
+    /// Reads a balance, which takes a snapshot at REPEATABLE READ.
+    Read(Account),
+    /// Adds a row to the ledger.
+    Write,
+    /// Increments counter 0 or 1 in SQL. Programs that do so in opposite orders deadlock in the database.
+    Count(u8),
+    /// Adds a row to a non-transactional table.
+    WriteMyIsam,
+    /// Registers work with `after_commit`.
+    AfterCommit,
+    /// Sends COMMIT from the body.
+    Commit,
+    /// Runs DDL in the body, which commits on MariaDB and MySQL.
+    Ddl,
+    /// Alters the ledger from another connection, which rolls open transactions back on Galera.
+    Migrate,
+
+    Pause(Duration),
+    /// Waits briefly for another program to reach this step, which makes a conflict likely.
+    Meet,
+    /// Returns an error of the application.
+    Fail,
+    /// Returns an error that `retry` accepts, but only in the first attempt.
+    FailOnce,
+    /// Returns an error that `commit_if` commits.
+    Decline,
+    Panic,
+
+    /// Makes the proxy cut the connection of the instance's `nth` request from now.
+    CutRequest {
+        nth: u64,
+        loss: Loss,
+    },
+    /// Makes the proxy cut the connection of the instance's next COMMIT.
+    CutCommit(Loss),
+    /// Adds a row to the ledger, and breaks the connection under that statement.
+    CutStatement(Loss),
+
+    /// Acquires a plain `Guard`. The program keeps it beyond the calls around this step.
+    Acquire(Kind, Account),
+    /// Runs steps inside `Guard::run` of the program's newest guard.
+    UnderGuard(Vec<Step>),
+    /// Drops the program's newest guard.
+    Release,
+
+    /// Runs two lists in `join!`. Only the first gets the connection.
+    Join(Vec<Step>, Vec<Step>),
+    Call(Call),
+}
+
+/// What gets lost when the proxy cuts a connection.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Loss {
+    Request,
+    Reply,
+}
+
+/// A locked call, or a transaction or savepoint of the application.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Call {
+    pub(crate) form: Form,
+    pub(crate) kind: Kind,
+    pub(crate) paths: Vec<Account>,
+    /// Whether the call uses a method of `Lock` instead of the attribute.
+    pub(crate) is_method: bool,
+    /// The key of `once`.
+    pub(crate) key: Option<u8>,
+    pub(crate) commit_if: Option<CommitIf>,
+    pub(crate) wait: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) cancel: Option<Cancel>,
+    pub(crate) on_error: OnError,
+    pub(crate) body: Vec<Step>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Form {
+    /// `transactional`, which is `unfenced` for a reader or a permit.
+    Transactional,
+    /// `transactional, retry = 2`
+    Retry,
+    /// `transactional(requires_new)`
+    RequiresNew,
+    /// `transactional(pool = outer)`, which is `unfenced` for a reader or a permit.
+    Joined,
+    /// `until_commit = tx`. The body of the method `Lock::until_commit` runs after that method has returned.
+    UntilCommit,
+    /// `until_commit`
+    BareUntilCommit,
+    /// A lock without a transaction. Its body gets no connection.
+    Plain,
+    /// `pool.begin()`, without a lock.
+    Begin,
+    /// `connection.begin()`, without a lock.
+    Savepoint,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Kind {
+    Mutex,
+    Write,
+    Read,
+    Permit,
+}
+
+/// What `commit_if` decides after a body that succeeds. It always commits [`Step::Decline`], except with `once`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum CommitIf {
+    CommitsOk,
+    RollsBackOk,
+}
+
+/// When the caller drops a call.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Cancel {
+    AfterPolls(u64),
+    After(Duration),
+}
+
+/// What the caller does with the error of a call, as far as the [exclusions](crate::exclusions) allow.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum OnError {
+    Return,
+    /// Runs its remaining steps, and then returns the error.
+    ReturnLater,
+    Ignore,
+}
+
+impl Form {
+    pub(crate) fn begins_transaction(self) -> bool {
+        matches!(self, Self::Transactional | Self::Retry | Self::RequiresNew | Self::Begin)
+    }
+
+    pub(crate) fn takes_lock(self) -> bool {
+        !matches!(self, Self::Begin | Self::Savepoint)
+    }
+
+    /// Returns `true` if the caller's transaction keeps the lock after the call has succeeded.
+    pub(crate) fn keeps_lock(self) -> bool {
+        matches!(self, Self::Joined | Self::UntilCommit | Self::BareUntilCommit)
+    }
+}
+
+impl Kind {
+    pub(crate) fn is_exclusive(self) -> bool {
+        matches!(self, Self::Mutex | Self::Write)
+    }
+}
+
+impl Call {
+    /// Returns a call with a mutex and no options.
+    pub(crate) fn new(form: Form, paths: Vec<Account>, body: Vec<Step>) -> Self {
+        Self {
+            form,
+            kind: Kind::Mutex,
+            paths,
+            is_method: false,
+            key: None,
+            commit_if: None,
+            wait: None,
+            timeout: None,
+            cancel: None,
+            on_error: OnError::Return,
+            body,
+        }
+    }
+
+    /// Returns `true` if a failure of this call undoes the writes of its body.
+    pub(crate) fn has_scope(&self) -> bool {
+        self.form.begins_transaction()
+            || matches!(self.form, Form::Joined | Form::Savepoint)
+            || self.key.is_some()
+    }
+
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.form.takes_lock()
+            && self.kind.is_exclusive()
+            && !matches!(self.form, Form::Plain | Form::BareUntilCommit)
+    }
+}
+
+/// Returns `true` if `is_wanted` accepts one of `steps`, or a step inside them.
+pub(crate) fn contains(steps: &[Step], is_wanted: fn(&Step) -> bool) -> bool {
+    steps.iter().any(|step| {
+        is_wanted(step)
+            || match step {
+                Step::Call(Call { body, .. }) | Step::UnderGuard(body) => contains(body, is_wanted),
+                Step::Join(first, second) => contains(first, is_wanted) || contains(second, is_wanted),
+                _ => false,
+            }
+    })
+}
+
+impl Display for Round {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        for (number, steps) in self.programs.iter().enumerate().filter(|(_, steps)| !steps.is_empty()) {
+            write_block(f, 0, &format!("program {number}, on instance {}", number % 2), steps)?;
+        }
+        Ok(())
+    }
+}
+
+fn write_block(f: &mut Formatter<'_>, depth: usize, heading: &str, steps: &[Step]) -> fmt::Result {
+    let indent = "    ".repeat(depth);
+    writeln!(f, "{indent}{heading}:")?;
+    for step in steps {
+        match step {
+            Step::Call(call) => write_block(f, depth + 1, &call.to_string(), &call.body)?,
+            Step::UnderGuard(body) => write_block(f, depth + 1, "Guard::run", body)?,
+            Step::Join(first, second) => {
+                write_block(f, depth + 1, "join!", first)?;
+                write_block(f, depth + 1, "and meanwhile", second)?;
+            }
+            step => writeln!(f, "{indent}    {step:?}")?,
+        }
+    }
+    Ok(())
+}
+
+/// Writes the call without its body.
+impl Display for Call {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.form)?;
+        if self.form.takes_lock() {
+            write!(f, " {:?}{:?}", self.kind, self.paths)?;
+        }
+
+        let options = [
+            self.is_method.then(|| "as a method".to_owned()),
+            self.key.map(|key| format!("once = {key}")),
+            self.commit_if.map(|decision| format!("commit_if = {decision:?}")),
+            self.wait.map(|wait| format!("wait = {wait:?}")),
+            self.timeout.map(|timeout| format!("timeout = {timeout:?}")),
+            self.cancel.map(|cancel| format!("cancel = {cancel:?}")),
+            (self.on_error != OnError::Return).then(|| format!("on_error = {:?}", self.on_error)),
+        ];
+        options.iter().flatten().try_for_each(|option| write!(f, ", {option}"))
+    }
+}
