@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyhow::Result;
 use futures_util::future::{join_all, try_join_all};
 
-use crate::checks::Rule;
+use crate::checks::{Rule, Violation};
 use crate::generator::generate;
 use crate::history::Outcome;
 use crate::lane::{Lane, Panics, Played};
@@ -32,11 +32,11 @@ pub(crate) async fn run(setup: &'static Setup, options: &Options, panics: &Panic
             let Some((seed, round)) = next else { return anyhow::Ok(()) };
 
             let mut played = lane.play(&round).await?;
-            played.violations.retain(|violation| !options.ignored.contains(&format!("{:?}", violation.rule)));
+            played.violations.retain(|violation| !options.ignores(violation));
             tally.borrow_mut().add(seed, &round, played);
         }
     };
-    try_join_all(lanes.iter_mut().map(|lane| play_rounds(lane))).await?;
+    try_join_all(lanes.iter_mut().map(&play_rounds)).await?;
 
     let tally = tally.take();
     println!("{}: {} in {} s", setup.name, tally.summary(), start.elapsed().as_secs());
@@ -122,7 +122,8 @@ async fn report(
     };
     println!("\nThis command repeats the first one:");
     println!("  cargo run -p zklock-programs -- --setup {} --seed {seed} --repeat 50\n", setup.name);
-    match shrink(lanes, round, rule, options.shrink).await? {
+    let is_same_failure = |violation: &Violation| violation.rule == rule && !options.ignores(violation);
+    match shrink(lanes, round, &is_same_failure, options.shrink).await? {
         Some((smaller, played)) => print_round("It shrinks to this round", &smaller, &played),
         None => print_round("No simpler round has failed, so this is the original", round, played),
     }
@@ -135,7 +136,7 @@ fn print_round(heading: &str, round: &Round, played: &Played) {
         println!("{line}");
     }
     for violation in &played.violations {
-        println!("{:?}: {}", violation.rule, violation.details);
+        println!("{violation}");
     }
     println!();
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+use crate::checks::Violation;
 use crate::setups::{SETUPS, Setup};
 
 pub(crate) const USAGE: &str = "\
@@ -17,7 +18,7 @@ Usage: programs [OPTION]...
   --repeat NUMBER    Plays only the first round, this many times.
   --lanes NUMBER     Plays this many rounds side by side. The default is 12.
   --shrink SECONDS   Limits the time for shrinking each failure. The default is 60.
-  --ignore RULE      Does not report this rule, so that one fault does not hide others. You can give several.";
+  --ignore TEXT      Omits the violations with this text, so that one fault hides no other. You can give several.";
 
 pub(crate) struct Options {
     pub(crate) setups: Vec<&'static Setup>,
@@ -26,7 +27,7 @@ pub(crate) struct Options {
     pub(crate) repeat: Option<usize>,
     pub(crate) lanes: usize,
     pub(crate) shrink: Duration,
-    pub(crate) ignored: Vec<String>,
+    ignored: Vec<String>,
 }
 
 impl Options {
@@ -61,6 +62,10 @@ impl Options {
             options.setups.extend(SETUPS.iter().filter(|setup| !setup.needs_mysql()));
         }
         Ok(options)
+    }
+
+    pub(crate) fn ignores(&self, violation: &Violation) -> bool {
+        self.ignored.iter().any(|text| violation.to_string().contains(text))
     }
 }
 

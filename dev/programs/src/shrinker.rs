@@ -5,20 +5,20 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use futures_util::future::join_all;
 
-use crate::checks::Rule;
+use crate::checks::Violation;
 use crate::lane::{Lane, Played};
 use crate::language::{Call, OnError, Round, Step};
 
 /// How often each candidate is played, because a failure can depend on the order of events.
 const TRIES: usize = 3;
 
-/// Simplifies `round` for as long as it still breaks `rule`, or until `limit` has passed.
+/// Simplifies `round` while it still has a violation that `is_wanted` accepts, for no longer than `limit`.
 ///
 /// Returns the smallest round with its failure, or `None` if no simpler round has failed.
 pub(crate) async fn shrink(
     lanes: &mut [Lane],
     round: &Round,
-    rule: Rule,
+    is_wanted: &dyn Fn(&Violation) -> bool,
     limit: Duration,
 ) -> Result<Option<(Round, Played)>> {
     let start = Instant::now();
@@ -37,8 +37,10 @@ pub(crate) async fn shrink(
             continue;
         }
 
-        let trials =
-            lanes.iter_mut().zip(&candidates[skipped..]).map(|(lane, round)| reproduce(lane, round, rule));
+        let trials = lanes
+            .iter_mut()
+            .zip(&candidates[skipped..])
+            .map(|(lane, round)| reproduce(lane, round, is_wanted));
         for result in join_all(trials).await {
             if let Some(played) = result? {
                 smallest = Some((candidates[skipped].clone(), played));
@@ -51,10 +53,14 @@ pub(crate) async fn shrink(
     Ok(smallest)
 }
 
-async fn reproduce(lane: &mut Lane, round: &Round, rule: Rule) -> Result<Option<Played>> {
+async fn reproduce(
+    lane: &mut Lane,
+    round: &Round,
+    is_wanted: &dyn Fn(&Violation) -> bool,
+) -> Result<Option<Played>> {
     for _ in 0..TRIES {
         let played = lane.play(round).await?;
-        if played.violations.iter().any(|violation| violation.rule == rule) {
+        if played.violations.iter().any(is_wanted) {
             return Ok(Some(played));
         }
     }

@@ -21,9 +21,20 @@ pub(super) fn check(history: &History, found: &mut Vec<Violation>) {
         };
 
         if is_too_many {
-            found.push(Rule::SecondHolder.because(format!("{second:?} starts beside {beside:?}")));
+            let others: Vec<_> = beside.iter().map(|first| describe(first)).collect();
+            let details = format!(
+                "on path {}, {} starts beside {}",
+                second.account,
+                describe(second),
+                others.join(" and ")
+            );
+            found.push(Rule::SecondHolder.because(details));
         }
     }
+}
+
+fn describe(hold: &Hold) -> String {
+    format!("the {:?} of program {} in scope {:?}", hold.kind, hold.program, hold.scope)
 }
 
 /// Returns `true` if the database cannot have freed the lock of `hold` early.

@@ -9,6 +9,8 @@ mod repeats;
 #[cfg(test)]
 mod tests;
 
+use std::fmt::{self, Display, Formatter};
+
 use crate::history::{EffectKind, Facts, History, ScopeId};
 
 #[derive(Debug)]
@@ -37,6 +39,12 @@ pub(crate) enum Rule {
     UncleanConnection,
     LeftoverLock,
     Panic,
+}
+
+impl Display for Violation {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.rule, self.details)
+    }
 }
 
 impl Rule {

@@ -1,1 +1,321 @@
+//! Each test builds a history that passes, changes one fact, and expects exactly one rule to break.
 
+use super::{Rule, check};
+use crate::history::{
+    EarlyCommit, EffectKind, Facts, Failure, History, Hold, Outcome, Replay, ScopeId, Tag, Tick,
+};
+use crate::language::{Form, Kind};
+
+const RETRYABLE: Failure =
+    Failure { kind: "busy", is_retryable: true, may_have_committed: false, is_passed_on: true };
+const DENYING: Failure = Failure { is_retryable: false, ..RETRYABLE };
+const ADMITTING: Failure = Failure { may_have_committed: true, ..DENYING };
+
+/// The tick at which every body ends.
+const BODY_END: Tick = 100;
+
+#[derive(Default)]
+struct Example {
+    history: History,
+    facts: Facts,
+}
+
+impl Example {
+    fn scope(&mut self, form: Form, caller: Option<ScopeId>, outcome: Outcome) -> ScopeId {
+        let id = self.history.begin_scope(form, true, None, caller);
+        self.history.scopes[id].outcome = outcome;
+        self.history.scopes[id].body_ended = Some(BODY_END);
+        id
+    }
+
+    fn transaction(&mut self, outcome: Outcome) -> ScopeId {
+        self.scope(Form::Transactional, None, outcome)
+    }
+
+    /// Adds a transaction with the key 0 and one row, which is in the ledger if the transaction has committed.
+    fn keyed(&mut self, outcome: Outcome) -> ScopeId {
+        let scope = self.transaction(outcome);
+        self.history.scopes[scope].key = Some(0);
+        let row = self.history.add_effect(scope, EffectKind::LedgerRow);
+        self.facts.rows.extend((outcome == Outcome::Committed).then_some((row, None)));
+        scope
+    }
+
+    /// Adds a row that the database has.
+    fn stored(&mut self, scope: ScopeId, kind: EffectKind) -> Tag {
+        let tag = self.history.add_effect(scope, kind);
+        self.facts.rows.push((tag, None));
+        tag
+    }
+
+    fn hold(&mut self, program: usize, kind: Kind, from: Tick, until: Tick) -> &mut Hold {
+        let root = self.history.holds.len();
+        let hold = Hold {
+            program,
+            account: 0,
+            kind,
+            is_fenced: false,
+            root,
+            scope: None,
+            from,
+            until,
+            is_kept: false,
+        };
+        self.history.holds.push(hold);
+        &mut self.history.holds[root]
+    }
+
+    #[track_caller]
+    fn breaks(&self, expected: &[Rule]) {
+        let found = check(&self.history, &self.facts);
+        assert_eq!(found.iter().map(|violation| violation.rule).collect::<Vec<_>>(), expected, "{found:?}");
+    }
+
+    #[track_caller]
+    fn passes(&self) {
+        self.breaks(&[]);
+    }
+}
+
+#[test]
+fn a_balance_below_its_payments_is_a_lost_update() {
+    let mut example = Example::default();
+    for _ in 0..2 {
+        let scope = example.transaction(Outcome::Committed);
+        let tag = example.history.add_effect(scope, EffectKind::LedgerRow);
+        example.facts.rows.push((tag, Some(3)));
+    }
+    example.facts.balances.insert(3, 2);
+    example.passes();
+
+    example.facts.balances.insert(3, 1);
+    example.breaks(&[Rule::LostUpdate]);
+}
+
+#[test]
+fn a_successful_call_needs_its_rows() {
+    let mut example = Example::default();
+    let scope = example.transaction(Outcome::Committed);
+    example.stored(scope, EffectKind::LedgerRow);
+    example.passes();
+
+    example.facts.rows.clear();
+    example.breaks(&[Rule::MissingWrite]);
+}
+
+#[test]
+fn an_unknown_outcome_commits_all_rows_or_none() {
+    let mut example = Example::default();
+    let scope = example.transaction(Outcome::Unknown);
+    example.stored(scope, EffectKind::LedgerRow);
+    example.stored(scope, EffectKind::LedgerRow);
+    example.passes();
+
+    example.facts.rows.pop();
+    example.breaks(&[Rule::MissingWrite]);
+
+    example.facts.rows.pop();
+    example.passes();
+}
+
+#[test]
+fn a_row_survives_neither_its_failed_call_nor_its_failed_transaction() {
+    for failed in 0..2 {
+        let mut example = Example::default();
+        let outer = example.transaction(Outcome::Committed);
+        let joined = example.scope(Form::Joined, Some(outer), Outcome::Committed);
+        example.stored(joined, EffectKind::LedgerRow);
+        example.passes();
+
+        example.history.scopes[failed].outcome = Outcome::Undone;
+        example.breaks(&[Rule::SurvivingWrite]);
+    }
+}
+
+#[test]
+fn a_call_does_not_succeed_after_its_bodys_commit() {
+    let mut example = Example::default();
+    let scope = example.transaction(Outcome::Unknown);
+    example.history.scopes[scope].early_commit = Some(EarlyCommit::Confirmed);
+    example.passes();
+
+    example.history.scopes[scope].outcome = Outcome::Committed;
+    example.breaks(&[Rule::FalseSuccess]);
+}
+
+#[test]
+fn an_empty_result_needs_the_early_commit_of_another_call() {
+    let mut example = Example::default();
+    let scope = example.keyed(Outcome::Undone);
+    example.history.replays.push(Replay { key: 0, author: None, transaction: None, attempts: Vec::new() });
+    example.breaks(&[Rule::FalseReplay]);
+
+    example.history.scopes[scope].early_commit = Some(EarlyCommit::Confirmed);
+    example.passes();
+
+    example.history.replays[0].attempts.push(scope);
+    example.breaks(&[Rule::FalseSuccess]);
+}
+
+#[test]
+fn work_runs_once_and_only_after_its_commit() {
+    let mut example = Example::default();
+    let scope = example.transaction(Outcome::Committed);
+    let tag = example.history.add_effect(scope, EffectKind::AfterCommit);
+    example.breaks(&[Rule::MissingWork]);
+
+    let on_time = (tag, BODY_END + 1);
+    let early = (tag, BODY_END - 1);
+    let refused = (Tag::MAX, BODY_END + 1);
+    for work in [vec![early], vec![on_time, on_time], vec![on_time, refused]] {
+        example.facts.work = work;
+        example.breaks(&[Rule::MisplacedWork]);
+    }
+    example.facts.work = vec![on_time];
+    example.passes();
+
+    example.history.scopes[scope].outcome = Outcome::Undone;
+    example.breaks(&[Rule::MisplacedWork]);
+}
+
+#[test]
+fn an_error_about_the_configuration_is_unexpected() {
+    let mut example = Example::default();
+    example.history.errors.push(("busy", String::new()));
+    example.passes();
+
+    example.history.errors.push(("config", String::new()));
+    example.breaks(&[Rule::UnexpectedError]);
+}
+
+#[test]
+fn a_key_commits_once() {
+    let mut example = Example::default();
+    example.keyed(Outcome::Undone);
+    example.keyed(Outcome::Committed);
+    example.passes();
+
+    example.keyed(Outcome::Committed);
+    example.breaks(&[Rule::DoubledKey]);
+}
+
+#[test]
+fn a_stored_result_comes_from_the_call_that_committed() {
+    let mut example = Example::default();
+    let undone = example.keyed(Outcome::Undone);
+    let committed = example.keyed(Outcome::Committed);
+    example.history.replays.push(Replay {
+        key: 0,
+        author: Some(committed),
+        transaction: None,
+        attempts: Vec::new(),
+    });
+    example.passes();
+
+    example.history.replays[0].author = Some(undone);
+    example.breaks(&[Rule::FalseReplay]);
+}
+
+/// Returns a failed transaction, scope 0, with each kind of write that outlasts a rollback.
+fn failures_with_survivors() -> [Example; 3] {
+    let [mut separate, mut early, mut myisam] = std::array::from_fn(|_| {
+        let mut example = Example::default();
+        example.transaction(Outcome::Undone);
+        example
+    });
+
+    let fee = separate.scope(Form::RequiresNew, Some(0), Outcome::Committed);
+    separate.stored(fee, EffectKind::LedgerRow);
+    early.history.scopes[0].early_commit = Some(EarlyCommit::Confirmed);
+    early.stored(0, EffectKind::LedgerRow);
+    myisam.stored(0, EffectKind::MyIsamRow);
+    [separate, early, myisam]
+}
+
+#[test]
+fn an_error_admits_a_surviving_write_and_invites_no_repeat() {
+    for mut example in failures_with_survivors() {
+        example.history.scopes[0].failure = Some(ADMITTING);
+        example.passes();
+
+        example.history.scopes[0].failure = Some(DENYING);
+        example.breaks(&[Rule::HiddenCommit]);
+
+        example.history.scopes[0].failure = Some(RETRYABLE);
+        example.breaks(&[Rule::UnsafeRepeat]);
+    }
+}
+
+#[test]
+fn retry_does_not_repeat_a_surviving_write() {
+    for mut example in failures_with_survivors() {
+        example.passes();
+
+        example.history.scopes[0].is_repeated = true;
+        example.breaks(&[Rule::UnsafeRepeat]);
+    }
+}
+
+#[test]
+fn only_a_key_makes_an_unknown_outcome_retryable() {
+    let mut example = Example::default();
+    let scope = example.keyed(Outcome::Committed);
+    example.history.scopes[scope].outcome = Outcome::Unknown;
+    example.history.scopes[scope].failure = Some(Failure { is_retryable: true, ..ADMITTING });
+    example.passes();
+
+    example.history.scopes[scope].key = None;
+    example.breaks(&[Rule::UnsafeRepeat]);
+}
+
+#[test]
+fn a_keyed_call_is_repeated_after_a_broken_connection() {
+    let mut example = Example::default();
+    let scope = example.keyed(Outcome::Undone);
+    example.history.scopes[scope].deserves_repeat = true;
+    example.breaks(&[Rule::MissingRepeat]);
+
+    example.history.scopes[scope].is_repeated = true;
+    example.passes();
+}
+
+#[test]
+fn only_readers_and_reentries_overlap() {
+    let overlapping = |first, second| {
+        let mut example = Example::default();
+        example.hold(0, first, 1, 10);
+        example.hold(1, second, 5, 20);
+        example
+    };
+    overlapping(Kind::Read, Kind::Read).passes();
+    overlapping(Kind::Read, Kind::Write).breaks(&[Rule::SecondHolder]);
+    overlapping(Kind::Write, Kind::Read).breaks(&[Rule::SecondHolder]);
+
+    let mut example = overlapping(Kind::Mutex, Kind::Mutex);
+    example.breaks(&[Rule::SecondHolder]);
+    example.history.holds[1].root = 0;
+    example.passes();
+}
+
+#[test]
+fn a_semaphore_admits_no_more_programs_than_it_has_permits() {
+    let mut example = Example::default();
+    example.hold(0, Kind::Permit, 1, 10);
+    example.hold(1, Kind::Permit, 2, 10);
+    example.passes();
+
+    example.hold(2, Kind::Permit, 3, 10);
+    example.breaks(&[Rule::SecondHolder]);
+}
+
+#[test]
+fn a_kept_lock_excludes_others_until_its_transaction_ends() {
+    let mut example = Example::default();
+    let scope = example.transaction(Outcome::Committed);
+    example.hold(0, Kind::Mutex, 1, 10).scope = Some(scope);
+    example.hold(1, Kind::Mutex, BODY_END - 5, BODY_END - 1);
+    example.passes();
+
+    example.history.holds[0].is_kept = true;
+    example.breaks(&[Rule::SecondHolder]);
+}

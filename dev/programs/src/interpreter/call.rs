@@ -303,9 +303,16 @@ impl Running {
     /// Records what the call's result says.
     fn record(&self, result: &Result<Reply>) {
         let failure = result.as_ref().err().and_then(|error| self.failure(error));
-        let text = match result {
-            Ok(reply) => format!("{reply:?}"),
-            Err(error) => format!("{failure:?}: {error}"),
+        let text = match (result, failure) {
+            (Ok(reply), _) => {
+                format!("Ok, with the result of scope {:?}", reply.and_then(|receipt| receipt.scope))
+            }
+            (Err(error), None) => format!("the error: {error}"),
+            (Err(error), Some(Failure { kind, is_retryable, may_have_committed, .. })) => {
+                format!(
+                    "`{kind}` (is_retryable: {is_retryable}, may_have_committed: {may_have_committed}): {error}"
+                )
+            }
         };
         self.context.log(&format!("gets from {:?}{:?} {text}", self.call.form, self.call.paths));
 

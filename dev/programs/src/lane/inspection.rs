@@ -1,80 +1,87 @@
 //! Waits until a round's background work has ended, and checks its connections, its locks and its data.
 
-use std::collections::BTreeSet;
 use std::iter::from_fn;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use tokio::time::timeout;
 
 use super::{Lane, eventually};
 use crate::checks::{Rule, Violation, check};
 use crate::database::Pool;
 use crate::history::Facts;
 use crate::interpreter::Stage;
-use crate::language::{Account, Kind, PERMITS, READ_WRITE, SEMAPHORE};
+use crate::language::{Kind, PERMITS, READ_WRITE, SEMAPHORE};
 use crate::setups::{Dialect, Setup};
 
-pub(super) async fn inspect(lane: &Lane, stage: &Stage) -> Vec<Violation> {
-    let mut facts = match settle(lane, stage).await {
-        Ok(facts) => facts,
-        Err(violation) => return vec![violation],
-    };
-
-    // `after_commit` work runs in the background, so it counts as missing only once the patience has run out.
-    let mut found = Vec::new();
-    let _ = eventually(lane.patience, async || {
-        facts.work = stage.finished_work();
-        found = check(&stage.history.borrow(), &facts);
-        ensure!(found.is_empty() || found.iter().any(|violation| violation.rule != Rule::MissingWork));
-        Ok(())
-    })
-    .await;
-    found
-}
-
-/// Checks that the round has left nothing open, and takes its data out of the database.
-async fn settle(lane: &Lane, stage: &Stage) -> Result<Facts, Violation> {
+/// Returns the rules that the round has broken. `Err` means that the lane is of no use for another round.
+pub(super) async fn inspect(lane: &Lane, stage: &Stage) -> Result<Vec<Violation>, Violation> {
     let broken = |rule: Rule| move |error: anyhow::Error| rule.because(format!("{error:#}"));
 
     for proxy in lane.instances.iter().filter_map(|instance| instance.proxy.as_ref()) {
         // This discards the cuts that have not happened. It cannot fail, because no proxy refuses connections.
         let _ = proxy.heal();
     }
+
+    let mut found = Vec::new();
     let distinct = if stage.setup.has_locks_in_memory() { 1 } else { 2 };
     for instance in &lane.instances[..distinct] {
-        check_connections(lane, &instance.pool).await.map_err(broken(Rule::UncleanConnection))?;
+        found.extend(check_connections(lane, &instance.pool).await.map_err(broken(Rule::UncleanConnection))?);
     }
-    eventually(lane.patience, async || lock_all_paths(stage).await)
-        .await
-        .map_err(broken(Rule::LeftoverLock))?;
-    eventually(lane.patience, async || take_facts(stage).await).await.map_err(broken(Rule::Hang))
+    check_paths(lane, stage).await?;
+
+    let facts =
+        eventually(lane.patience, async || take_facts(stage).await).await.map_err(broken(Rule::Hang))?;
+    found.extend(check_data(lane, stage, facts).await);
+    Ok(found)
+}
+
+/// `after_commit` work runs in the background, so it counts as missing only once the patience has run out.
+async fn check_data(lane: &Lane, stage: &Stage, mut facts: Facts) -> Vec<Violation> {
+    let mut found = Vec::new();
+    let _ = eventually(lane.patience, async || {
+        facts.work = stage.finished_work();
+        found = check(&stage.history.borrow(), &facts);
+        ensure!(found.iter().all(|violation| violation.rule != Rule::MissingWork));
+        Ok(())
+    })
+    .await;
+    found
 }
 
 /// Checks that every connection returns to the pool, with no transaction, lock or changed setting.
-async fn check_connections(lane: &Lane, pool: &Pool) -> Result<()> {
-    eventually(lane.patience, async || {
-        pool.is_idle().then_some(()).context("a connection has not returned to its pool")
-    })
-    .await?;
+pub(super) async fn check_connections(lane: &Lane, pool: &Pool) -> Result<Vec<Violation>> {
+    let is_idle = async || pool.is_idle().then_some(()).context("a connection has not returned to its pool");
+    eventually(lane.patience, is_idle).await?;
 
+    let mut found = Vec::new();
     let connections: Vec<_> = from_fn(|| pool.try_acquire()).collect();
     for mut pooled in connections {
         let mut connection = pooled.connection();
-        ensure!(!connection.is_in_transaction(), "sqlx counts an open transaction on a pooled connection");
+        let reply = timeout(lane.patience, connection.script(state_query(lane.servers.setup))).await;
 
-        let reply =
-            tokio::time::timeout(lane.patience, connection.script(state_query(lane.servers.setup))).await;
-        match reply.context("a pooled connection does not reply")? {
-            Ok(state) => ensure!(
-                state == lane.clean_state,
-                "a pooled connection has {state:?}, not {:?}",
-                lane.clean_state
-            ),
-            Err(error) if lane.servers.setup.dialect() == Dialect::Sqlite => return Err(error.into()),
+        let problem = match reply.context("a pooled connection does not reply")? {
+            Ok(_) if connection.is_in_transaction() => {
+                Some("a transaction that sqlx counts as open".to_owned())
+            }
+            Ok(state) if state == lane.clean_state => continue,
+            Ok(state) => Some(changed_words(&state.concat(), &lane.clean_state.concat())),
+            Err(error) if lane.servers.setup.dialect() == Dialect::Sqlite => Some(error.to_string()),
             // The proxy or zklock has ended this connection, which the pool would notice too.
-            Err(_) => pooled.close_on_drop(),
-        }
+            Err(_) => None,
+        };
+        found
+            .extend(problem.map(|problem| {
+                Rule::UncleanConnection.because(format!("a pooled connection has {problem}"))
+            }));
+        pooled.close_on_drop();
     }
-    Ok(())
+    Ok(found)
+}
+
+fn changed_words(state: &str, clean: &str) -> String {
+    let changed: Vec<_> =
+        state.split(' ').filter(|word| clean.split(' ').all(|other| other != *word)).collect();
+    format!("the state {changed:?}")
 }
 
 /// Returns a query for the state that no call may leave changed on a connection.
@@ -84,14 +91,20 @@ pub(super) fn state_query(setup: &Setup) -> &'static str {
         Dialect::MySql => include_str!("../../../testkit/src/torture/unwell/mysql_state.sql"),
         // BEGIN fails inside a transaction.
         Dialect::Sqlite => {
-            "BEGIN; ROLLBACK; SELECT timeout || ' ' || query_only FROM pragma_busy_timeout, pragma_query_only"
+            "BEGIN; ROLLBACK; SELECT 'busy_timeout=' || timeout || ' query_only=' || query_only \
+            FROM pragma_busy_timeout, pragma_query_only"
         }
     }
 }
 
 /// Proves that the round's paths are free, by taking each one for a moment.
+pub(super) async fn check_paths(lane: &Lane, stage: &Stage) -> Result<(), Violation> {
+    let locked = eventually(lane.patience, async || lock_all_paths(stage).await).await;
+    locked.map_err(|error| Rule::LeftoverLock.because(error.to_string()))
+}
+
 async fn lock_all_paths(stage: &Stage) -> Result<()> {
-    let accounts: BTreeSet<Account> = stage.requested.borrow().clone();
+    let accounts = stage.requested.borrow().clone();
     let mutexes: Vec<_> = accounts
         .iter()
         .copied()
@@ -155,7 +168,7 @@ async fn take_facts(stage: &Stage) -> Result<Facts> {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["row", tag, account] => facts.rows.push((tag.parse()?, account.parse().ok())),
             ["balance", account, balance] => drop(facts.balances.insert(account.parse()?, balance.parse()?)),
-            _ => anyhow::bail!("the database has returned {line:?}"),
+            _ => bail!("the database has returned {line:?}"),
         }
     }
     Ok(facts)

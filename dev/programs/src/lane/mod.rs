@@ -111,15 +111,15 @@ impl Lane {
         }
         let stage = self.next_stage();
 
-        let mut violations = match self.run(&stage, round).await {
+        let inspected = match self.run(&stage, round).await {
             Ok(()) => inspection::inspect(self, &stage).await,
-            Err(violation) => vec![violation],
+            Err(violation) => Err(violation),
         };
+        self.is_spoiled = inspected.is_err();
+        let mut violations = inspected.unwrap_or_else(|violation| vec![violation]);
+
         // The hook cannot tell the lanes apart, so a panic may belong to a round of another lane.
         violations.extend(self.panics.take().into_iter().map(|message| Rule::Panic.because(message)));
-
-        let spoils = |rule| matches!(rule, Rule::Hang | Rule::UncleanConnection | Rule::LeftoverLock);
-        self.is_spoiled = violations.iter().any(|violation| spoils(violation.rule));
         let history = std::mem::take(&mut *stage.history.borrow_mut());
         Ok(Played { violations, history })
     }
