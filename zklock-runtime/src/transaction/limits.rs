@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{error::LostReason, hold::Hold};
+use crate::{
+    error::{Error, LostReason},
+    hold::Hold,
+};
 
 /// The time limit for restoring a connection's settings before it returns to the pool.
 pub(crate) const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,9 +23,18 @@ pub(crate) async fn over(hold: &Arc<Hold>) -> LostReason {
     }
 }
 
+/// Awaits `step`, unless the lock `hold` ends first.
+pub(crate) async fn while_held<T>(hold: &Arc<Hold>, step: impl Future<Output = T>) -> Result<T, Error> {
+    tokio::select! {
+        biased;
+        value = step => Ok(value),
+        reason = over(hold) => Err(hold.error(reason)),
+    }
+}
+
 /// How long a check that the call has not asked for waits for a locked row. This outlasts another call's
 /// unsuccessful attempt at the row.
-pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(250);
+pub(crate) const ROW_CHECK_WAIT: Duration = Duration::from_millis(250);
 
 /// Awaits `step`, but for at most `allowance` once the lock `hold` has ended.
 pub(crate) async fn until_after<T>(

@@ -1,6 +1,9 @@
 //! The checks for MariaDB and MySQL.
 
-use zklock::sqlx::{self, Connection, MySqlConnection, mysql::MySqlDatabaseError};
+use zklock::{
+    __private::Topology,
+    sqlx::{self, Connection, MySqlConnection, mysql::MySqlDatabaseError},
+};
 
 use super::{
     report::{Level, Report},
@@ -18,25 +21,33 @@ pub(super) const TABLES: [(&str, &str); 6] = [
 ];
 
 pub(super) async fn check(report: &mut Report, url: &str) {
-    let mut connection = match MySqlConnection::connect(url).await {
+    let mut connection = match connect(url).await {
         Ok(connection) => connection,
         Err(error) => return report.unreachable(error),
     };
-
-    // A low `sql_select_limit` of the server would hide findings.
-    if let Err(error) = connection.rows("SET SESSION sql_select_limit = 1000000, autocommit = 1").await {
-        return report.unreachable(error);
-    }
 
     sql::run(report, &mut connection, CHECKS).await;
     if let Err(error) = check_server(report, &mut connection).await {
         report.skipped("version", error);
     }
+    check_topology(report, &mut connection).await;
     check_tables(report, &mut connection).await;
 
     report.store_id = connection.value("SELECT HEX(ensemble) FROM zklock_server").await.ok();
     sql::watch_sessions(report, &mut connection, "HEX(id)").await;
     let _ = connection.close().await;
+}
+
+/// Opens a connection on which the server's defaults can neither hide a finding nor cut a check short.
+pub(super) async fn connect(url: &str) -> sqlx::Result<MySqlConnection> {
+    const SETTINGS: &str = "SET SESSION sql_select_limit = 1000000, sql_big_selects = 1, sql_safe_updates = 0, \
+        autocommit = 1, wait_timeout = 28800 /*M!100300 , max_statement_time = 0 */ /*!50708 , max_execution_time = 0 */";
+
+    let mut connection = MySqlConnection::connect(url).await?;
+    connection.rows(SETTINGS).await?;
+    // A read-only transaction would refuse the probes for locked tables and missing rights.
+    connection.rows("SET SESSION TRANSACTION READ WRITE").await?;
+    Ok(connection)
 }
 
 async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> sqlx::Result<()> {
@@ -62,9 +73,16 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
         );
     }
 
-    let query = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'wsrep_on' AND Value = 'ON' \
-                 OR Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF'";
-    if !connection.rows(query).await?.is_empty() {
+    Ok(())
+}
+
+/// Runs the checks that depend on the server's cluster.
+async fn check_topology(report: &mut Report, connection: &mut MySqlConnection) {
+    let topology = Topology::read(connection).await.unwrap_or_else(|error| {
+        report.skipped("cluster", error);
+        Topology::Single
+    });
+    if topology.sign_of_several_writers().is_some() {
         report.add(
             Level::Warning,
             "cluster",
@@ -72,8 +90,32 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
             "A lock on one node does not block a call on another. Connect all services to the same node.",
         );
     }
-    Ok(())
+
+    let foreign_key = if let Topology::Group { .. } = topology { KEY_IN_GROUP } else { MISSING_KEY };
+    sql::run(report, connection, &[foreign_key]).await;
 }
+
+const KEY_IN_GROUP: Check = Check {
+    level: Level::Warning,
+    name: "switchover",
+    query: "SELECT 'zklock_line has a cascading foreign key, which the group refuses during a switchover', \
+            CONCAT('ALTER TABLE zklock_line DROP FOREIGN KEY `', REPLACE(CONSTRAINT_NAME, '`', '``'), '`;') \
+            FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = DATABASE() \
+            AND TABLE_NAME = 'zklock_line' AND DELETE_RULE = 'CASCADE'",
+    advice: "Every queue then stops, and jobs and leaders lose their locks. First stop every process of zklock 0.1.1, \
+             which is the only release that needs the key. Then run this in the same database:",
+};
+
+const MISSING_KEY: Check = Check {
+    level: Level::Warning,
+    name: "cascade",
+    query: "SELECT 'deleting a session does not delete its queue entries' FROM information_schema.TABLES \
+            WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'zklock_line' AND (NOT @@global.foreign_key_checks \
+            OR NOT EXISTS (SELECT 1 FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = DATABASE() \
+            AND TABLE_NAME = 'zklock_line' AND REFERENCED_TABLE_NAME = 'zklock_session'))",
+    advice: "With older zklock releases, a dead process then keeps its locks. Upgrade all services, or restore the \
+             foreign key of `zklock_line` and turn `foreign_key_checks` on.",
+};
 
 /// Finds missing tables and rights.
 async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
@@ -215,16 +257,6 @@ const CHECKS: &[Check] = &[
         name: "select-limit",
         query: "SELECT CONCAT('sql_select_limit is ', @@global.sql_select_limit) FROM DUAL WHERE @@global.sql_select_limit < 1000000",
         advice: "Older zklock releases can grant a lock twice under this limit. Upgrade all services, or remove the limit.",
-    },
-    Check {
-        level: Level::Warning,
-        name: "cascade",
-        query: "SELECT 'deleting a session does not delete its queue entries' FROM information_schema.TABLES \
-                WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'zklock_line' AND (NOT @@global.foreign_key_checks \
-                OR NOT EXISTS (SELECT 1 FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = DATABASE() \
-                AND TABLE_NAME = 'zklock_line' AND REFERENCED_TABLE_NAME = 'zklock_session'))",
-        advice: "With older zklock releases, a dead process then keeps its locks. Upgrade all services, or restore the \
-                 foreign key of `zklock_line` and turn `foreign_key_checks` on.",
     },
     Check {
         level: Level::Warning,
