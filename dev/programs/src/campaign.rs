@@ -33,6 +33,10 @@ pub(crate) async fn run(setup: &'static Setup, options: &Options, panics: &Panic
 
             let mut played = lane.play(&round).await?;
             played.violations.retain(|violation| !options.ignores(violation));
+            // A run can be stopped before its summary, so each failure is printed at once.
+            if let Some(violation) = played.violations.first() {
+                println!("{}, seed {seed}: {:.300}", setup.name, violation.to_string());
+            }
             tally.borrow_mut().add(seed, &round, played);
         }
     };
@@ -109,18 +113,16 @@ async fn report(
     lanes: &mut [Lane],
     options: &Options,
 ) -> Result<()> {
-    const LISTED: usize = 12;
-
-    println!("\nFAILED on {}: {} rounds have broken the rule {rule:?}.", setup.name, failures.len());
-    for FailedRound { seed, played, .. } in failures.iter().take(LISTED).map(|failed| &**failed) {
-        let violation = played.violations.iter().find(|violation| violation.rule == rule);
-        println!("  seed {seed}: {:.200}", violation.map_or("", |violation| &violation.details));
-    }
+    let seeds: Vec<_> = failures.iter().map(|failed| failed.seed).collect();
+    println!(
+        "\nFAILED on {}: the rounds with the seeds {seeds:?} have broken the rule {rule:?}.",
+        setup.name
+    );
 
     let Some(FailedRound { seed, round, played }) = failures.first().map(|failed| &**failed) else {
         return Ok(());
     };
-    println!("\nThis command repeats the first one:");
+    println!("This command repeats the first one:");
     println!("  cargo run -p zklock-programs -- --setup {} --seed {seed} --repeat 50\n", setup.name);
     let is_same_failure = |violation: &Violation| violation.rule == rule && !options.ignores(violation);
     match shrink(lanes, round, &is_same_failure, options.shrink).await? {

@@ -22,7 +22,11 @@ pub(crate) fn generate(setup: &'static Setup, seed: u64) -> Round {
     let count = random.pick(&[2, 2, 3, 3, 4]);
 
     let mut generator = Generator { random, mix, program: 0, latest_lock: None };
-    Round { programs: (0..count).map(|number| generator.program(number, &position)).collect() }
+    let mut programs: Vec<_> = (0..count).map(|number| generator.program(number, &position)).collect();
+    if generator.mix.has_switchover {
+        programs[0] = vec![Step::Call(generator.payment_during_switchover(&position))];
+    }
+    Round { programs }
 }
 
 /// The features of one round. The numbers are chances in percent.
@@ -37,6 +41,8 @@ struct Mix {
     keys: u64,
     guards: u64,
     cuts: u64,
+    /// Whether the only cut of the round hits the body of a call with `once` and `retry`.
+    has_switchover: bool,
     /// The chance that a transaction begins by locking a counter that another program wants later.
     deadlocks: u64,
     /// The chance that a transaction stays open for longer than InnoDB waits for a row.
@@ -71,6 +77,7 @@ impl Mix {
         let meets_at_rows = setup.dialect() != Dialect::Sqlite && random.percent(45);
         let deadlocks = if meets_at_rows { random.pick(&[0, 80]) } else { 0 };
         let can_stall = meets_at_rows && deadlocks == 0 && setup.dialect() == Dialect::MySql;
+        let has_switchover = setup.has_proxy && random.percent(15);
         let kinds: [&[Kind]; 6] = [
             &[Kind::Mutex],
             &[Kind::Mutex],
@@ -88,7 +95,8 @@ impl Mix {
             private_paths: if meets_at_rows { 85 } else { 25 },
             keys: if meets_at_rows { random.pick(&[30, 70]) } else { random.pick(&[0, 30, 70]) },
             guards: if meets_at_rows { 0 } else { random.pick(&[0, 0, 25]) },
-            cuts: if setup.has_proxy { random.pick(&[15, 30]) } else { 0 },
+            cuts: if setup.has_proxy && !has_switchover { random.pick(&[15, 30]) } else { 0 },
+            has_switchover,
             deadlocks,
             stalls: if can_stall { random.pick(&[0, 40]) } else { 0 },
             trouble: random.pick(&[0, 4, 8, 16]),
@@ -121,6 +129,20 @@ impl Generator {
         }
         steps.extend(self.call(position, 0).map(Step::Call));
         steps
+    }
+
+    /// Returns a call with `once` and `retry` whose connection breaks under a statement of its first attempt.
+    fn payment_during_switchover(&mut self, position: &Position) -> Call {
+        self.program = 0;
+        let mut call = Call::new(Form::Retry, vec![self.mutex()], Vec::new());
+        call.key = Some(0);
+        call.wait = Some(Duration::from_secs(3));
+        call.body = self.body(&position.inside(&call), 1);
+        self.add_typical_steps(&mut call);
+
+        let cut = Step::CutStatement(self.loss());
+        self.insert(&mut call.body, cut);
+        call
     }
 
     fn body(&mut self, position: &Position, depth: usize) -> Vec<Step> {

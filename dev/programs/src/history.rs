@@ -26,6 +26,8 @@ pub(crate) struct History {
     pub(crate) errors: Vec<(&'static str, String)>,
     /// How many cuts the programs have asked the proxies for.
     pub(crate) cuts: usize,
+    /// How many locked calls have started in the application's transactions, and have not returned by themselves.
+    pub(crate) unfinished_calls_of_application: usize,
     /// A line for each event, for the person who reads a failure.
     pub(crate) log: Vec<String>,
 }

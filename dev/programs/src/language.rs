@@ -60,7 +60,7 @@ pub(crate) enum Step {
     },
     /// Makes the proxy cut the connection of the instance's next COMMIT.
     CutCommit(Loss),
-    /// Adds a row to the ledger, and breaks the connection under that statement.
+    /// Adds a row to the ledger. In the first attempt, the connection breaks under that statement.
     CutStatement(Loss),
 
     /// Acquires a plain `Guard`. The program keeps it beyond the calls around this step.

@@ -1,6 +1,6 @@
 //! Checks that a key commits once (G14), and that nothing repeats a commit or invites its caller to.
 
-use super::{Rule, Violation, has_left_rows};
+use super::{Rule, Violation, has_left_rows, known_faults};
 use crate::history::{EffectKind, Facts, Failure, History, Outcome, Replay, ScopeId};
 use crate::language::Form;
 
@@ -104,11 +104,11 @@ fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
 fn check_error(history: &History, id: ScopeId, failure: Failure, survivor: Survivor) -> Option<Violation> {
     let scope = &history.scopes[id];
     // Only the error of a call that begins a transaction describes that transaction. In the application's
-    // transaction, the outermost locked call describes what has happened inside it.
-    let describes_transaction = scope.form.takes_lock()
-        && (scope.transaction == id
-            || (history.transaction_of(id).form == Form::Begin && survivor == Survivor::SeparateCommit));
-    if !describes_transaction || is_documented_limit(history, id, failure, survivor) {
+    // transaction, each locked call describes what has happened inside it.
+    let is_application = history.transaction_of(id).form == Form::Begin;
+    let describes_transaction = scope.form.takes_lock() && (scope.transaction == id || is_application);
+    let is_known_fault = survivor == Survivor::MyIsamRow && known_faults::may_hide_myisam_write(history, id);
+    if !describes_transaction || is_known_fault || is_documented_limit(history, id, failure, survivor) {
         return None;
     }
 

@@ -12,7 +12,7 @@ use zklock::{Error, Guard, Lock, Locks, sqlx};
 
 use super::{Context, Planned, TIMEOUT, WAIT, functions};
 use crate::database::{Connection, Pool};
-use crate::exclusions::{Setback, Severity, uses_callers_connection};
+use crate::exclusions::{Owner, Setback, Severity, uses_callers_connection};
 use crate::history::{Effect, EffectKind, Failure, Outcome, Replay, ScopeId, Tick};
 use crate::language::{Call, Cancel, CommitIf, Form, OnError, Step, contains};
 
@@ -52,8 +52,14 @@ pub(super) async fn run(
     context.log(&format!("calls {call}"));
     context.note_request(&call.paths);
 
-    let result =
-        unless_cancelled(call.cancel, running.start(connection.as_mut().map(Connection::reborrow))).await;
+    let counts = usize::from(context.position.owner == Some(Owner::Application) && call.form.keeps_lock());
+    context.stage.history.borrow_mut().unfinished_calls_of_application += counts;
+    let finished_call = async {
+        let result = running.start(connection.as_mut().map(Connection::reborrow)).await;
+        context.stage.history.borrow_mut().unfinished_calls_of_application -= counts;
+        result
+    };
+    let result = unless_cancelled(call.cancel, finished_call).await;
     running.record(&result);
 
     let Err(error) = result else {
@@ -392,12 +398,12 @@ impl Running {
         let Self { context, call, .. } = self;
         let is_simple_call = call.form == Form::Retry
             && call.key.is_some()
-            && (call.wait, call.timeout) == (None, None)
+            && call.timeout.is_none()
             && context.roots.is_empty()
             && !contains(&call.body, may_commit_part);
         let is_only_fault =
             context.stage.history.borrow().cuts == 1 && !context.stage.setup.has_myisam_table();
-        let has_time = self.started.elapsed() < WAIT / 2;
+        let has_time = self.started.elapsed() < (self.wait() / 3).min(GRACE);
 
         is_simple_call
             && is_only_fault

@@ -193,6 +193,7 @@ impl Context {
                 let tag = self.add_effect(EffectKind::MyIsamRow)?;
                 tx.query("INSERT INTO notes VALUES ($1, $2, -1)", &[self.stage.number.into(), tag]).await?;
             }
+            Step::CutStatement(_) if !self.is_first_attempt => self.add_row(tx, None).await?,
             Step::CutStatement(loss) => {
                 let (round, tag) = (self.stage.number, self.add_effect(EffectKind::LedgerRow)?);
                 let sql = format!("INSERT INTO ledger VALUES ({round}, {tag}, -1)");

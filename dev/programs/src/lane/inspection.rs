@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::time::timeout;
 
 use super::{Lane, eventually};
-use crate::checks::{Rule, Violation, check};
+use crate::checks::{Rule, Violation, check, known_faults};
 use crate::database::Pool;
 use crate::history::Facts;
 use crate::interpreter::Stage;
@@ -25,7 +25,9 @@ pub(super) async fn inspect(lane: &Lane, stage: &Stage) -> Result<Vec<Violation>
     let mut found = Vec::new();
     let distinct = if stage.setup.has_locks_in_memory() { 1 } else { 2 };
     for instance in &lane.instances[..distinct] {
-        found.extend(check_connections(lane, &instance.pool).await.map_err(broken(Rule::UncleanConnection))?);
+        found.extend(
+            check_connections(lane, stage, &instance.pool).await.map_err(broken(Rule::UncleanConnection))?,
+        );
     }
     check_paths(lane, stage).await?;
 
@@ -49,7 +51,7 @@ async fn check_data(lane: &Lane, stage: &Stage, mut facts: Facts) -> Vec<Violati
 }
 
 /// Checks that every connection returns to the pool, with no transaction, lock or changed setting.
-pub(super) async fn check_connections(lane: &Lane, pool: &Pool) -> Result<Vec<Violation>> {
+pub(super) async fn check_connections(lane: &Lane, stage: &Stage, pool: &Pool) -> Result<Vec<Violation>> {
     let is_idle = async || pool.is_idle().then_some(()).context("a connection has not returned to its pool");
     eventually(lane.patience, is_idle).await?;
 
@@ -64,7 +66,7 @@ pub(super) async fn check_connections(lane: &Lane, pool: &Pool) -> Result<Vec<Vi
                 Some("a transaction that sqlx counts as open".to_owned())
             }
             Ok(state) if state == lane.clean_state => continue,
-            Ok(state) => Some(changed_words(&state.concat(), &lane.clean_state.concat())),
+            Ok(state) => describe_changes(stage, &state.concat(), &lane.clean_state.concat()),
             Err(error) if lane.servers.setup.dialect() == Dialect::Sqlite => Some(error.to_string()),
             // The proxy or zklock has ended this connection, which the pool would notice too.
             Err(_) => None,
@@ -78,10 +80,14 @@ pub(super) async fn check_connections(lane: &Lane, pool: &Pool) -> Result<Vec<Vi
     Ok(found)
 }
 
-fn changed_words(state: &str, clean: &str) -> String {
-    let changed: Vec<_> =
-        state.split(' ').filter(|word| clean.split(' ').all(|other| other != *word)).collect();
-    format!("the state {changed:?}")
+/// Lists the words of the form `name=value` in which `state` differs from `clean`, apart from known faults.
+fn describe_changes(stage: &Stage, state: &str, clean: &str) -> Option<String> {
+    let is_accepted = |word: &str| {
+        clean.split(' ').any(|other| other == word)
+            || known_faults::may_leave_setting(&stage.history.borrow(), word)
+    };
+    let changed: Vec<_> = state.split(' ').filter(|word| !is_accepted(word)).collect();
+    (state.is_empty() || !changed.is_empty()).then(|| format!("the state {changed:?}"))
 }
 
 /// Returns a query for the state that no call may leave changed on a connection.

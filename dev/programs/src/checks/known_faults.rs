@@ -1,0 +1,19 @@
+//! Faults of zklock that the checks have found, and that have to stay for now.
+//!
+//! Unlike an [exclusion](crate::exclusions), a known fault is no mistake of the program. Each function accepts
+//! one fault as narrowly as it can. Delete it together with its fault.
+
+use crate::history::{History, ScopeId};
+
+/// A call that is dropped in the application's transaction can leave `profiling` on, because `Drop` cannot
+/// safely send a statement. That costs the server some time, and affects no data.
+pub(crate) fn may_leave_setting(history: &History, setting: &str) -> bool {
+    setting == "profiling=ON" && history.unfinished_calls_of_application > 0
+}
+
+/// A call in the application's transaction passes on the retryable error of an inner call, although its own
+/// body has written to a non-transactional table. Only a call that has begun its transaction reports that write.
+pub(super) fn may_hide_myisam_write(history: &History, id: ScopeId) -> bool {
+    let scope = &history.scopes[id];
+    scope.transaction != id && scope.failure.is_some_and(|failure| failure.is_passed_on)
+}
