@@ -26,6 +26,10 @@ use self::options::{Options, USAGE};
 /// The programs run on the main thread, and the tasks of zklock and sqlx on the worker.
 #[tokio::main(worker_threads = 1)]
 async fn main() -> ExitCode {
+    if std::env::args().any(|argument| argument == "--help") {
+        println!("{USAGE}");
+        return ExitCode::SUCCESS;
+    }
     let options = match Options::parse(std::env::args().skip(1)) {
         Ok(options) => options,
         Err(error) => {

@@ -41,9 +41,15 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
         *other == account && (transaction.has_slow_commit || transaction.outcome == Outcome::Unknown)
     });
 
-    let rows = facts.rows.iter().filter(|(_, other)| *other == Some(account)).count();
+    // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Such a commit comes before the check for
+    // stale reads, so its payments may rest on an old snapshot.
+    let payments = || facts.rows.iter().filter(|(_, other)| *other == Some(account));
+    let has_unchecked_payment =
+        payments().any(|(tag, _)| history.transaction_of(history.effects[*tag].scope).early_commit.is_some());
+
+    let rows = payments().count();
     let balance = facts.balances.get(&account).copied().unwrap_or(0);
-    (rows != balance && !may_have_committed_late).then(|| {
+    (rows != balance && !may_have_committed_late && !has_unchecked_payment).then(|| {
         Rule::LostUpdate.because(format!("account {account} has {rows} payments, but the balance {balance}"))
     })
 }
