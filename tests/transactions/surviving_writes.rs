@@ -26,6 +26,9 @@ const LOCK_FIRST: &str = "SELECT * FROM accounts WHERE id = 1 FOR UPDATE";
 const UPDATE: &str = "UPDATE accounts SET balance = 10 WHERE id = 2";
 const ROUND: &str = "UPDATE accounts SET balance = 10.001 + id";
 
+/// The server gives the same warning for a temporary table as for a write that has survived.
+const TEMPORARY_TABLE: &str = "CREATE TEMPORARY TABLE drafts (id int); INSERT INTO drafts VALUES (1)";
+
 /// The engines of the table `journal`, each with the number of runs that a call may make.
 const ENGINES: [(&str, u32); 2] = [("InnoDB", 2), ("MyISAM", 1)];
 
@@ -116,6 +119,28 @@ impl Shop {
             self.proxy.refuse();
         }
         Ok(())
+    }
+
+    /// Does the same as `meet_outage`, but a statement of the body meets the outage.
+    #[zk_lock(path = "/orders/3", locks = self.locks, once, retry = 3, transactional(pool = self.reconnect()))]
+    async fn meet_outage_in_body(&mut self, #[tx] tx: &mut MySqlConnection) -> Result<()> {
+        if self.write_journal(tx).await? == 1 {
+            self.proxy.refuse();
+            self.proxy.cut();
+        }
+        Ok(raw_sql("DO 0").execute(tx).await.map(drop)?)
+    }
+
+    /// The server is read-only during one statement of the first run.
+    #[zk_lock(path = "/orders/4", locks = self.locks, once, retry = 3, transactional(pool = pool))]
+    async fn meet_demotion(&mut self, pool: &MySqlPool, #[tx] tx: &mut MySqlConnection) -> Result<()> {
+        if self.write_journal(tx).await? > 1 {
+            return Ok(());
+        }
+        raw_sql("SET GLOBAL read_only = 1").execute(&self.direct).await?;
+        let refused = raw_sql(UPDATE).execute(tx).await.unwrap_err();
+        raw_sql("SET GLOBAL read_only = 0").execute(&self.direct).await?;
+        Err(refused.into())
     }
 
     fn reconnect(&self) -> MySqlPool {
@@ -209,9 +234,6 @@ async fn g12_a_deadlock_that_the_body_has_missed_is_retryable_unless_a_write_has
 
 #[tokio::test]
 async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
-    // The server gives the same warning for a temporary table as for a write that has survived.
-    const TEMPORARY_TABLE: &str = "CREATE TEMPORARY TABLE drafts (id int); INSERT INTO drafts VALUES (1)";
-
     let server = MariaDb::start().await?;
     for (engine, statement) in [("InnoDB", "DO 0"), ("InnoDB", TEMPORARY_TABLE), ("MyISAM", "DO 0")] {
         let mut shop = Shop::open(&server, engine).await?;
@@ -246,6 +268,31 @@ async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
 }
 
 #[tokio::test]
+async fn g12_a_busy_inner_lock_invites_no_repeat_of_a_surviving_write() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for (engine, statement) in [("InnoDB", "DO 0"), ("InnoDB", TEMPORARY_TABLE), ("MyISAM", "DO 0")] {
+        let mut shop = Shop::open(&server, engine).await?;
+        let locks = shop.locks.clone();
+        let _holder = locks.mutex("/stock").timeout(None).acquire().await?;
+
+        let body = async |tx: &mut MySqlConnection| {
+            shop.write_journal(tx).await?;
+            raw_sql(statement).execute(&mut *tx).await?;
+            anyhow::Ok(locks.mutex("/stock").wait(std::time::Duration::ZERO).acquire().await?)
+        };
+        let error = Box::pin(locks.mutex("/orders/1").transaction(body)).await.unwrap_err();
+
+        let has_survived = engine == "MyISAM";
+        assert_eq!(shop.runs_and_rows().await?, (1, u64::from(has_survived)), "{engine}: {error}");
+        assert!(matches!(error.downcast_ref(), Some(zklock::Error::Busy { .. })), "{engine}: {error}");
+        let advice = (zklock::may_have_committed(&*error), zklock::is_retryable(&*error));
+        assert_eq!(advice, (has_survived, !has_survived), "{engine}, {statement}: {error}");
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn g14_an_outage_is_retried_unless_a_write_may_have_survived() -> Result<()> {
     let server = MariaDb::start().await?;
     for (engine, runs) in ENGINES {
@@ -257,6 +304,33 @@ async fn g14_an_outage_is_retried_unless_a_write_may_have_survived() -> Result<(
                 result.map_err(|error| (zklock::may_have_committed(&*error), zklock::is_retryable(&*error)));
             assert_eq!(advice, if runs == 2 { Ok(()) } else { Err((true, false)) });
         }
+
+        let result = soon("the call", Box::pin(shop.meet_outage_in_body())).await;
+        assert_eq!(
+            (shop.runs_and_rows().await?, result.is_ok()),
+            ((runs, 1), runs == 2),
+            "{engine}: {result:?}"
+        );
+        shop.drop_journal().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_demotion_under_the_body_is_retried_unless_a_write_has_survived() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for (engine, runs) in ENGINES {
+        let mut shop = Shop::open(&server, engine).await?;
+        // `read_only` does not apply to the administrator.
+        raw_sql("CREATE USER IF NOT EXISTS shop; GRANT ALL ON * TO shop").execute(&shop.direct).await?;
+        let pool = MySqlPool::connect_with((*shop.direct.connect_options()).clone().username("shop")).await?;
+
+        let result = soon("the call", Box::pin(shop.meet_demotion(&pool))).await;
+        assert_eq!(
+            (shop.runs_and_rows().await?, result.is_ok()),
+            ((runs, 1), runs == 2),
+            "{engine}: {result:?}"
+        );
         shop.drop_journal().await?;
     }
     Ok(())
