@@ -11,9 +11,11 @@ pub(crate) fn may_leave_setting(history: &History, setting: &str) -> bool {
     setting == "profiling=ON" && history.unfinished_calls_of_application > 0
 }
 
-/// A call in the application's transaction passes on the retryable error of an inner call, although its own
-/// body has written to a non-transactional table. Only a call that has begun its transaction reports that write.
+/// A call passes on the retryable error of an inner call, although its own body has written to a non-transactional
+/// table. Only the reply to the transaction's ROLLBACK reveals that write. The call does not get that reply if the
+/// application has begun the transaction, or if the connection breaks first.
 pub(super) fn may_hide_myisam_write(history: &History, id: ScopeId) -> bool {
     let scope = &history.scopes[id];
-    scope.transaction != id && scope.failure.is_some_and(|failure| failure.is_passed_on)
+    let lacks_rollback = scope.transaction != id || history.cuts > 0;
+    lacks_rollback && scope.failure.is_some_and(|failure| failure.is_passed_on)
 }
