@@ -5,6 +5,7 @@
 mod attribute;
 mod caveats;
 mod concurrent;
+mod hidden_commit;
 mod joined;
 mod libraries;
 mod limits;
@@ -15,6 +16,7 @@ mod reentry;
 mod results;
 mod retrying;
 mod setups;
+mod shared_lookup;
 mod suite;
 mod world;
 

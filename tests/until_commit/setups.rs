@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use sqlx::{PgConnection, PgPool};
 use zklock::{Error, Event, Locks, Observer, SqlError, SqlTransaction, zk_lock};
-use zklock_fixtures::{Pause, pause, until};
+use zklock_fixtures::{Pause, pause, soon, until};
 
 use crate::{
     libraries::{Library, Tx, client},
@@ -289,7 +289,8 @@ async fn g06_a_body_with_a_key_is_stopped_and_undone_when_it_overruns() {
     for store in STORES {
         let world = World::new(store, Library::Diesel).await;
         let mut tx = world.begin().await;
-        assert_eq!(overrun(&world.ours, &mut tx).await.unwrap_err().kind(), "overrun");
+        let stopped = soon("the overrun", Box::pin(overrun(&world.ours, &mut tx))).await;
+        assert_eq!(stopped.unwrap_err().kind(), "overrun");
         assert_eq!((tx.count().await, &*tx.value("SELECT count(*) FROM zklock_once").await), (0, "0"));
     }
 }

@@ -18,6 +18,7 @@ mod dropped_settings;
 mod early_commit;
 mod empty_strings;
 mod galera;
+mod galera_keys;
 mod inner;
 mod inner_deadlocks;
 mod inner_failures;
