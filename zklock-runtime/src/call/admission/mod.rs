@@ -13,6 +13,7 @@
 
 mod deadline;
 pub(crate) mod room;
+mod skipped_watches;
 mod steps;
 #[cfg(test)]
 #[cfg(feature = "postgres")]

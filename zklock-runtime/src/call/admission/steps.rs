@@ -7,6 +7,7 @@ use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 use super::{
     Admission, Attempts, FirstGrant,
     room::{self, READ_TIMEOUT, RoomEntry},
+    skipped_watches::SkippedWatches,
 };
 use crate::{
     background::clock::Tick,
@@ -30,14 +31,6 @@ const LONGEST_BLOCKED_GRANT: Duration = Duration::from_millis(2500);
 /// calls would wait for each other.
 const UNLOCK_AFTER: Duration = Duration::from_millis(500);
 
-/// The longest time for which a call in a moving queue skips its watches. A queue also moves when its first
-/// waiter gives up, so the holder may be waiting for the call all the same.
-const LONGEST_UNWATCHED: Duration = Duration::from_secs(2);
-
-/// A call skips no watch if less of its `wait` remains. It needs that time for the pause before the next
-/// watch, and for the server to find a deadlock during that watch (G10).
-const TIME_TO_FIND_DEADLOCK: Duration = Duration::from_millis(2500);
-
 /// The state of one call in the admission loop. Dropping it removes the call's queue entries.
 pub(super) struct Steps {
     admission: Admission,
@@ -55,8 +48,7 @@ pub(super) struct Steps {
     pub(super) blocker: Option<&'static str>,
     /// The time at which [`UNLOCK_AFTER`] has passed.
     pub(super) next_unlock: Tick,
-    /// The time until which the call may skip its watches.
-    unwatched_until: Tick,
+    skipped_watches: SkippedWatches,
 }
 
 /// The call's position in the queues of its paths.
@@ -92,7 +84,7 @@ impl Steps {
             has_connection: route.has_connection(),
             blocker: None,
             next_unlock: Tick::NEVER,
-            unwatched_until: Tick::now() + LONGEST_UNWATCHED,
+            skipped_watches: SkippedWatches::new(Tick::now()),
         };
 
         match first {
@@ -345,12 +337,9 @@ impl Steps {
         }
 
         let limit = self.decide(Visit::start_watch)?;
-        if due < self.unwatched_until && self.is_in_moving_queue() && self.remaining() > TIME_TO_FIND_DEADLOCK
-        {
-            return None;
-        }
-        self.unwatched_until = due + LONGEST_UNWATCHED;
-        Some(limit)
+        let is_queue_moving = self.is_in_moving_queue();
+        let remaining_wait = self.remaining();
+        (!self.skipped_watches.skip(due, is_queue_moving, remaining_wait)).then_some(limit)
     }
 
     /// Returns whether the call still awaits the first grant of its only path, and the front of that queue

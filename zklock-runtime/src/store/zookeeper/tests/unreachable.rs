@@ -141,10 +141,18 @@ async fn g13_a_slow_request_on_a_live_session_returns_busy() {
     let session = peer.session().unwrap();
     until("heartbeats", async || call.started.elapsed() > wait && session.last_confirmed() > call.started)
         .await;
-    match within(SOON, session.tasks.run(async move { call.with_holder(call.timed_out()).await })).await {
-        Some(Error::Busy { holder, .. }) => assert!(holder.is_some_and(|holder| holder.starts_with('a'))),
-        other => panic!("{other:?}"),
-    }
+    let error = call.timed_out();
+    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+
+    // The lookup of the holder gives up after a short time, so a slow machine may need several.
+    until("the holder's name", async || {
+        let (call, error) = (call.clone(), error.clone());
+        match within(SOON, session.tasks.run(async move { call.with_holder(error).await })).await {
+            Some(Error::Busy { holder, .. }) => holder.is_some_and(|holder| holder.starts_with('a')),
+            other => panic!("{other:?}"),
+        }
+    })
+    .await;
     release(hold).await;
 }
 
