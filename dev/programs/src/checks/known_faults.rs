@@ -12,8 +12,8 @@ pub(crate) fn may_leave_setting(history: &History, setting: &str) -> bool {
 }
 
 /// A call passes on the retryable error of an inner call, although its own body has written to a non-transactional
-/// table. Only the reply to the transaction's ROLLBACK reveals that write. The call does not get that reply if the
-/// application has begun the transaction, or if the connection breaks first.
+/// table. Only the reply to ROLLBACK reveals that write, and a call in the application's transaction never gets it.
+/// After a broken connection, zklock looks for such a table instead, but that search can be cut or time out too.
 pub(super) fn may_hide_myisam_write(history: &History, id: ScopeId) -> bool {
     let scope = &history.scopes[id];
     let lacks_rollback = scope.transaction != id || history.cuts > 0;
