@@ -67,7 +67,7 @@ impl Remote {
 
         match fault {
             Fault::Cut => {}
-            Fault::EndedByServer => drop(sqlx::raw_sql(DISCONNECT).execute(&mut *tx).await?),
+            Fault::EndedByServer => _ = sqlx::raw_sql(DISCONNECT).execute(&mut *tx).await?,
             Fault::CutInJoinedCall => self.cut_in_joined_call(tx).await?,
             Fault::CutAndDeclined => {
                 self.proxy.cut();
@@ -75,7 +75,7 @@ impl Remote {
             }
             Fault::Declined => bail!("insufficient funds"),
             Fault::CutElsewhere => bail!(io::Error::from(io::ErrorKind::ConnectionReset)),
-            Fault::CutAfterOwnCommit => drop(sqlx::raw_sql("COMMIT").execute(&mut *tx).await?),
+            Fault::CutAfterOwnCommit => _ = sqlx::raw_sql("COMMIT").execute(&mut *tx).await?,
             Fault::OutageAfterOwnCommit => {
                 sqlx::raw_sql("COMMIT").execute(&mut *tx).await?;
                 self.proxy.refuse();

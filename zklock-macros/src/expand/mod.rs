@@ -232,7 +232,7 @@ impl Expansion<'_> {
                 #ok(#out) => #out,
                 #err(#error) => {
                     let #error = #rt::note_failure(#error);
-                    return #fail;
+                    return #fail
                 }
             }
         }

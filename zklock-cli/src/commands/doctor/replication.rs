@@ -140,7 +140,7 @@ async fn find_on_mysql(report: &mut Report, url: &str, is_data: bool) -> sqlx::R
             Ok(message) if message.is_empty() => {}
             Ok(message) => return Ok(Some(Stall { message, advice: RESTORE_GROUP })),
             Err(error) => {
-                report.skipped(CHECK, format_args!("the members of the group cannot be read: {error}"))
+                report.skipped(CHECK, format_args!("the members of the group cannot be read: {error}"));
             }
         }
         ("waiting for handler commit", "the group, which may have lost its majority", RESTORE_GROUP)
