@@ -8,7 +8,7 @@ use zklock::{
     sqlx::{self, Pool},
     zk_lock,
 };
-use zklock_testkit::Proxy;
+use zklock_testkit::{Proxy, Request};
 
 use super::{
     Connection, DISCONNECT, Database,
@@ -32,6 +32,10 @@ enum Fault {
     /// The connection breaks, and the next attempt gets none.
     CutForGood,
     CutAfterInnerCommit,
+    /// The connection breaks, and the body returns the timeout of a request to another service.
+    CutAndTimedOutElsewhere,
+    /// The body succeeds. The reply to COMMIT is lost, and zklock can ask no server about the outcome.
+    OutageAtCommit,
 }
 
 /// A bank whose transactions pass through a proxy.
@@ -72,6 +76,15 @@ impl Remote {
             Fault::CutAndDeclined => {
                 self.proxy.cut();
                 bail!("insufficient funds");
+            }
+            Fault::CutAndTimedOutElsewhere => {
+                self.proxy.cut();
+                bail!(io::Error::from(io::ErrorKind::TimedOut));
+            }
+            Fault::OutageAtCommit => {
+                self.proxy.swallow_reply(Request::Commit, 1);
+                self.proxy.refuse();
+                return Ok(());
             }
             Fault::Declined => bail!("insufficient funds"),
             Fault::CutElsewhere => bail!(io::Error::from(io::ErrorKind::ConnectionReset)),
@@ -167,6 +180,14 @@ async fn g14_a_key_repeats_a_body_whose_connection_has_broken() -> Result<()> {
 }
 
 #[tokio::test]
+async fn g14_a_repeat_that_has_committed_is_not_taken_for_the_broken_attempt() -> Result<()> {
+    let remote = Remote::open(Store::Database).await?;
+    remote.with(&[Fault::Cut, Fault::OutageAtCommit]).pay("key").await?;
+    assert_eq!(remote.bank.runs_and_charges().await?, (2, 1));
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_broken_connection_is_not_repeated_without_a_key() -> Result<()> {
     let remote = Remote::open(Store::Database).await?;
     let error = remote.with(&[Fault::Cut]).pay_without_key().await.unwrap_err();
@@ -178,8 +199,13 @@ async fn a_broken_connection_is_not_repeated_without_a_key() -> Result<()> {
 #[tokio::test]
 async fn the_caller_gets_the_last_error_of_the_body() -> Result<()> {
     let remote = Remote::open(Store::Database).await?;
-    let scenes: [&[Fault]; 4] =
-        [&[Fault::CutAndDeclined], &[Fault::CutElsewhere], &[Fault::Cut, Fault::Declined], &[Fault::Cut; 4]];
+    let scenes: [&[Fault]; 5] = [
+        &[Fault::CutAndDeclined],
+        &[Fault::CutAndTimedOutElsewhere],
+        &[Fault::CutElsewhere],
+        &[Fault::Cut, Fault::Declined],
+        &[Fault::Cut; 4],
+    ];
     for faults in scenes {
         let error = remote.with(faults).pay("key").await.unwrap_err();
         assert!(kind(&error) == "body" && !zklock::is_retryable(&*error), "{faults:?}: {error}");

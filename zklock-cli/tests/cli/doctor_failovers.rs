@@ -201,7 +201,7 @@ async fn the_advice_for_a_group_drops_the_foreign_key_on_mysql() {
     let primary = &group.members[0];
     let url = primary.create_database("shop").await.unwrap();
     primary.sql(&url, &finish(site.zklock("schema mysql")).await.expect_code(0).stdout).await.unwrap();
-    expect(&findings(&site, &url).await, &["warning switchover: zklock_line has a cascading foreign key"]);
+    expect(&findings(&site, &url).await, &["note switchover: zklock_line has a cascading foreign key"]);
 
     let report = finish(site.zklock(&format!("doctor --url {url}"))).await.stdout;
     assert!(report.contains("0.1.1"), "{report}");

@@ -10,10 +10,11 @@ use sqlx::error::DatabaseError;
 /// Returns whether `error` can be the result of a connection that has ended.
 ///
 /// An I/O error may belong to any connection, so the caller must know that the transaction's own one has failed.
+/// `TimedOut` does not count, because that is more likely to come from a request to another service.
 pub(super) fn is_disconnect(error: &(dyn StdError + 'static)) -> bool {
     use io::ErrorKind::{
         BrokenPipe, ConnectionAborted, ConnectionReset, HostUnreachable, NetworkUnreachable, NotConnected,
-        TimedOut, UnexpectedEof,
+        UnexpectedEof,
     };
 
     if let Some(error) = error.downcast_ref::<io::Error>() {
@@ -21,7 +22,7 @@ pub(super) fn is_disconnect(error: &(dyn StdError + 'static)) -> bool {
             error.kind(),
             BrokenPipe | ConnectionAborted | ConnectionReset | NotConnected | UnexpectedEof
         );
-        return is_closed || matches!(error.kind(), HostUnreachable | NetworkUnreachable | TimedOut);
+        return is_closed || matches!(error.kind(), HostUnreachable | NetworkUnreachable);
     }
 
     // Class 08 is a connection failure, which PgBouncer and a stopping MySQL server report. 57P01 and 57P02 mean

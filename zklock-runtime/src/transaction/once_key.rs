@@ -38,8 +38,8 @@ pub struct Once {
     /// Set if a COMMIT of this call got no reply. A later attempt must then prove that the synchronous replicas have
     /// the record, and this is the time limit for each step of that proof.
     pub(crate) proof_limit: OnceLock<Duration>,
-    /// Set if an attempt of this call has failed before zklock's COMMIT, and its rollback was not confirmed. A
-    /// record may then come from that body's own COMMIT.
+    /// Set from an attempt whose body has failed on a broken connection, until another attempt finds the key free. A
+    /// record may meanwhile come from that body's own COMMIT.
     pub(crate) has_unconfirmed_rollback: AtomicBool,
     /// The value of PostgreSQL's setting `role` when the key was claimed.
     #[cfg(feature = "postgres")]

@@ -95,8 +95,9 @@ async fn check_topology(report: &mut Report, connection: &mut MySqlConnection) {
     sql::run(report, connection, &[foreign_key]).await;
 }
 
+/// This is only a note, because a warning would change the exit code for every group that an older release has set up.
 const KEY_IN_GROUP: Check = Check {
-    level: Level::Warning,
+    level: Level::Note,
     name: "switchover",
     query: "SELECT 'zklock_line has a cascading foreign key, which the group refuses during a switchover', \
             CONCAT('ALTER TABLE zklock_line DROP FOREIGN KEY `', REPLACE(CONSTRAINT_NAME, '`', '``'), '`;') \

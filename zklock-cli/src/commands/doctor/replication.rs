@@ -94,17 +94,21 @@ const STANDBY: Check = Check {
     advice: USE_PRIMARY,
 };
 
-/// Any role sees the rows of `pg_stat_replication`, but only a privileged one sees their `sync_state`. The lock
-/// store's commits wait for a standby whatever the default of `synchronous_commit` is.
+/// Returns the query for the reasons why commits wait. The lock store's commits wait for a standby whatever the
+/// default of `synchronous_commit` is, so that default counts only if `is_data` says that this is another database.
 ///
-/// The wait events show a standby that is connected but silent. A role sees at least those of its own backends.
-const STALLS_ON_POSTGRES: &str = "\
-    SELECT 'the server needs a synchronous standby and has none, so commits wait', NULL AS statement \
-    WHERE current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery() \
-    AND (current_setting('synchronous_commit') NOT IN ('off', 'local') OR to_regclass('zklock_line') IS NOT NULL) \
-    AND NOT EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IS NULL OR sync_state <> 'async') \
-    UNION ALL SELECT 'commits are waiting for a synchronous standby', concat(pid, ' ', query_start) \
-    FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY statement NULLS FIRST";
+/// Any role sees the rows of `pg_stat_replication`, but only a privileged one sees their `sync_state`. The wait
+/// events show a standby that is connected but silent. A role sees at least those of its own backends.
+fn stalls_on_postgres(is_data: bool) -> String {
+    format!(
+        "SELECT 'the server needs a synchronous standby and has none, so commits wait', NULL AS statement \
+         WHERE current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery() \
+         AND (current_setting('synchronous_commit') NOT IN ('off', 'local') OR NOT {is_data}) \
+         AND NOT EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IS NULL OR sync_state <> 'async') \
+         UNION ALL SELECT 'commits are waiting for a synchronous standby', concat(pid, ' ', query_start) \
+         FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY statement NULLS FIRST"
+    )
+}
 
 async fn find_on_postgres(report: &mut Report, url: &str, is_data: bool) -> sqlx::Result<Option<Stall>> {
     let mut connection = PgConnection::connect(url).await?;
@@ -112,7 +116,7 @@ async fn find_on_postgres(report: &mut Report, url: &str, is_data: bool) -> sqlx
         sql::run(report, &mut connection, &[STANDBY]).await;
     }
 
-    let stalls = connection.lasting_rows(STALLS_ON_POSTGRES).await?;
+    let stalls = connection.lasting_rows(&stalls_on_postgres(is_data)).await?;
     let _ = connection.close().await;
     Ok(stalls.into_iter().flatten().next().map(|message| Stall { message, advice: RESTORE_STANDBY }))
 }

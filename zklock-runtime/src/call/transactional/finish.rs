@@ -82,13 +82,14 @@ async fn roll_back<DB: Database>(
         open.inside.undone();
     }
     call.frame.set_rollback(rollback);
-    if let Some((once, running)) = once.zip(running.as_ref()) {
-        if rollback == Rollback::Unconfirmed {
-            once.has_unconfirmed_rollback.store(true, Ordering::Relaxed);
-        }
-        if running.may_retry_after_disconnect() && !call.frame.may_have_committed() {
-            call.frame.mark_as_disconnected();
-        }
+    if let Some((once, running)) = once.zip(running.as_ref())
+        && running.may_retry_after_disconnect()
+        && !call.frame.may_have_committed()
+    {
+        call.frame.mark_as_disconnected();
+        // After an error of zklock, the repeat must keep accepting the record of a concurrent call with the same key.
+        let is_unsettled = rollback == Rollback::Unconfirmed && matches!(report, Report::Value(_));
+        once.has_unconfirmed_rollback.store(is_unsettled, Ordering::Relaxed);
     }
 
     match report {

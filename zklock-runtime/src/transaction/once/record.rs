@@ -33,6 +33,9 @@ impl Claim {
         table: &Arc<str>,
         once: &Arc<Once>,
     ) -> Self {
+        // The key was free, so no earlier attempt has left a record.
+        once.has_unconfirmed_rollback.store(false, Ordering::Relaxed);
+
         let running = InFlight::new(connection_id::<DB>(connection), once.clone());
         Self { once: once.clone(), table: table.clone(), state: State::Runs { _in_flight: running } }
     }
