@@ -358,7 +358,6 @@ impl<T> Function for fn() -> T {
 
 /// The generated code must not take an alias of `!` for a `Result`.
 #[expect(dead_code, reason = "this function only has to compile")]
-#[allow(unreachable_code, reason = "`on_error` does not return either")]
 #[zk_lock(path = "/batch", until_commit = tx, on_error = no_report)]
 async fn never_return(tx: &mut PgConnection) -> <fn() -> ! as Function>::Output {
     let _ = tx;

@@ -5,7 +5,7 @@ use std::{marker::PhantomData, ops::ControlFlow, sync::Arc};
 
 use super::{Call, Interrupted, Kind, Locks, Once, Paths, Spec, once::ResultCodec};
 use crate::{
-    api::{blocking::wait, outcome::Commits},
+    api::blocking::wait,
     boxed::BoxFuture,
     call::chain,
     call::until_commit::{
@@ -67,14 +67,16 @@ pub fn note_output<R>(
     output
 }
 
-/// The value that a body without `once` has returned, whose type need not implement [`Commits`].
+/// The value that a body without `once` has returned.
 #[derive(Debug)]
 pub struct Output<'a, R>(pub &'a R);
 
-impl<R: Commits> Output<'_, R> {
-    /// Asks the value whether it is a success. The compiler prefers this method to that in [`methods`].
+// An implementation for every type with `Commits` would be chosen before the compiler knows the type's lifetimes.
+// A function would then fail to compile if its type implements that trait only for `'static`.
+impl<T, E> Output<'_, Result<T, E>> {
+    /// Returns whether the value is `Ok`. The compiler prefers this method to that in [`methods`].
     pub fn zklock_is_success(self) -> bool {
-        self.0.commits()
+        self.0.is_ok()
     }
 }
 
