@@ -1,10 +1,17 @@
 //! The end of a runtime waits for pending releases, so that a program without `close` leaves no lock taken.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
 
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::{
+    runtime::{Builder, Handle, Runtime},
+    time::timeout,
+};
 use zklock::{Guard, Locks};
-use zklock_fixtures::{Outcome, World, queued, until, with_long_limits};
+use zklock_fixtures::{Outcome, PATIENCE, World, queued, with_long_limits};
 use zklock_testkit::{Direction, Proxy};
 
 const PATH: &str = "/newsletter";
@@ -30,6 +37,11 @@ macro_rules! on_each_server {
             #[test]
             fn g05_a_guard_in_an_unfinished_task_is_released() -> Outcome {
                 super::leave_guards_in_tasks(&Scene::new(World::$store())?)
+            }
+
+            #[test]
+            fn g05_releases_on_another_runtime_do_not_end_the_wait() -> Outcome {
+                super::end_beside_another_runtime(&Scene::new(World::$store())?)
             }
         }
     )+};
@@ -73,6 +85,60 @@ fn leave_guards_in_tasks(scene: &Scene) -> Outcome {
         scene.proxy.delay(Duration::from_millis(50), Direction::ToServer);
         scene.end_and_expect_entries(runtime, 0)?;
     }
+    Ok(())
+}
+
+/// Another runtime keeps raising the number of pending releases while the first one ends.
+fn end_beside_another_runtime(scene: &Scene) -> Outcome {
+    let locks = scene.runtime.block_on(scene.connect())?;
+    let [runtime, other] = runtimes()?;
+    let guard = runtime.block_on(locks.mutex(PATH).acquire())?;
+    let mut others = Vec::new();
+    for number in 0..20 {
+        others.push(other.block_on(locks.mutex(format!("/orders/{number}")).acquire())?);
+    }
+
+    scene.release_slowly(guard);
+    other.spawn(async move {
+        for guard in others {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            drop(guard);
+        }
+    });
+    scene.end_and_expect_entries(runtime, 0)
+}
+
+#[test]
+fn g05_a_guard_that_a_blocking_task_drops_late_in_the_shutdown_is_released() -> Outcome {
+    const WORK: Duration = Duration::from_millis(1500);
+
+    let scene = Scene::new(World::postgres())?;
+    let locks = scene.runtime.block_on(scene.connect())?;
+    let [_, runtime] = runtimes()?;
+    let early = runtime.block_on(locks.mutex("/orders/1").acquire())?;
+    let late = runtime.block_on(locks.mutex(PATH).timeout(None).acquire())?;
+
+    // The blocking task begins its work once the shutdown has dropped the sender and has waited for `early`.
+    let (sender, shutdown) = mpsc::sync_channel(0);
+    runtime.spawn_blocking(move || {
+        shutdown.iter().for_each(drop);
+        while locks.snapshot().deletes.pending > 0 {
+            thread::sleep(Duration::from_millis(1));
+        }
+        thread::sleep(WORK);
+        drop(late);
+    });
+    sender.send(())?;
+    runtime.spawn(async move {
+        let _sender = sender;
+        std::future::pending::<()>().await;
+    });
+
+    scene.release_slowly(early);
+    let waited = end(runtime);
+    let entries = scene.runtime.block_on(scene.observer.inspect(PATH))?;
+    // On a slow machine, the two releases may need more time than the runtime waits.
+    assert!(entries.is_empty() || waited >= WORK + LIMIT, "after {waited:?}, the queue was {entries:#?}");
     Ok(())
 }
 
@@ -132,17 +198,84 @@ fn the_end_does_not_wait_for_a_silent_server_if_no_release_is_pending() -> Outco
     Err("the runtime has waited five times".into())
 }
 
+#[test]
+fn an_outage_does_not_delay_each_runtime_that_has_held_no_lock() -> Outcome {
+    let scene = Scene::new(World::postgres())?;
+    let locks = scene.runtime.block_on(scene.connect())?;
+    scene.stall(&locks)?;
+
+    // A wait would delay every attempt, whereas a busy machine delays only some.
+    for _ in 0..5 {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let call = async { timeout(Duration::from_millis(10), locks.mutex(PATH).acquire()).await };
+        assert!(runtime.block_on(call).is_err());
+
+        if end(runtime) < LIMIT {
+            return Ok(());
+        }
+    }
+    Err("five runtimes in a row have waited".into())
+}
+
+#[test]
+fn g05_the_end_waits_for_a_guard_again_after_an_outage() -> Outcome {
+    let scene = Scene::new(World::postgres())?;
+    let locks = scene.runtime.block_on(scene.connect())?;
+    let [runtime, _] = runtimes()?;
+    let guard = runtime.block_on(locks.mutex(PATH).timeout(None).acquire())?;
+    scene.stall(&locks)?;
+    scene.recover(&locks);
+
+    scene.release_slowly(guard);
+    scene.end_and_expect_entries(runtime, 0)
+}
+
+#[test]
+fn g08_the_end_waits_for_a_waiter_again_after_an_outage() -> Outcome {
+    let scene = Scene::new(World::postgres())?;
+    let locks = scene.runtime.block_on(scene.connect())?;
+    let _holder = scene.runtime.block_on(scene.observer.mutex(PATH).timeout(None).acquire())?;
+    scene.stall(&locks)?;
+    scene.recover(&locks);
+
+    let [runtime, _] = runtimes()?;
+    runtime.spawn(locks.mutex(PATH).acquire());
+    runtime.block_on(queued(&scene.observer, PATH, 2))?;
+    scene.proxy.delay(Duration::from_millis(50), Direction::ToServer);
+    scene.end_and_expect_entries(runtime, 1)
+}
+
 #[tokio::test]
 async fn a_closed_locks_leaves_no_task_on_the_runtime() -> Outcome {
     let world = World::postgres().await?;
     let tasks = || Handle::current().metrics().num_alive_tasks();
     let tasks_before = tasks();
 
-    let locks = with_long_limits(&world.url()).await?;
-    drop(locks.mutex(PATH).acquire().await?);
-    locks.close().await;
+    // Without a wait in `close`, the task outlives only some of the attempts.
+    for _ in 0..20 {
+        let locks = with_long_limits(&world.url()).await?;
+        drop(locks.mutex(PATH).acquire().await?);
+        locks.close().await;
+        assert!(tasks() <= tasks_before);
+    }
+    Ok(())
+}
 
-    until("the end of zklock's task", async || tasks() <= tasks_before).await
+#[test]
+fn close_returns_on_a_runtime_that_does_not_run_its_tasks() -> Outcome {
+    let scene = Scene::new(World::postgres())?;
+    let locks = scene.runtime.block_on(scene.connect())?;
+    let [runtime, _] = runtimes()?;
+    runtime.block_on(async { locks.mutex(PATH).acquire().await.map(drop) })?;
+
+    // `Handle::block_on` runs no task of a `current_thread` runtime.
+    let handle = runtime.handle().clone();
+    let (sender, closed) = mpsc::channel();
+    thread::spawn(move || {
+        handle.block_on(locks.close());
+        sender.send(())
+    });
+    Ok(closed.recv_timeout(PATIENCE)?)
 }
 
 /// Returns a runtime of each kind.
@@ -185,6 +318,21 @@ impl Scene {
     fn release_slowly(&self, guard: Guard) {
         self.proxy.delay(Duration::from_millis(200), Direction::ToServer);
         drop(guard);
+    }
+
+    /// Silences the store, and ends a runtime that waits in vain for its release.
+    fn stall(&self, locks: &Locks) -> Outcome {
+        let [runtime, _] = runtimes()?;
+        let guard = runtime.block_on(locks.mutex("/orders/1").acquire())?;
+        self.proxy.black_hole(Direction::ToServer);
+        runtime.block_on(async { drop(guard) });
+        assert!(end(runtime) >= LIMIT);
+        Ok(())
+    }
+
+    fn recover(&self, locks: &Locks) {
+        self.proxy.let_through();
+        assert!(self.runtime.block_on(locks.flush(PATIENCE)));
     }
 
     fn end_and_expect_entries(&self, runtime: Runtime, expected: usize) -> Outcome {

@@ -318,6 +318,7 @@ impl Drop for Guard {
         observe::tell(|| self.span.released(self.hold()));
         self.give_up();
         if let Some(pending_releases) = self.locks.pending_releases() {
+            pending_releases.on_release();
             pending_releases.finish_before_runtime_ends();
         }
     }

@@ -280,6 +280,7 @@ impl Locks {
             () = inner.background.ended() => {}
         }
 
+        let idle_task = self.pending_releases().and_then(|releases| releases.current_idle_task());
         let periods = inner.minimum_periods.clone();
         let close_store = inner.close_store();
         inner.background.stop_after(async move {
@@ -287,6 +288,9 @@ impl Locks {
             close_store.await;
         });
         inner.background.ended().await;
+        if let Some(idle_task) = idle_task {
+            idle_task.ended().await;
+        }
 
         #[cfg(feature = "sqlx")]
         inner.work_ledger.warn_of_unfinished_work();

@@ -5,14 +5,21 @@
 //!
 //! Tokio has no hook for the end of a runtime, but it drops all tasks then. Each runtime that uses a `Locks`
 //! therefore gets an idle task, which owns a [`WaitOnDrop`]. Tokio drops its tasks in no particular order, so a
-//! guard or a waiter that it drops after that task waits for its own removal. A running runtime never blocks.
+//! guard or a waiter that it drops after that task waits for its own removal.
+//!
+//! The wait blocks the thread that drops those tasks. That can be a worker of another runtime, if it ends a
+//! `current_thread` runtime with `shutdown_background` or `shutdown_timeout`. A guard that is dropped under
+//! `Handle::enter` of an ended runtime blocks its thread too, because it looks like a guard of that runtime.
 
 use std::{
+    collections::HashMap,
+    future::poll_fn,
     process,
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
+    task::Poll,
     thread,
     time::{Duration, Instant},
 };
@@ -20,15 +27,19 @@ use std::{
 use tokio::{
     runtime::{Handle, Id},
     sync::watch,
+    task::AbortHandle,
 };
 
 use crate::{boxed::boxed, store::Store, sync::Mutex};
 
-/// How long the end of one runtime waits, for all `Locks` together.
+/// How long the end of one runtime waits in total, for all `Locks` together.
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// Polling spares every release the cost of a notification.
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
+
+/// How long `close` waits for an idle task, whose runtime may not be running.
+const IDLE_TASK_LIMIT: Duration = Duration::from_millis(250);
 
 /// The pending releases of one `Locks`, and the runtimes whose end waits for them.
 pub(crate) struct PendingReleases {
@@ -38,6 +49,11 @@ pub(crate) struct PendingReleases {
     process: u32,
     session: watch::Sender<Session>,
     runtimes: Mutex<Vec<Arc<Runtime>>>,
+    /// These handles keep the drivers of their runtimes open, so each is removed when its task ends.
+    idle_tasks: Mutex<HashMap<Id, AbortHandle>>,
+    /// Set when a wait has reached its limit without seeing any removal. Later waits are then skipped, so that an
+    /// outage does not delay every short-lived runtime.
+    is_stalled: AtomicBool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,7 +73,24 @@ impl PendingReleases {
             process: process::id(),
             session: watch::Sender::new(Session::Open),
             runtimes: Mutex::default(),
+            idle_tasks: Mutex::default(),
+            is_stalled: AtomicBool::new(false),
         })
+    }
+
+    /// Notes that a guard has released its lock, which is worth a wait even after a stall.
+    pub(crate) fn on_release(&self) {
+        if self.is_stalled.load(Ordering::SeqCst) {
+            self.is_stalled.store(false, Ordering::SeqCst);
+        }
+    }
+
+    /// Notes that a call begins to wait, which ends a stall if the store has caught up. The end of that call
+    /// would be too late for this check, because its own removal is then pending.
+    pub(crate) fn on_request(&self) {
+        if self.is_stalled.load(Ordering::SeqCst) && self.count() == 0 {
+            self.is_stalled.store(false, Ordering::SeqCst);
+        }
     }
 
     /// Makes the end of the current runtime wait for the removals that have been requested so far. If that
@@ -75,6 +108,10 @@ impl PendingReleases {
             return;
         }
 
+        if *self.session.borrow() == Session::Closed {
+            return;
+        }
+
         let runtime = Runtime::with_id(handle.id());
         runtimes.retain(|other| !other.has_ended());
         runtimes.push(runtime.clone());
@@ -82,11 +119,22 @@ impl PendingReleases {
         drop(runtimes);
 
         let mut session = self.session.subscribe();
-        let wait_on_drop = WaitOnDrop(Some((Arc::downgrade(self), runtime)));
-        handle.spawn(boxed(async move {
+        let wait_on_drop = WaitOnDrop(Some((Arc::downgrade(self), runtime.clone())));
+        let task = handle.spawn(boxed(async move {
             let _ = session.wait_for(|session| *session == Session::Closed).await;
             wait_on_drop.cancel();
         }));
+
+        let mut idle_tasks = self.idle_tasks.lock();
+        if !runtime.has_ended() {
+            idle_tasks.insert(runtime.id, task.abort_handle());
+        }
+    }
+
+    /// Returns the idle task of the current runtime. Call this method before the store closes.
+    pub(super) fn current_idle_task(&self) -> Option<IdleTask> {
+        let id = Handle::try_current().ok()?.id();
+        self.idle_tasks.lock().get(&id).cloned().map(IdleTask)
     }
 
     /// Closes the store, which also ends the idle tasks.
@@ -96,25 +144,32 @@ impl PendingReleases {
         }
         store.close().await;
         self.session.send_replace(Session::Closed);
+        self.idle_tasks.lock().clear();
     }
 
-    /// Blocks this thread until no removal is pending, or until the deadline of `runtime`.
+    /// Blocks this thread until the removals that are pending now have finished, or until `runtime` has used up
+    /// its time.
     fn wait(&self, runtime: &Runtime) {
-        if self.process != process::id() {
+        if self.process != process::id() || self.is_stalled.load(Ordering::SeqCst) {
             return;
         }
 
-        let mut earlier = usize::MAX;
-        loop {
-            let pending = self.count();
-            // While other runtimes keep releasing locks, the count may never reach zero. They wait in turn.
-            let is_still_in_use = pending > earlier && self.has_running_runtime();
-            if pending == 0 || is_still_in_use || Instant::now() >= runtime.deadline() {
+        let pending_at_start = self.count();
+        let mut pending = pending_at_start;
+        let mut finished = 0;
+
+        // While other runtimes keep releasing locks, the count may never reach zero. A store normally removes
+        // its entries in order, so it is then enough that as many have gone as were pending at the start. A new
+        // release can hide a finished one from this loop, which only makes the wait longer.
+        while pending > 0 && (finished < pending_at_start || !self.has_running_runtime()) {
+            if !runtime.sleep_within_limit() {
+                self.is_stalled.store(finished == 0, Ordering::SeqCst);
                 return;
             }
 
-            earlier = pending;
-            thread::sleep(POLL_INTERVAL);
+            let earlier = pending;
+            pending = self.count();
+            finished += earlier.saturating_sub(pending);
         }
     }
 
@@ -133,16 +188,43 @@ impl PendingReleases {
     }
 }
 
+/// The task that one `Locks` keeps in one runtime.
+pub(super) struct IdleTask(AbortHandle);
+
+impl IdleTask {
+    /// Waits for the task to notice that the store has closed, so that a test for leaked tasks does not find it.
+    ///
+    /// This future keeps waking itself, because zklock's timer has stopped and the runtime may have none. Tokio's
+    /// `yield_now` would hang under another executor that blocks a worker.
+    pub(super) async fn ended(self) {
+        let deadline = Instant::now() + IDLE_TASK_LIMIT;
+        poll_fn(|context| {
+            if self.0.is_finished() || Instant::now() >= deadline {
+                return Poll::Ready(());
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await;
+    }
+}
+
 /// What all `Locks` know about one of the application's runtimes.
 struct Runtime {
     id: Id,
     has_ended: AtomicBool,
-    deadline: OnceLock<Instant>,
+    waits: Mutex<Waits>,
+}
+
+/// The time for which at least one thread has waited at the end of a runtime.
+struct Waits {
+    total: Duration,
+    counted_until: Instant,
 }
 
 impl Runtime {
     fn with_id(id: Id) -> Arc<Self> {
-        // The list is process-wide, because all `Locks` of a runtime share one deadline.
+        // The list is process-wide, because all `Locks` of a runtime share one limit.
         static ALL: Mutex<Vec<Weak<Runtime>>> = Mutex::new(Vec::new());
 
         let mut all = ALL.lock();
@@ -151,7 +233,8 @@ impl Runtime {
             return known;
         }
 
-        let runtime = Arc::new(Self { id, has_ended: AtomicBool::new(false), deadline: OnceLock::new() });
+        let waits = Mutex::new(Waits { total: Duration::ZERO, counted_until: Instant::now() });
+        let runtime = Arc::new(Self { id, has_ended: AtomicBool::new(false), waits });
         all.push(Arc::downgrade(&runtime));
         runtime
     }
@@ -160,9 +243,23 @@ impl Runtime {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Returns the end of all waits. The first wait starts the time, which a test cannot pause.
-    fn deadline(&self) -> Instant {
-        *self.deadline.get_or_init(|| Instant::now() + LIMIT)
+    /// Sleeps until the next poll, or returns `false` if the waits of this runtime have reached their limit.
+    /// This is real time, which a test cannot pause.
+    fn sleep_within_limit(&self) -> bool {
+        if self.waits.lock().total >= LIMIT {
+            return false;
+        }
+
+        let start = Instant::now();
+        thread::sleep(POLL_INTERVAL);
+
+        // Several workers can wait at once, and that time must count only once.
+        let mut waits = self.waits.lock();
+        let now = Instant::now();
+        let uncounted = now.duration_since(start.max(waits.counted_until));
+        waits.total += uncounted;
+        waits.counted_until = now;
+        true
     }
 }
 
@@ -180,6 +277,7 @@ impl Drop for WaitOnDrop {
         let Some((releases, runtime)) = &self.0 else { return };
         runtime.has_ended.store(true, Ordering::SeqCst);
         if let Some(releases) = releases.upgrade() {
+            releases.idle_tasks.lock().remove(&runtime.id);
             releases.wait(runtime);
         }
     }

@@ -37,7 +37,12 @@ impl Waiter {
         if HAS_CONNECTION.try_with(|()| ()).is_ok() || is_in_transaction() {
             registration.note_connection(path);
         }
-        Ok(Self { registration, chain, pending_releases: locks.pending_releases().cloned() })
+
+        let pending_releases = locks.pending_releases().cloned();
+        if let Some(pending_releases) = &pending_releases {
+            pending_releases.on_request();
+        }
+        Ok(Self { registration, chain, pending_releases })
     }
 
     #[cfg(feature = "sqlx")]
