@@ -147,19 +147,19 @@ async fn listeners_that_keep_losing_their_connections_log_in_only_twice() -> Out
 
 #[tokio::test]
 async fn a_server_that_would_be_short_of_connections_with_full_pools_gets_no_listener() -> Outcome {
-    // Each of the two processes could need a pool of ten and two connections of its own, which is 24 in all.
-    let server = MariaDb::builder().max_connections(47).start().await?;
+    // Each of the two processes could need a pool of ten and four connections of its own, which is 28 in all.
+    let server = MariaDb::builder().max_connections(55).start().await?;
     Scene::on(&server).await?.expect_no_further_login().await
 }
 
 #[tokio::test]
 async fn a_server_that_has_been_short_of_connections_keeps_them_for_the_application() -> Outcome {
-    let server = MariaDb::builder().max_connections(50).start().await?;
+    let server = MariaDb::builder().max_connections(56).start().await?;
     let scene = Scene::on(&server).await?;
 
-    // Another program takes the server to 27 connections for a moment, which is more than half of its limit.
+    // Another program takes the server to 29 connections for a moment, which is more than half of its limit.
     let mut others = Vec::new();
-    for _ in 0..25 {
+    for _ in 0..27 {
         others.push(MySqlConnection::connect(&scene.url).await?);
     }
     drop(others);

@@ -2,13 +2,17 @@
 //!
 //! The application's pools grow within milliseconds during a backlog, and a refused connection fails one of
 //! their calls. It is therefore not enough that connections are free now. A process listens only while half of
-//! the server's limit is enough for everything else. Two figures must stay within that half: the full pools of
-//! the processes that use these lock tables, and the most connections that the server has ever had, which
-//! includes other databases and programs.
+//! the server's limit is unused. Two figures must stay within the other half: the full pools and all of zklock's
+//! connections in the processes that use these lock tables, and the most connections that the server has ever
+//! had, which includes other databases and programs. The second figure includes listeners, so the first must too.
 
 use sqlx::{Row as _, mysql::MySqlRow};
 
+use super::MAX_LISTENERS;
 use crate::store::{mysql::statements::BUDGET, queue::server::MAX_WATCHED};
+
+/// The connections that a process opens outside its pool: the lock connection, one for jobs, and the listeners.
+const OWN_CONNECTIONS: u64 = 2 + MAX_LISTENERS as u64;
 
 /// The server's limit on connections, and the number of processes that use the lock tables.
 #[derive(Clone, Copy, Debug)]
@@ -35,10 +39,10 @@ impl Budget {
     }
 
     /// Returns the most connections that the server may have had, which is half of the limit. Returns `None` if
-    /// that is too little for a pool of `pool_size`, a lock connection and a connection for jobs in each process.
+    /// that is too little for a pool of `pool_size` and zklock's own connections in each process.
     pub(super) fn highest_peak(self, pool_size: u32) -> Option<u64> {
         let half = self.limit / 2;
-        (self.processes * (u64::from(pool_size) + 2) <= half).then_some(half)
+        (self.processes * (u64::from(pool_size) + OWN_CONNECTIONS) <= half).then_some(half)
     }
 }
 
@@ -47,10 +51,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listeners_need_a_limit_of_twice_the_full_pools() {
-        assert_eq!(Budget { limit: 151, processes: 6 }.highest_peak(10), Some(75));
-        assert_eq!(Budget { limit: 151, processes: 7 }.highest_peak(10), None);
-        assert_eq!(Budget { limit: 104, processes: 4 }.highest_peak(11), Some(52));
-        assert_eq!(Budget { limit: 103, processes: 4 }.highest_peak(11), None);
+    fn listeners_need_a_limit_of_twice_the_connections_of_all_processes() {
+        assert_eq!(Budget { limit: 151, processes: 5 }.highest_peak(10), Some(75));
+        assert_eq!(Budget { limit: 151, processes: 6 }.highest_peak(10), None);
+        assert_eq!(Budget { limit: 120, processes: 4 }.highest_peak(11), Some(60));
+        assert_eq!(Budget { limit: 119, processes: 4 }.highest_peak(11), None);
     }
 }
