@@ -1,6 +1,7 @@
 //! The guide's advice for `#[sqlx::test]`. That attribute reads `DATABASE_URL`, so those tests run in a child process.
 
 mod recipe;
+mod rollback_recipe;
 
 use std::{env, process::Command};
 
@@ -8,10 +9,12 @@ use zklock_fixtures::Outcome;
 use zklock_testkit::{Folder, MariaDb, Postgres};
 
 #[test]
-fn the_guide_shows_the_tested_recipe() -> Outcome {
-    let (_, code) = include_str!("recipe.rs").split_once("\n\n").ok_or("the recipe has no heading")?;
-    let shown: String = code.split_inclusive('\n').filter(|line| !line.starts_with("#[ignore")).collect();
-    assert!(include_str!("../../../docs/guides/testing.md").contains(&shown));
+fn the_guide_shows_the_tested_recipes() -> Outcome {
+    for recipe in [include_str!("recipe.rs"), include_str!("rollback_recipe.rs")] {
+        let (_, code) = recipe.split_once("\n\n").ok_or("the recipe has no heading")?;
+        let shown: String = code.split_inclusive('\n').filter(|line| !line.starts_with("#[ignore")).collect();
+        assert!(include_str!("../../../docs/guides/testing.md").contains(&shown));
+    }
     Ok(())
 }
 
@@ -23,7 +26,7 @@ async fn no_database_is_left_on_postgres() -> Outcome {
     let (address, _) = url.rsplit_once('/').ok_or("the URL names no database")?;
     server.sql(&format!("{address}/template1"), "CREATE TABLE shipments (id int8)").await?;
 
-    run_twice(&["sqlx_test::recipe::", "sqlx_test::postgres::"], &url)?;
+    run_twice(&["sqlx_test::recipe::", "sqlx_test::rollback_recipe::", "sqlx_test::postgres::"], &url)?;
     assert_eq!(server.sql(&url, "SELECT datname FROM pg_database WHERE datname ~ '^_sqlx'").await?, "");
     Ok(())
 }
