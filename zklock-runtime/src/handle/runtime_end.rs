@@ -41,6 +41,9 @@ const POLL_INTERVAL: Duration = Duration::from_micros(500);
 /// How long `close` waits for an idle task, whose runtime may not be running.
 const IDLE_TASK_LIMIT: Duration = Duration::from_millis(250);
 
+/// How long `close` then waits for the number of tasks to fall, which new tasks can prevent.
+const TASK_COUNT_LIMIT: Duration = Duration::from_millis(20);
+
 /// The pending releases of one `Locks`, and the runtimes whose end waits for them.
 pub(crate) struct PendingReleases {
     /// This reference is weak, because a runtime that is not running would otherwise keep a closed store.
@@ -133,8 +136,10 @@ impl PendingReleases {
 
     /// Returns the idle task of the current runtime. Call this method before the store closes.
     pub(super) fn current_idle_task(&self) -> Option<IdleTask> {
-        let id = Handle::try_current().ok()?.id();
-        self.idle_tasks.lock().get(&id).cloned().map(IdleTask)
+        let runtime = Handle::try_current().ok()?;
+        let task = self.idle_tasks.lock().get(&runtime.id())?.clone();
+        let earlier_count = runtime.metrics().num_alive_tasks();
+        Some(IdleTask { task, runtime, earlier_count })
     }
 
     /// Closes the store, which also ends the idle tasks.
@@ -189,24 +194,36 @@ impl PendingReleases {
 }
 
 /// The task that one `Locks` keeps in one runtime.
-pub(super) struct IdleTask(AbortHandle);
+pub(super) struct IdleTask {
+    task: AbortHandle,
+    runtime: Handle,
+    /// The number of the runtime's tasks before the store closed.
+    earlier_count: usize,
+}
 
 impl IdleTask {
     /// Waits for the task to notice that the store has closed, so that a test for leaked tasks does not find it.
-    ///
-    /// This future keeps waking itself, because zklock's timer has stopped and the runtime may have none. Tokio's
-    /// `yield_now` would hang under another executor that blocks a worker.
     pub(super) async fn ended(self) {
-        let deadline = Instant::now() + IDLE_TASK_LIMIT;
-        poll_fn(|context| {
-            if self.0.is_finished() || Instant::now() >= deadline {
-                return Poll::Ready(());
-            }
-            context.waker().wake_by_ref();
-            Poll::Pending
-        })
-        .await;
+        yield_until(IDLE_TASK_LIMIT, || self.task.is_finished()).await;
+        // A worker marks a task as finished shortly before it stops counting that task.
+        yield_until(TASK_COUNT_LIMIT, || self.runtime.metrics().num_alive_tasks() < self.earlier_count).await;
     }
+}
+
+/// Lets other tasks run until `is_done`, for at most `limit`.
+///
+/// This future keeps waking itself, because zklock's timer has stopped and the runtime may have none. Tokio's
+/// `yield_now` would hang under another executor that blocks a worker.
+async fn yield_until(limit: Duration, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + limit;
+    poll_fn(|context| {
+        if is_done() || Instant::now() >= deadline {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// What all `Locks` know about one of the application's runtimes.
