@@ -42,6 +42,8 @@ enum Outer {
     Application,
     /// zklock begins the transaction, and the body goes on after an error of the inner call.
     Careless,
+    /// The call has `once`, and its body ignores the errors of both the inner call and the credit.
+    CarelessOnce,
     /// The call has `retry`, and its body returns every error.
     WithRetry,
 }
@@ -55,6 +57,15 @@ enum Situation {
     Repeat,
     /// Another holder of the inner lock has committed since the transaction's snapshot.
     OldSnapshot,
+    /// An open transaction has the fence row of the inner lock.
+    OpenWriter,
+}
+
+/// A second fault, which meets one of the requests with which zklock recovers from the conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Interruption,
+    Cut,
 }
 
 /// A debit of the entry `id`, an inner call whose `nth` request meets a conflict, and a credit of the entry `-id`.
@@ -65,6 +76,8 @@ struct Transfer {
     inner: Inner,
     situation: Situation,
     nth: u64,
+    /// A second fault, and the number of the request that it meets.
+    fault: Option<(Fault, u64)>,
 }
 
 struct Bank {
@@ -79,6 +92,7 @@ struct Bank {
 }
 
 struct Prepared {
+    /// The rule of the second fault if there is one, and otherwise that of the conflict.
     request: Rule,
     /// Tells the rival transaction to roll back.
     end_rival: oneshot::Sender<()>,
@@ -95,11 +109,12 @@ impl Bank {
         Ok(Self { conflict, locks, pool, direct, proxy, prepared: Mutex::default() })
     }
 
-    /// Runs `transfer`, and also returns whether its inner call has sent `nth` requests.
+    /// Runs `transfer`, and also returns whether its inner call has sent enough requests to meet each fault.
     async fn transfer(&self, transfer: Transfer) -> Result<(Result<()>, bool)> {
         let result = match transfer.outer {
             Outer::Application => Box::pin(self.in_application(transfer)).await,
             Outer::Careless => Box::pin(self.careless(transfer)).await,
+            Outer::CarelessOnce => Box::pin(self.careless_once(transfer)).await,
             Outer::WithRetry => Box::pin(self.with_retry(transfer)).await,
         };
 
@@ -121,13 +136,18 @@ impl Bank {
         self.body(transfer, tx).await
     }
 
+    #[zk_lock(path = "/transfer", once = "{transfer.id}", locks = self.locks, transactional(pool = self.pool))]
+    async fn careless_once(&self, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
+        self.body(transfer, tx).await
+    }
+
     #[zk_lock(path = "/transfer", retry = 1, locks = self.locks, transactional(pool = self.pool))]
     async fn with_retry(&self, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
         self.body(transfer, tx).await
     }
 
     async fn body(&self, transfer: Transfer, tx: &mut Connection) -> Result<()> {
-        let Transfer { id, outer, inner, situation, nth } = transfer;
+        let Transfer { id, outer, inner, situation, nth, fault } = transfer;
         // zklock does not see a conflict in the body of the other forms, just as in the caller's own statements.
         let has_savepoint = matches!(inner, Inner::Joined | Inner::JoinedOnce | Inner::UntilCommitOnce);
         let order = Order {
@@ -141,16 +161,34 @@ impl Bank {
             if situation == Situation::OldSnapshot {
                 self.outdate_snapshot(tx).await?;
             }
-            let prepared = self.prepare_conflict(nth, tx).await?;
+            let mut prepared = self.prepare_conflict(nth, tx).await?;
+            match fault {
+                Some((Fault::Interruption, nth)) => {
+                    prepared.request = self.proxy.interrupt(Request::Any, nth, 0)
+                }
+                Some((Fault::Cut, nth)) => prepared.request = self.proxy.drop_request(Request::Any, nth),
+                None => {}
+            }
             *self.prepared.lock().unwrap() = Some(prepared);
         }
 
         let result = inner.call(order, tx).await;
         self.proxy.heal()?;
-        if outer == Outer::WithRetry {
+
+        // If the first request after a body's deadlock is interrupted, the server no longer lists that deadlock. zklock
+        // cannot refuse later writes then, so the caller must stop at the body's error, as it must without zklock.
+        let is_overwritten = inner == Inner::UntilCommitOnce
+            && fault == Some((Fault::Interruption, nth + 1))
+            && result.as_ref().is_err_and(anyhow::Error::is::<sqlx::Error>);
+        if outer == Outer::WithRetry || is_overwritten {
             result?;
         }
-        Ok(insert(tx, -id).await?)
+
+        let credit = insert(tx, -id).await;
+        if outer != Outer::CarelessOnce {
+            credit?;
+        }
+        Ok(())
     }
 
     async fn outdate_snapshot(&self, tx: &mut Connection) -> Result<()> {
@@ -236,7 +274,7 @@ async fn check(url: &str, conflict: Conflict) -> Result<()> {
             }
             for nth in 1.. {
                 id += 1;
-                let transfer = Transfer { id, outer, inner, situation, nth };
+                let transfer = Transfer { id, outer, inner, situation, nth, fault: None };
                 let (result, has_conflicted) = bank.transfer(transfer).await?;
 
                 let debits = copies(&bank.direct, id).await?;
@@ -281,6 +319,109 @@ async fn g12_error_1020_at_any_request_commits_all_or_nothing() -> Result<()> {
 async fn g12_error_1205_at_any_request_commits_all_or_nothing() -> Result<()> {
     let server = MariaDb::builder().option("--innodb-rollback-on-timeout").start().await?;
     check(&server.create_database("conflicts").await?, Conflict::Timeout).await
+}
+
+/// Lets a deadlock meet each request of the inner call of `first`, and checks what each transfer has committed.
+async fn check_each_request(bank: &Bank, first: Transfer) -> Result<()> {
+    for (id, nth) in (first.id..).zip(1..) {
+        let transfer = Transfer { id, nth, ..first };
+        let (result, has_conflicted) = bank.transfer(transfer).await?;
+
+        let debits = copies(&bank.direct, id).await?;
+        let credits = copies(&bank.direct, -id).await?;
+        assert!(is_true(transfer, &result, debits, credits), "{transfer:?}: {debits}, {credits}, {result:?}");
+        if !has_conflicted {
+            assert!(nth > 2, "{transfer:?} has sent too few requests");
+            break;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_busy_lock_does_not_hide_a_deadlock() -> Result<()> {
+    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
+    store_result(&bank, Inner::Joined).await?;
+    let mut writer = bank.direct.begin().await?;
+    bank.locks.mutex("/inner/free").timeout(None).until_commit(&mut writer).await?;
+
+    for (inner, id) in [(Inner::Joined, 100), (Inner::UntilCommit, 200), (Inner::UntilCommitOnce, 300)] {
+        let situation = Situation::OpenWriter;
+        let first = Transfer { id, outer: Outer::Application, inner, situation, nth: 1, fault: None };
+        check_each_request(&bank, first).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_key_is_not_used_up_by_an_ignored_deadlock() -> Result<()> {
+    let (url, _owner) = empty::mariadb().await?;
+    let mut bank = Bank::open(&url, Conflict::Deadlock).await?;
+    bank.locks = with_long_limits(&url).pool(bank.pool.clone()).await?;
+    let transfer = Transfer {
+        id: 1,
+        outer: Outer::CarelessOnce,
+        inner: Inner::Joined,
+        situation: Situation::Success,
+        nth: 1,
+        fault: None,
+    };
+
+    // After the first call, the outer call takes a transaction lock, whose check before COMMIT begins with a write.
+    bank.transfer(Transfer { id: 2, nth: u64::MAX, ..transfer }).await?.0?;
+
+    let (result, has_conflicted) = bank.transfer(transfer).await?;
+    assert!(has_conflicted && result.is_err(), "{result:?}");
+    assert_eq!((copies(&bank.direct, 1).await?, copies(&bank.direct, -1).await?), (0, 0));
+
+    bank.transfer(Transfer { nth: u64::MAX, ..transfer }).await?.0?;
+    assert_eq!((copies(&bank.direct, 1).await?, copies(&bank.direct, -1).await?), (1, 1));
+    Ok(())
+}
+
+/// Lets `fault` meet each request that follows a deadlock at each request of a call with a savepoint.
+async fn check_recovery(fault: Fault, outers: &[Outer]) -> Result<()> {
+    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
+    let mut id = 0;
+    let mut wrong = Vec::new();
+    for &outer in outers {
+        for inner in [Inner::JoinedOnce, Inner::UntilCommitOnce] {
+            'call: for nth in 1.. {
+                for later in nth + 1.. {
+                    id += 1;
+                    let fault = Some((fault, later));
+                    let transfer = Transfer { id, outer, inner, situation: Situation::Success, nth, fault };
+                    let (result, has_met_fault) = bank.transfer(transfer).await?;
+
+                    let debits = copies(&bank.direct, id).await?;
+                    let credits = copies(&bank.direct, -id).await?;
+                    if !is_true(transfer, &result, debits, credits) {
+                        let result = result.as_ref().map_err(ToString::to_string);
+                        wrong.push(format!("{transfer:?}: {debits} debits, {credits} credits, {result:?}"));
+                    }
+                    match (has_met_fault, later == nth + 1) {
+                        (true, _) => {}
+                        (false, false) => break,
+                        (false, true) => break 'call,
+                    }
+                }
+            }
+        }
+    }
+
+    assert!(id > 50, "only {id} transfers have run");
+    assert!(wrong.is_empty(), "{} of {id} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_an_interrupted_recovery_commits_all_or_nothing() -> Result<()> {
+    check_recovery(Fault::Interruption, &[Outer::Application, Outer::Careless]).await
+}
+
+#[tokio::test]
+async fn g12_a_disconnected_recovery_commits_all_or_nothing() -> Result<()> {
+    check_recovery(Fault::Cut, &[Outer::Application]).await
 }
 
 /// Without `innodb_rollback_on_timeout`, the same error undoes only its statement.

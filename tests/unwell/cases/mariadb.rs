@@ -5,24 +5,33 @@ use zklock::{
     sqlx::{self, Row as _},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, empty::mariadb as empty_database, patient, soon, until};
+use zklock_fixtures::{
+    Outcome, Problem, empty::mariadb as empty_database, patient, soon, until, with_long_limits,
+};
 use zklock_testkit::{Direction, MariaDb as Server, Request};
 
-use self::shop::{Form, LONG, Shop, Then, number, run, write};
+use self::{
+    failed_checks::{READ, commit_other_holder},
+    inner::{Inner, Order, create_tables},
+    shop::{Form, LONG, Shop, Then, number, run, write},
+};
 
 mod abandoned;
 mod checked_pool;
 mod conflicts;
+mod demotions;
 mod distant;
 mod dropped_settings;
 mod early_commit;
 mod empty_strings;
+mod failed_checks;
 mod galera;
 mod inner;
 mod inner_deadlocks;
 mod inner_failures;
 mod interrupted;
 mod open_writers;
+mod repeats;
 mod shop;
 mod stuck;
 
@@ -191,5 +200,30 @@ async fn an_interrupted_call_with_retry_leaves_autocommit_on() -> Outcome {
 
     run(&mut *shop.pool.acquire().await?, "INSERT INTO entries VALUES (1)").await?;
     assert!(shop.has(1).await?, "the write was not committed");
+    Ok(())
+}
+
+/// The table is temporary, because the other tests on this server expect it to have only transactional tables.
+#[tokio::test]
+async fn g12_a_stale_read_invites_no_repeat_of_a_surviving_write() -> anyhow::Result<()> {
+    let (url, _owner) = empty_database().await?;
+    let pool = create_tables(&url).await?;
+    let locks = with_long_limits("memory:").pool(pool.clone()).await?;
+    let mut connection = pool.acquire().await?;
+    run(&mut connection, "CREATE TEMPORARY TABLE notes (id int) ENGINE = MyISAM").await?;
+
+    for (statement, notes) in [(READ, 0), ("SELECT * FROM entries; INSERT INTO notes VALUES (1)", 1)] {
+        let mut outer = sqlx::Connection::begin(&mut *connection).await?;
+        run(&mut outer, READ).await?;
+        commit_other_holder(&locks, &pool).await?;
+
+        let order = Order { statement: Some(statement), ..Order::new(&locks, "free", 1) };
+        let error = Inner::Joined.call(order, &mut outer).await.unwrap_err();
+        outer.rollback().await?;
+
+        assert_eq!(number(&mut connection, "SELECT count(*) FROM notes").await?, notes);
+        assert_eq!(zklock::may_have_committed(&*error), notes == 1, "{error}");
+        assert_eq!(zklock::is_retryable(&*error), notes == 0, "{error}");
+    }
     Ok(())
 }

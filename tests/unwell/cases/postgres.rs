@@ -8,11 +8,13 @@ use self::shop::{Form, Shop, Then};
 
 mod distant;
 mod early_commit;
+mod failed_checks;
 mod inner;
 mod inner_failures;
 mod interrupted;
 mod open_writers;
 mod pooled_waiters;
+mod repeats;
 mod shop;
 mod standby;
 mod triggers;

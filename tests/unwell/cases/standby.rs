@@ -90,6 +90,39 @@ async fn a_proof_waits_for_a_busy_pool_and_does_not_blame_the_standby() -> Outco
     Ok(())
 }
 
+#[zk_lock(path = "/account", timeout = LONG, locks = shop.locks, transactional(pool = shop.pool))]
+async fn pay_fenced(shop: &Shop, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    run(tx, "SET LOCAL synchronous_commit = on").await?;
+    write(tx, id, Then::Succeed).await
+}
+
+#[tokio::test]
+async fn g12_a_proof_that_loses_its_connection_confirms_no_commit() -> Outcome {
+    let (server, shop) = open().await?;
+    shop.own(0, Then::Succeed).await?;
+    // This delay lengthens the limits of a lookup, so that a slow machine stays within them.
+    shop.proxy.delay(Duration::from_millis(50), Direction::Both);
+
+    // A fenced call finds its commit in its fence row, and an unfenced call in the record of its key.
+    for (id, is_fenced, proof) in [(1, true, "FOR KEY SHARE SKIP LOCKED"), (2, false, "$2 FOR KEY SHARE")] {
+        let terminate = async {
+            until_waiting(&server, "1").await?;
+            let cut = shop.proxy.drop_request(proof, 1);
+            server.sql(&server.url(), &format!("SELECT pg_terminate_backend(pid) {WAITING}")).await?;
+            Outcome::Ok(cut)
+        };
+        let call =
+            async { if is_fenced { pay_fenced(&shop, id).await } else { pay_with_retry(&shop, id).await } };
+        let (result, cut) = tokio::join!(soon("the call", Box::pin(call)), terminate);
+
+        let Err(Problem::Lock(error @ Error::CommitUnknown { .. })) = result else { panic!("{result:?}") };
+        assert!(cut?.has_fired(), "{error}");
+        assert!(error.to_string().contains("could not ask the synchronous replicas"), "{error}");
+        assert!(shop.has(id).await?, "the primary has committed");
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_local_commit_does_not_wait_for_the_standby() -> Outcome {
     let (_server, shop) = open().await?;
