@@ -3,7 +3,7 @@
 //! The proxy replaces one request with an UPDATE that meets a real conflict, so the server's error, its list of
 //! conditions and the state of the transaction are all genuine.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 
 use anyhow::Result;
 use tokio::{sync::oneshot, task::JoinHandle};
@@ -109,6 +109,10 @@ impl Bank {
         Ok(Self { conflict, locks, pool, direct, proxy, prepared: Mutex::default() })
     }
 
+    fn prepared(&self) -> MutexGuard<'_, Option<Prepared>> {
+        self.prepared.lock().expect("no test panics while it holds this mutex")
+    }
+
     /// Runs `transfer`, and also returns whether its inner call has sent enough requests to meet each fault.
     async fn transfer(&self, transfer: Transfer) -> Result<(Result<()>, bool)> {
         let result = match transfer.outer {
@@ -118,7 +122,7 @@ impl Bank {
             Outer::WithRetry => Box::pin(self.with_retry(transfer)).await,
         };
 
-        let prepared = self.prepared.lock().unwrap().take();
+        let prepared = self.prepared().take();
         let Prepared { request, end_rival, rival } = prepared.expect("the body has run");
         drop(end_rival);
         rival.await??;
@@ -157,7 +161,7 @@ impl Bank {
         };
 
         insert(tx, id).await?;
-        if self.prepared.lock().unwrap().is_none() {
+        if self.prepared().is_none() {
             if situation == Situation::OldSnapshot {
                 self.outdate_snapshot(tx).await?;
             }
@@ -169,18 +173,13 @@ impl Bank {
                 Some((Fault::Cut, nth)) => prepared.request = self.proxy.drop_request(Request::Any, nth),
                 None => {}
             }
-            *self.prepared.lock().unwrap() = Some(prepared);
+            *self.prepared() = Some(prepared);
         }
 
         let result = inner.call(order, tx).await;
         self.proxy.heal()?;
 
-        // If the first request after a body's deadlock is interrupted, the server no longer lists that deadlock. zklock
-        // cannot refuse later writes then, so the caller must stop at the body's error, as it must without zklock.
-        let is_overwritten = inner == Inner::UntilCommitOnce
-            && fault == Some((Fault::Interruption, nth + 1))
-            && result.as_ref().is_err_and(anyhow::Error::is::<sqlx::Error>);
-        if outer == Outer::WithRetry || is_overwritten {
+        if outer == Outer::WithRetry {
             result?;
         }
 

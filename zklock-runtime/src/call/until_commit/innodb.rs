@@ -8,9 +8,9 @@ use sqlx::{MySql, MySqlConnection};
 
 use crate::{
     call::granted::Call,
-    error::Error,
+    error::{Error, code::is_interruption},
     transaction::{
-        TABLE, interrupted,
+        Conflict, TABLE, interrupted,
         joined::{
             conflict::{Fate, Stage},
             recovery::{FailedCall, roll_back_after_unread_error},
@@ -45,7 +45,9 @@ pub(super) async fn roll_back_after_body(
         return Ok(Fate::Survived);
     }
 
-    let (fate, _) = failed_call(call, Stage::Body).after_lost_savepoint::<MySql>(connection, None).await;
+    // An interruption of the probe has overwritten the body's last error, which may have been a conflict.
+    let reported = unread.as_ref().is_some_and(is_interruption).then_some(Conflict::Unconfirmed);
+    let (fate, _) = failed_call(call, Stage::Body).after_lost_savepoint::<MySql>(connection, reported).await;
     match unread {
         Some(error) if fate.refuses_writes() => {
             Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), error)))
