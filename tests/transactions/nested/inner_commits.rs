@@ -358,6 +358,7 @@ impl<T> Function for fn() -> T {
 
 /// The generated code must not take an alias of `!` for a `Result`.
 #[expect(dead_code, reason = "this function only has to compile")]
+#[allow(unreachable_code, reason = "the generated code handles a value that cannot exist")]
 #[zk_lock(path = "/batch", until_commit = tx, on_error = no_report)]
 async fn never_return(tx: &mut PgConnection) -> <fn() -> ! as Function>::Output {
     let _ = tx;
