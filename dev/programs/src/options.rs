@@ -52,7 +52,8 @@ impl Options {
                 "--repeat" => options.repeat = Some(count(&name, &value()?)?),
                 "--lanes" => options.lanes = count(&name, &value()?)?,
                 "--shrink" => {
-                    options.shrink = Duration::from_secs(value()?.parse().context("--shrink needs a number")?)
+                    options.shrink =
+                        Duration::from_secs(value()?.parse().context("--shrink needs a number")?);
                 }
                 "--ignore" => options.ignored.push(value()?),
                 _ => bail!("{name} is not an option"),

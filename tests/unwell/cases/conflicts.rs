@@ -168,7 +168,7 @@ impl Bank {
             let mut prepared = self.prepare_conflict(nth, tx).await?;
             match fault {
                 Some((Fault::Interruption, nth)) => {
-                    prepared.request = self.proxy.interrupt(Request::Any, nth, 0)
+                    prepared.request = self.proxy.interrupt(Request::Any, nth, 0);
                 }
                 Some((Fault::Cut, nth)) => prepared.request = self.proxy.drop_request(Request::Any, nth),
                 None => {}

@@ -21,7 +21,7 @@ impl Shop {
         let node = MariaDb::builder().galera().start().await?;
         let url = node.create_database("keys").await?;
         let tables = "CREATE TABLE orders (id int); CREATE TABLE fees (id int)";
-        for sql in [tables, &fence_table_sql::<MySql>(), &once_table_sql::<MySql>()] {
+        for sql in [tables, fence_table_sql::<MySql>(), once_table_sql::<MySql>()] {
             node.sql(&url, sql).await?;
         }
 

@@ -65,8 +65,8 @@ pub(super) async fn check_connections(lane: &Lane, stage: &Stage, pool: &Pool) -
             Ok(_) if connection.is_in_transaction() => {
                 Some("a transaction that sqlx counts as open".to_owned())
             }
-            Ok(state) if state == lane.clean_state => continue,
-            Ok(state) => describe_changes(stage, &state.concat(), &lane.clean_state.concat()),
+            Ok(current) if current == lane.clean_state => continue,
+            Ok(current) => describe_changes(stage, &current.concat(), &lane.clean_state.concat()),
             Err(error) if lane.servers.setup.dialect() == Dialect::Sqlite => Some(error.to_string()),
             // The proxy or zklock has ended this connection, which the pool would notice too.
             Err(_) => None,
@@ -81,13 +81,13 @@ pub(super) async fn check_connections(lane: &Lane, stage: &Stage, pool: &Pool) -
 }
 
 /// Lists the words of the form `name=value` in which `state` differs from `clean`, apart from known faults.
-fn describe_changes(stage: &Stage, state: &str, clean: &str) -> Option<String> {
+fn describe_changes(stage: &Stage, current: &str, clean: &str) -> Option<String> {
     let is_accepted = |word: &str| {
         clean.split(' ').any(|other| other == word)
             || known_faults::may_leave_setting(&stage.history.borrow(), word)
     };
-    let changed: Vec<_> = state.split(' ').filter(|word| !is_accepted(word)).collect();
-    (state.is_empty() || !changed.is_empty()).then(|| format!("the state {changed:?}"))
+    let changed: Vec<_> = current.split(' ').filter(|word| !is_accepted(word)).collect();
+    (current.is_empty() || !changed.is_empty()).then(|| format!("the state {changed:?}"))
 }
 
 /// Returns a query for the state that no call may leave changed on a connection.
