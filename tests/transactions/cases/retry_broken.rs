@@ -1,11 +1,11 @@
 //! The option `retry` after a statement of the body has met a broken connection.
 
-use std::{collections::VecDeque, error::Error as StdError, fmt, io, sync::Mutex};
+use std::{collections::VecDeque, error::Error as StdError, fmt, io, sync::Mutex, time::Duration};
 
 use anyhow::{Result, bail};
 use zklock::{
     Error,
-    sqlx::{self, Pool},
+    sqlx::{self, Pool, pool::PoolOptions},
     zk_lock,
 };
 use zklock_testkit::{Proxy, Request};
@@ -36,6 +36,8 @@ enum Fault {
     CutAndTimedOutElsewhere,
     /// The body succeeds. The reply to COMMIT is lost, and zklock can ask no server about the outcome.
     OutageAtCommit,
+    /// The connection breaks before a joined call, and the body returns that call's error.
+    CutBeforeJoinedCall,
 }
 
 /// A bank whose transactions pass through a proxy.
@@ -86,6 +88,10 @@ impl Remote {
                 self.proxy.refuse();
                 return Ok(());
             }
+            Fault::CutBeforeJoinedCall => {
+                self.proxy.cut();
+                return self.cut_in_joined_call(tx).await;
+            }
             Fault::Declined => bail!("insufficient funds"),
             Fault::CutElsewhere => bail!(io::Error::from(io::ErrorKind::ConnectionReset)),
             Fault::CutAfterOwnCommit => _ = sqlx::raw_sql("COMMIT").execute(&mut *tx).await?,
@@ -121,6 +127,20 @@ impl Remote {
         path = "/orders/1", locks = self.bank.locks, once = "{key}", retry = 3, transactional(pool = self.pool())
     )]
     async fn pay(&self, key: &str, #[tx] tx: &mut Connection) -> Result<()> {
+        self.body(tx).await
+    }
+
+    /// Each attempt takes the next of `pools`.
+    #[zk_lock(
+        path = "/orders/1", locks = self.bank.locks, once = "{key}", retry = 1,
+        transactional(pool = next(pools))
+    )]
+    async fn pay_on(
+        &self,
+        key: &str,
+        pools: &Mutex<Vec<Pool<Database>>>,
+        #[tx] tx: &mut Connection,
+    ) -> Result<()> {
         self.body(tx).await
     }
 
@@ -160,6 +180,10 @@ impl StdError for Transparent {
     }
 }
 
+fn next(pools: &Mutex<Vec<Pool<Database>>>) -> Pool<Database> {
+    pools.lock().expect("no test panics while it holds this mutex").remove(0)
+}
+
 fn is_transient(error: &Transparent) -> bool {
     zklock::is_retryable(error)
 }
@@ -168,7 +192,7 @@ fn is_transient(error: &Transparent) -> bool {
 async fn g14_a_key_repeats_a_body_whose_connection_has_broken() -> Result<()> {
     for store in STORES {
         let remote = Remote::open(store).await?;
-        for fault in [Fault::Cut, Fault::EndedByServer, Fault::CutInJoinedCall] {
+        for fault in [Fault::Cut, Fault::EndedByServer, Fault::CutInJoinedCall, Fault::CutBeforeJoinedCall] {
             remote.with(&[fault, fault]).pay(&format!("{fault:?}")).await?;
             assert_eq!(remote.bank.runs_and_charges().await?, (3, 1), "{store:?}, {fault:?}");
 
@@ -234,6 +258,21 @@ async fn g12_a_repeat_that_cannot_begin_does_not_hide_the_unconfirmed_rollback()
     let remote = Remote::open(Store::Database).await?;
     let error = remote.with(&[Fault::CutForGood]).pay("key").await.unwrap_err();
     assert!(zklock::may_have_committed(&*error) && !zklock::is_retryable(&*error), "{error}");
+    assert_eq!(remote.bank.runs_and_charges().await?, (1, 0));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_repeat_that_cannot_begin_leaves_the_error_of_an_inner_call_retryable() -> Result<()> {
+    let remote = Remote::open(Store::ZooKeeper).await?;
+    let outage = Proxy::start(&remote.bank.url).await?;
+    outage.refuse();
+    let options = PoolOptions::new().acquire_timeout(Duration::from_millis(100));
+    let pools = Mutex::new(vec![remote.pool.clone(), options.connect_lazy(&outage.url(&remote.bank.url))?]);
+
+    let error = remote.with(&[Fault::CutBeforeJoinedCall]).pay_on("key", &pools).await.unwrap_err();
+    assert!(zklock::is_retryable(&*error) && !zklock::may_have_committed(&*error), "{error}");
+    assert!(pools.into_inner()?.is_empty(), "the call was not repeated");
     assert_eq!(remote.bank.runs_and_charges().await?, (1, 0));
     Ok(())
 }

@@ -57,6 +57,9 @@ pub(crate) struct Retry {
     unknown_since: Option<Tick>,
     /// Set from an attempt whose connection broke under its body until another attempt has claimed the key.
     has_unsettled_break: bool,
+    /// Whether an inner call had failed in that attempt. Its retryable error would have invited the caller to repeat
+    /// the call with the same key, so a later retryable error may do the same.
+    has_inner_failure_at_break: bool,
     /// Whether the server must be asked for non-transactional tables before the body runs again. No key covers
     /// writes to such tables, and an attempt with an unknown outcome may not have reached the server to ask.
     pub(crate) must_check_tables: bool,
@@ -84,6 +87,7 @@ impl Retry {
             unknown: None,
             unknown_since: None,
             has_unsettled_break: false,
+            has_inner_failure_at_break: false,
             must_check_tables: false,
         }
     }
@@ -152,6 +156,7 @@ impl Retry {
                 return None;
             }
             self.has_unsettled_break = true;
+            self.has_inner_failure_at_break = body.frame.inner_failure().is_some();
             self.unknown_since.get_or_insert(self.asked);
             self.must_check_tables = true;
         }
@@ -219,6 +224,9 @@ impl Retry {
     pub(crate) fn take_unknown(&mut self, last: Option<&Error>) -> Option<Error> {
         let unknown = self.unknown.take();
         if !mem::take(&mut self.has_unsettled_break) || last.is_some_and(Error::has_unknown_outcome) {
+            return unknown;
+        }
+        if self.has_inner_failure_at_break && last.is_some_and(Error::is_retryable) {
             return unknown;
         }
 
