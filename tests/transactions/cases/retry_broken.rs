@@ -38,6 +38,8 @@ enum Fault {
     OutageAtCommit,
     /// The connection breaks before a joined call, and the body returns that call's error.
     CutBeforeJoinedCall,
+    /// The body handles the `Busy` of an inner lock, and the connection then breaks.
+    CutAfterHandledBusy,
 }
 
 /// A bank whose transactions pass through a proxy.
@@ -91,6 +93,9 @@ impl Remote {
             Fault::CutBeforeJoinedCall => {
                 self.proxy.cut();
                 return self.cut_in_joined_call(tx).await;
+            }
+            Fault::CutAfterHandledBusy => {
+                self.bank.locks.mutex("/taken").wait(Duration::ZERO).acquire().await.unwrap_err();
             }
             Fault::Declined => bail!("insufficient funds"),
             Fault::CutElsewhere => bail!(io::Error::from(io::ErrorKind::ConnectionReset)),
@@ -263,16 +268,22 @@ async fn g12_a_repeat_that_cannot_begin_does_not_hide_the_unconfirmed_rollback()
 }
 
 #[tokio::test]
-async fn a_repeat_that_cannot_begin_leaves_the_error_of_an_inner_call_retryable() -> Result<()> {
+async fn a_repeat_that_cannot_begin_is_retryable_only_if_the_error_of_the_body_was() -> Result<()> {
     let remote = Remote::open(Store::ZooKeeper).await?;
+    let _holder = remote.bank.locks.mutex("/taken").timeout(None).acquire().await?;
     let outage = Proxy::start(&remote.bank.url).await?;
     outage.refuse();
     let options = PoolOptions::new().acquire_timeout(Duration::from_millis(100));
-    let pools = Mutex::new(vec![remote.pool.clone(), options.connect_lazy(&outage.url(&remote.bank.url))?]);
+    let unreachable = options.connect_lazy(&outage.url(&remote.bank.url))?;
 
-    let error = remote.with(&[Fault::CutBeforeJoinedCall]).pay_on("key", &pools).await.unwrap_err();
-    assert!(zklock::is_retryable(&*error) && !zklock::may_have_committed(&*error), "{error}");
-    assert!(pools.into_inner()?.is_empty(), "the call was not repeated");
-    assert_eq!(remote.bank.runs_and_charges().await?, (1, 0));
+    for (fault, is_retryable) in [(Fault::CutBeforeJoinedCall, true), (Fault::CutAfterHandledBusy, false)] {
+        let pools = Mutex::new(vec![remote.pool.clone(), unreachable.clone()]);
+        let error = remote.with(&[fault]).pay_on("key", &pools).await.unwrap_err();
+
+        let advice = (zklock::is_retryable(&*error), zklock::may_have_committed(&*error));
+        assert_eq!(advice, (is_retryable, !is_retryable), "{fault:?}: {error}");
+        assert!(pools.into_inner()?.is_empty(), "{fault:?} was not repeated");
+        assert_eq!(remote.bank.runs_and_charges().await?, (1, 0));
+    }
     Ok(())
 }

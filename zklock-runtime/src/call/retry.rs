@@ -57,9 +57,9 @@ pub(crate) struct Retry {
     unknown_since: Option<Tick>,
     /// Set from an attempt whose connection broke under its body until another attempt has claimed the key.
     has_unsettled_break: bool,
-    /// Whether an inner call had failed in that attempt. Its retryable error would have invited the caller to repeat
-    /// the call with the same key, so a later retryable error may do the same.
-    has_inner_failure_at_break: bool,
+    /// Whether that attempt's body has returned a retryable error of zklock. Such an error invites the caller to repeat
+    /// the call with the same key, so the retryable error of a later attempt may do the same.
+    has_invited_repeat: bool,
     /// Whether the server must be asked for non-transactional tables before the body runs again. No key covers
     /// writes to such tables, and an attempt with an unknown outcome may not have reached the server to ask.
     pub(crate) must_check_tables: bool,
@@ -87,7 +87,7 @@ impl Retry {
             unknown: None,
             unknown_since: None,
             has_unsettled_break: false,
-            has_inner_failure_at_break: false,
+            has_invited_repeat: false,
             must_check_tables: false,
         }
     }
@@ -156,15 +156,16 @@ impl Retry {
                 return None;
             }
             self.has_unsettled_break = true;
-            self.has_inner_failure_at_break = body.frame.inner_failure().is_some();
             self.unknown_since.get_or_insert(self.asked);
             self.must_check_tables = true;
         }
         self.spend_wait(body.started);
 
         let callers = chain::current().map(|frame| frame.callers()).unwrap_or_default();
-        let cause = FailedAttempt { callers, has_key: body.has_key, is_disconnected }.judge(cause)?;
-        self.pause(cause, Some(body.hold))
+        let attempt = FailedAttempt::new(callers, body.has_key, is_disconnected);
+        let (cause, has_retryable_error) = attempt.judge(cause);
+        self.has_invited_repeat = has_retryable_error && !body.frame.may_have_committed();
+        self.pause(cause?, Some(body.hold))
     }
 
     /// Ends an attempt that has failed with an `error` of zklock. Returns the [`pause`](Self::pause) if there
@@ -226,8 +227,8 @@ impl Retry {
         if !mem::take(&mut self.has_unsettled_break) || last.is_some_and(Error::has_unknown_outcome) {
             return unknown;
         }
-        if self.has_inner_failure_at_break && last.is_some_and(Error::is_retryable) {
-            return unknown;
+        if self.has_invited_repeat && unknown.is_none() && last.is_some_and(Error::is_retryable) {
+            return None;
         }
 
         log!(warn: path = %self.request.paths, function = self.request.options.function,

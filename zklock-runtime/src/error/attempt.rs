@@ -4,18 +4,20 @@
 //! `is_retryable` too. They only decide whether another attempt may succeed. `call::retry` has already decided
 //! that it is safe.
 
-use std::{error::Error as StdError, iter::successors};
+use std::{cell::Cell, error::Error as StdError, iter::successors};
 
 use super::{Caller, Error, failover};
 
 /// An attempt whose body has returned an error.
 pub(crate) struct FailedAttempt {
     /// The calls around the one that has `retry`. Another attempt does not repeat their commits.
-    pub(crate) callers: Vec<Caller>,
+    callers: Vec<Caller>,
     /// Whether the call has an idempotency key.
-    pub(crate) has_key: bool,
+    has_key: bool,
     /// Whether the connection of the attempt's transaction has failed.
-    pub(crate) is_disconnected: bool,
+    is_disconnected: bool,
+    /// Set if the search has met an error of zklock that is retryable without the facts of this attempt.
+    has_retryable_error: Cell<bool>,
 }
 
 tokio::task_local! {
@@ -24,9 +26,19 @@ tokio::task_local! {
 }
 
 impl FailedAttempt {
-    /// Runs `cause`, which describes the body's error if that error is retryable.
-    pub(crate) fn judge(self, cause: &mut dyn FnMut() -> Option<String>) -> Option<String> {
-        ATTEMPT.sync_scope(self, cause)
+    pub(crate) fn new(callers: Vec<Caller>, has_key: bool, is_disconnected: bool) -> Self {
+        Self { callers, has_key, is_disconnected, has_retryable_error: Cell::new(false) }
+    }
+
+    /// Runs `cause`, which describes the body's error if that error is retryable. Also returns whether it is an error
+    /// of zklock that the caller would find retryable too.
+    pub(crate) fn judge(self, cause: &mut dyn FnMut() -> Option<String>) -> (Option<String>, bool) {
+        ATTEMPT.sync_scope(self, || (cause(), Self::with(|attempt| attempt.has_retryable_error.get())))
+    }
+
+    /// Tells the attempt that is being judged, if any, that the search has met a retryable error of zklock.
+    pub(super) fn note_retryable_error() {
+        let _ = ATTEMPT.try_with(|attempt| attempt.has_retryable_error.set(true));
     }
 
     /// Asks `question` about the attempt that is being judged. Returns `false` if there is none.

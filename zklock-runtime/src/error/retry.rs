@@ -160,6 +160,10 @@ thread_local! {
 pub(super) fn visit(error: &Error) {
     let is_retryable = error.is_retryable() && !error.follows_commit();
     #[cfg(feature = "sqlx")]
+    if is_retryable {
+        FailedAttempt::note_retryable_error();
+    }
+    #[cfg(feature = "sqlx")]
     let is_retryable = is_retryable || FailedAttempt::with(|attempt| attempt.may_repeat_inner_call(error));
 
     // Inside `retry_if`, both answers describe the attempt, which does not repeat the commits of the calls around it.
