@@ -1,4 +1,4 @@
-//! Runs the programs of a round, and records their [`History`].
+//! Runs the programs of a round, and records their history.
 //!
 //! This file runs the steps. `call` runs a locked call and records what it returns, and `functions` has the
 //! annotated functions. All programs of a round run on one thread, so their events have one order.
