@@ -103,7 +103,7 @@ fn ten_thousand_waiters_take_less_than_fifteen_megabytes() {
         each(&waiting),
         count(&waiting)
     );
-    assert!(each(&waiting) <= 1_325, "{waiting:?}");
+    assert!(each(&waiting) <= 1_275, "{waiting:?}");
     assert!(grown <= 15_000_000, "{grown}");
     assert_eq!(locks.snapshot().waiting.len(), waiters.len());
     // Each waiter must get the lock in turn.

@@ -12,6 +12,7 @@ use std::{
 
 use tokio::sync::Notify;
 
+use super::runtime_end::PendingReleases;
 use crate::{background::clock::Tick, error::Error, hold::Hold, path::LockPath, store::Store, sync::Mutex};
 
 /// The waiting calls of one `Locks`, and the holders of its paths.
@@ -21,6 +22,8 @@ pub(crate) struct WaitGraph {
     graph: Mutex<Graph>,
     /// Notified when a waiting call is counted in `Graph::connections`.
     connection_counted: Notify,
+    /// A waiting call reaches these through its registration, which saves a pointer in each waiter.
+    pending_releases: Option<Arc<PendingReleases>>,
 }
 
 #[derive(Debug, Default)]
@@ -81,8 +84,8 @@ impl EnclosingLock {
 }
 
 impl WaitGraph {
-    pub(crate) fn new(store: Arc<dyn Store>) -> Arc<Self> {
-        Arc::new(Self { store, graph: Mutex::default(), connection_counted: Notify::new() })
+    pub(crate) fn new(store: Arc<dyn Store>, pending_releases: Option<Arc<PendingReleases>>) -> Arc<Self> {
+        Arc::new(Self { store, pending_releases, graph: Mutex::default(), connection_counted: Notify::new() })
     }
 
     /// Registers a call as waiting for `path` until the returned value is dropped. `enclosing` has
@@ -227,6 +230,10 @@ pub(crate) struct Registration {
 }
 
 impl Registration {
+    pub(crate) fn pending_releases(&self) -> Option<&Arc<PendingReleases>> {
+        self.wait_graph.pending_releases.as_ref()
+    }
+
     /// Records that the call occupies a database connection while it waits for `path`.
     pub(crate) fn note_connection(&mut self, path: &LockPath) {
         if self.counted_at.replace(path.clone()).is_none() {

@@ -144,13 +144,14 @@ impl Locks {
             parts
         };
 
+        let pending_releases = (!parts.is_in_memory).then(|| PendingReleases::new(&store));
         let locks = Self(Arc::new(Inner {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             process: (!parts.is_in_memory).then(std::process::id),
             reaper,
-            pending_releases: (!parts.is_in_memory).then(|| PendingReleases::new(&store)),
+            pending_releases: pending_releases.clone(),
             minimum_periods: MinimumPeriods::default(),
-            wait_graph: WaitGraph::new(store.clone()),
+            wait_graph: WaitGraph::new(store.clone(), pending_releases),
             store,
             lazy,
             background,

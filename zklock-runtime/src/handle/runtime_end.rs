@@ -13,6 +13,7 @@
 
 use std::{
     collections::HashMap,
+    fmt,
     future::poll_fn,
     process,
     sync::{
@@ -57,6 +58,12 @@ pub(crate) struct PendingReleases {
     /// Set when a wait has reached its limit without seeing any removal. Later waits are then skipped, so that an
     /// outage does not delay every short-lived runtime.
     is_stalled: AtomicBool,
+}
+
+impl fmt::Debug for PendingReleases {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("PendingReleases").finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! Keeps a waiting call registered for deadlock detection, even if its future moves to another
 //! task.
 
-use std::{sync::Arc, task::Poll};
+use std::task::Poll;
 
 use crate::{
     background::clock::Tick,
     call::chain::{self, Chain},
     error::Error,
-    handle::{deadlock::Registration, locks::Locks, runtime_end::PendingReleases},
+    handle::{deadlock::Registration, locks::Locks},
     path::LockPath,
 };
 
@@ -16,7 +16,6 @@ use crate::{
 pub(super) struct Waiter {
     registration: Registration,
     chain: Option<Chain>,
-    pending_releases: Option<Arc<PendingReleases>>,
 }
 
 impl Waiter {
@@ -38,11 +37,10 @@ impl Waiter {
             registration.note_connection(path);
         }
 
-        let pending_releases = locks.pending_releases().cloned();
-        if let Some(pending_releases) = &pending_releases {
+        if let Some(pending_releases) = locks.pending_releases() {
             pending_releases.on_request();
         }
-        Ok(Self { registration, chain, pending_releases })
+        Ok(Self { registration, chain })
     }
 
     #[cfg(feature = "sqlx")]
@@ -65,7 +63,7 @@ impl Waiter {
 /// A call that has given up its wait may have left a queue entry, which would block the next program too.
 impl Drop for Waiter {
     fn drop(&mut self) {
-        if let Some(pending_releases) = &self.pending_releases {
+        if let Some(pending_releases) = self.registration.pending_releases() {
             pending_releases.finish_before_runtime_ends();
         }
     }
