@@ -29,9 +29,11 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
 
     // A body's own COMMIT can leave the connection without a transaction, which a later inner call rightly refuses.
     let has_early_commit = history.scopes.iter().any(|scope| scope.early_commit.is_some());
-    let follows_commit = |message: &str| has_early_commit && message.contains("is in no transaction");
+    let follows_commit = |kind: &str, message: &str| {
+        has_early_commit && kind == "config" && message.contains("is in no transaction")
+    };
     let unexpected =
-        history.errors.iter().filter(|(kind, message)| !is_expected(kind) && !follows_commit(message));
+        history.errors.iter().filter(|(kind, message)| !is_expected(kind) && !follows_commit(kind, message));
     found.extend(
         unexpected.map(|(kind, message)| Rule::UnexpectedError.because(format!("{kind}: {message}"))),
     );
