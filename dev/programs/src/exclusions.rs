@@ -22,7 +22,7 @@ pub(crate) struct Position {
     keys: Vec<u8>,
 }
 
-/// Who has begun the transaction around a step.
+/// The owner of the transaction around a step.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Owner {
     FencedCall,

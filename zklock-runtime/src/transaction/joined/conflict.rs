@@ -105,7 +105,7 @@ pub(crate) enum Stage {
     Finish,
 }
 
-/// What has become of the caller's transaction.
+/// The state in which the caller's transaction is left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// Nothing shows that the transaction has ended.
