@@ -244,18 +244,6 @@ fn is_true(transfer: Transfer, result: &Result<()>, debits: usize, credits: usiz
     (debits, credits) == (0, 0) && may_fail
 }
 
-/// Returns whether `retry` may give up on MySQL, because the conflict has replaced a reader's SHOW PROFILES.
-///
-/// That statement uses no table, so it cannot really deadlock. zklock turns profiling off after its failure, MySQL
-/// then forgets the conflict, and the outer call cannot confirm its rollback.
-fn may_end_unrepeated(transfer: Transfer, result: &Result<()>) -> bool {
-    const SHOW_PROFILES: u64 = 9;
-
-    matches!(transfer.inner, Inner::Reader)
-        && transfer.nth == SHOW_PROFILES
-        && result.as_ref().is_err_and(|error| is_retryable(&**error))
-}
-
 /// Returns each form of inner call, with the situations in which that form sends other requests.
 fn inner_calls() -> impl Iterator<Item = (Inner, Situation)> {
     use Situation::{Declined, OldSnapshot, Repeat, Success};
@@ -277,8 +265,6 @@ async fn check(url: &str, conflict: Conflict) -> Result<()> {
     let bank = Bank::open(url, conflict).await?;
     let mut id = 0;
     let mut conflicts = 0;
-    let version: String = sqlx::query_scalar("SELECT VERSION()").fetch_one(&bank.direct).await?;
-    let is_mysql = !version.contains("MariaDB");
     let mut wrong = Vec::new();
     for outer in [Outer::Application, Outer::Careless, Outer::WithRetry] {
         for (inner, situation) in inner_calls() {
@@ -292,9 +278,7 @@ async fn check(url: &str, conflict: Conflict) -> Result<()> {
 
                 let debits = copies(&bank.direct, id).await?;
                 let credits = copies(&bank.direct, -id).await?;
-                let is_excused =
-                    is_mysql && (debits, credits) == (0, 0) && may_end_unrepeated(transfer, &result);
-                if !is_true(transfer, &result, debits, credits) && !is_excused {
+                if !is_true(transfer, &result, debits, credits) {
                     let result = result.map_err(|error| error.to_string());
                     wrong.push(format!("{transfer:?}: {debits} debits, {credits} credits, {result:?}"));
                 }

@@ -21,7 +21,6 @@ mod checked_pool;
 mod conflicts;
 mod demotions;
 mod distant;
-mod dropped_settings;
 mod early_commit;
 mod empty_strings;
 mod failed_checks;
@@ -33,6 +32,7 @@ mod inner_failures;
 mod interrupted;
 mod open_writers;
 mod repeats;
+mod session_settings;
 mod shop;
 mod stuck;
 

@@ -64,7 +64,7 @@ pub(super) async fn join<'a, DB: Database>(
         }
     }
     if let Some(own_transaction) = own_transaction {
-        start.report_drop_to(&own_transaction);
+        start.report_settings_to(&own_transaction);
     }
     if let Some(running) = &running {
         start.read_rows(running, false);

@@ -58,13 +58,22 @@ pub trait Snapshots: Driver {
         async { Ok(false) }
     }
 
+    /// Changes the session's settings that [`has_read`](Self::has_read) needs, and completes the `counters` of
+    /// [`Visibility::Stale`].
+    fn start_watching(
+        _connection: &mut Self::Connection,
+        counters: ReadCounters,
+    ) -> impl SqlFuture<ReadCounters> {
+        async move { Ok(counters) }
+    }
+
     /// Returns whether the transaction may have read from its snapshot since the read counters in
     /// `since` were recorded.
     fn has_read(_connection: &mut Self::Connection, _since: ReadCounters) -> impl SqlFuture<bool> {
         async { Ok(false) }
     }
 
-    /// Restores the settings that [`Visibility::Stale`] has changed, in case [`has_read`](Self::has_read) has not run.
+    /// Undoes [`start_watching`](Self::start_watching), in case [`has_read`](Self::has_read) has not done so.
     fn stop_watching(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
         async { Ok(()) }
     }

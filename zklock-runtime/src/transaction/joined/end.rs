@@ -3,7 +3,7 @@
 //! Any of these statements can fail or stay without a reply. The caller's transaction must then either be usable,
 //! or fail at its next statement, so that its COMMIT cannot report a false success (G12).
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use sqlx::Connection as _;
 use sqlx_core::transaction::TransactionManager;
@@ -85,8 +85,14 @@ impl<DB: Database> Joined<'_, DB> {
 
     /// Returns an error if the body read from a snapshot that is older than its lock.
     pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
-        let since = self.stale_since.take()?;
-        stale_read_error::<DB>(&mut self.connection, &self.hold, since).await
+        let since = self.stale_since?;
+        let error = stale_read_error::<DB>(&mut self.connection, &self.hold, since).await;
+
+        // The end of the lock can cut the check short. The rollback then has to restore the session's settings.
+        if self.hold.check().is_ok() {
+            self.stale_since = None;
+        }
+        error
     }
 
     /// Rolls back to the savepoint, and returns whether all work since then is known to be undone.
@@ -275,6 +281,9 @@ impl<DB: Database> Joined<'_, DB> {
 
 /// Queues the rollback to the savepoint, so that it runs before the outer transaction's next
 /// statement.
+///
+/// The call may have turned `profiling` on. `Drop` cannot turn it off, because sqlx reads all pending replies
+/// before it sends a statement, and a read that ends inside a packet makes it misread every later reply.
 impl<DB: Database> Drop for Joined<'_, DB> {
     fn drop(&mut self) {
         if !self.open {
@@ -287,12 +296,6 @@ impl<DB: Database> Drop for Joined<'_, DB> {
         let levels = if DB::DEPTH_IS_CURRENT { depth.saturating_sub(self.outer_depth) } else { 1 };
         for _ in 0..levels {
             DB::TransactionManager::start_rollback(&mut self.connection);
-        }
-
-        // The call may have turned `profiling` on. `Drop` cannot turn it off, because sqlx reads all pending replies
-        // before it sends a statement, and a read that ends inside a packet makes it misread every later reply.
-        if let Some(was_dropped) = self.was_dropped.as_ref().filter(|_| levels > 0) {
-            was_dropped.store(true, Ordering::Release);
         }
     }
 }

@@ -16,7 +16,10 @@ pub(super) mod sql_transaction;
 mod start;
 mod unfenced;
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
@@ -80,8 +83,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// `false` if the role is known to lack the INSERT privilege on the fence table.
     may_insert: bool,
     after_conflict: conflict::AfterConflict,
-    /// Tells an outer transaction of zklock that this call was dropped while it may have been counting reads.
-    was_dropped: Option<Arc<AtomicBool>>,
+    /// Tells an outer transaction of zklock that this call has begun to watch for stale reads.
+    has_watched: Option<Arc<AtomicBool>>,
 }
 
 /// Says who began the outer transaction in which a call runs. This decides how zklock finds the
@@ -250,7 +253,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
             {
                 Ok(Some(Visibility::Current)) => return Ok(false),
                 Ok(Some(Visibility::Stale(reads))) => {
-                    self.stale_since = Some(reads);
+                    self.start_watching(reads).await?;
                     return Ok(true);
                 }
                 Ok(None) => {}
@@ -285,6 +288,21 @@ impl<'a, DB: Database> Joined<'a, DB> {
             }
         }
         Ok(false)
+    }
+
+    /// Starts to watch for reads from the outdated snapshot, which changes a setting of the session on MySQL.
+    ///
+    /// The call can fail, lose its lock or be dropped at any later moment. This method therefore records the
+    /// change before it sends the statement, both for the call's own rollback and for the outer transaction.
+    async fn start_watching(&mut self, counters: ReadCounters) -> Result<(), Error> {
+        self.stale_since = Some(counters);
+        if let Some(has_watched) = &self.has_watched {
+            has_watched.store(true, Ordering::Release);
+        }
+
+        let counters = DB::start_watching(&mut self.connection, counters).await;
+        self.stale_since = Some(counters.map_err(|error| self.to_error(error))?);
+        Ok(())
     }
 
     /// Creates a table inside the outer transaction, because no other connection is available. Other

@@ -91,7 +91,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             server_table: None,
             may_insert: true,
             after_conflict,
-            was_dropped: None,
+            has_watched: None,
             state: states.of_joined(pool.as_ref()),
             pool,
         };
@@ -156,9 +156,9 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         while_held(&joined.hold, identified).await?.map_err(|error| failed(&joined.hold, error))
     }
 
-    /// Lets `outer`, the transaction that the call joins, restore the session's settings if the call is dropped.
-    pub(crate) fn report_drop_to(&mut self, outer: &Running<DB>) {
-        self.joined.was_dropped = Some(outer.inner_locks.drop_flag());
+    /// Lets `outer`, the transaction that the call joins, restore the session's settings however the call ends.
+    pub(crate) fn report_settings_to(&mut self, outer: &Running<DB>) {
+        self.joined.has_watched = Some(outer.inner_locks.watch_flag());
     }
 
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
@@ -382,9 +382,10 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Cleans up after `error`, and returns the error for the caller.
     ///
     /// Dropping `self` would only queue a rollback to the savepoint, which fails if the transaction has ended. On
-    /// PostgreSQL, the savepoints of many calls that got `Busy` would pile up.
+    /// PostgreSQL, the savepoints of many calls that got `Busy` would pile up. On MySQL, `profiling` would stay on.
     pub(crate) async fn give_up(mut self, error: Error) -> Error {
-        if matches!(error, Error::Busy { .. }) || may_have_ended_transaction::<DB>(&error) {
+        let is_profiling = DB::ENDS_ON_CONFLICT && self.joined.stale_since.is_some();
+        if matches!(error, Error::Busy { .. }) || may_have_ended_transaction::<DB>(&error) || is_profiling {
             return boxed(self.joined.roll_back_after_error(Stage::Start, error)).await.1;
         }
         self.joined.kill_if_stuck().await;

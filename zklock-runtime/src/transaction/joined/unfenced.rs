@@ -91,7 +91,7 @@ impl UnfencedRows {
 
         match DB::compare_snapshot(&mut joined.connection, &Vec::from_iter(&rows)).await {
             Ok(Visibility::Current) => {}
-            Ok(Visibility::Stale(reads)) => joined.stale_since = Some(reads),
+            Ok(Visibility::Stale(reads)) => joined.start_watching(reads).await?,
             Err(error) if DB::is_forbidden(&error) => joined.return_to_savepoint().await?,
             Err(error) => return Err(joined.to_error(error)),
         }

@@ -217,7 +217,7 @@ impl<DB: Database> Detector<'_, DB> {
         let mut start =
             JoinStart::<DB>::new(connection, hold, spec, self.states, owner, None, AfterConflict::End)
                 .await?;
-        start.report_drop_to(self.outer);
+        start.report_settings_to(self.outer);
         if unfenced {
             start.read_rows(self.outer, access == Access::ReadBeforeCommit);
         }

@@ -23,8 +23,8 @@ pub(crate) struct InnerLocks {
     /// value is the connection's read counters at that moment. If they grow before the transaction
     /// ends, a query may have read outdated data.
     pub(super) stale_since: OnceLock<ReadCounters>,
-    /// Set if a joined call was dropped, and may therefore have left its check for stale reads running.
-    has_dropped_call: OnceLock<Arc<AtomicBool>>,
+    /// Set before an inner call changes the session's settings to watch for stale reads.
+    has_watched: OnceLock<Arc<AtomicBool>>,
     pub(super) deferred: Mutex<Deferred>,
     /// The result of `Snapshots::is_read_committed`, once an inner lock has asked.
     pub(super) is_read_committed: OnceLock<bool>,
@@ -61,15 +61,14 @@ impl InnerLocks {
         self.stale_since.get().is_some()
     }
 
-    /// Returns the flag that a joined call sets if it is dropped.
-    pub(crate) fn drop_flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(self.has_dropped_call.get_or_init(Arc::default))
+    /// Returns the flag that a joined call sets before it watches for stale reads.
+    pub(crate) fn watch_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(self.has_watched.get_or_init(Arc::default))
     }
 
     /// Returns whether a check for stale reads may have left a setting on the connection.
     pub(crate) fn may_be_watching(&self) -> bool {
-        self.has_stale_snapshot()
-            || self.has_dropped_call.get().is_some_and(|flag| flag.load(Ordering::Acquire))
+        self.has_watched.get().is_some_and(|flag| flag.load(Ordering::Acquire))
     }
 
     /// Returns whether an inner lock has left a check for the commit.

@@ -80,6 +80,13 @@ impl Snapshots for MySql {
         locking_read::may_use_snapshot(connection, dependencies).await
     }
 
+    async fn start_watching(
+        connection: &mut MySqlConnection,
+        counters: ReadCounters,
+    ) -> sqlx::Result<ReadCounters> {
+        Ok(ReadCounters { last: watch(connection, "", RowLimit::Lift).await?, ..counters })
+    }
+
     async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
         let has_read = has_read(connection, since).await;
         let restored = restore_profiling(connection).await;
@@ -160,7 +167,7 @@ pub(super) fn read_twice(row: &Row, locking: &str) -> String {
     format!("{read} {locking}; {read}")
 }
 
-/// Compares the results of [`read_twice`], and starts to count the reads from an outdated snapshot.
+/// Compares the results of [`read_twice`], and records an outdated snapshot for later calls on the same path.
 async fn visibility(
     connection: &mut MySqlConnection,
     row: &Row,
@@ -194,10 +201,7 @@ async fn visibility(
     let noted = format!("{} {key}", noted.as_ref().unwrap_or(&counters.transaction));
     let text = format!("SET @zklock_behind = {}", Hex(noted.as_bytes()));
     raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
-    Ok(Visibility::Stale(ReadCounters {
-        selects: counters.selects,
-        last: watch(connection, "", RowLimit::Lift).await?,
-    }))
+    Ok(Visibility::Stale(ReadCounters { selects: counters.selects, last: 0 }))
 }
 
 /// Returns the id of the transaction that last advanced the row, or an empty id if there is no row.
@@ -228,10 +232,8 @@ async fn watch(connection: &mut MySqlConnection, also_set: &str, limit: RowLimit
         set => set?,
     };
 
-    match statements(connection, limit).await {
-        Ok(statements) => Ok(statements.last().map_or(0, |(number, _)| *number)),
-        Err(error) => restore_profiling(connection).await.and(Err(error)),
-    }
+    let statements = statements(connection, limit).await?;
+    Ok(statements.last().map_or(0, |(number, _)| *number))
 }
 
 /// Returns whether a statement about profiling has failed because the server does not offer it.
