@@ -50,6 +50,34 @@ fn transactional() {
     );
 }
 
+/// The page on the architecture follows this call.
+#[test]
+fn tutorial() {
+    golden(
+        "tutorial",
+        &quote!(
+            path = "/accounts/{account}",
+            once = "{account} {key}",
+            same = "{payment.cents}",
+            keep = "30d",
+            retry = 3,
+            locks = locks,
+            transactional
+        ),
+        &quote! {
+            async fn pay(
+                State(locks): State<Locks>,
+                Path(account): Path<i64>,
+                key: IdempotencyKey,
+                Json(payment): Json<Payment>,
+                #[tx] tx: &mut PgConnection,
+            ) -> Result<Json<Receipt>, PaymentError> {
+                withdraw(account, payment.cents, tx).await
+            }
+        },
+    );
+}
+
 #[test]
 fn blocking() {
     golden(
