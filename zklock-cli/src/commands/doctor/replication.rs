@@ -94,8 +94,8 @@ const STANDBY: Check = Check {
     advice: USE_PRIMARY,
 };
 
-/// Returns the query for the reasons why commits wait. The lock store's commits wait for a standby whatever the
-/// default of `synchronous_commit` is, so that default counts only if `is_data` says that this is another database.
+/// Returns the query for the reasons why commits wait. The lock store's commits wait for a standby regardless of
+/// the default of `synchronous_commit`, so that default counts only if `is_data` says that this is another database.
 ///
 /// Any role sees the rows of `pg_stat_replication`, but only a privileged one sees their `sync_state`. The wait
 /// events show a standby that is connected but silent. A role sees at least those of its own backends.

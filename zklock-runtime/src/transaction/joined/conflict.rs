@@ -41,8 +41,8 @@
 //! - If the body's `#[tx]` parameter is a `Transaction`, a hidden conflict also makes later writes fail.
 //! - After `RolledBack`, the next statement fails with a retryable error if a joined call runs in a transaction that
 //!   the application began. Otherwise that statement reaches the server. [`AfterConflict`] explains why.
-//! - Once a call with `until_commit` and `once` has its lock, it never makes the next statement fail, whatever the
-//!   fate. That statement reaches the server, which still refuses a write as the third column says.
+//! - Once a call with `until_commit` and `once` has its lock, it never makes the next statement fail, regardless of
+//!   the fate. That statement reaches the server, which still refuses a write as the third column says.
 //!
 //! The tables do not apply if the transaction had ended before the call. `explain_failed_savepoint` handles that.
 //! zklock cannot see a conflict in the body of a call that has no savepoint, such as a plain inner lock or
