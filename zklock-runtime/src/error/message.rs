@@ -284,10 +284,11 @@ fn not_committed(
     source: &Cause,
     advice: &str,
 ) -> fmt::Result {
-    let outcome = if !rolled_back && source.is_idempotent {
-        "failed, and its rollback was not confirmed"
-    } else {
-        "was not committed"
+    let outcome = match (rolled_back, source.is_idempotent) {
+        (true, _) => "was not committed",
+        (false, true) => "failed, and its rollback was not confirmed",
+        // The body may have committed the transaction itself.
+        (false, false) => "failed",
     };
     write!(f, "the transaction under lock \"{path}\" {outcome}: {source}{}; ", source.role_hint())?;
 
@@ -473,6 +474,18 @@ impl fmt::Display for LostReason {
 mod tests {
     use super::*;
     use crate::kind::{Kind, other_permits};
+
+    #[test]
+    fn only_a_confirmed_rollback_is_called_not_committed() {
+        let message = |rolled_back| {
+            let path = LockPath::new("/a").unwrap();
+            Error::NotCommitted { path, rolled_back, source: Cause::new("a stale read") }.to_string()
+        };
+
+        assert!(message(true).contains("was not committed"), "{}", message(true));
+        assert!(!message(false).contains("not committed"), "{}", message(false));
+        assert!(message(false).contains("some writes may have been committed"), "{}", message(false));
+    }
 
     #[test]
     fn no_message_repeats_oversized_input() {
