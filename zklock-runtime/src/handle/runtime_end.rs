@@ -25,12 +25,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::{
-    runtime::{Handle, Id},
-    sync::watch,
-    task::AbortHandle,
-};
+use tokio::{runtime::Handle, sync::watch, task::AbortHandle};
 
+use super::runtime_id::RuntimeId;
 use crate::{boxed::boxed, store::Store, sync::Mutex};
 
 /// How long the end of one runtime waits in total, for all `Locks` together.
@@ -54,7 +51,7 @@ pub(crate) struct PendingReleases {
     session: watch::Sender<Session>,
     runtimes: Mutex<Vec<Arc<Runtime>>>,
     /// These handles keep the drivers of their runtimes open, so each is removed when its task ends.
-    idle_tasks: Mutex<HashMap<Id, AbortHandle>>,
+    idle_tasks: Mutex<HashMap<RuntimeId, AbortHandle>>,
     /// Set when a wait has reached its limit without seeing any removal. Later waits are then skipped, so that an
     /// outage does not delay every short-lived runtime.
     is_stalled: AtomicBool,
@@ -107,9 +104,10 @@ impl PendingReleases {
     /// runtime is already ending, this method waits for them itself.
     pub(crate) fn finish_before_runtime_ends(self: &Arc<Self>) {
         let Ok(handle) = Handle::try_current() else { return };
+        let Some(id) = RuntimeId::of(&handle) else { return };
 
         let mut runtimes = self.runtimes.lock();
-        if let Some(runtime) = runtimes.iter().find(|runtime| runtime.id == handle.id()) {
+        if let Some(runtime) = runtimes.iter().find(|runtime| runtime.id == id) {
             if runtime.has_ended() {
                 let runtime = runtime.clone();
                 drop(runtimes);
@@ -122,7 +120,7 @@ impl PendingReleases {
             return;
         }
 
-        let runtime = Runtime::with_id(handle.id());
+        let runtime = Runtime::with_id(id);
         runtimes.retain(|other| !other.has_ended());
         runtimes.push(runtime.clone());
         // If the runtime is ending, `spawn` drops the task at once, which locks this mutex again.
@@ -144,7 +142,8 @@ impl PendingReleases {
     /// Returns the idle task of the current runtime. Call this method before the store closes.
     pub(super) fn current_idle_task(&self) -> Option<IdleTask> {
         let runtime = Handle::try_current().ok()?;
-        let task = self.idle_tasks.lock().get(&runtime.id())?.clone();
+        let id = RuntimeId::of(&runtime)?;
+        let task = self.idle_tasks.lock().get(&id)?.clone();
         let earlier_count = runtime.metrics().num_alive_tasks();
         Some(IdleTask { task, runtime, earlier_count })
     }
@@ -235,7 +234,7 @@ async fn yield_until(limit: Duration, is_done: impl Fn() -> bool) {
 
 /// What all `Locks` know about one of the application's runtimes.
 struct Runtime {
-    id: Id,
+    id: RuntimeId,
     has_ended: AtomicBool,
     waits: Mutex<Waits>,
 }
@@ -247,7 +246,7 @@ struct Waits {
 }
 
 impl Runtime {
-    fn with_id(id: Id) -> Arc<Self> {
+    fn with_id(id: RuntimeId) -> Arc<Self> {
         // The list is process-wide, because all `Locks` of a runtime share one limit.
         static ALL: Mutex<Vec<Weak<Runtime>>> = Mutex::new(Vec::new());
 
