@@ -87,7 +87,10 @@ pub(super) async fn claim<DB: Database>(
             }
             None
         }
-        _ => return Err(crate::call::transactional::once::nested(once)),
+        _ => {
+            tx.rollback().await;
+            return Err(crate::call::transactional::once::nested(once));
+        }
     };
 
     tx.commit().await?;

@@ -382,13 +382,12 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Cleans up after `error`, and returns the error for the caller.
     ///
     /// Dropping `self` would only queue a rollback to the savepoint, which fails if the transaction has ended. On
-    /// PostgreSQL, the savepoints of many calls that got `Busy` would pile up. On MySQL, `profiling` would stay on.
+    /// PostgreSQL, the savepoints of many calls that got `Busy` would pile up.
     pub(crate) async fn give_up(mut self, error: Error) -> Error {
-        let is_profiling = DB::ENDS_ON_CONFLICT && self.joined.stale_since.is_some();
-        if matches!(error, Error::Busy { .. }) || may_have_ended_transaction::<DB>(&error) || is_profiling {
+        if matches!(error, Error::Busy { .. }) || may_have_ended_transaction::<DB>(&error) {
             return boxed(self.joined.roll_back_after_error(Stage::Start, error)).await.1;
         }
-        self.joined.kill_if_stuck().await;
+        boxed(self.joined.prepare_drop()).await;
         error
     }
 
