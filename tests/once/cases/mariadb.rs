@@ -156,3 +156,41 @@ async fn g14_until_commit_does_not_replay_a_call_that_failed_after_its_ddl() -> 
     assert!(error.to_string().contains("did not finish"), "{error}");
     Ok(())
 }
+
+/// Sends COMMIT from its body if `commits_early` is set, as DDL does.
+#[zk_lock(path = ["/accounts/{account}" for account in accounts], once = "{key}", locks = locks, transactional)]
+async fn book(
+    locks: &Locks,
+    accounts: &[u32],
+    key: &str,
+    commits_early: bool,
+    #[tx] tx: &mut Connection,
+) -> Result<(), Error> {
+    sqlx::raw_sql("INSERT INTO bookings VALUES (1)").execute(&mut *tx).await.unwrap();
+    if commits_early {
+        sqlx::raw_sql("COMMIT").execute(tx).await.unwrap();
+    }
+    Ok(())
+}
+
+/// A transaction lock deletes one row for each path before it checks that its transaction is still open. A failure
+/// of that check must not pass for a failure to store the result, which would follow a successful check.
+#[tokio::test]
+async fn g12_an_early_commit_is_reported_for_any_number_of_paths() -> Outcome {
+    let pool = pool(&create().await?, 4).await?;
+    sqlx::raw_sql("CREATE TABLE bookings (id int)").execute(&pool).await?;
+    let locks = Locks::database(pool).default_timeout(zklock_fixtures::PATIENCE).await?;
+
+    for accounts in [&[1][..], &[2, 3], &[4, 5, 6]] {
+        // The first calls create zklock's tables and rows, so that the later ones can take a transaction lock.
+        for round in 0..3 {
+            book(&locks, accounts, &format!("whole {accounts:?} {round}"), false).await?;
+
+            let error =
+                book(&locks, accounts, &format!("early {accounts:?} {round}"), true).await.unwrap_err();
+            assert!(matches!(error, Error::TransactionEnded { .. }), "{accounts:?}: {error}");
+            assert!(error.may_have_committed() && !error.is_retryable(), "{accounts:?}: {error}");
+        }
+    }
+    Ok(())
+}

@@ -59,9 +59,9 @@ mod transaction_lock;
 pub struct Identity {
     state: Arc<PoolState>,
     origin: Mutex<Option<ServerInfo>>,
-    /// Taking a transaction lock inserts a temporary row that names the holder. This is
-    /// the statement that deletes that row before COMMIT.
-    delete_label: Mutex<Option<String>>,
+    /// Taking a transaction lock inserts a temporary row for each path, which names the holder. These are
+    /// the statements that delete those rows before COMMIT.
+    delete_labels: Mutex<Vec<String>>,
     /// The assignments that release the `GET_LOCK` locks on which other calls wait for this
     /// transaction's paths, to be appended to `RESTORE`. See `transaction_lock`.
     release_gates: Mutex<String>,
@@ -120,7 +120,7 @@ impl Driver for MySql {
         Identity {
             state: state.clone(),
             origin: Mutex::new(None),
-            delete_label: Mutex::new(None),
+            delete_labels: Mutex::default(),
             release_gates: Mutex::default(),
             is_profiling: Mutex::default(),
             has_suspended_autocommit: Mutex::default(),
@@ -135,7 +135,7 @@ impl Driver for MySql {
         limits: Limits,
     ) -> sqlx::Result<()> {
         *identity.origin.lock() = None;
-        *identity.delete_label.lock() = None;
+        identity.delete_labels.lock().clear();
         *identity.row_wait.lock() = limits.row_wait;
         let mut text = identity.settings(connection, limits).await?;
         if let Some(isolation) = limits.isolation {
@@ -430,13 +430,15 @@ impl ServerInfo {
 }
 
 impl Identity {
-    /// Returns the statements to run before COMMIT. They delete the temporary row that names the
-    /// lock's holder, and then release the savepoint that was set after BEGIN.
+    /// Returns the statements to run before COMMIT. They delete the temporary rows that name the
+    /// lock's holder, and then release the savepoint that was set after BEGIN. Each element is exactly one
+    /// statement, because the callers count the replies to find out which statement has failed.
     ///
-    /// The release fails if the user's function has already committed. The delete comes first so
-    /// that it runs in that case too. Without `autocommit`, the row then stays until the next cleanup.
+    /// The release fails if the user's function has already committed. The deletes come first so
+    /// that they run in that case too. Without `autocommit`, the rows then stay until the next cleanup.
     fn closing_statements(&self) -> Vec<String> {
-        let delete_label = self.delete_label.lock().clone();
-        delete_label.into_iter().chain([format!("RELEASE SAVEPOINT {GUARD}")]).collect()
+        let mut statements = self.delete_labels.lock().clone();
+        statements.push(format!("RELEASE SAVEPOINT {GUARD}"));
+        statements
     }
 }

@@ -168,7 +168,7 @@ async fn write(
     }
 
     if !labelling.is_empty() {
-        *identity.delete_label.lock() = Some(delete_labels(&labels, origin.database.as_deref()));
+        *identity.delete_labels.lock() = delete_labels(&labels, origin.database.as_deref());
     }
 
     match begun {
@@ -208,11 +208,11 @@ fn is_label_refused(error: &sqlx::Error) -> bool {
 /// qualified with `database`, because the user's function may switch to another database. A
 /// database name that is not ASCII is left out, because the connection's character set could change
 /// it.
-fn delete_labels(labels: &[String], database: Option<&str>) -> String {
+fn delete_labels(labels: &[String], database: Option<&str>) -> Vec<String> {
     let database = database.filter(|name| name.is_ascii());
     let prefix = database.map(|name| format!("`{}`.", name.replace('`', "``"))).unwrap_or_default();
     let delete = |label| format!("DELETE FROM {prefix}zklock_path WHERE path = {label}");
-    labels.iter().map(delete).collect::<Vec<_>>().join("; ")
+    labels.iter().map(delete).collect()
 }
 
 /// Returns the statements that create and commit the path's rows in `zklock_fence` and
