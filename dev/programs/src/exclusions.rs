@@ -3,23 +3,43 @@
 //! The generator consults these rules to choose useful steps. The interpreter consults them again and skips
 //! a forbidden step, so the shrinker may remove any part of a program. The quotations are from release 0.1.11.
 
-use crate::language::{Account, Call, Form, Round, Step, contains};
+use crate::language::{Account, Call, Form, Isolation, Kind, Round, Step, UNFAIR, contains};
 use crate::setups::{Dialect, Setup};
 
 /// What encloses a step.
 #[derive(Clone, Debug)]
 pub(crate) struct Position {
     setup: &'static Setup,
-    /// Whether any program of the round begins a transaction without zklock.
-    has_application_transactions: bool,
+    round: RoundFeatures,
     pub(crate) owner: Option<Owner>,
     pub(crate) has_connection: bool,
-    /// The number of enclosing `requires_new` calls.
+    /// Whether a `join!` encloses the step.
+    pub(crate) is_concurrent: bool,
+    /// The `isolation` of the call that has begun the transaction.
+    isolation: Option<Isolation>,
+    /// The number of enclosing `requires_new` calls that have keys and counters of their own.
     pub(crate) independence: u8,
-    /// The accounts whose locks last until the transaction ends, and whether each lock is fenced.
-    pub(crate) payable: Vec<(Account, bool)>,
+    /// The accounts whose locks last until the transaction ends.
+    pub(crate) payable: Vec<(Account, Protection)>,
     /// The keys of the enclosing calls in this transaction.
     keys: Vec<u8>,
+}
+
+/// What any program of a round may do, as far as that restricts the other programs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoundFeatures {
+    /// Whether a program begins a transaction without zklock.
+    pub(crate) has_application_transactions: bool,
+    /// Whether a call sets `isolation`, so that the transactions can have different levels.
+    pub(crate) has_mixed_isolation: bool,
+}
+
+/// The lock that protects a payment.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Protection {
+    Fence,
+    BareUntilCommit,
+    UnfencedCall,
 }
 
 /// The owner of the transaction around a step.
@@ -32,12 +52,14 @@ pub(crate) enum Owner {
 
 impl Position {
     /// Returns the position of a program's outermost steps.
-    pub(crate) fn outermost(setup: &'static Setup, has_application_transactions: bool) -> Self {
+    pub(crate) fn outermost(setup: &'static Setup, round: RoundFeatures) -> Self {
         Self {
             setup,
-            has_application_transactions,
+            round,
             owner: None,
             has_connection: false,
+            is_concurrent: false,
+            isolation: None,
             independence: 0,
             payable: Vec::new(),
             keys: Vec::new(),
@@ -46,7 +68,12 @@ impl Position {
 
     pub(crate) fn outermost_in(setup: &'static Setup, round: &Round) -> Self {
         let is_begin = |step: &Step| matches!(step, Step::Call(Call { form: Form::Begin, .. }));
-        Self::outermost(setup, round.programs.iter().any(|steps| contains(steps, is_begin)))
+        let sets_level = |step: &Step| matches!(step, Step::Call(Call { isolation: Some(_), .. }));
+        let features = RoundFeatures {
+            has_application_transactions: round.programs.iter().any(|steps| contains(steps, is_begin)),
+            has_mixed_isolation: round.programs.iter().any(|steps| contains(steps, sets_level)),
+        };
+        Self::outermost(setup, features)
     }
 
     /// Returns the position of the steps in the body of `call`.
@@ -59,7 +86,8 @@ impl Position {
                 _ => Owner::UnfencedCall,
             });
             inner.has_connection = true;
-            inner.independence += u8::from(call.form == Form::RequiresNew);
+            inner.isolation = call.isolation;
+            inner.independence += u8::from(call.form == Form::RequiresNew && !call.shares_with_caller);
             inner.payable.clear();
             inner.keys.clear();
         }
@@ -74,16 +102,46 @@ impl Position {
 
     /// Lets the following steps pay into the accounts of `call`, if its locks protect a read and a later write.
     pub(crate) fn add_locks_of(&mut self, call: &Call) {
+        if let Some(protection) = self.protection_by(call) {
+            self.payable.extend(call.paths.iter().map(|account| (*account, protection)));
+        }
+    }
+
+    fn protection_by(&self, call: &Call) -> Option<Protection> {
+        if call.is_fenced() {
+            return Some(Protection::Fence);
+        }
         // guides/other-libraries.md: "A bare `until_commit`, which has no `= tx`, waits only inside a fenced
         // `transactional` call, and not in every case". It has to wait only for the application's transactions.
-        let is_safe_without_fence = call.form == Form::BareUntilCommit
-            && call.kind.is_exclusive()
-            && self.owner == Some(Owner::FencedCall)
-            && !self.has_application_transactions;
-
-        if call.is_fenced() || is_safe_without_fence {
-            self.payable.extend(call.paths.iter().map(|account| (*account, call.is_fenced())));
+        // guides/transactions.md: other calls wait "until your commit, if they are fenced".
+        if !call.kind.is_exclusive() || self.round.has_application_transactions {
+            return None;
         }
+
+        if call.is_unfenced {
+            // reference/nested-failures.md: zklock misses a stale read if "The previous holder was a plain `Guard`
+            // or an outermost `unfenced` call".
+            // guides/nested-locks.md: "Reentrancy follows `.await` and `join!`", so two branches can share a lock.
+            return (self.reads_latest_commits() && !self.is_concurrent).then_some(Protection::UnfencedCall);
+        }
+
+        // reference/nested-failures.md: zklock misses a stale read if "On PostgreSQL, the previous holder had an
+        // unfenced inner lock, and either did not run at REPEATABLE READ or had an outdated snapshot itself."
+        let may_miss_stale_read = self.round.has_mixed_isolation && self.setup.dialect() == Dialect::Postgres;
+        // guides/nested-locks.md: "Use READ COMMITTED if your code takes a lock inside an open transaction". Below
+        // that level, a body can read the writes of a holder whose connection has just broken.
+        let may_read_dirty_rows = self.isolation == Some(Isolation::ReadUncommitted);
+
+        let is_safe = call.form == Form::BareUntilCommit
+            && self.owner == Some(Owner::FencedCall)
+            && !may_miss_stale_read
+            && !may_read_dirty_rows;
+        is_safe.then_some(Protection::BareUntilCommit)
+    }
+
+    /// Returns `true` if no transaction of the round reads from an old snapshot.
+    pub(crate) fn reads_latest_commits(&self) -> bool {
+        self.setup.reads_latest_commits() && !self.round.has_mixed_isolation
     }
 
     pub(crate) fn allows(&self, step: &Step) -> bool {
@@ -96,18 +154,32 @@ impl Position {
             // stores/mysql.md, on Galera: "Write only to InnoDB tables." No such setup has this table.
             Step::WriteMyIsam => self.has_connection && self.setup.has_myisam_table(),
             // reference/nested-failures.md: an inner error can hide a commit if "You began the transaction".
-            Step::Commit | Step::Ddl => self.has_connection && self.owner != Some(Owner::Application),
+            // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Only zklock's own transactions check that.
+            Step::Commit | Step::Rollback | Step::Ddl => {
+                self.has_connection && self.owner != Some(Owner::Application)
+            }
             // stores/mysql.md: in a transaction that you begin, "In rare cases, the server drops a conflict that
             // falls between two statements of one message, and the later writes commit."
-            Step::Migrate => self.setup.is_galera() && !self.has_application_transactions,
+            Step::Migrate => self.setup.is_galera() && !self.round.has_application_transactions,
             Step::CutRequest { .. } | Step::CutCommit(_) => self.setup.has_proxy,
             Step::CutStatement(_) => self.setup.has_proxy && self.has_connection,
+            Step::Acquire(kind, account) => self.allows_lock(*kind, *account),
             Step::Call(call) => self.allows_call(call),
             _ => true,
         }
     }
 
+    fn allows_lock(&self, kind: Kind, account: Account) -> bool {
+        // reference/limits.md: if "A path has an unfair lock, on ZooKeeper or in memory", "Other kinds of lock on
+        // that path, and all locks below it, fail with `WrongKind`."
+        kind != Kind::Unfair || UNFAIR.contains(&account) || self.setup.mixes_fair_and_unfair()
+    }
+
     fn allows_call(&self, call: &Call) -> bool {
+        if !compiles(call) || !call.paths.iter().all(|account| self.allows_lock(call.kind, *account)) {
+            return false;
+        }
+
         // reference/limits.md: if "A body calls itself with the same key in one transaction", "The inner call fails."
         if !call.form.begins_transaction() && call.key.is_some_and(|key| self.keys.contains(&key)) {
             return false;
@@ -116,7 +188,7 @@ impl Position {
         let is_in_locked_call = self.has_connection && self.owner != Some(Owner::Application);
         match call.form {
             // guides/nested-locks.md: "An inner `transactional` call that does not join fails".
-            Form::Transactional | Form::Retry | Form::Begin => self.owner.is_none(),
+            Form::Transactional | Form::Begin => self.owner.is_none(),
             // reference/attribute.md: `requires_new` "fails on SQLite".
             Form::RequiresNew => self.owner.is_some() && self.setup.dialect() != Dialect::Sqlite,
             // guides/nested-locks.md: an unfenced call "can join only a transaction that zklock began".
@@ -160,11 +232,87 @@ impl Position {
     }
 }
 
-/// Returns `true` if a call inside `requires_new` may not lock `account`.
+/// Returns `true` if zklock accepts the options of `call` together. The quotations without a page are errors of
+/// the macro. [`Kind`] has no unfair reader, writer or permit, because such a lock "is always fair".
+fn compiles(call: &Call) -> bool {
+    let is_transactional = call.form.is_transactional();
+    let begins_transaction = is_transactional && call.form.begins_transaction();
+    let has_option_of_transactional = call.is_unfenced || call.commit_if.is_some();
+
+    let conflicts = [
+        // reference/attribute.md lists these under "option of `transactional(..)`".
+        has_option_of_transactional && !is_transactional,
+        // "the isolation level of a joined transaction cannot be changed"
+        call.isolation.is_some() && !begins_transaction,
+        // reference/retry-rules.md, on a joined call: "The compiler refuses `retry` on such a function, and
+        // together with `until_commit` or `commit_if`."
+        call.has_retry && (!begins_transaction || call.commit_if.is_some()),
+        // guides/once.md: "`once` requires `transactional` or `until_commit = tx`."
+        call.key.is_some() && !is_transactional && call.form != Form::UntilCommit,
+        // guides/shared-locks.md, on readers and permit holders: "They must use `transactional(unfenced)`, which
+        // the compiler checks." Likewise, "`until_commit = ..` needs an exclusive lock".
+        call.is_fenced() && !call.kind.is_exclusive(),
+        call.is_method && !has_method(call),
+    ];
+    !conflicts.contains(&true)
+}
+
+/// Returns `true` if `Lock` has a method for `call`.
 ///
-/// reference/attribute.md: `requires_new` fails "if both calls fence the same path".
-pub(crate) fn is_taken_by_outer_transaction(account: Account, outer_paths: &[Account]) -> bool {
-    outer_paths.contains(&account)
+/// guides/retries.md: "A closure has no `retry`". `Lock` also lacks the options inside `transactional(..)`, a key
+/// for `until_commit`, and lists of read-write locks.
+fn has_method(call: &Call) -> bool {
+    let has_form = match call.form {
+        Form::Transactional | Form::Joined => true,
+        Form::UntilCommit => call.key.is_none(),
+        _ => false,
+    };
+    let needs_attribute = call.has_retry
+        || call.is_unfenced
+        || call.isolation.is_some()
+        || call.commit_if.is_some()
+        || (call.kind == Kind::Write && call.paths.len() > 1);
+    has_form && !needs_attribute
+}
+
+/// The paths that a program has asked for, and that its open transactions may therefore have locked.
+#[derive(Clone, Default)]
+pub(crate) struct RequestedPaths {
+    pub(crate) all: Vec<Account>,
+    pub(crate) fenced: Vec<Account>,
+    /// The paths of shared and unfenced locks that a transaction keeps.
+    pub(crate) kept_without_fence: Vec<Account>,
+}
+
+/// What the transactions around a `requires_new` call rule out for the steps inside that call.
+#[derive(Clone, Default)]
+pub(crate) struct OuterTransactions {
+    pub(crate) paths: RequestedPaths,
+    /// Whether the innermost `requires_new` call [may wait for its caller](Call::shares_with_caller).
+    pub(crate) are_shared: bool,
+}
+
+impl OuterTransactions {
+    pub(crate) fn allow_call(&self, call: &Call, position: &Position) -> bool {
+        let uses_any = |paths: &[Account]| call.paths.iter().any(|account| paths.contains(account));
+
+        match (self.are_shared, call.is_fenced()) {
+            // Only a call that shares with its caller has the short `timeout` that a wait for that caller needs.
+            (false, _) => !uses_any(&self.paths.all),
+            (true, false) => true,
+            // reference/attribute.md: `requires_new` fails "if both calls fence the same path". The other branch of
+            // a `join!` may fence a path at any time.
+            (true, true) => {
+                !uses_any(if position.is_concurrent { &self.paths.all } else { &self.paths.fenced })
+            }
+        }
+    }
+
+    /// guides/nested-locks.md: "a second transaction would not see the writes of the first." A lock that both
+    /// transactions hold does not protect their payments from each other.
+    pub(crate) fn allow_payment(&self, account: Account) -> bool {
+        !self.paths.all.contains(&account)
+    }
 }
 
 pub(crate) fn uses_callers_connection(call: &Call) -> bool {

@@ -5,9 +5,11 @@
 
 use std::time::Duration;
 
-use crate::exclusions::Position;
+use crate::exclusions::{Position, RoundFeatures};
+use crate::interpreter::functions::can_run;
 use crate::language::{
-    Account, Call, Cancel, CommitIf, Form, Kind, Loss, OnError, READ_WRITE, Round, SEMAPHORE, Step,
+    Account, Call, Cancel, CommitIf, FIRST_PRIVATE, Form, Isolation, Kind, Loss, OnError, READ_WRITE, Round,
+    SEMAPHORES, Step, UNFAIR,
 };
 use crate::random::Random;
 use crate::setups::{Dialect, LOCK_WAIT_TIMEOUT, Setup};
@@ -18,10 +20,14 @@ const MAX_DEPTH: usize = 3;
 pub(crate) fn generate(setup: &'static Setup, seed: u64) -> Round {
     let mut random = Random::new(seed);
     let mix = Mix::draw(setup, &mut random);
-    let position = Position::outermost(setup, mix.forms.contains(&Form::Begin));
+    let features = RoundFeatures {
+        has_application_transactions: mix.forms.contains(&Form::Begin),
+        has_mixed_isolation: mix.isolation > 0,
+    };
+    let position = Position::outermost(setup, features);
     let count = random.pick(&[2, 2, 3, 3, 4]);
 
-    let mut generator = Generator { random, mix, program: 0, latest_lock: None };
+    let mut generator = Generator { setup, random, mix, program: 0, latest_lock: None };
     let mut programs: Vec<_> = (0..count).map(|number| generator.program(number, &position)).collect();
     if generator.mix.has_switchover {
         programs[0] = vec![Step::Call(generator.payment_during_switchover(&position))];
@@ -39,6 +45,13 @@ struct Mix {
     /// The chance that a mutex belongs to one program. Such programs meet at rows and keys instead.
     private_paths: u64,
     keys: u64,
+    retries: u64,
+    /// The chance that an exclusive lock has `transactional(unfenced)`.
+    unfenced: u64,
+    /// The chance that a call sets its own isolation level.
+    isolation: u64,
+    /// The chance that a `requires_new` call uses the keys, counters and paths of its caller.
+    sharing: u64,
     guards: u64,
     cuts: u64,
     /// Whether the only cut of the round hits the body of a call with `once` and `retry`.
@@ -55,7 +68,6 @@ impl Mix {
     fn draw(setup: &Setup, random: &mut Random) -> Self {
         let mut forms = vec![Form::Transactional, Form::Joined];
         let optional_forms = [
-            Form::Retry,
             Form::RequiresNew,
             Form::Joined,
             Form::UntilCommit,
@@ -67,8 +79,13 @@ impl Mix {
         forms.extend(optional_forms.into_iter().filter(|_| random.percent(50)));
 
         let mut steps = vec![Step::Write, Step::Read(0), Step::Read(1), Step::AfterCommit];
-        let optional_steps =
-            [(Step::Commit, 10), (Step::Ddl, 10), (Step::WriteMyIsam, 70), (Step::Migrate, 50)];
+        let optional_steps = [
+            (Step::Commit, 10),
+            (Step::Rollback, 10),
+            (Step::Ddl, 10),
+            (Step::WriteMyIsam, 70),
+            (Step::Migrate, 50),
+        ];
         steps.extend(
             optional_steps.into_iter().filter_map(|(step, chance)| random.percent(chance).then_some(step)),
         );
@@ -78,23 +95,30 @@ impl Mix {
         let deadlocks = if meets_at_rows { random.pick(&[0, 80]) } else { 0 };
         let can_stall = meets_at_rows && deadlocks == 0 && setup.dialect() == Dialect::MySql;
         let has_switchover = setup.has_proxy && random.percent(15);
-        let kinds: [&[Kind]; 6] = [
+        let kinds: [&[Kind]; 7] = [
             &[Kind::Mutex],
             &[Kind::Mutex],
             &[Kind::Mutex],
             &[Kind::Mutex, Kind::Write, Kind::Read],
             &[Kind::Write, Kind::Write, Kind::Read],
             &[Kind::Mutex, Kind::Permit],
+            &[Kind::Mutex, Kind::Unfair, Kind::Unfair],
         ];
+        // Programs that wait for each other's locks seldom meet at rows, and only mutexes have private paths.
+        let has_only_mutexes = meets_at_rows && random.percent(75);
 
         Self {
             forms,
-            kinds: if meets_at_rows { vec![Kind::Mutex] } else { random.pick(&kinds).to_vec() },
+            kinds: if has_only_mutexes { vec![Kind::Mutex] } else { random.pick(&kinds).to_vec() },
             steps,
             shared_mutexes: (0..random.pick(&[1, 2, 3, 4])).collect(),
             private_paths: if meets_at_rows { 85 } else { 25 },
             keys: if meets_at_rows { random.pick(&[30, 70]) } else { random.pick(&[0, 30, 70]) },
-            guards: if meets_at_rows { 0 } else { random.pick(&[0, 0, 25]) },
+            retries: random.pick(&[0, 60]),
+            unfenced: random.pick(&[0, 0, 50]),
+            isolation: random.pick(&[0, 0, 0, 70]),
+            sharing: random.pick(&[0, 60]),
+            guards: if has_only_mutexes { 0 } else { random.pick(&[0, 0, 25]) },
             cuts: if setup.has_proxy && !has_switchover { random.pick(&[15, 30]) } else { 0 },
             has_switchover,
             deadlocks,
@@ -105,6 +129,7 @@ impl Mix {
 }
 
 struct Generator {
+    setup: &'static Setup,
     random: Random,
     mix: Mix,
     program: u8,
@@ -134,7 +159,9 @@ impl Generator {
     /// Returns a call with `once` and `retry` whose connection breaks under a statement of its first attempt.
     fn payment_during_switchover(&mut self, position: &Position) -> Call {
         self.program = 0;
-        let mut call = Call::new(Form::Retry, vec![self.mutex()], Vec::new());
+        let mut call = Call::new(Form::Transactional, vec![self.mutex()], Vec::new());
+        call.has_retry = true;
+        call.is_unfenced = self.random.percent(self.mix.unfenced);
         call.key = Some(0);
         call.wait = Some(Duration::from_secs(3));
         call.body = self.body(&position.inside(&call), 1);
@@ -193,10 +220,12 @@ impl Generator {
     }
 
     fn join(&mut self, position: &Position, depth: usize) -> Step {
-        let mut beside = position.clone();
+        let mut inner = position.clone();
+        inner.is_concurrent = true;
+        let mut beside = inner.clone();
         beside.has_connection = false;
 
-        let first = self.call(position, depth).map(Step::Call);
+        let first = self.call(&inner, depth).map(Step::Call);
         let second = self.call(&beside, depth).map(Step::Call);
         Step::Join(Vec::from_iter(first), Vec::from_iter(second))
     }
@@ -220,9 +249,15 @@ impl Generator {
     fn call(&mut self, position: &Position, depth: usize) -> Option<Call> {
         const TRIES: usize = 12;
 
+        // Each form gets several tries, or the forms with many possible options would be rare.
         let mut call = (0..TRIES).find_map(|_| {
-            let call = self.call_without_body();
-            position.allows(&Step::Call(call.clone())).then_some(call)
+            let form = self.random.pick(&self.mix.forms);
+            (0..TRIES).find_map(|_| {
+                let call = self.call_without_body(form);
+                let is_possible =
+                    position.allows(&Step::Call(call.clone())) && can_run(self.setup.dialect(), &call);
+                is_possible.then_some(call)
+            })
         })?;
         self.latest_lock = call.paths.first().map(|account| (call.kind, *account)).or(self.latest_lock);
 
@@ -235,41 +270,45 @@ impl Generator {
         Some(call)
     }
 
-    /// Chooses a form, a lock and options for which the interpreter has a function.
-    fn call_without_body(&mut self) -> Call {
-        let form = self.random.pick(&self.mix.forms);
+    /// Chooses a lock and options, which may be forbidden or lack a function.
+    fn call_without_body(&mut self, form: Form) -> Call {
         let mut call = Call::new(form, Vec::new(), Vec::new());
         if !form.takes_lock() {
             return call;
         }
 
-        let repeats = if form == Form::RequiresNew { 0 } else { 15 + 2 * self.mix.guards };
+        call.shares_with_caller = form == Form::RequiresNew && self.random.percent(self.mix.sharing);
+        let repeats = match form {
+            Form::RequiresNew if call.shares_with_caller => 50,
+            Form::RequiresNew => 0,
+            _ => 15 + 2 * self.mix.guards,
+        };
         let (kind, account) = self.lock(repeats);
-        let needs_fence = matches!(form, Form::Retry | Form::RequiresNew | Form::UntilCommit);
-        (call.kind, call.paths) = match kind {
-            Kind::Read if needs_fence => (Kind::Write, vec![account]),
-            Kind::Permit if needs_fence => (Kind::Mutex, vec![self.mutex()]),
-            Kind::Mutex if self.random.percent(15) => (kind, vec![account, self.mutex()]),
-            _ => (kind, vec![account]),
-        };
-        call.paths.dedup();
-
-        let has_closure = matches!(form, Form::Transactional | Form::Joined);
-        call.is_method = match call.kind {
-            Kind::Write if has_closure => true,
-            Kind::Mutex | Kind::Write => {
-                (has_closure || form == Form::UntilCommit) && self.random.percent(25)
-            }
-            Kind::Read | Kind::Permit => false,
-        };
-
-        let takes_key =
-            if call.is_method { has_closure } else { call.is_fenced() && call.kind == Kind::Mutex };
-        if takes_key && self.random.percent(self.mix.keys) {
-            call.key = Some(self.random.pick(&[0, 0, 0, 1, 2]));
+        call.kind = kind;
+        call.paths.push(account);
+        if self.random.percent(15) {
+            call.paths.push(self.path(kind));
+            call.paths.dedup();
         }
-        if has_closure && !call.is_method && call.kind == Kind::Mutex && self.random.percent(15) {
-            call.commit_if = Some(self.random.pick(&[CommitIf::CommitsOk, CommitIf::RollsBackOk]));
+
+        if form.is_transactional() || form == Form::UntilCommit {
+            call.is_method = self.random.percent(20);
+            call.key = self.random.percent(self.mix.keys).then(|| self.random.pick(&[0, 0, 0, 1, 2]));
+        }
+        if form.is_transactional() {
+            let decision = self.random.pick(&[CommitIf::CommitsOk, CommitIf::RollsBackOk]);
+            call.commit_if = self.random.percent(15).then_some(decision);
+            call.is_unfenced = !kind.is_exclusive() || self.random.percent(self.mix.unfenced);
+        }
+        if form.begins_transaction() {
+            let level = self.random.pick(&[
+                Isolation::ReadUncommitted,
+                Isolation::ReadCommitted,
+                Isolation::RepeatableRead,
+                Isolation::Serializable,
+            ]);
+            call.isolation = self.random.percent(self.mix.isolation).then_some(level);
+            call.has_retry = self.random.percent(self.mix.retries);
         }
         call
     }
@@ -279,16 +318,24 @@ impl Generator {
         if let Some(lock) = self.latest_lock.filter(|_| self.random.percent(repeats)) {
             return lock;
         }
-        match self.random.pick(&self.mix.kinds) {
-            Kind::Mutex => (Kind::Mutex, self.mutex()),
-            Kind::Permit => (Kind::Permit, SEMAPHORE),
-            kind => (kind, self.random.pick(&READ_WRITE)),
+        let kind = self.random.pick(&self.mix.kinds);
+        (kind, self.path(kind))
+    }
+
+    fn path(&mut self, kind: Kind) -> Account {
+        match kind {
+            Kind::Mutex => self.mutex(),
+            Kind::Unfair if self.setup.mixes_fair_and_unfair() && self.random.percent(50) => self.mutex(),
+            Kind::Unfair => self.random.pick(&UNFAIR),
+            Kind::Write | Kind::Read => self.random.pick(&READ_WRITE),
+            // Most permits belong to one semaphore, so that it gets more requests than it can grant.
+            Kind::Permit => SEMAPHORES[usize::from(self.random.percent(25))],
         }
     }
 
     fn mutex(&mut self) -> Account {
         if self.random.percent(self.mix.private_paths) {
-            SEMAPHORE + 1 + 3 * self.program + self.random.pick(&[0, 1, 2])
+            FIRST_PRIVATE + 3 * self.program + self.random.pick(&[0, 1, 2])
         } else {
             self.random.pick(&self.mix.shared_mutexes)
         }
@@ -301,24 +348,34 @@ impl Generator {
             let step = if call.kind.is_exclusive() { Step::Pay(account) } else { Step::Read(account) };
             self.insert(&mut call.body, step);
         }
-        if call.commit_if == Some(CommitIf::CommitsOk) && self.random.percent(60) {
+        if call.commit_if.is_some() && self.random.percent(35) {
             call.body.push(Step::Decline);
         }
 
-        if call.form.begins_transaction() && call.form != Form::RequiresNew {
+        if call.form.begins_transaction() {
             if self.random.percent(self.mix.deadlocks) {
                 let index = self.random.index(2).min(call.body.len());
                 call.body.splice(index..index, [Step::Count(self.program % 2), Step::Meet]);
             }
-            if self.random.percent(self.mix.stalls) {
+            if call.form != Form::RequiresNew && self.random.percent(self.mix.stalls) {
                 call.body.push(Step::Pause(LOCK_WAIT_TIMEOUT + Duration::from_millis(300)));
             }
         }
     }
 
     fn add_trouble(&mut self, call: &mut Call) {
+        if self.random.percent(self.mix.trouble) {
+            let polls = Cancel::AfterPolls(self.random.below(25));
+            let time = Cancel::After(self.time(30));
+            call.cancel = Some(self.random.pick(&[polls, polls, time]));
+        }
         if !call.form.takes_lock() {
             return;
+        }
+
+        if call.shares_with_caller {
+            // The caller cannot free its rows while it awaits this call, so only a time limit ends a wait for them.
+            call.timeout = Some(self.time(200) + Duration::from_millis(100));
         }
         if self.random.percent(self.mix.trouble + 10) {
             call.wait = Some(Duration::from_millis(self.random.pick(&[0, 0, 20, 70])));
@@ -329,11 +386,6 @@ impl Generator {
             if self.random.percent(50) {
                 call.body.push(Step::Pause(timeout));
             }
-        }
-        if self.random.percent(self.mix.trouble) {
-            let polls = Cancel::AfterPolls(self.random.below(25));
-            let time = Cancel::After(self.time(30));
-            call.cancel = Some(self.random.pick(&[polls, polls, time]));
         }
     }
 
@@ -365,6 +417,7 @@ impl Generator {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::interpreter::functions::{all_functions, function_for};
     use crate::setups::SETUPS;
 
     #[test]
@@ -380,11 +433,35 @@ mod tests {
         let text: String = rounds.map(|round| round.to_string()).collect();
 
         let words = "Pay Read Write Count WriteMyIsam AfterCommit Commit Ddl Migrate Pause Meet Fail FailOnce Decline \
-            Panic CutRequest CutCommit CutStatement Acquire Guard Release join Transactional Retry RequiresNew Joined \
-            UntilCommit BareUntilCommit Plain Begin Savepoint Permit method once CommitsOk RollsBackOk AfterPolls";
+            Panic CutRequest CutCommit CutStatement Acquire Guard Release join Transactional retry RequiresNew Joined \
+            UntilCommit BareUntilCommit Plain Begin Savepoint Permit method once CommitsOk RollsBackOk AfterPolls \
+            Rollback Unfair unfenced sharing ReadUncommitted ReadCommitted RepeatableRead Serializable";
         let used: std::collections::BTreeSet<_> =
             text.split(|letter: char| !letter.is_alphabetic()).collect();
         let unused: Vec<_> = words.split(' ').filter(|word| !used.contains(word)).collect();
         assert_eq!(unused, [""; 0]);
+    }
+
+    #[test]
+    fn each_driver_calls_all_of_its_functions() {
+        for name in ["postgres", "mariadb", "sqlite"] {
+            let setup = Setup::named(name).unwrap();
+            let mut unused: Vec<_> = all_functions(setup.dialect()).map(|function| function.row).collect();
+
+            let mut rounds = (0..30_000).map(|seed| generate(setup, seed));
+            let mut steps = Vec::new();
+            while !unused.is_empty() {
+                let Some(step) = steps.pop() else {
+                    let round = rounds.next().unwrap_or_else(|| panic!("{name} never calls {unused:?}"));
+                    steps = round.programs.concat();
+                    continue;
+                };
+                let Step::Call(call) = step else { continue };
+                if let Some(function) = function_for(setup.dialect(), &call).filter(|_| !call.is_method) {
+                    unused.retain(|row| *row != function.row);
+                }
+                steps.extend(call.body);
+            }
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The checks compare [ticks](Tick) instead of times, so they do not depend on the machine's speed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 
 use crate::language::{Account, Form, Kind};
@@ -22,6 +22,13 @@ pub(crate) struct History {
     pub(crate) replays: Vec<Replay>,
     /// The payments that only an unfenced lock has protected.
     pub(crate) unfenced_payments: Vec<(Account, ScopeId)>,
+    /// The accounts with a payment that only an `unfenced` call has protected.
+    pub(crate) accounts_of_unfenced_calls: BTreeSet<Account>,
+    /// The accounts whose unfenced inner lock a `requires_new` call may have re-entered above READ COMMITTED, on
+    /// MariaDB or MySQL.
+    pub(crate) accounts_with_hidden_stale_reads: BTreeSet<Account>,
+    /// Whether a fenced `requires_new` call has asked for the path of an enclosing `unfenced` call.
+    pub(crate) has_fenced_call_in_unfenced_one: bool,
     /// The kind and the message of each error of zklock.
     pub(crate) errors: Vec<(&'static str, String)>,
     /// How many cuts the programs have asked the proxies for.
@@ -38,6 +45,7 @@ pub(crate) struct History {
 pub(crate) struct Scope {
     pub(crate) form: Form,
     pub(crate) is_fenced: bool,
+    pub(crate) has_retry: bool,
     pub(crate) key: Option<u8>,
     /// The scope in which the call was made. For `requires_new`, it belongs to another transaction.
     pub(crate) caller: Option<ScopeId>,
@@ -55,7 +63,28 @@ pub(crate) struct Scope {
     /// For a transaction, whether a body has gone on after an error that may have ended it.
     pub(crate) has_ignored_error: bool,
     /// For a transaction, whether a body has committed it.
-    pub(crate) early_commit: Option<EarlyCommit>,
+    pub(crate) early_commit: Option<EarlyEnd>,
+    /// For a transaction, whether a body has rolled it back.
+    pub(crate) early_rollback: Option<EarlyEnd>,
+}
+
+impl Scope {
+    /// Returns `true` if a body may have ended this transaction, so that its later statements commit one by one.
+    pub(crate) fn has_ended_early(&self) -> bool {
+        self.early_commit.is_some() || self.early_rollback.is_some()
+    }
+
+    /// Returns `true` if a body has rolled this transaction back, and no body has tried to commit it.
+    pub(crate) fn is_rolled_back_by_body(&self) -> bool {
+        self.early_rollback == Some(EarlyEnd::Confirmed) && self.early_commit.is_none()
+    }
+
+    /// Returns `true` if the caller may not know whether, or when, this transaction has committed.
+    ///
+    /// A call with `once` and `retry` can hide an unknown outcome, because its next attempt returns the stored result.
+    pub(crate) fn may_have_unknown_outcome(&self) -> bool {
+        self.outcome == Outcome::Unknown || (self.has_retry && self.key.is_some())
+    }
 }
 
 /// What the caller knows about the writes of a scope. A savepoint's writes also need the commit of its callers.
@@ -77,8 +106,9 @@ pub(crate) struct Failure {
     pub(crate) is_passed_on: bool,
 }
 
+/// How far a body's own COMMIT, DDL or ROLLBACK has got.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum EarlyCommit {
+pub(crate) enum EarlyEnd {
     Sent,
     Confirmed,
 }
@@ -150,6 +180,7 @@ impl History {
         self.scopes.push(Scope {
             form,
             is_fenced,
+            has_retry: false,
             key,
             caller,
             transaction: joined.map_or(id, |caller| self.scopes[caller].transaction),
@@ -161,6 +192,7 @@ impl History {
             has_slow_commit: false,
             has_ignored_error: false,
             early_commit: None,
+            early_rollback: None,
         });
         id
     }

@@ -12,13 +12,17 @@ pub(crate) struct Round {
 /// The number of a row in `accounts`, and of the path that guards that row.
 pub(crate) type Account = u8;
 
-/// The accounts whose paths are read-write locks. All other paths but [`SEMAPHORE`] are mutexes.
+/// The accounts whose paths are read-write locks. The paths that no constant here names are fair mutexes.
 pub(crate) const READ_WRITE: [Account; 2] = [4, 5];
-/// The account whose path is a semaphore with [`PERMITS`] permits.
-pub(crate) const SEMAPHORE: Account = 6;
+/// The accounts whose paths are semaphores with [`PERMITS`] permits each.
+pub(crate) const SEMAPHORES: [Account; 2] = [6, 7];
 pub(crate) const PERMITS: u32 = 2;
+/// The accounts whose paths only unfair locks use.
+pub(crate) const UNFAIR: [Account; 2] = [8, 9];
+/// The first of the accounts that belong to one program. Each program has three.
+pub(crate) const FIRST_PRIVATE: Account = 10;
 /// The first of the accounts that have no path, and that [`Step::Count`] increments.
-pub(crate) const FIRST_COUNTER: Account = 20;
+pub(crate) const FIRST_COUNTER: Account = 22;
 pub(crate) const ACCOUNTS: Account = 32;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -37,6 +41,8 @@ pub(crate) enum Step {
     AfterCommit,
     /// Sends COMMIT from the body.
     Commit,
+    /// Sends ROLLBACK from the body.
+    Rollback,
     /// Runs DDL in the body, which commits on MariaDB and MySQL.
     Ddl,
     /// Alters the ledger from another connection, which rolls open transactions back on Galera.
@@ -84,12 +90,20 @@ pub(crate) enum Loss {
 
 /// A locked call, or a transaction or savepoint of the application.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "these options are independent of each other")]
 pub(crate) struct Call {
     pub(crate) form: Form,
     pub(crate) kind: Kind,
     pub(crate) paths: Vec<Account>,
     /// Whether the call uses a method of `Lock` instead of the attribute.
     pub(crate) is_method: bool,
+    /// Whether the call has `transactional(unfenced)`.
+    pub(crate) is_unfenced: bool,
+    /// Whether the call has `retry = 2`.
+    pub(crate) has_retry: bool,
+    pub(crate) isolation: Option<Isolation>,
+    /// Whether a `requires_new` call uses the keys, counters and paths of its caller, and may thus wait for it.
+    pub(crate) shares_with_caller: bool,
     /// The key of `once`.
     pub(crate) key: Option<u8>,
     pub(crate) commit_if: Option<CommitIf>,
@@ -102,13 +116,11 @@ pub(crate) struct Call {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Form {
-    /// `transactional`, which is `unfenced` for a reader or a permit.
+    /// `transactional`
     Transactional,
-    /// `transactional, retry = 2`
-    Retry,
     /// `transactional(requires_new)`
     RequiresNew,
-    /// `transactional(pool = outer)`, which is `unfenced` for a reader or a permit.
+    /// `transactional(pool = outer)`
     Joined,
     /// `until_commit = tx`. The body of the method `Lock::until_commit` runs after that method has returned.
     UntilCommit,
@@ -125,9 +137,19 @@ pub(crate) enum Form {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
     Mutex,
+    /// A mutex with `fair = false`.
+    Unfair,
     Write,
     Read,
     Permit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Isolation {
+    ReadUncommitted,
+    ReadCommitted,
+    RepeatableRead,
+    Serializable,
 }
 
 /// What `commit_if` decides after a body that succeeds. It always commits [`Step::Decline`], except with `once`.
@@ -155,7 +177,12 @@ pub(crate) enum OnError {
 
 impl Form {
     pub(crate) fn begins_transaction(self) -> bool {
-        matches!(self, Self::Transactional | Self::Retry | Self::RequiresNew | Self::Begin)
+        matches!(self, Self::Transactional | Self::RequiresNew | Self::Begin)
+    }
+
+    /// Returns `true` if the attribute of this form has `transactional`.
+    pub(crate) fn is_transactional(self) -> bool {
+        matches!(self, Self::Transactional | Self::RequiresNew | Self::Joined)
     }
 
     pub(crate) fn takes_lock(self) -> bool {
@@ -170,7 +197,7 @@ impl Form {
 
 impl Kind {
     pub(crate) fn is_exclusive(self) -> bool {
-        matches!(self, Self::Mutex | Self::Write)
+        matches!(self, Self::Mutex | Self::Unfair | Self::Write)
     }
 }
 
@@ -182,6 +209,10 @@ impl Call {
             kind: Kind::Mutex,
             paths,
             is_method: false,
+            is_unfenced: false,
+            has_retry: false,
+            isolation: None,
+            shares_with_caller: false,
             key: None,
             commit_if: None,
             wait: None,
@@ -200,9 +231,7 @@ impl Call {
     }
 
     pub(crate) fn is_fenced(&self) -> bool {
-        self.form.takes_lock()
-            && self.kind.is_exclusive()
-            && !matches!(self.form, Form::Plain | Form::BareUntilCommit)
+        (self.form.is_transactional() && !self.is_unfenced) || self.form == Form::UntilCommit
     }
 }
 
@@ -254,6 +283,10 @@ impl Display for Call {
 
         let options = [
             self.is_method.then(|| "as a method".to_owned()),
+            self.is_unfenced.then(|| "unfenced".to_owned()),
+            self.has_retry.then(|| "retry".to_owned()),
+            self.isolation.map(|level| format!("isolation = {level:?}")),
+            self.shares_with_caller.then(|| "sharing with its caller".to_owned()),
             self.key.map(|key| format!("once = {key}")),
             self.commit_if.map(|decision| format!("commit_if = {decision:?}")),
             self.wait.map(|wait| format!("wait = {wait:?}")),

@@ -101,6 +101,16 @@ impl Setup {
         self.database == Database::Galera
     }
 
+    /// Returns `true` if each statement of a transaction at the pools' level sees all earlier commits.
+    pub(crate) fn reads_latest_commits(&self) -> bool {
+        self.isolation.map_or(self.dialect() != Dialect::MySql, |level| level == "READ COMMITTED")
+    }
+
+    /// Returns `true` if one path can have both fair and unfair locks.
+    pub(crate) fn mixes_fair_and_unfair(&self) -> bool {
+        matches!(self.store, Store::Database | Store::Redis)
+    }
+
     pub(crate) fn has_locks_in_memory(&self) -> bool {
         self.store == Store::Memory
     }

@@ -117,6 +117,10 @@ fn replacements(step: &Step) -> Vec<Vec<Step>> {
 fn simpler_calls(call: &Call) -> Vec<Call> {
     let mut calls = vec![
         Call { key: None, ..call.clone() },
+        Call { is_unfenced: false, ..call.clone() },
+        Call { has_retry: false, ..call.clone() },
+        Call { isolation: None, ..call.clone() },
+        Call { shares_with_caller: false, ..call.clone() },
         Call { commit_if: None, ..call.clone() },
         Call { wait: None, ..call.clone() },
         Call { timeout: None, ..call.clone() },

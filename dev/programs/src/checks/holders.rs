@@ -44,9 +44,8 @@ fn describe(hold: &Hold) -> String {
 fn is_proven(history: &History, hold: &Hold) -> bool {
     let scopes = [hold.scope, history.holds[hold.root].scope];
     let mut enclosing = scopes.into_iter().flatten().flat_map(|scope| history.enclosing(scope));
-    enclosing.all(|id| {
-        history.scopes[id].outcome == Outcome::Committed && history.scopes[id].early_commit.is_none()
-    })
+    enclosing
+        .all(|id| history.scopes[id].outcome == Outcome::Committed && !history.scopes[id].has_ended_early())
 }
 
 /// Returns `true` if `second` has begun during `first`, and zklock has confirmed both afterwards.

@@ -1,8 +1,8 @@
 //! Checks that the data and the `after_commit` work agree with the result of each call (G4 and G12).
 
-use super::{Rule, Violation, has_left_rows};
-use crate::history::{EarlyCommit, Effect, EffectKind, Facts, History, Outcome, ScopeId, Tag};
-use crate::language::{ACCOUNTS, Account, Form};
+use super::{Rule, Violation, has_left_rows, known_faults};
+use crate::history::{EarlyEnd, Effect, EffectKind, Facts, History, Outcome, Scope, ScopeId, Tag};
+use crate::language::{ACCOUNTS, Account};
 
 pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
     found.extend((0..ACCOUNTS).filter_map(|account| check_balance(history, facts, account)));
@@ -20,20 +20,23 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
     }
 
     for (id, scope) in history.scopes.iter().enumerate() {
-        if scope.early_commit == Some(EarlyCommit::Confirmed) && scope.outcome == Outcome::Committed {
+        let has_ended = [scope.early_commit, scope.early_rollback].contains(&Some(EarlyEnd::Confirmed));
+        if has_ended && scope.outcome == Outcome::Committed {
             found.push(
-                Rule::FalseSuccess.because(format!("scope {id} has succeeded after its body's own commit")),
+                Rule::FalseSuccess.because(format!("scope {id} has succeeded after its body had ended it")),
             );
         }
     }
 
-    // A body's own COMMIT can leave the connection without a transaction, which a later inner call rightly refuses.
-    let has_early_commit = history.scopes.iter().any(|scope| scope.early_commit.is_some());
-    let follows_commit = |kind: &str, message: &str| {
-        has_early_commit && kind == "config" && message.contains("is in no transaction")
+    // A body's own COMMIT or ROLLBACK can leave the connection without a transaction, which a later inner call
+    // rightly refuses.
+    let has_early_end = history.scopes.iter().any(Scope::has_ended_early);
+    let is_explained = |kind: &str, message: &str| {
+        (has_early_end && kind == "config" && message.contains("is in no transaction"))
+            || known_faults::may_refuse_requires_new(history, kind)
     };
     let unexpected =
-        history.errors.iter().filter(|(kind, message)| !is_expected(kind) && !follows_commit(kind, message));
+        history.errors.iter().filter(|(kind, message)| !is_expected(kind) && !is_explained(kind, message));
     found.extend(
         unexpected.map(|(kind, message)| Rule::UnexpectedError.because(format!("{kind}: {message}"))),
     );
@@ -53,16 +56,31 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
     let has_unchecked_payment =
         payments().any(|(tag, _)| history.transaction_of(history.effects[*tag].scope).early_commit.is_some());
 
+    // reference/limits.md: if "A path also has holders without a fence, such as plain guards, `unfenced` calls or
+    // Curator", "An older fenced holder can still commit after them."
+    let may_have_overtaken = history.accounts_of_unfenced_calls.contains(&account)
+        && payments().any(|(tag, _)| {
+            let transaction = history.transaction_of(history.effects[*tag].scope);
+            transaction.has_slow_commit || transaction.may_have_unknown_outcome()
+        });
+
+    // reference/nested-failures.md: if "On MariaDB or MySQL, a `requires_new` call re-enters a shared or unfenced
+    // inner lock", "The fence row no longer reveals the stale reads of the outer transaction, or those of the next
+    // holder."
+    let may_have_read_stale_data = history.accounts_with_hidden_stale_reads.contains(&account);
+
+    let is_excused =
+        may_have_committed_late || has_unchecked_payment || may_have_overtaken || may_have_read_stale_data;
     let rows = payments().count();
     let balance = facts.balances.get(&account).copied().unwrap_or(0);
-    (rows != balance && !may_have_committed_late && !has_unchecked_payment).then(|| {
+    (rows != balance && !is_excused).then(|| {
         Rule::LostUpdate.because(format!("account {account} has {rows} payments, but the balance {balance}"))
     })
 }
 
 fn check_row(history: &History, facts: &Facts, tag: Tag, effect: &Effect) -> Option<Violation> {
-    // reference/errors.md: after a body's own commit, the writes are committed "possibly in part".
-    if history.transaction_of(effect.scope).early_commit.is_some() {
+    // reference/errors.md: after a body has ended its transaction, the writes are committed "possibly in part".
+    if history.transaction_of(effect.scope).has_ended_early() {
         return None;
     }
 
@@ -83,15 +101,12 @@ fn check_work(history: &History, facts: &Facts, tag: Tag, effect: &Effect) -> Op
     let describe = |problem| format!("work {tag} of scope {} {problem}", effect.scope);
 
     let Some((_, tick)) = facts.work.iter().find(|(other, _)| *other == tag) else {
-        // guides/transactions.md: "A crash or an unknown outcome skips them". A call with `once` and `retry` can
-        // hide such an outcome, because its next attempt returns the stored result.
-        let may_be_skipped = transaction.outcome == Outcome::Unknown
-            || (transaction.form == Form::Retry && transaction.key.is_some());
-        let is_due = must_survive(history, facts, effect.scope) && !may_be_skipped;
+        // guides/transactions.md: "A crash or an unknown outcome skips them".
+        let is_due = must_survive(history, facts, effect.scope) && !transaction.may_have_unknown_outcome();
         return is_due.then(|| Rule::MissingWork.because(describe("has not run")));
     };
 
-    let problem = if is_undone(history, facts, effect.scope) {
+    let problem = if is_undone(history, facts, effect.scope) || transaction.is_rolled_back_by_body() {
         "has run without a commit"
     } else if transaction.body_ended.is_none_or(|end| *tick < end) {
         "has run before the commit"

@@ -30,7 +30,11 @@ fn check_keys(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
     let has_committed_key = |id: &ScopeId| {
         // After an early commit, an inner call's statements commit one by one, with or without its record.
         let scope = &history.scopes[*id];
-        let is_atomic = scope.transaction == *id || history.transaction_of(*id).early_commit.is_none();
+        let transaction = history.transaction_of(*id);
+        // reference/limits.md: if "A body with `once` continues after its own ROLLBACK or a deadlock", "Its later
+        // statements commit without the record, and a repeat runs them again."
+        let is_atomic = transaction.early_rollback.is_none()
+            && (scope.transaction == *id || transaction.early_commit.is_none());
         scope.key.is_some() && is_atomic && has_left_rows(history, facts, *id)
     };
 
@@ -66,7 +70,8 @@ fn check_replay(history: &History, facts: &Facts, replay: &Replay) -> Option<Vio
     // A transaction sees its own record, even if it rolls back later.
     let scope = &history.scopes[author];
     let is_own_record = *transaction == Some(scope.transaction) && scope.outcome != Outcome::Undone;
-    let is_true = scope.key == Some(*key) && (is_own_record || has_left_rows(history, facts, author));
+    let has_committed = has_left_rows(history, facts, author) && !scope.is_rolled_back_by_body();
+    let is_true = scope.key == Some(*key) && (is_own_record || has_committed);
     (!is_true)
         .then(|| Rule::FalseReplay.because(format!("key {key} has returned the result of scope {author}")))
 }
@@ -78,6 +83,8 @@ enum Survivor {
     SeparateCommit,
     /// A row that the body's own COMMIT or DDL has committed.
     EarlyCommit,
+    /// A row that has committed alone, after the body's own ROLLBACK.
+    RowAfterRollback,
     MyIsamRow,
     /// A row of the scope's own commit.
     OwnCommit,
@@ -94,6 +101,7 @@ fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
         }
         // A savepoint's rows are committed by its transaction, whose own result has to report that.
         EffectKind::LedgerRow if scope.transaction != id => None,
+        EffectKind::LedgerRow if scope.early_rollback.is_some() => Some(Survivor::RowAfterRollback),
         EffectKind::LedgerRow if scope.early_commit.is_some() => Some(Survivor::EarlyCommit),
         EffectKind::LedgerRow => Some(Survivor::OwnCommit),
     });
@@ -133,6 +141,14 @@ fn is_documented_limit(history: &History, id: ScopeId, failure: Failure, survivo
         // reference/nested-failures.md: an inner error can hide an early commit if "The connection fails before
         // the rollback".
         Survivor::EarlyCommit => failure.is_passed_on && history.cuts > 0,
+        // reference/nested-failures.md: an inner error can also hide such a row if "The body ignores a conflict or
+        // runs ROLLBACK itself, and then writes again."
+        // reference/limits.md, on a body with `once` that continues after its own ROLLBACK: "If the connection is
+        // lost too, the error may still be retryable."
+        Survivor::RowAfterRollback => {
+            let may_invite_repeat = history.scopes[id].key.is_some() && history.cuts > 0;
+            failure.is_passed_on || (may_invite_repeat && failure.may_have_committed)
+        }
         // reference/retry-rules.md: "zklock cannot check whether an unreachable server has non-transactional
         // tables, and does not check in an `unfenced` call. The error is then retryable."
         Survivor::MyIsamRow => history.cuts > 0 && !history.scopes[id].is_fenced,

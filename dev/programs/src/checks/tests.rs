@@ -2,7 +2,7 @@
 
 use super::{Rule, check};
 use crate::history::{
-    EarlyCommit, EffectKind, Facts, Failure, History, Hold, Outcome, Replay, ScopeId, Tag, Tick,
+    EarlyEnd, EffectKind, Facts, Failure, History, Hold, Outcome, Replay, ScopeId, Tag, Tick,
 };
 use crate::language::{Form, Kind};
 
@@ -136,11 +136,40 @@ fn a_row_survives_neither_its_failed_call_nor_its_failed_transaction() {
 fn a_call_does_not_succeed_after_its_bodys_commit() {
     let mut example = Example::default();
     let scope = example.transaction(Outcome::Unknown);
-    example.history.scopes[scope].early_commit = Some(EarlyCommit::Confirmed);
+    example.history.scopes[scope].early_commit = Some(EarlyEnd::Confirmed);
     example.passes();
 
     example.history.scopes[scope].outcome = Outcome::Committed;
     example.breaks(&[Rule::FalseSuccess]);
+}
+
+#[test]
+fn neither_a_success_nor_work_follows_a_bodys_rollback() {
+    let mut example = Example::default();
+    let scope = example.transaction(Outcome::Unknown);
+    example.history.scopes[scope].early_rollback = Some(EarlyEnd::Confirmed);
+    example.passes();
+
+    example.history.scopes[scope].outcome = Outcome::Committed;
+    example.breaks(&[Rule::FalseSuccess]);
+
+    example.history.scopes[scope].outcome = Outcome::Unknown;
+    let tag = example.history.add_effect(scope, EffectKind::AfterCommit);
+    example.facts.work.push((tag, BODY_END + 1));
+    example.breaks(&[Rule::MisplacedWork]);
+}
+
+#[test]
+fn an_unfenced_call_may_overtake_only_a_late_commit() {
+    let mut example = Example::default();
+    example.history.accounts_of_unfenced_calls.insert(3);
+    let scope = example.transaction(Outcome::Committed);
+    let tag = example.history.add_effect(scope, EffectKind::LedgerRow);
+    example.facts.rows.push((tag, Some(3)));
+    example.breaks(&[Rule::LostUpdate]);
+
+    example.history.scopes[scope].has_slow_commit = true;
+    example.passes();
 }
 
 #[test]
@@ -150,7 +179,7 @@ fn an_empty_result_needs_the_early_commit_of_another_call() {
     example.history.replays.push(Replay { key: 0, author: None, transaction: None, attempts: Vec::new() });
     example.breaks(&[Rule::FalseReplay]);
 
-    example.history.scopes[scope].early_commit = Some(EarlyCommit::Confirmed);
+    example.history.scopes[scope].early_commit = Some(EarlyEnd::Confirmed);
     example.passes();
 
     example.history.replays[0].attempts.push(scope);
@@ -226,7 +255,7 @@ fn failures_with_survivors() -> [Example; 3] {
 
     let fee = separate.scope(Form::RequiresNew, Some(0), Outcome::Committed);
     separate.stored(fee, EffectKind::LedgerRow);
-    early.history.scopes[0].early_commit = Some(EarlyCommit::Confirmed);
+    early.history.scopes[0].early_commit = Some(EarlyEnd::Confirmed);
     early.stored(0, EffectKind::LedgerRow);
     myisam.stored(0, EffectKind::MyIsamRow);
     [separate, early, myisam]

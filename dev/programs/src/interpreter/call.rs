@@ -15,6 +15,7 @@ use crate::database::{Connection, Pool};
 use crate::exclusions::{Owner, Setback, Severity, uses_callers_connection};
 use crate::history::{Effect, EffectKind, Failure, Outcome, Replay, ScopeId, Tick};
 use crate::language::{Call, Cancel, CommitIf, Form, OnError, Step, contains};
+use crate::setups::Dialect;
 
 /// zklock takes a lock back no sooner than this long after its `timeout`. It is the default of `grace`.
 const GRACE: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ pub(super) async fn run(
 ) -> Result<Option<anyhow::Error>> {
     let running = Running::new(context, call);
     context.log(&format!("calls {call}"));
-    context.note_request(&call.paths);
+    running.context.note_call(call);
 
     let counts = usize::from(context.position.owner == Some(Owner::Application) && call.form.keeps_lock());
     context.stage.history.borrow_mut().unfinished_calls_of_application += counts;
@@ -122,7 +123,7 @@ pub(super) struct Running {
 impl Running {
     fn new(context: &Context, call: &Call) -> Self {
         let mut context = context.clone();
-        context.outer_paths = context.outer_paths_for(call.form);
+        context.outer = context.outer_transactions_of(call);
         Self {
             context,
             call: call.clone(),
@@ -140,6 +141,10 @@ impl Running {
 
     pub(super) fn pool(&self) -> &Pool {
         &self.context.instance().pool
+    }
+
+    pub(super) fn dialect(&self) -> Dialect {
+        self.context.stage.setup.dialect()
     }
 
     pub(super) fn segments(&self) -> Vec<String> {
@@ -170,7 +175,7 @@ impl Running {
         format!("round {} key {}", self.context.stage.number, self.key().unwrap_or_default())
     }
 
-    /// A separate transaction has its own keys, or it would only wait for its caller.
+    /// A separate transaction usually has its own keys, or it would only wait for its caller.
     fn key(&self) -> Option<u8> {
         let independence = self.context.position.inside(&self.call).independence;
         self.call.key.map(|key| key + 10 * independence)
@@ -237,10 +242,14 @@ impl Running {
         let mut inner = self.context.clone();
         inner.position = inner.position.inside(call);
         inner.is_first_attempt &= self.attempts.borrow().is_empty();
+        if call.is_unfenced {
+            inner.unfenced_paths.extend(&call.paths);
+        }
 
         if call.has_scope() {
             let mut history = inner.stage.history.borrow_mut();
             let scope = history.begin_scope(call.form, call.is_fenced(), self.key(), inner.scope);
+            history.scopes[scope].has_retry = call.has_retry;
             if let Some(earlier) = self.attempts.borrow().last() {
                 history.scopes[*earlier].is_repeated = true;
             }
@@ -391,12 +400,16 @@ impl Running {
     /// although no sign of a partial commit, no other fault and no time limit stood against another attempt.
     fn deserves_repeat(&self, result: &Result<Reply>) -> bool {
         let may_commit_part = |step: &Step| {
-            matches!(step, Step::Commit | Step::Ddl | Step::Call(Call { form: Form::RequiresNew, .. }))
+            matches!(
+                step,
+                Step::Commit | Step::Rollback | Step::Ddl | Step::Call(Call { form: Form::RequiresNew, .. })
+            )
         };
         let is_broken = |error: &anyhow::Error| matches!(error.downcast_ref(), Some(sqlx::Error::Io(_)));
 
         let Self { context, call, .. } = self;
-        let is_simple_call = call.form == Form::Retry
+        let is_simple_call = call.form == Form::Transactional
+            && call.has_retry
             && call.key.is_some()
             && call.timeout.is_none()
             && context.roots.is_empty()

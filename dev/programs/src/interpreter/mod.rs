@@ -3,8 +3,9 @@
 //! This file runs the steps. `call` runs a locked call and records what it returns, and `functions` has the
 //! annotated functions. All programs of a round run on one thread, so their events have one order.
 
+mod attribute;
 mod call;
-mod functions;
+pub(crate) mod functions;
 mod stage;
 
 use std::cell::RefCell;
@@ -23,9 +24,9 @@ use zklock_testkit::Request;
 
 pub(crate) use self::stage::{Instance, Stage, TIMEOUT, WAIT};
 use crate::database::Connection;
-use crate::exclusions::{Position, is_taken_by_outer_transaction};
-use crate::history::{EarlyCommit, EffectKind, Hold, Scope, ScopeId};
-use crate::language::{Account, FIRST_COUNTER, Form, Kind, Loss, Step};
+use crate::exclusions::{OuterTransactions, Position, Protection, RequestedPaths};
+use crate::history::{EarlyEnd, EffectKind, Hold, Scope, ScopeId};
+use crate::language::{Account, Call, FIRST_COUNTER, Form, Kind, Loss, Step};
 use crate::setups::Dialect;
 
 /// Runs one program to its end. The history has the results, so this function returns nothing.
@@ -38,7 +39,8 @@ pub(crate) async fn run_program(stage: Rc<Stage>, number: usize, steps: Vec<Step
         scope: None,
         is_first_attempt: true,
         roots: BTreeMap::new(),
-        outer_paths: Vec::new(),
+        unfenced_paths: Vec::new(),
+        outer: OuterTransactions::default(),
     };
 
     let _ = AssertUnwindSafe(context.clone().run(&steps, None)).catch_unwind().await;
@@ -62,8 +64,7 @@ struct Program {
     number: usize,
     /// The guards that the program has acquired and not yet dropped, each with the index of its hold.
     guards: RefCell<Vec<Rc<(Guard, usize)>>>,
-    /// The paths that the program has asked for.
-    paths: RefCell<Vec<Account>>,
+    paths: RefCell<RequestedPaths>,
 }
 
 /// What encloses the running step.
@@ -76,8 +77,9 @@ struct Context {
     is_first_attempt: bool,
     /// For each path that the callers hold, the index of their outermost hold.
     roots: BTreeMap<Account, usize>,
-    /// The paths that the transactions around a `requires_new` call may have locked.
-    outer_paths: Vec<Account>,
+    /// The paths of the enclosing `unfenced` calls.
+    unfenced_paths: Vec<Account>,
+    outer: OuterTransactions,
 }
 
 impl Context {
@@ -109,23 +111,29 @@ impl Context {
         let history = self.stage.history.borrow();
         let transaction = self.scope.map(|scope| history.transaction_of(scope));
 
+        // An early end has freed the transaction's locks, and each further statement commits alone.
+        let is_open = transaction.is_some_and(|scope| !scope.has_ended_early());
+
         let is_allowed_now = match step {
-            // An early commit has freed the transaction's locks, and each further statement commits alone.
-            Step::Pay(_) | Step::Count(_) => transaction.is_some_and(|scope| scope.early_commit.is_none()),
+            Step::Pay(account) => is_open && self.outer.allow_payment(*account),
+            Step::Count(_) => is_open,
             // stores/mysql.md: "If a body ignores a conflict and then commits by itself, a second conflict can
             // still be reported as safe to retry."
             Step::Commit | Step::Ddl => transaction.is_some_and(|scope| !scope.has_ignored_error),
             Step::Call(call) => {
-                let outer_paths = self.outer_paths_for(call.form);
-                !call.paths.iter().any(|account| is_taken_by_outer_transaction(*account, &outer_paths))
+                functions::can_run(self.stage.setup.dialect(), call)
+                    && self.outer_transactions_of(call).allow_call(call, &self.position)
             }
             _ => true,
         };
         is_allowed_now && self.position.allows(step)
     }
 
-    fn outer_paths_for(&self, form: Form) -> Vec<Account> {
-        if form == Form::RequiresNew { self.program.paths.borrow().clone() } else { self.outer_paths.clone() }
+    fn outer_transactions_of(&self, call: &Call) -> OuterTransactions {
+        if call.form != Form::RequiresNew {
+            return self.outer.clone();
+        }
+        OuterTransactions { paths: self.program.paths.borrow().clone(), are_shared: call.shares_with_caller }
     }
 
     async fn step(&self, step: &Step, connection: Option<Connection<'_>>) -> Result<()> {
@@ -155,10 +163,11 @@ impl Context {
             }
 
             Step::Join(first, second) => {
-                let mut beside = self.clone();
+                let mut inner = self.clone();
+                inner.position.is_concurrent = true;
+                let mut beside = inner.clone();
                 beside.position.has_connection = false;
-                let (first, second) =
-                    tokio::join!(self.clone().run(first, connection), beside.run(second, None));
+                let (first, second) = tokio::join!(inner.run(first, connection), beside.run(second, None));
                 first.and(second)?;
             }
             step => self.statement(step, &mut connection.context("the step needs a connection")?).await?,
@@ -174,16 +183,14 @@ impl Context {
             Step::Read(account) => drop(tx.query(READ, &[account.into()]).await?),
             Step::Write => self.add_row(tx, None).await?,
             Step::Pay(account) => {
-                if !self.position.payable.contains(&(account, true)) {
-                    self.stage.history.borrow_mut().unfenced_payments.push((account, scope));
-                }
+                self.note_payment(account, scope);
                 let balance = tx.query(READ, &[account.into()]).await?.context("the account exists")?;
                 self.add_row(tx, Some(account)).await?;
                 tx.query("UPDATE accounts SET balance = $1 WHERE id = $2", &[balance + 1, account.into()])
                     .await?;
             }
             Step::Count(counter) => {
-                // A separate transaction has its own counters, or it would only wait for its caller.
+                // A separate transaction usually has its own counters, or it would only wait for its caller.
                 let account = FIRST_COUNTER + 2 * self.position.independence + counter;
                 tx.query("UPDATE accounts SET balance = balance + 1 WHERE id = $1", &[account.into()])
                     .await?;
@@ -202,6 +209,7 @@ impl Context {
             }
             Step::AfterCommit => self.register_work(tx).await?,
             Step::Commit => self.commit_early(tx, "COMMIT").await?,
+            Step::Rollback => self.roll_back_early(tx).await?,
             Step::Ddl => {
                 // The table exists, which spares the server the work. MariaDB and MySQL commit all the same.
                 let sql = "CREATE TABLE IF NOT EXISTS scratch (id int)";
@@ -213,6 +221,20 @@ impl Context {
             _ => bail!("{step:?} is no statement"),
         }
         Ok(())
+    }
+
+    /// Records a payment that no fence protects.
+    fn note_payment(&self, account: Account, scope: ScopeId) {
+        let has = |protection| self.position.payable.contains(&(account, protection));
+        if has(Protection::Fence) {
+            return;
+        }
+
+        let mut history = self.stage.history.borrow_mut();
+        history.unfenced_payments.push((account, scope));
+        if has(Protection::UnfencedCall) {
+            history.accounts_of_unfenced_calls.insert(account);
+        }
     }
 
     async fn add_row(&self, tx: &mut Connection<'_>, account: Option<Account>) -> Result<()> {
@@ -255,9 +277,17 @@ impl Context {
 
     async fn commit_early(&self, tx: &mut Connection<'_>, sql: &str) -> Result<()> {
         self.log(&format!("sends {sql}"));
-        self.update_transaction(|scope| scope.early_commit = scope.early_commit.or(Some(EarlyCommit::Sent)));
+        self.update_transaction(|scope| scope.early_commit = scope.early_commit.or(Some(EarlyEnd::Sent)));
         tx.script(sql).await?;
-        self.update_transaction(|scope| scope.early_commit = Some(EarlyCommit::Confirmed));
+        self.update_transaction(|scope| scope.early_commit = Some(EarlyEnd::Confirmed));
+        Ok(())
+    }
+
+    async fn roll_back_early(&self, tx: &mut Connection<'_>) -> Result<()> {
+        self.log("sends ROLLBACK");
+        self.update_transaction(|scope| scope.early_rollback = scope.early_rollback.or(Some(EarlyEnd::Sent)));
+        tx.script("ROLLBACK").await?;
+        self.update_transaction(|scope| scope.early_rollback = Some(EarlyEnd::Confirmed));
         Ok(())
     }
 
@@ -305,8 +335,29 @@ impl Context {
         guard.run(inner.run(steps, connection)).await?
     }
 
+    /// Records the paths of `call`, and those that it shares with the transactions around a `requires_new` call.
+    fn note_call(&self, call: &Call) {
+        self.note_request(&call.paths);
+        let mut paths = self.program.paths.borrow_mut();
+        if call.is_fenced() {
+            paths.fenced.extend(&call.paths);
+        } else if call.form.keeps_lock() {
+            paths.kept_without_fence.extend(&call.paths);
+        }
+
+        let mut history = self.stage.history.borrow_mut();
+        if self.stage.setup.dialect() == Dialect::MySql && !self.position.reads_latest_commits() {
+            let kept = &self.outer.paths.kept_without_fence;
+            let reentered = call.paths.iter().filter(|account| kept.contains(account));
+            history.accounts_with_hidden_stale_reads.extend(reentered);
+        }
+        history.has_fenced_call_in_unfenced_one |= call.form == Form::RequiresNew
+            && call.is_fenced()
+            && call.paths.iter().any(|account| self.unfenced_paths.contains(account));
+    }
+
     fn note_request(&self, accounts: &[Account]) {
-        self.program.paths.borrow_mut().extend(accounts);
+        self.program.paths.borrow_mut().all.extend(accounts);
         self.stage.requested.borrow_mut().extend(accounts);
     }
 

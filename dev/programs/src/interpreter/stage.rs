@@ -87,6 +87,7 @@ impl Stage {
         let path = |account: &Account| format!("/accounts/{}", self.segment(*account));
         match kind {
             Kind::Mutex => instance.locks.all(accounts.iter().map(path)),
+            Kind::Unfair => instance.locks.all(accounts.iter().map(path)).fair(false),
             Kind::Write => instance.locks.write(path(&accounts[0])),
             Kind::Read => instance.locks.read(path(&accounts[0])),
             Kind::Permit => instance.locks.semaphore(path(&accounts[0]), PERMITS),

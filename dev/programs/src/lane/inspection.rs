@@ -10,7 +10,7 @@ use crate::checks::{Rule, Violation, check, known_faults};
 use crate::database::Pool;
 use crate::history::Facts;
 use crate::interpreter::Stage;
-use crate::language::{Kind, PERMITS, READ_WRITE, SEMAPHORE};
+use crate::language::{Kind, PERMITS, READ_WRITE, SEMAPHORES, UNFAIR};
 use crate::setups::{Dialect, Setup};
 
 /// Returns the rules that the round has broken. `Err` means that the lane is of no use for another round.
@@ -111,24 +111,21 @@ pub(super) async fn check_paths(lane: &Lane, stage: &Stage) -> Result<(), Violat
 
 async fn lock_all_paths(stage: &Stage) -> Result<()> {
     let accounts = stage.requested.borrow().clone();
-    let mutexes: Vec<_> = accounts
-        .iter()
-        .copied()
-        .filter(|account| !READ_WRITE.contains(account) && *account != SEMAPHORE)
-        .collect();
-
+    let mut mutexes = Vec::new();
     let mut wanted = Vec::new();
+    for account in accounts {
+        if READ_WRITE.contains(&account) {
+            wanted.push((Kind::Write, vec![account]));
+        } else if SEMAPHORES.contains(&account) {
+            wanted.extend((0..PERMITS).map(|_| (Kind::Permit, vec![account])));
+        } else if UNFAIR.contains(&account) {
+            wanted.push((Kind::Unfair, vec![account]));
+        } else {
+            mutexes.push(account);
+        }
+    }
     if !mutexes.is_empty() {
         wanted.push((Kind::Mutex, mutexes));
-    }
-    wanted.extend(
-        READ_WRITE
-            .iter()
-            .filter(|account| accounts.contains(account))
-            .map(|account| (Kind::Write, vec![*account])),
-    );
-    if accounts.contains(&SEMAPHORE) {
-        wanted.extend((0..PERMITS).map(|_| (Kind::Permit, vec![SEMAPHORE])));
     }
 
     let mut guards = Vec::new();

@@ -10,7 +10,7 @@ use tokio::task::LocalSet;
 use super::inspection::{check_connections, check_paths};
 use super::{Lane, Panics};
 use crate::checks::{Rule, Violation};
-use crate::language::{Call, Form, Kind, Round, SEMAPHORE, Step};
+use crate::language::{Call, Form, Kind, Round, SEMAPHORES, Step};
 use crate::setups::{Servers, Setup};
 
 const SHORT: Duration = Duration::from_millis(300);
@@ -53,7 +53,7 @@ async fn a_lock_that_stays_taken_is_found() {
     let mut lane = lane("sqlite", Panics::default()).await;
     lane.patience = SHORT;
 
-    for (kind, account) in [(Kind::Mutex, 0), (Kind::Read, 4), (Kind::Permit, SEMAPHORE)] {
+    for (kind, account) in [(Kind::Mutex, 0), (Kind::Read, 4), (Kind::Permit, SEMAPHORES[0])] {
         let stage = lane.next_stage();
         stage.requested.borrow_mut().insert(account);
         let lock = stage.lock(&stage.instances[1], kind, &[account]);

@@ -1,0 +1,172 @@
+//! Gives meaning to the words in the table of [`functions`](super::functions).
+//!
+//! The first word of a row is the form of a call, and the other words are its options in any order. [`row_of`]
+//! finds the words for a call, and the macros write a function whose attribute has the matching options.
+
+use crate::language::{Call, Form, Isolation, Kind};
+
+/// Returns the words of the row that `call` needs.
+pub(super) fn row_of(call: &Call) -> Vec<&'static str> {
+    let form = match call.form {
+        Form::Transactional => Some("transactional"),
+        Form::RequiresNew => Some("requires_new"),
+        Form::Joined => Some("joined"),
+        Form::UntilCommit => Some("until_commit"),
+        Form::BareUntilCommit => Some("bare"),
+        Form::Plain => Some("plain"),
+        Form::Begin | Form::Savepoint => None,
+    };
+    let kind = match call.kind {
+        Kind::Mutex => None,
+        Kind::Unfair => Some("unfair"),
+        Kind::Write => Some("write"),
+        Kind::Read => Some("read"),
+        Kind::Permit => Some("permit"),
+    };
+    let isolation = call.isolation.map(|level| match level {
+        Isolation::ReadUncommitted => "read_uncommitted",
+        Isolation::ReadCommitted => "read_committed",
+        Isolation::RepeatableRead => "repeatable_read",
+        Isolation::Serializable => "serializable",
+    });
+
+    let words = [
+        form,
+        kind,
+        isolation,
+        call.is_unfenced.then_some("unfenced"),
+        call.has_retry.then_some("retry"),
+        call.commit_if.map(|_| "commit_if"),
+        call.key.map(|_| "once"),
+    ];
+    words.into_iter().flatten().collect()
+}
+
+/// Defines a list of `Function`s for each driver, and one for the calls that need no driver.
+macro_rules! functions {
+    (
+        without_driver: { $($plain:tt)* }
+        every_driver: { $($common:tt)* }
+        postgres_and_mysql: { $($server:tt)* }
+    ) => {
+        static WITHOUT_DRIVER: LazyLock<Vec<Function>> = functions!(() $($plain)*);
+        static POSTGRES: LazyLock<Vec<Function>> = functions!((Postgres PgConnection) $($common)* $($server)*);
+        static MYSQL: LazyLock<Vec<Function>> = functions!((MySql MySqlConnection) $($common)* $($server)*);
+        static SQLITE: LazyLock<Vec<Function>> = functions!((Sqlite SqliteConnection) $($common)*);
+    };
+    ($driver:tt $($entry:tt)*) => {
+        LazyLock::new(|| {
+            let mut list = Vec::new();
+            $(add_rows!(list $driver [] $entry);)*
+            list
+        })
+    };
+}
+
+/// Adds a function to `$list` for each row that begins with these words, and has one alternative of each line.
+macro_rules! add_rows {
+    ($list:ident $driver:tt [$form:ident $($word:ident)*] {}) => {
+        $list.extend([Function {
+            row: &[stringify!($form), $(stringify!($word)),*],
+            start: translate!($form $driver [] [] [] $($word)*),
+        }]);
+    };
+    ($list:ident $driver:tt $words:tt { ($($line:tt)*) $($lines:tt)* }) => {
+        add_rows!(@line $list $driver $words $words { $($lines)* } $($line)*);
+    };
+
+    // These rules read a line. `$start` has the words of the earlier lines, and the next list adds those of the
+    // current alternative.
+    (@line $list:ident $driver:tt $start:tt [$($word:ident)*] $lines:tt $next:ident $($rest:tt)*) => {
+        add_rows!(@line $list $driver $start [$($word)* $next] $lines $($rest)*);
+    };
+    (@line $list:ident $driver:tt $start:tt $words:tt $lines:tt $(| $($rest:tt)*)?) => {
+        add_rows!($list $driver $words $lines);
+        $(add_rows!(@line $list $driver $start $start $lines $($rest)*);)?
+    };
+}
+
+/// Translates one word after another, and then the form.
+///
+/// The three lists collect the options inside `transactional(..)`, the other options, and the `name` of `once`.
+#[rustfmt::skip]
+macro_rules! translate {
+    ($form:ident $driver:tt $inner:tt $outer:tt $name:tt once $($rest:ident)*) => {
+        // All functions have one name, so they share their keys.
+        translate!($form $driver $inner $outer ["pay"] $($rest)*)
+    };
+    ($form:ident $driver:tt $inner:tt $outer:tt $name:tt $word:ident $($rest:ident)*) => {
+        translate!(@word $word ($form $driver $inner $outer $name $($rest)*))
+    };
+
+    (@word unfenced $state:tt)         => { translate!(@inner $state unfenced) };
+    (@word commit_if $state:tt)        => { translate!(@inner $state commit_if = should_commit) };
+    (@word read_uncommitted $state:tt) => { translate!(@inner $state isolation = "read uncommitted") };
+    (@word read_committed $state:tt)   => { translate!(@inner $state isolation = "read committed") };
+    (@word repeatable_read $state:tt)  => { translate!(@inner $state isolation = "repeatable read") };
+    (@word serializable $state:tt)     => { translate!(@inner $state isolation = "serializable") };
+    (@word retry $state:tt)            => { translate!(@outer $state retry = 2, retry_if = should_retry) };
+    (@word unfair $state:tt)           => { translate!(@outer $state fair = false) };
+    (@word write $state:tt)            => { translate!(@outer $state write) };
+    (@word read $state:tt)             => { translate!(@outer $state read) };
+    (@word permit $state:tt)           => { translate!(@outer $state permits = PERMITS) };
+
+    (@inner ($form:ident $driver:tt [$($inner:tt)*] $($rest:tt)*) $($option:tt)*) => {
+        translate!($form $driver [$($inner)* $($option)*,] $($rest)*)
+    };
+    (@outer ($form:ident $driver:tt $inner:tt [$($outer:tt)*] $($rest:tt)*) $($option:tt)*) => {
+        translate!($form $driver $inner [$($outer)* $($option)*,] $($rest)*)
+    };
+
+    (transactional ($driver:ident $connection:ident) [$($inner:tt)*] [$($outer:tt)*] $name:tt) => {
+        define!((#[tx] tx: &mut $connection), Some(Connection::$driver(tx)), [], $name,
+            $($outer)* transactional($($inner)*))
+    };
+    (requires_new $driver:tt [$($inner:tt)*] $outer:tt $name:tt) => {
+        translate!(transactional $driver [$($inner)* requires_new] $outer $name)
+    };
+    (joined ($driver:ident $connection:ident) [$($inner:tt)*] [$($outer:tt)*] $name:tt) => {
+        define!((outer: &mut $connection, #[tx] tx: &mut $connection), Some(Connection::$driver(tx)), [$driver], $name,
+            $($outer)* transactional($($inner)* pool = outer))
+    };
+    (until_commit ($driver:ident $connection:ident) [] [$($outer:tt)*] $name:tt) => {
+        define!((tx: &mut $connection), Some(Connection::$driver(tx)), [$driver], $name, $($outer)* until_commit = tx)
+    };
+    (bare ($driver:ident $connection:ident) [] [$($outer:tt)*] []) => {
+        define!((tx: &mut $connection), Some(Connection::$driver(tx)), [$driver], [], $($outer)* until_commit)
+    };
+    (plain () [] [$($outer:tt)*] []) => {
+        define!((), None, [], [], $($outer)* until_commit = false)
+    };
+}
+
+/// Defines an annotated function, and returns a function that starts it.
+///
+/// The arguments are its further parameters, the connection of its body, the driver if the caller passes a
+/// connection, the `name` of `once` if it has a key, and its further options.
+macro_rules! define {
+    (($($parameter:tt)*), $connection:expr, [$($driver:ident)?], [$($name:tt)?], $($option:tt)*) => {{
+        #[zk_lock(
+            path = ["/accounts/{segment}" for segment in running.segments()],
+            locks = running.locks(),
+            wait = running.wait(),
+            timeout = running.timeout(),
+            $(once = "{running.key_text()}", name = $name,)?
+            $($option)*
+        )]
+        async fn function(running: &Running, #[guard] guard: &Guard, $($parameter)*) -> Result<Reply> {
+            running.body($connection, Some(guard)).await
+        }
+
+        #[allow(unused_variables, reason = "only some forms use the caller's connection")]
+        fn start<'a>(running: &'a Running, given: Option<Connection<'a>>) -> Started<'a> {
+            Box::pin(function(running, $({
+                let Some(Connection::$driver(outer)) = given else { unreachable!("the call needs a connection") };
+                outer
+            })?))
+        }
+        start
+    }};
+}
+
+pub(super) use {add_rows, define, functions, translate};
