@@ -113,7 +113,7 @@ impl Position {
         }
         // guides/other-libraries.md: "A bare `until_commit`, which has no `= tx`, waits only inside a fenced
         // `transactional` call, and not in every case". It has to wait only for the application's transactions.
-        // guides/transactions.md: other calls wait "until your commit, if they are fenced".
+        // guides/transactions.md: behind such a transaction, other calls wait "until your commit, if they are fenced".
         if !call.kind.is_exclusive() || self.round.has_application_transactions {
             return None;
         }
@@ -154,7 +154,8 @@ impl Position {
             // stores/mysql.md, on Galera: "Write only to InnoDB tables." No such setup has this table.
             Step::WriteMyIsam => self.has_connection && self.setup.has_myisam_table(),
             // reference/nested-failures.md: an inner error can hide a commit if "You began the transaction".
-            // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Only zklock's own transactions check that.
+            // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Programs do so all the same in
+            // zklock's own transactions, where reference/bodies.md promises `Error::TransactionEnded`.
             Step::Commit | Step::Rollback | Step::Ddl => {
                 self.has_connection && self.owner != Some(Owner::Application)
             }

@@ -9,7 +9,8 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
     found.extend(history.replays.iter().filter_map(|replay| check_replay(history, facts, replay)));
 
     for (id, scope) in history.scopes.iter().enumerate() {
-        let survivors = survivors(history, facts, id);
+        let mut survivors = survivors(history, facts, id);
+        survivors.retain(|survivor| !is_repeated_after_own_rollback(history, id, *survivor));
         if let Some(survivor) = survivors.first().filter(|_| scope.is_repeated) {
             found.push(
                 Rule::UnsafeRepeat.because(format!("`retry` has repeated scope {id} despite {survivor:?}")),
@@ -106,6 +107,15 @@ fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
         EffectKind::LedgerRow => Some(Survivor::OwnCommit),
     });
     classified.collect()
+}
+
+/// Returns `true` if `retry` has repeated scope `id` after a broken connection, which has hidden its body's ROLLBACK.
+///
+/// reference/retry-rules.md, since release 0.1.12: "A body must never send COMMIT or ROLLBACK itself, because a repeat
+/// can then hide or double its writes."
+fn is_repeated_after_own_rollback(history: &History, id: ScopeId, survivor: Survivor) -> bool {
+    let scope = &history.scopes[id];
+    survivor == Survivor::RowAfterRollback && scope.is_repeated && scope.key.is_some() && history.cuts > 0
 }
 
 /// Checks that the error of the call that ran scope `id` admits `survivor`, and invites no harmful repeat.

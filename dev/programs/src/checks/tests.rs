@@ -286,6 +286,19 @@ fn retry_does_not_repeat_a_surviving_write() {
 }
 
 #[test]
+fn only_a_broken_connection_excuses_a_repeat_after_a_bodys_rollback() {
+    let mut example = Example::default();
+    let scope = example.keyed(Outcome::Undone);
+    example.stored(scope, EffectKind::LedgerRow);
+    example.history.scopes[scope].early_rollback = Some(EarlyEnd::Confirmed);
+    example.history.scopes[scope].is_repeated = true;
+    example.breaks(&[Rule::UnsafeRepeat]);
+
+    example.history.cuts = 1;
+    example.passes();
+}
+
+#[test]
 fn only_a_key_makes_an_unknown_outcome_retryable() {
     let mut example = Example::default();
     let scope = example.keyed(Outcome::Committed);
