@@ -9,7 +9,8 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
     found.extend(history.replays.iter().filter_map(|replay| check_replay(history, facts, replay)));
 
     for (id, scope) in history.scopes.iter().enumerate() {
-        let survivors = survivors(history, facts, id);
+        let mut survivors = survivors(history, facts, id);
+        survivors.retain(|survivor| !is_repeated_after_own_rollback(history, id, *survivor));
         if let Some(survivor) = survivors.first().filter(|_| scope.is_repeated) {
             found.push(
                 Rule::UnsafeRepeat.because(format!("`retry` has repeated scope {id} despite {survivor:?}")),
@@ -30,7 +31,11 @@ fn check_keys(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
     let has_committed_key = |id: &ScopeId| {
         // After an early commit, an inner call's statements commit one by one, with or without its record.
         let scope = &history.scopes[*id];
-        let is_atomic = scope.transaction == *id || history.transaction_of(*id).early_commit.is_none();
+        let transaction = history.transaction_of(*id);
+        // reference/limits.md: if "A body with `once` continues after its own ROLLBACK or a deadlock", "Its later
+        // statements commit without the record, and a repeat runs them again."
+        let is_atomic = transaction.early_rollback.is_none()
+            && (scope.transaction == *id || transaction.early_commit.is_none());
         scope.key.is_some() && is_atomic && has_left_rows(history, facts, *id)
     };
 
@@ -66,7 +71,8 @@ fn check_replay(history: &History, facts: &Facts, replay: &Replay) -> Option<Vio
     // A transaction sees its own record, even if it rolls back later.
     let scope = &history.scopes[author];
     let is_own_record = *transaction == Some(scope.transaction) && scope.outcome != Outcome::Undone;
-    let is_true = scope.key == Some(*key) && (is_own_record || has_left_rows(history, facts, author));
+    let has_committed = has_left_rows(history, facts, author) && !scope.is_rolled_back_by_body();
+    let is_true = scope.key == Some(*key) && (is_own_record || has_committed);
     (!is_true)
         .then(|| Rule::FalseReplay.because(format!("key {key} has returned the result of scope {author}")))
 }
@@ -78,6 +84,8 @@ enum Survivor {
     SeparateCommit,
     /// A row that the body's own COMMIT or DDL has committed.
     EarlyCommit,
+    /// A row that has committed alone, after the body's own ROLLBACK.
+    RowAfterRollback,
     MyIsamRow,
     /// A row of the scope's own commit.
     OwnCommit,
@@ -94,10 +102,20 @@ fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
         }
         // A savepoint's rows are committed by its transaction, whose own result has to report that.
         EffectKind::LedgerRow if scope.transaction != id => None,
+        EffectKind::LedgerRow if scope.early_rollback.is_some() => Some(Survivor::RowAfterRollback),
         EffectKind::LedgerRow if scope.early_commit.is_some() => Some(Survivor::EarlyCommit),
         EffectKind::LedgerRow => Some(Survivor::OwnCommit),
     });
     classified.collect()
+}
+
+/// Returns `true` if `retry` has repeated scope `id` after a broken connection, which has hidden its body's ROLLBACK.
+///
+/// reference/retry-rules.md, since release 0.1.12: "A body must never send COMMIT or ROLLBACK itself, because a repeat
+/// can then hide or double its writes."
+fn is_repeated_after_own_rollback(history: &History, id: ScopeId, survivor: Survivor) -> bool {
+    let scope = &history.scopes[id];
+    survivor == Survivor::RowAfterRollback && scope.is_repeated && scope.key.is_some() && history.cuts > 0
 }
 
 /// Checks that the error of the call that ran scope `id` admits `survivor`, and invites no harmful repeat.
@@ -133,6 +151,14 @@ fn is_documented_limit(history: &History, id: ScopeId, failure: Failure, survivo
         // reference/nested-failures.md: an inner error can hide an early commit if "The connection fails before
         // the rollback".
         Survivor::EarlyCommit => failure.is_passed_on && history.cuts > 0,
+        // reference/nested-failures.md: an inner error can also hide such a row if "The body ignores a conflict or
+        // runs ROLLBACK itself, and then writes again."
+        // reference/limits.md, on a body with `once` that continues after its own ROLLBACK: "If the connection is
+        // lost too, the error may still be retryable."
+        Survivor::RowAfterRollback => {
+            let may_invite_repeat = history.scopes[id].key.is_some() && history.cuts > 0;
+            failure.is_passed_on || (may_invite_repeat && failure.may_have_committed)
+        }
         // reference/retry-rules.md: "zklock cannot check whether an unreachable server has non-transactional
         // tables, and does not check in an `unfenced` call. The error is then retryable."
         Survivor::MyIsamRow => history.cuts > 0 && !history.scopes[id].is_fenced,
