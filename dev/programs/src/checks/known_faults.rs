@@ -20,8 +20,8 @@ pub(super) fn may_hide_myisam_write(history: &History, id: ScopeId) -> bool {
     lacks_rollback && scope.failure.is_some_and(|failure| failure.is_passed_on)
 }
 
-/// A fenced `requires_new` call is refused on the path of an enclosing `unfenced` call, although the manual says that
-/// it fails only "if both calls fence the same path". Its body does not run, so this affects no data.
+/// A fenced `requires_new` call is refused on the path of an enclosing `unfenced` call, although that call has
+/// locked no fence row. Its body does not run, so this affects no data.
 pub(super) fn may_refuse_requires_new(history: &History, kind: &str) -> bool {
     kind == "nested transaction" && history.has_fenced_call_in_unfenced_one
 }
