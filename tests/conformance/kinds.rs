@@ -135,6 +135,17 @@ async fn permitted(locks: &Locks, permits: u32) -> Result<(), Error> {
     Ok(())
 }
 
+pub(crate) async fn g01_an_inner_call_cannot_downgrade_the_lock_of_an_outer_writer(world: World) -> Outcome {
+    let (one, other) = (world.locks().await?, world.locks().await?);
+    let writer = hold(one.write(PATH)).await?;
+
+    let refused = writer.run(async { one.write(PATH).acquire().await?.downgrade().await }).await?;
+    assert!(matches!(refused, Err(Error::Config { .. })), "{refused:?}");
+    assert!(writer.is_held());
+    assert!(other.read(PATH).try_until_answered().await?.is_none(), "a reader is beside the writer");
+    Ok(writer.release().await?)
+}
+
 pub(crate) async fn g10_a_writer_may_read_and_a_reader_cannot_upgrade(world: World) -> Outcome {
     let locks = world.locks().await?;
     let answer = || async { Ok(42) };

@@ -97,6 +97,7 @@ macro_rules! cases {
                 g10_a_lock_is_reentered_from_inside_another_lock
                 g10_a_future_belongs_to_the_call_chain_that_polls_it
                 g10_a_future_that_moves_to_another_task_cannot_reenter
+                g10_a_future_that_moves_twice_reenters_only_its_own_lock
                 g10_a_wait_that_moves_to_another_task_is_not_a_deadlock
                 g10_a_wait_that_moves_into_a_call_chain_can_be_a_deadlock
                 g10_a_reentrant_body_stops_when_the_outer_lock_is_released
@@ -135,6 +136,7 @@ macro_rules! cases {
                 g09_a_writer_waits_for_earlier_readers_only
                 g09_readers_are_granted_when_the_writer_ahead_is_cancelled
                 a_downgraded_writer_stays_ahead_of_the_next_writer
+                g01_an_inner_call_cannot_downgrade_the_lock_of_an_outer_writer
                 g10_a_writer_may_read_and_a_reader_cannot_upgrade
                 g09_any_released_permit_goes_to_the_first_waiter
                 g01_a_long_queue_gets_exactly_the_configured_permits

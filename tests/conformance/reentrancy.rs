@@ -1,5 +1,6 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio::sync::{Barrier, oneshot};
 use zklock::{Error, Guard, Locks, LostReason};
 use zklock_fixtures::{Outcome, TryUntilAnswered, World, queued, soon};
@@ -101,6 +102,33 @@ pub(crate) async fn g10_a_future_that_moves_to_another_task_cannot_reenter(world
     assert!(!task.is_finished(), "two tasks have one lock");
     a.release().await?;
     soon("the lock", task).await??;
+    Ok(())
+}
+
+pub(crate) async fn g10_a_future_that_moves_twice_reenters_only_its_own_lock(world: World) -> Outcome {
+    let locks = world.locks().await?;
+    let a = locks.mutex("/a").timeout(None).acquire().await?;
+    let b = locks.mutex("/b").timeout(None).acquire().await?;
+    let own = locks.mutex("/own").timeout(None).acquire().await?;
+
+    let (go_on, may_go_on) = oneshot::channel::<()>();
+    let mut call = Box::pin(own.run(async {
+        let _ = may_go_on.await;
+        let mut reentered = Vec::new();
+        for path in ["/a", "/b", "/own"] {
+            reentered.extend(locks.mutex(path).try_until_answered().await?.map(|_| path));
+        }
+        Outcome::Ok(reentered)
+    }));
+    for guard in [&a, &b] {
+        assert!(guard.run(async { call.as_mut().now_or_never().is_none() }).await?);
+    }
+
+    drop(go_on);
+    assert_eq!(soon("the call", call).await??, ["/own"]);
+    for guard in [a, b, own] {
+        guard.release().await?;
+    }
     Ok(())
 }
 

@@ -81,6 +81,25 @@ async fn g01_a_joined_call_waits_for_a_lock_that_its_transaction_has_given_up() 
     called.unwrap();
 }
 
+/// A release normally passes a lock to the next waiter of the process without asking the server. Only the server
+/// knows that a transaction has taken the lock over.
+#[tokio::test]
+async fn g01_a_lock_with_at_least_is_not_passed_on_while_a_transaction_has_it() {
+    let world = World::new(Store::Postgres, Library::Sqlx).await;
+    let guard = world.ours.mutex("/a").at_least(Duration::from_millis(1)).acquire().await.unwrap();
+    let mut tx = world.begin().await;
+    guard.run(Box::pin(lock(&world.ours, "/a", &mut tx))).await.unwrap();
+
+    let waiter = tokio::spawn(world.ours.mutex("/a").acquire());
+    world.queued("/a", 2).await;
+    guard.release().await.unwrap();
+    world.queued("/a", 1).await;
+    assert!(!waiter.is_finished(), "the waiter and the transaction both hold the lock");
+
+    tx.commit().await;
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+}
+
 #[zk_lock(path = ["/a", "/b"], timeout = "1h", locks = locks, transactional(pool = outer))]
 async fn timed(locks: &Locks, outer: &mut PgConnection, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())

@@ -76,6 +76,35 @@ async fn g14_a_repeat_of_a_finished_call_needs_no_lock() -> Outcome {
     Ok(())
 }
 
+#[zk_lock(path = "/refunds", once, wait = "0s", transactional)]
+async fn refund_with_default_locks(result: i64, #[tx] _tx: &mut Connection) -> Result<i64, Problem> {
+    Ok(result)
+}
+
+#[tokio::test]
+async fn g14_a_repeat_with_the_default_locks_needs_no_lock() -> Outcome {
+    let bank = Bank::open().await?;
+    let refund = async |result| bank.locks.scope(Box::pin(refund_with_default_locks(result))).await;
+    assert_eq!(refund(1).await?, 1);
+
+    let _held = bank.locks.mutex("/refunds").acquire().await?;
+    until("the stored result", async || matches!(refund(2).await, Ok(1))).await
+}
+
+#[tokio::test]
+async fn g14_a_stored_result_of_another_type_does_not_run_the_body_again() -> Outcome {
+    let bank = Bank::open().await?;
+    let once = || bank.locks.mutex("/payments/1").once("pay", "key");
+    once().run(&bank.pool, async |_: &mut Connection| Ok::<_, Problem>("paid".to_owned())).await?;
+
+    let repeat =
+        once().run(&bank.pool, async |tx: &mut Connection| super::bank::pay(tx, "key", 1).await).await;
+    let Err(Problem::Lock(error @ Error::Config { .. })) = repeat else { panic!("{repeat:?}") };
+    assert!(error.to_string().contains("cannot be read as the current return type"), "{error}");
+    assert_eq!((bank.count("payments").await?, bank.count("zklock_once").await?), (0, 1));
+    Ok(())
+}
+
 #[tokio::test]
 async fn g14_a_repeat_is_busy_only_until_the_first_call_has_committed() -> Outcome {
     let bank = Bank::open().await?;

@@ -15,6 +15,7 @@ mod joined;
 mod keys;
 pub(crate) mod killed;
 mod logs;
+mod nested_keys;
 mod records;
 mod repeats;
 mod replays;

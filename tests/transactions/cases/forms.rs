@@ -86,6 +86,30 @@ async fn isolated<'a, S: Source<'a, Database>>(
     change(tx).await
 }
 
+#[zk_lock(path = "/stock", locks = locks, transactional(pool = db, requires_new))]
+async fn separate<'a, S: Source<'a, Database>>(
+    locks: &Locks,
+    db: S,
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
+    change(tx).await
+}
+
+/// A joined call would return `Ok` for writes that the application can still roll back.
+#[tokio::test]
+async fn g12_a_function_with_requires_new_refuses_to_join_a_transaction() -> Outcome {
+    let site = Site::open(2).await?;
+    separate(&site.locks, &site.pool).await?;
+
+    let mut outer = site.pool.begin().await?;
+    let refused = separate(&site.locks, &mut outer).await.unwrap_err();
+    assert!(refused.to_string().contains("has the option `requires_new`"), "{refused}");
+
+    outer.commit().await?;
+    assert_eq!(site.changes().await?, 1);
+    Ok(())
+}
+
 #[tokio::test]
 async fn one_function_begins_a_transaction_or_joins_one() -> Outcome {
     let site = Site::open(2).await?;

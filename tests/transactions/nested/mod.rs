@@ -4,6 +4,7 @@
 #![allow(clippy::large_futures, reason = "the tests nest several locked calls")]
 
 mod advice;
+mod confirmed_guesses;
 mod deadlines;
 mod guess;
 mod inner_commits;
@@ -12,8 +13,10 @@ mod live_guards;
 mod lock_timeout;
 mod locking_reads;
 mod lost_transaction;
+mod moved_calls;
 mod read_committed;
 mod readers;
+mod refused_calls;
 mod sea_orm_hooks;
 mod serializable;
 mod shared_holders;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use zklock::{
     Error, Locks, is_retryable,
     sqlx::{self, Connection as _, Pool},
@@ -14,7 +14,7 @@ use zklock_testkit::{Proxy, Request, Rule};
 use super::{
     Connection, Database, empty_database,
     inner::{Inner, Order, copies, create_tables, insert},
-    shop::{Shop, Then},
+    shop::{LONG, Shop, Then},
 };
 
 /// A service whose transactions pass through a proxy.
@@ -76,6 +76,25 @@ impl Service {
         read.inner.call(order, tx).await
     }
 
+    /// Handles the error of a joined call, and then reads from an outdated snapshot under another lock.
+    #[zk_lock(
+        path = "/order", locks = self.locks, transactional(pool = self.pool, isolation = "repeatable read", unfenced)
+    )]
+    async fn read_after_failed_call(&self, #[tx] tx: &mut Connection) -> Result<()> {
+        sqlx::raw_sql(READ).execute(&mut *tx).await?;
+        insert(tx, 1).await?;
+        commit_other_holder(&self.locks, &self.direct).await?;
+
+        assert_eq!(Box::pin(self.decline(tx)).await.unwrap_err().to_string(), "declined");
+        let order = Order { statement: Some(READ), ..Order::new(&self.locks, "free", 1) };
+        Inner::Mutex.call(order, tx).await
+    }
+
+    #[zk_lock(path = "/inner/other", locks = self.locks, transactional(pool = outer, unfenced))]
+    async fn decline(&self, outer: &mut Connection, #[tx] _tx: &mut Connection) -> Result<()> {
+        bail!("declined")
+    }
+
     /// A failed check can leave the call waiting at the row until its `timeout`.
     #[zk_lock(path = "/inner/free", wait = "100ms", timeout = "1s", locks = self.locks, transactional(pool = outer))]
     async fn wait_for_writer(
@@ -112,7 +131,7 @@ async fn g02_no_interruption_lets_a_stale_read_commit() -> Result<()> {
     let mut id = 0;
     let mut wrong = Vec::new();
     for is_fenced in [true, false] {
-        for inner in [Inner::Joined, Inner::Mutex, Inner::Reader] {
+        for inner in [Inner::Joined, Inner::Mutex, Inner::Reader, Inner::Hidden] {
             for nth in 1.. {
                 id += 1;
                 let read = StaleRead { id, inner, nth };
@@ -141,6 +160,17 @@ async fn g02_no_interruption_lets_a_stale_read_commit() -> Result<()> {
 
     assert!(id > 30, "only {id} calls have run");
     assert!(wrong.is_empty(), "{} of {id} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_failed_joined_call_does_not_end_the_checks_of_later_locks() -> Result<()> {
+    let (url, _owner) = empty_database().await?;
+    let service = Service::open(&url).await?;
+
+    let error = Box::pin(service.read_after_failed_call()).await.unwrap_err();
+    assert!(error.to_string().contains("older than its lock") && is_retryable(&*error), "{error}");
+    assert_eq!(copies(&service.direct, 1).await?, 0);
     Ok(())
 }
 
@@ -184,5 +214,18 @@ async fn g07_no_commit_follows_a_check_that_outlasts_the_lock() -> Outcome {
     assert!(check.has_fired());
     assert!(matches!(result, Err(Problem::Lock(Error::Overrun { .. }))), "{result:?}");
     assert_eq!((commits.seen(), shop.has(1).await?), (0, false));
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_no_commit_follows_an_interrupted_check() -> Outcome {
+    let shop = Shop::with_timeout(LONG).await?;
+    let check = shop.proxy.interrupt("RELEASE SAVEPOINT zklock_guard", 1, 0);
+
+    let result = soon("the call", shop.own(1, Then::Succeed)).await;
+    assert!(check.has_fired());
+    let Err(Problem::Lock(error @ Error::NotCommitted { .. })) = result else { panic!("{result:?}") };
+    assert!(!error.to_string().contains("the body ignored"), "{error}");
+    assert!(!shop.has(1).await?);
     Ok(())
 }

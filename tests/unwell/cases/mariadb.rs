@@ -17,6 +17,7 @@ use self::{
 };
 
 mod abandoned;
+mod blocked_repeats;
 mod checked_pool;
 mod conflicts;
 mod demotions;
@@ -31,10 +32,12 @@ mod inner;
 mod inner_deadlocks;
 mod inner_failures;
 mod interrupted;
+mod joined_endings;
 mod open_writers;
 mod repeats;
 mod shop;
 mod stuck;
+mod unproven_commits;
 
 type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;
@@ -91,9 +94,18 @@ async fn pay_once_with_retry(shop: &Shop, id: i64, #[tx] tx: &mut Connection) ->
     write(tx, id, Then::Succeed).await
 }
 
-async fn check_killed_commits(pay: impl AsyncFn(&Shop, i64) -> Result<(), Problem>) -> Outcome {
-    const COMMITTING: &str = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO = 'COMMIT'";
+const COMMITTING: &str = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO = 'COMMIT'";
 
+/// Kills the connection that has committed the entry `id`, and is now waiting for a replica.
+async fn kill_visible_commit(shop: &Shop, id: i64) -> Outcome {
+    until("the commit to be visible", async || shop.has(id).await.is_ok_and(|has| has)).await?;
+
+    let mut operator = shop.direct.acquire().await?;
+    let connection = number(&mut operator, COMMITTING).await?;
+    Ok(run(&mut operator, &format!("KILL {connection}")).await?)
+}
+
+async fn check_killed_commits(pay: impl AsyncFn(&Shop, i64) -> Result<(), Problem>) -> Outcome {
     let server = Server::builder().option("--log-bin=log").option("--rpl-semi-sync-master-timeout=600000");
     let server = server.start().await?;
     let url = server.create_database("replica").await?;
@@ -107,9 +119,7 @@ async fn check_killed_commits(pay: impl AsyncFn(&Shop, i64) -> Result<(), Proble
         let second_commit = shop.proxy.count("_at + INTERVAL");
         let mut operator = shop.direct.acquire().await?;
         let kill = async {
-            until("the commit to be visible", async || shop.has(id).await.is_ok_and(|has| has)).await?;
-            let connection = number(&mut operator, COMMITTING).await?;
-            run(&mut operator, &format!("KILL {connection}")).await?;
+            kill_visible_commit(&shop, id).await?;
 
             if stops_waiting {
                 until("a second commit", async || second_commit.seen() > 0).await?;

@@ -1,0 +1,46 @@
+//! Tests a joined `once` call that finds its stored result while an open transaction has its fence row.
+
+use zklock_fixtures::{Outcome, soon, until};
+use zklock_testkit::Request;
+
+use super::shop::{Form, Shop, Then, run, write};
+
+/// To its caller, this procedure looks like a statement that InnoDB has chosen as the victim of a deadlock.
+const LOSE_DEADLOCK: &str = "CREATE PROCEDURE lose_deadlock() \
+    BEGIN ROLLBACK; SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END";
+
+#[tokio::test]
+async fn g12_a_stored_result_does_not_hide_that_the_transaction_has_ended() -> Outcome {
+    let shop = Shop::open().await?;
+    run(&mut *shop.direct.acquire().await?, LOSE_DEADLOCK).await?;
+    let mut first = shop.direct.begin().await?;
+    shop.call(Form::JoinedOnce, &mut first, 0, Then::Succeed).await?;
+    first.commit().await?;
+
+    let mut writer = shop.direct.begin().await?;
+    shop.call(Form::Joined, &mut writer, 1, Then::Succeed).await?;
+
+    // On a slow machine, the lookup of the stored result can time out.
+    until("the stored result", async || {
+        let Ok(mut outer) = shop.pool.begin().await else { return false };
+        shop.call(Form::JoinedOnce, &mut outer, 0, Then::Succeed).await.is_ok()
+    })
+    .await?;
+
+    for nth in 1.. {
+        let debit = -i64::try_from(nth)?;
+        let mut outer = shop.pool.begin().await?;
+        write(&mut outer, debit, Then::Succeed).await?;
+
+        let deadlock = shop.proxy.replace_request(Request::Any, nth, "CALL lose_deadlock()");
+        let result = soon("the repeat", shop.call(Form::JoinedOnce, &mut outer, 0, Then::Succeed)).await;
+        shop.proxy.heal()?;
+
+        if !deadlock.has_fired() {
+            assert!(nth > 2, "the call has ended before request {nth}: {result:?}");
+            break;
+        }
+        assert!(result.is_err(), "the debit has been rolled back at request {nth}");
+    }
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! Tests a call with `until_commit` and `once` that can neither store its result nor clean up afterwards.
+
+use anyhow::{Result, bail};
+use zklock::{Error, may_have_committed, zk_lock};
+use zklock_fixtures::{Outcome, soon};
+
+use super::{
+    Connection,
+    shop::{LONG, Shop, run},
+};
+
+/// The body deletes the record of its key, so zklock cannot store the result.
+#[zk_lock(path = "/account", once, timeout = LONG, locks = shop.locks, until_commit = tx)]
+async fn pay_and_lose_record(shop: &Shop, tx: &mut Connection) -> Result<()> {
+    Ok(run(tx, "INSERT INTO entries VALUES (1); DELETE FROM zklock_once").await?)
+}
+
+async fn failed_call(shop: &Shop, tx: &mut Connection) -> Result<Error> {
+    match soon("the call", Box::pin(pay_and_lose_record(shop, tx))).await {
+        Ok(()) => bail!("the call has succeeded without its record"),
+        Err(error) => error.downcast(),
+    }
+}
+
+#[tokio::test]
+async fn g12_a_rollback_without_a_reply_is_not_reported_as_done() -> Outcome {
+    let shop = Shop::open().await?;
+    let mut outer = shop.pool.begin().await?;
+    let rollback = shop.proxy.hold_request("ROLLBACK TO SAVEPOINT zklock_until_commit", 1);
+
+    let error = failed_call(&shop, &mut outer).await?;
+    rollback.fired().await?;
+    assert!(matches!(error, Error::NotCommitted { rolled_back: false, .. }), "{error}");
+    Ok(())
+}
+
+/// `NotCommitted` with `rolled_back` would tell the application that it may commit its other writes. PostgreSQL would
+/// answer that COMMIT with a rollback, which sqlx reports as a success.
+#[tokio::test]
+async fn g12_an_interrupted_cleanup_does_not_invite_the_application_to_commit() -> Outcome {
+    let shop = Shop::open().await?;
+    let release = shop.proxy.interrupt("RELEASE SAVEPOINT zklock_until_commit", 1, 0);
+
+    // On a slow machine, the call may stop waiting for its rollback, and then sends no RELEASE.
+    for _ in 0..20 {
+        let error = failed_call(&shop, &mut *shop.pool.begin().await?).await?;
+        assert!(may_have_committed(&error), "{error}");
+        if release.has_fired() {
+            return Ok(());
+        }
+    }
+    Err("no call has released its savepoint".into())
+}
