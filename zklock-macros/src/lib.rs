@@ -236,7 +236,7 @@ use crate::{
 /// | `pool = db` | Accepts a pool or a transaction to join, if the parameter is `db: impl zklock::Source<'_, Postgres>`. |
 /// | `isolation = "serializable"` | Sets the isolation level. The others are `"repeatable read"`, `"read committed"` and `"read uncommitted"`. SQLite is always serializable. |
 /// | `unfenced` | Skips the fence row, so a call that has lost its lock without noticing can still commit. |
-/// | `requires_new` | Begins a separate transaction although the caller has one open in the same database. The call fails on SQLite. Unless it is `unfenced`, it also fails if the outer call has locked one of its paths. |
+/// | `requires_new` | Begins a separate transaction although the caller has one open in the same database. The call fails on SQLite. A fenced call also fails on a path that the outer call has locked. |
 /// | `commit_if = function` | Decides from the return value whether to commit, with a `fn(&R) -> bool`. Without it, only `Ok` commits. `once` can [store a committed `Err`](../zklock/manual/guides/once/index.html#stored-results). |
 ///
 /// A call gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html#two-forms-of-lock-in-a-database)

@@ -235,19 +235,23 @@ impl<DB: Database> Joined<'_, DB> {
     /// Does what `Drop` cannot do for a call that has failed before its body. This ends a connection that is stuck,
     /// and turns MySQL's `profiling` off unless an outer transaction of zklock will do that.
     ///
-    /// A rollback would restore the setting too. But its message has several statements, and the tool that has
-    /// interrupted this call could make the connection hang by interrupting one of them.
-    pub(super) async fn prepare_drop(&mut self) {
+    /// A rollback would restore the setting too. But its message has several statements, and a `KILL QUERY` between
+    /// them could make the connection hang.
+    pub(super) async fn prepare_drop(&mut self) -> sqlx::Result<()> {
         let must_restore = DB::ENDS_ON_CONFLICT && self.stale_since.is_some() && self.has_watched.is_none();
-        if !must_restore {
-            return self.kill_if_stuck().await;
+        if must_restore {
+            if !self.read_replies(self.patience.for_pending_reply()).await {
+                return Ok(());
+            }
+            if let Ok(restored) =
+                timeout(limits::RESTORE_TIMEOUT, DB::stop_watching(&mut self.connection)).await
+            {
+                return restored;
+            }
         }
 
-        if self.read_replies(self.patience.for_pending_reply()).await
-            && timeout(limits::RESTORE_TIMEOUT, DB::stop_watching(&mut self.connection)).await.is_err()
-        {
-            self.kill_if_stuck().await;
-        }
+        self.kill_if_stuck().await;
+        Ok(())
     }
 
     /// Ends the application's connection if it waits for a reply that the server will never send.

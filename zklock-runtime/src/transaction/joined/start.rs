@@ -384,11 +384,18 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Dropping `self` would only queue a rollback to the savepoint, which fails if the transaction has ended. On
     /// PostgreSQL, the savepoints of many calls that got `Busy` would pile up.
     pub(crate) async fn give_up(mut self, error: Error) -> Error {
-        if matches!(error, Error::Busy { .. }) || may_have_ended_transaction::<DB>(&error) {
-            return boxed(self.joined.roll_back_after_error(Stage::Start, error)).await.1;
-        }
-        boxed(self.joined.prepare_drop()).await;
-        error
+        let error = if matches!(error, Error::Busy { .. }) || may_have_ended_transaction::<DB>(&error) {
+            error
+        } else {
+            match boxed(self.joined.prepare_drop()).await {
+                // Galera can answer any statement with a conflict.
+                Err(conflict) if may_have_ended_transaction::<DB>(&conflict) => {
+                    self.joined.to_error(conflict)
+                }
+                _ => return error,
+            }
+        };
+        boxed(self.joined.roll_back_after_error(Stage::Start, error)).await.1
     }
 
     /// Rolls back to the savepoint, after the call has found a fence row locked.
