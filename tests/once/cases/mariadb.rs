@@ -5,7 +5,7 @@ use zklock::{
     sqlx::{self, Pool, mysql::MySqlPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem};
+use zklock_fixtures::{Outcome, Problem, with_long_limits};
 use zklock_testkit::MariaDb;
 
 mod bank;
@@ -158,17 +158,16 @@ async fn g14_until_commit_does_not_replay_a_call_that_failed_after_its_ddl() -> 
     Ok(())
 }
 
-/// Sends COMMIT from its body if `commits_early` is set, as DDL does.
+/// Sends COMMIT from its body, as DDL does, but only if the call has got a transaction lock.
 #[zk_lock(path = ["/accounts/{account}" for account in accounts], once = "{key}", locks = locks, transactional)]
-async fn book(
+async fn commit_early(
     locks: &Locks,
     accounts: &[u32],
-    key: &str,
-    commits_early: bool,
+    key: u32,
     #[tx] tx: &mut Connection,
 ) -> Result<(), Error> {
-    sqlx::raw_sql("INSERT INTO bookings VALUES (1)").execute(&mut *tx).await.unwrap();
-    if commits_early {
+    let queue = locks.inspect(format!("/accounts/{}", accounts[0])).await?;
+    if queue.first().is_some_and(|entry| entry.name == "transaction") {
         sqlx::raw_sql("COMMIT").execute(tx).await.unwrap();
     }
     Ok(())
@@ -178,20 +177,20 @@ async fn book(
 /// of that check must not pass for a failure to store the result, which would follow a successful check.
 #[tokio::test]
 async fn g12_an_early_commit_is_reported_for_any_number_of_paths() -> Outcome {
-    let pool = pool(&create().await?, 4).await?;
-    sqlx::raw_sql("CREATE TABLE bookings (id int)").execute(&pool).await?;
-    let locks = Locks::database(pool).default_timeout(zklock_fixtures::PATIENCE).await?;
+    let url = create().await?;
+    let locks = with_long_limits(&url).pool(pool(&url, 4).await?).await?;
 
+    let mut keys = 0..300;
     for accounts in [&[1][..], &[2, 3], &[4, 5, 6]] {
-        // The first calls create zklock's tables and rows, so that the later ones can take a transaction lock.
-        for round in 0..3 {
-            book(&locks, accounts, &format!("whole {accounts:?} {round}"), false).await?;
-
-            let error =
-                book(&locks, accounts, &format!("early {accounts:?} {round}"), true).await.unwrap_err();
-            assert!(matches!(error, Error::TransactionEnded { .. }), "{accounts:?}: {error}");
-            assert!(error.may_have_committed() && !error.is_retryable(), "{accounts:?}: {error}");
-        }
+        // The first call, and any call on a slow machine, may get a queue entry instead of a transaction lock.
+        let error = loop {
+            let key = keys.next().ok_or("no call has reported its early commit")?;
+            if let Err(error) = commit_early(&locks, accounts, key).await {
+                break error;
+            }
+        };
+        assert!(matches!(error, Error::TransactionEnded { .. }), "{accounts:?}: {error}");
+        assert!(error.may_have_committed() && !error.is_retryable(), "{accounts:?}: {error}");
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Tests a joined `once` call that finds its stored result while an open transaction has its fence row.
 
+use std::time::{Duration, Instant};
+
 use zklock_fixtures::{Outcome, soon, until};
 use zklock_testkit::Request;
 
@@ -8,6 +10,9 @@ use super::shop::{Form, Shop, Then, run, write};
 /// To its caller, this procedure looks like a statement that InnoDB has chosen as the victim of a deadlock.
 const LOSE_DEADLOCK: &str = "CREATE PROCEDURE lose_deadlock() \
     BEGIN ROLLBACK; SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END";
+
+/// How long a call waits at least for the reply to a rollback. A later reply reaches the caller's next statement.
+const WAIT_FOR_ROLLBACK: Duration = Duration::from_secs(2);
 
 #[tokio::test]
 async fn g12_a_stored_result_does_not_hide_that_the_transaction_has_ended() -> Outcome {
@@ -33,6 +38,7 @@ async fn g12_a_stored_result_does_not_hide_that_the_transaction_has_ended() -> O
         write(&mut outer, debit, Then::Succeed).await?;
 
         let deadlock = shop.proxy.replace_request(Request::Any, nth, "CALL lose_deadlock()");
+        let start = Instant::now();
         let result = soon("the repeat", shop.call(Form::JoinedOnce, &mut outer, 0, Then::Succeed)).await;
         shop.proxy.heal()?;
 
@@ -40,7 +46,9 @@ async fn g12_a_stored_result_does_not_hide_that_the_transaction_has_ended() -> O
             assert!(nth > 2, "the call has ended before request {nth}: {result:?}");
             break;
         }
-        assert!(result.is_err(), "the debit has been rolled back at request {nth}");
+        let has_reported =
+            result.is_err() || (start.elapsed() >= WAIT_FOR_ROLLBACK && outer.commit().await.is_err());
+        assert!(has_reported, "the debit has been rolled back at request {nth}");
     }
     Ok(())
 }

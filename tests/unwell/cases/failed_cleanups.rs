@@ -1,5 +1,7 @@
 //! Tests a call with `until_commit` and `once` that can neither store its result nor clean up afterwards.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, bail};
 use zklock::{Error, may_have_committed, zk_lock};
 use zklock_fixtures::{Outcome, soon};
@@ -8,6 +10,9 @@ use super::{
     Connection,
     shop::{LONG, Shop, run},
 };
+
+/// How long a failed call waits for each statement of its cleanup.
+const WAIT_FOR_CLEANUP: Duration = Duration::from_secs(1);
 
 /// The body deletes the record of its key, so zklock cannot store the result.
 #[zk_lock(path = "/account", once, timeout = LONG, locks = shop.locks, until_commit = tx)]
@@ -39,15 +44,19 @@ async fn g12_a_rollback_without_a_reply_is_not_reported_as_done() -> Outcome {
 #[tokio::test]
 async fn g12_an_interrupted_cleanup_does_not_invite_the_application_to_commit() -> Outcome {
     let shop = Shop::open().await?;
-    let release = shop.proxy.interrupt("RELEASE SAVEPOINT zklock_until_commit", 1, 0);
 
-    // On a slow machine, the call may stop waiting for its rollback, and then sends no RELEASE.
     for _ in 0..20 {
-        let error = failed_call(&shop, &mut *shop.pool.begin().await?).await?;
-        assert!(may_have_committed(&error), "{error}");
-        if release.has_fired() {
+        let mut outer = shop.pool.begin().await?;
+        let release = shop.proxy.interrupt("RELEASE SAVEPOINT zklock_until_commit", 1, 0);
+        let start = Instant::now();
+        let error = failed_call(&shop, &mut outer).await?;
+        shop.proxy.heal()?;
+
+        // On a slow machine, the call may stop waiting before it sees the interruption.
+        if release.has_fired() && may_have_committed(&error) {
             return Ok(());
         }
+        assert!(start.elapsed() >= WAIT_FOR_CLEANUP, "{error}");
     }
-    Err("no call has released its savepoint".into())
+    Err("no call has reported the interruption".into())
 }

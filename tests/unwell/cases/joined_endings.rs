@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use zklock::{Error, Locks, TestClock, may_have_committed, zk_lock};
 use zklock_fixtures::with_long_limits;
 
@@ -42,16 +42,18 @@ async fn g06_a_joined_call_is_undone_if_its_timeout_passes_just_after_its_body()
     let clock = TestClock::new();
     let locks = with_long_limits("memory:").test_clock(&clock).pool(pool.clone()).await?;
 
-    let mut outer = pool.begin().await?;
-    insert(&mut outer, OUTER).await?;
-    let error = Box::pin(finish_late(&locks, clock, &mut outer)).await.unwrap_err();
-    assert!(matches!(error.downcast_ref(), Some(Error::Overrun { .. })), "{error}");
-
     // On a slow machine, the call may stop waiting for its rollback. The application must then give up.
-    let may_go_on = !may_have_committed(&*error);
-    if may_go_on {
-        outer.commit().await?;
+    for _ in 0..20 {
+        let mut outer = pool.begin().await?;
+        insert(&mut outer, OUTER).await?;
+        let error = Box::pin(finish_late(&locks, clock.clone(), &mut outer)).await.unwrap_err();
+        assert!(matches!(error.downcast_ref(), Some(Error::Overrun { .. })), "{error}");
+
+        if !may_have_committed(&*error) {
+            outer.commit().await?;
+            assert_eq!((copies(&pool, OUTER).await?, copies(&pool, INNER).await?), (1, 0));
+            return Ok(());
+        }
     }
-    assert_eq!((copies(&pool, OUTER).await?, copies(&pool, INNER).await?), (usize::from(may_go_on), 0));
-    Ok(())
+    bail!("no call has confirmed its rollback")
 }

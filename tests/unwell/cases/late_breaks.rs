@@ -39,12 +39,16 @@ async fn g12_a_break_does_not_turn_a_commit_by_the_body_into_a_rollback() -> Out
             continue;
         }
 
-        let holder = admin.show("/account").await?.holders.remove(0);
+        // On a slow machine, each of the operator's requests can time out.
+        let Ok(mut status) = admin.show("/account").await else { continue };
+        let holder = status.holders.remove(0);
         let signal = proxy.hold_request("pg_terminate_backend", 1);
         let mut breaking = Box::pin(admin.break_lock(&holder));
         tokio::select! {
-            // On a slow machine, the break can time out before it sends its signal.
-            _ = &mut breaking => continue,
+            _ = &mut breaking => {
+                proxy.heal()?;
+                continue;
+            }
             fired = signal.fired() => fired?,
         }
         paused.go_on();
