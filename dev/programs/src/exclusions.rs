@@ -3,6 +3,7 @@
 //! The generator consults these rules to choose useful steps. The interpreter consults them again and skips
 //! a forbidden step, so the shrinker may remove any part of a program. The quotations are from release 0.1.11.
 
+use crate::history::ScopeId;
 use crate::language::{Account, Call, Form, Isolation, Kind, Round, Step, UNFAIR, contains};
 use crate::setups::{Dialect, Setup};
 
@@ -233,8 +234,8 @@ impl Position {
     }
 }
 
-/// Returns `true` if zklock accepts the options of `call` together. The quotations without a page are errors of
-/// the macro. [`Kind`] has no unfair reader, writer or permit, because such a lock "is always fair".
+/// Returns `true` if zklock accepts the options of `call` together. The quotations without a page are the macro's
+/// error messages. [`Kind`] has no unfair reader, writer or permit, because such a lock "is always fair".
 fn compiles(call: &Call) -> bool {
     let is_transactional = call.form.is_transactional();
     let begins_transaction = is_transactional && call.form.begins_transaction();
@@ -281,8 +282,8 @@ fn has_method(call: &Call) -> bool {
 pub(crate) struct RequestedPaths {
     pub(crate) all: Vec<Account>,
     pub(crate) fenced: Vec<Account>,
-    /// The paths of shared and unfenced locks that a transaction keeps.
-    pub(crate) kept_without_fence: Vec<Account>,
+    /// The paths of shared and unfenced locks, each with the transaction that keeps it.
+    pub(crate) kept_without_fence: Vec<(Account, ScopeId)>,
 }
 
 /// What the transactions around a `requires_new` call rule out for the steps inside that call.

@@ -27,13 +27,13 @@ pub(crate) struct History {
     /// The accounts whose unfenced inner lock a `requires_new` call may have re-entered above READ COMMITTED, on
     /// MariaDB or MySQL.
     pub(crate) accounts_with_hidden_stale_reads: BTreeSet<Account>,
-    /// Whether a fenced `requires_new` call has asked for the path of an enclosing `unfenced` call.
-    pub(crate) has_fenced_call_in_unfenced_one: bool,
+    /// The paths of each fenced `requires_new` call that has asked for a path of an enclosing `unfenced` call.
+    pub(crate) paths_fenced_in_unfenced_calls: BTreeSet<String>,
     /// The kind and the message of each error of zklock.
     pub(crate) errors: Vec<(&'static str, String)>,
     /// How many cuts the programs have asked the proxies for.
     pub(crate) cuts: usize,
-    /// How many locked calls have started in the application's transactions, and have not returned by themselves.
+    /// How many locked calls have started in the application's transactions, and were dropped or have lost their lock.
     pub(crate) unfinished_calls_of_application: usize,
     /// A line for each event, for the person who reads a failure.
     pub(crate) log: Vec<String>,
@@ -117,6 +117,8 @@ pub(crate) enum EarlyEnd {
 pub(crate) struct Effect {
     pub(crate) scope: ScopeId,
     pub(crate) kind: EffectKind,
+    /// Whether a body had already sent ROLLBACK in the effect's transaction.
+    pub(crate) follows_rollback: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -198,7 +200,8 @@ impl History {
     }
 
     pub(crate) fn add_effect(&mut self, scope: ScopeId, kind: EffectKind) -> Tag {
-        self.effects.push(Effect { scope, kind });
+        let follows_rollback = self.transaction_of(scope).early_rollback.is_some();
+        self.effects.push(Effect { scope, kind, follows_rollback });
         self.effects.len() - 1
     }
 

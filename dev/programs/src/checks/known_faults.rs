@@ -5,10 +5,12 @@
 
 use crate::history::{History, ScopeId};
 
-/// A call that is dropped in the application's transaction can leave `profiling` on, because `Drop` cannot
-/// safely send a statement. That costs the server some time, and affects no data.
+/// A call in the application's transaction can leave `profiling` on if it is dropped, because `Drop` cannot safely
+/// send a statement. So can a call that loses its lock while a reply is late. That costs the server some time, and
+/// affects no data.
 pub(crate) fn may_leave_setting(history: &History, setting: &str) -> bool {
-    setting == "profiling=ON" && history.unfinished_calls_of_application > 0
+    // MariaDB shows the setting as a word, and MySQL as a number.
+    matches!(setting, "profiling=ON" | "profiling=1") && history.unfinished_calls_of_application > 0
 }
 
 /// A call passes on the retryable error of an inner call, although its own body has written to a non-transactional
@@ -22,6 +24,7 @@ pub(super) fn may_hide_myisam_write(history: &History, id: ScopeId) -> bool {
 
 /// A fenced `requires_new` call is refused on the path of an enclosing `unfenced` call, although that call has
 /// locked no fence row. Its body does not run, so this affects no data.
-pub(super) fn may_refuse_requires_new(history: &History, kind: &str) -> bool {
-    kind == "nested transaction" && history.has_fenced_call_in_unfenced_one
+pub(super) fn may_refuse_requires_new(history: &History, kind: &str, message: &str) -> bool {
+    let is_named = |path: &String| message.contains(&format!("\"{path}\""));
+    kind == "nested transaction" && history.paths_fenced_in_unfenced_calls.iter().any(is_named)
 }

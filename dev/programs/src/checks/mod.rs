@@ -12,7 +12,7 @@ mod tests;
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::history::{EffectKind, Facts, History, ScopeId};
+use crate::history::{Effect, EffectKind, Facts, History, ScopeId};
 
 #[derive(Debug)]
 pub(crate) struct Violation {
@@ -64,9 +64,13 @@ pub(crate) fn check(history: &History, facts: &Facts) -> Vec<Violation> {
 
 /// Returns `true` if the ledger has a row of `scope`, or of a savepoint inside it.
 fn has_left_rows(history: &History, facts: &Facts, scope: ScopeId) -> bool {
-    history.effects_inside(scope).any(|(tag, effect)| {
-        effect.kind == EffectKind::LedgerRow
-            && history.is_same_transaction(effect.scope, scope)
-            && facts.count(tag) > 0
+    rows_left(history, facts, scope).next().is_some()
+}
+
+/// Returns the rows of `scope`, and of the savepoints inside it, that are in the ledger.
+fn rows_left<'a>(history: &'a History, facts: &Facts, scope: ScopeId) -> impl Iterator<Item = &'a Effect> {
+    history.effects_inside(scope).filter_map(move |(tag, effect)| {
+        let is_row = effect.kind == EffectKind::LedgerRow && history.is_same_transaction(effect.scope, scope);
+        (is_row && facts.count(tag) > 0).then_some(effect)
     })
 }

@@ -33,7 +33,7 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
     let has_early_end = history.scopes.iter().any(Scope::has_ended_early);
     let is_explained = |kind: &str, message: &str| {
         (has_early_end && kind == "config" && message.contains("is in no transaction"))
-            || known_faults::may_refuse_requires_new(history, kind)
+            || known_faults::may_refuse_requires_new(history, kind, message)
     };
     let unexpected =
         history.errors.iter().filter(|(kind, message)| !is_expected(kind) && !is_explained(kind, message));
@@ -61,7 +61,9 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
     let may_have_overtaken = history.accounts_of_unfenced_calls.contains(&account)
         && payments().any(|(tag, _)| {
             let transaction = history.transaction_of(history.effects[*tag].scope);
-            transaction.has_slow_commit || transaction.may_have_unknown_outcome()
+            transaction.has_slow_commit
+                || transaction.outcome == Outcome::Unknown
+                || (transaction.may_have_unknown_outcome() && history.cuts > 0)
         });
 
     // reference/nested-failures.md: if "On MariaDB or MySQL, a `requires_new` call re-enters a shared or unfenced
@@ -80,11 +82,14 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
 
 fn check_row(history: &History, facts: &Facts, tag: Tag, effect: &Effect) -> Option<Violation> {
     // reference/errors.md: after a body has ended its transaction, the writes are committed "possibly in part".
-    if history.transaction_of(effect.scope).has_ended_early() {
+    let transaction = history.transaction_of(effect.scope);
+    let is_rolled_back = transaction.is_rolled_back_by_body() && !effect.follows_rollback;
+    if transaction.has_ended_early() && !is_rolled_back {
         return None;
     }
 
-    let rule = match (must_survive(history, facts, effect.scope), facts.count(tag)) {
+    let must_exist = !is_rolled_back && must_survive(history, facts, effect.scope);
+    let rule = match (must_exist, facts.count(tag)) {
         (true, 1) | (false, 0) => return None,
         (true, 0) => Rule::MissingWrite,
         _ => Rule::SurvivingWrite,

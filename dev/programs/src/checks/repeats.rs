@@ -1,6 +1,6 @@
 //! Checks that a key commits once (G14), and that nothing repeats a commit or invites its caller to.
 
-use super::{Rule, Violation, has_left_rows, known_faults};
+use super::{Rule, Violation, has_left_rows, known_faults, rows_left};
 use crate::history::{EffectKind, Facts, Failure, History, Outcome, Replay, ScopeId};
 use crate::language::Form;
 
@@ -31,12 +31,12 @@ fn check_keys(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
     let has_committed_key = |id: &ScopeId| {
         // After an early commit, an inner call's statements commit one by one, with or without its record.
         let scope = &history.scopes[*id];
-        let transaction = history.transaction_of(*id);
+        let is_atomic = scope.transaction == *id || history.transaction_of(*id).early_commit.is_none();
+
         // reference/limits.md: if "A body with `once` continues after its own ROLLBACK or a deadlock", "Its later
         // statements commit without the record, and a repeat runs them again."
-        let is_atomic = transaction.early_rollback.is_none()
-            && (scope.transaction == *id || transaction.early_commit.is_none());
-        scope.key.is_some() && is_atomic && has_left_rows(history, facts, *id)
+        let has_record = rows_left(history, facts, *id).any(|row| !row.follows_rollback);
+        scope.key.is_some() && is_atomic && has_record
     };
 
     let authors: Vec<_> = (0..history.scopes.len()).filter(has_committed_key).collect();
@@ -102,7 +102,7 @@ fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
         }
         // A savepoint's rows are committed by its transaction, whose own result has to report that.
         EffectKind::LedgerRow if scope.transaction != id => None,
-        EffectKind::LedgerRow if scope.early_rollback.is_some() => Some(Survivor::RowAfterRollback),
+        EffectKind::LedgerRow if effect.follows_rollback => Some(Survivor::RowAfterRollback),
         EffectKind::LedgerRow if scope.early_commit.is_some() => Some(Survivor::EarlyCommit),
         EffectKind::LedgerRow => Some(Survivor::OwnCommit),
     });
@@ -111,8 +111,8 @@ fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
 
 /// Returns `true` if `retry` has repeated scope `id` after a broken connection, which has hidden its body's ROLLBACK.
 ///
-/// reference/retry-rules.md, since release 0.1.12: "A body must never send COMMIT or ROLLBACK itself, because a repeat
-/// can then hide or double its writes."
+/// reference/limits.md, on a body with `once` that continues after its own ROLLBACK: "If the connection is lost too,
+/// the error may still be retryable". Since release 0.1.12, that sentence adds: "and `retry` may repeat the body."
 fn is_repeated_after_own_rollback(history: &History, id: ScopeId, survivor: Survivor) -> bool {
     let scope = &history.scopes[id];
     survivor == Survivor::RowAfterRollback && scope.is_repeated && scope.key.is_some() && history.cuts > 0

@@ -160,6 +160,19 @@ fn neither_a_success_nor_work_follows_a_bodys_rollback() {
 }
 
 #[test]
+fn only_the_rows_after_a_bodys_rollback_may_survive() {
+    let mut example = Example::default();
+    let scope = example.transaction(Outcome::Unknown);
+    let earlier = example.history.add_effect(scope, EffectKind::LedgerRow);
+    example.history.scopes[scope].early_rollback = Some(EarlyEnd::Confirmed);
+    example.stored(scope, EffectKind::LedgerRow);
+    example.passes();
+
+    example.facts.rows.push((earlier, None));
+    example.breaks(&[Rule::SurvivingWrite]);
+}
+
+#[test]
 fn an_unfenced_call_may_overtake_only_a_late_commit() {
     let mut example = Example::default();
     example.history.accounts_of_unfenced_calls.insert(3);
@@ -289,8 +302,8 @@ fn retry_does_not_repeat_a_surviving_write() {
 fn only_a_broken_connection_excuses_a_repeat_after_a_bodys_rollback() {
     let mut example = Example::default();
     let scope = example.keyed(Outcome::Undone);
-    example.stored(scope, EffectKind::LedgerRow);
     example.history.scopes[scope].early_rollback = Some(EarlyEnd::Confirmed);
+    example.stored(scope, EffectKind::LedgerRow);
     example.history.scopes[scope].is_repeated = true;
     example.breaks(&[Rule::UnsafeRepeat]);
 

@@ -57,7 +57,10 @@ pub(super) async fn run(
     context.stage.history.borrow_mut().unfinished_calls_of_application += counts;
     let finished_call = async {
         let result = running.start(connection.as_mut().map(Connection::reborrow)).await;
-        context.stage.history.borrow_mut().unfinished_calls_of_application -= counts;
+        let error = result.as_ref().err().and_then(anyhow::Error::downcast_ref);
+        if !matches!(error, Some(Error::Overrun { .. } | Error::Lost { .. })) {
+            context.stage.history.borrow_mut().unfinished_calls_of_application -= counts;
+        }
         result
     };
     let result = unless_cancelled(call.cancel, finished_call).await;

@@ -338,22 +338,31 @@ impl Context {
     /// Records the paths of `call`, and those that it shares with the transactions around a `requires_new` call.
     fn note_call(&self, call: &Call) {
         self.note_request(&call.paths);
+        let mut history = self.stage.history.borrow_mut();
         let mut paths = self.program.paths.borrow_mut();
         if call.is_fenced() {
             paths.fenced.extend(&call.paths);
-        } else if call.form.keeps_lock() {
-            paths.kept_without_fence.extend(&call.paths);
+        } else if let Some(scope) = self.scope.filter(|_| call.form.keeps_lock()) {
+            let transaction = history.scopes[scope].transaction;
+            paths.kept_without_fence.extend(call.paths.iter().map(|account| (*account, transaction)));
         }
 
-        let mut history = self.stage.history.borrow_mut();
         if self.stage.setup.dialect() == Dialect::MySql && !self.position.reads_latest_commits() {
+            let enclosing: Vec<_> =
+                self.scope.into_iter().flat_map(|scope| history.enclosing(scope)).collect();
             let kept = &self.outer.paths.kept_without_fence;
-            let reentered = call.paths.iter().filter(|account| kept.contains(account));
+            let is_kept =
+                |account: &&Account| enclosing.iter().any(|scope| kept.contains(&(**account, *scope)));
+            let reentered = call.paths.iter().filter(is_kept);
             history.accounts_with_hidden_stale_reads.extend(reentered);
         }
-        history.has_fenced_call_in_unfenced_one |= call.form == Form::RequiresNew
-            && call.is_fenced()
-            && call.paths.iter().any(|account| self.unfenced_paths.contains(account));
+
+        let has_unfenced_path = call.paths.iter().any(|account| self.unfenced_paths.contains(account));
+        if call.form == Form::RequiresNew && call.is_fenced() && has_unfenced_path {
+            let paths =
+                call.paths.iter().map(|account| format!("/accounts/{}", self.stage.segment(*account)));
+            history.paths_fenced_in_unfenced_calls.extend(paths);
+        }
     }
 
     fn note_request(&self, accounts: &[Account]) {
