@@ -168,7 +168,7 @@ async fn commit_early(
 ) -> Result<(), Error> {
     let queue = locks.inspect(format!("/accounts/{}", accounts[0])).await?;
     if queue.first().is_some_and(|entry| entry.name == "transaction") {
-        sqlx::raw_sql("COMMIT").execute(tx).await.unwrap();
+        sqlx::raw_sql("COMMIT").execute(tx).await.expect("the body can commit");
     }
     Ok(())
 }

@@ -85,7 +85,8 @@ impl Service {
         insert(tx, 1).await?;
         commit_other_holder(&self.locks, &self.direct).await?;
 
-        assert_eq!(Box::pin(self.decline(tx)).await.unwrap_err().to_string(), "declined");
+        let error = Box::pin(self.decline(tx)).await.expect_err("the body declines");
+        assert_eq!(error.to_string(), "declined");
         let order = Order { statement: Some(READ), ..Order::new(&self.locks, "free", 1) };
         Inner::Mutex.call(order, tx).await
     }

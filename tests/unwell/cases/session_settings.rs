@@ -101,7 +101,7 @@ impl Outer {
         match self {
             Self::LockedCall => drop(locks.mutex("/order").transaction_on::<MySql, _, _>(pool, body).await),
             Self::Application => {
-                let mut tx = pool.begin().await.unwrap();
+                let mut tx = pool.begin().await.expect("the pool has a connection");
                 drop(body(&mut tx).await);
             }
         }
