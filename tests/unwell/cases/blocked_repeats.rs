@@ -8,7 +8,7 @@ use zklock_testkit::Request;
 use super::shop::{Form, Shop, Then, run, write};
 
 /// To its caller, this procedure looks like a statement that InnoDB has chosen as the victim of a deadlock.
-const LOSE_DEADLOCK: &str = "CREATE PROCEDURE lose_deadlock() \
+pub(super) const LOSE_DEADLOCK: &str = "CREATE PROCEDURE lose_deadlock() \
     BEGIN ROLLBACK; SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END";
 
 /// How long a call waits at least for the reply to a rollback. A later reply reaches the caller's next statement.

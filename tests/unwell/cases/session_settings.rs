@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use zklock::{
-    Locks,
+    Error, Locks,
     sqlx::{self, MySql, MySqlPool, Row as _, mysql::MySqlPoolOptions},
 };
 use zklock_fixtures::{empty, with_long_limits};
@@ -12,7 +12,8 @@ use zklock_testkit::{Proxy, Request};
 
 use super::{
     Connection,
-    inner::{Inner, Order, create_tables},
+    blocked_repeats::LOSE_DEADLOCK,
+    inner::{Inner, Order, copies, create_tables, insert},
 };
 
 /// Returns the session's settings, except those that change by themselves. The size of the history matters only
@@ -27,56 +28,105 @@ async fn settings(pool: &MySqlPool) -> Result<Vec<(String, String)>> {
         .collect()
 }
 
-/// Commits another holder of the inner lock after the snapshot of `tx`, which makes an inner call turn `profiling` on.
-async fn outdate_snapshot(locks: &Locks, direct: &MySqlPool, tx: &mut Connection) -> Result<()> {
-    sqlx::raw_sql("SELECT * FROM entries").execute(tx).await?;
+/// The text of the statement that turns `profiling` on.
+const TURN_ON: &str = "profiling_history_size = 100, profiling = 1";
 
-    let locks = locks.clone();
-    let mut other = direct.begin().await?;
-    let holder = async move {
-        locks.mutex("/inner/free").until_commit(&mut other).await?;
-        anyhow::Ok(other.commit().await?)
-    };
-    tokio::spawn(holder).await?
+/// A pool with one connection behind a proxy, and a second pool that bypasses the proxy.
+struct Session {
+    pool: MySqlPool,
+    direct: MySqlPool,
+    proxy: Proxy,
+    locks: Locks,
+    usual: Vec<(String, String)>,
 }
 
-#[tokio::test]
-async fn a_call_that_is_dropped_at_any_request_leaves_no_setting() -> Result<()> {
-    let (url, _owner) = empty::mariadb().await?;
-    let direct = create_tables(&url).await?;
-    let proxy = Proxy::start(&url).await?;
-    let pool = MySqlPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
-    let locks = with_long_limits("memory:").pool(direct.clone()).await?;
-    let usual = settings(&pool).await?;
+impl Session {
+    async fn open(url: &str, options: MySqlPoolOptions) -> Result<Self> {
+        let direct = create_tables(url).await?;
+        let proxy = Proxy::start(url).await?;
+        let pool = options.max_connections(1).connect(&proxy.url(url)).await?;
+        let locks = with_long_limits("memory:").pool(direct.clone()).await?;
+        let usual = settings(&pool).await?;
+        Ok(Self { pool, direct, proxy, locks, usual })
+    }
 
-    let mut id = 0;
-    for inner in [Inner::Joined, Inner::UntilCommit, Inner::Mutex, Inner::Reader] {
+    /// Calls `inner` after another holder has outdated the snapshot of `tx`, which makes it turn `profiling` on.
+    async fn call(&self, inner: Inner, tx: &mut Connection) -> Result<()> {
+        sqlx::raw_sql("SELECT * FROM entries").execute(&mut *tx).await?;
+
+        let locks = self.locks.clone();
+        let mut other = self.direct.begin().await?;
+        let holder = async move {
+            locks.mutex("/inner/free").until_commit(&mut other).await?;
+            anyhow::Ok(other.commit().await?)
+        };
+        tokio::spawn(holder).await??;
+
+        inner.call(Order { statement: Some("DO 0"), ..Order::new(&self.locks, "free", 0) }, tx).await
+    }
+
+    async fn changed_settings(&self) -> Result<Vec<(String, String)>> {
+        let current = settings(&self.pool).await?;
+        Ok(current.into_iter().filter(|setting| !self.usual.contains(setting)).collect())
+    }
+
+    /// Drops the transaction at each of its requests in turn, and checks the settings afterwards.
+    async fn drop_at_each_request(&self, outer: Outer, inner: Inner) -> Result<()> {
         for nth in 1.. {
-            id += 1;
-            let reply = proxy.hold_reply(Request::Any, nth);
-            let body = async |tx: &mut Connection| {
-                outdate_snapshot(&locks, &direct, tx).await?;
-                inner.call(Order { statement: Some("DO 0"), ..Order::new(&locks, "free", id) }, tx).await
-            };
-            let call = Box::pin(locks.mutex("/order").transaction_on::<MySql, _, _>(&pool, body));
+            let reply = self.proxy.hold_reply(Request::Any, nth);
+            let turned_on = self.proxy.count(TURN_ON);
+            let body = async |tx: &mut Connection| self.call(inner, tx).await;
             let has_ended = tokio::select! {
-                _ = call => true,
+                () = Box::pin(outer.run(&self.locks, &self.pool, body)) => true,
                 fired = reply.fired() => fired.map(|()| false)?,
             };
-            proxy.heal()?;
+            self.proxy.heal()?;
 
-            let changed: Vec<_> =
-                settings(&pool).await?.into_iter().filter(|now| !usual.contains(now)).collect();
-            if !changed.is_empty() {
-                bail!("{inner:?}, dropped at request {nth}, has left {changed:?}");
-            }
+            let changed = self.changed_settings().await?;
+            ensure!(changed.is_empty(), "{inner:?}, dropped at request {nth}, has left {changed:?}");
             if has_ended {
-                assert!(nth > 5, "{inner:?} has ended after {nth} requests");
+                ensure!(nth > 5, "{inner:?} has ended after {nth} requests");
+                ensure!(turned_on.seen() > 0, "{inner:?} has not turned profiling on");
                 break;
             }
         }
+        Ok(())
     }
-    Ok(())
+
+    /// Breaks the inner lock at the `nth` request. Returns `false` if the transaction has sent fewer requests.
+    async fn break_at(&self, outer: Outer, inner: Inner, nth: u64) -> Result<bool> {
+        for _ in 0..20 {
+            let reply = self.proxy.hold_reply(Request::Any, nth);
+            let turned_on = self.proxy.count(TURN_ON);
+            let body = async |tx: &mut Connection| self.call(inner, tx).await;
+            let mut call = Box::pin(outer.run(&self.locks, &self.pool, body));
+            let is_pending = tokio::select! {
+                () = &mut call => false,
+                fired = reply.fired() => fired.map(|()| true)?,
+            };
+
+            let start = Instant::now();
+            if is_pending {
+                for holder in &self.locks.admin().show("/inner/free").await?.holders {
+                    self.locks.admin().break_lock(holder).await?;
+                }
+                // The call is polled first, so it sees that its lock has ended before it gets the reply.
+                tokio::join!(biased; call, async { self.proxy.heal() }).1?;
+            } else {
+                ensure!(turned_on.seen() > 0, "{inner:?} has not turned profiling on");
+                self.proxy.heal()?;
+            }
+            let may_have_given_up = outer == Outer::Application && start.elapsed() >= WAIT_FOR_REPLY;
+
+            let changed = self.changed_settings().await?;
+            if changed.is_empty() {
+                return Ok(is_pending);
+            }
+            ensure!(may_have_given_up, "{inner:?} in {outer:?} has left {changed:?} at request {nth}");
+            self.pool.acquire().await?.close().await?;
+        }
+        bail!("{inner:?} in {outer:?} has never restored its settings at request {nth}")
+    }
 }
 
 /// How long a call without its lock waits at least for a pending reply. If the machine is slower than that, the call
@@ -109,13 +159,41 @@ impl Outer {
 }
 
 #[tokio::test]
+async fn a_call_that_is_dropped_at_any_request_leaves_no_setting() -> Result<()> {
+    let (url, _owner) = empty::mariadb().await?;
+    let session = Session::open(&url, MySqlPoolOptions::new()).await?;
+
+    for inner in [Inner::Joined, Inner::UntilCommit, Inner::Mutex, Inner::Reader] {
+        session.drop_at_each_request(Outer::LockedCall, inner).await?;
+    }
+    Ok(())
+}
+
+/// The manual recommends this hook, because a dropped call cannot restore the setting in such a transaction.
+#[tokio::test]
+async fn the_pool_can_turn_profiling_off_after_a_transaction_of_the_application() -> Result<()> {
+    let options = MySqlPoolOptions::new().after_release(|connection, _| {
+        Box::pin(async move { sqlx::raw_sql("SET profiling = 0").execute(connection).await.map(|_| true) })
+    });
+    let (url, _owner) = empty::mariadb().await?;
+    let session = Session::open(&url, options).await?;
+
+    let has_started = session.proxy.hold_request("DO 0", 1);
+    let body = async |tx: &mut Connection| session.call(Inner::Joined, tx).await;
+    tokio::select! {
+        () = Box::pin(Outer::Application.run(&session.locks, &session.pool, body)) => bail!("the call has ended"),
+        fired = has_started.fired() => fired?,
+    }
+    session.proxy.heal()?;
+
+    assert_eq!(session.changed_settings().await?, []);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_call_that_loses_its_lock_at_any_request_leaves_no_setting() -> Result<()> {
     let (url, _owner) = empty::mariadb().await?;
-    let direct = create_tables(&url).await?;
-    let proxy = Proxy::start(&url).await?;
-    let pool = MySqlPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
-    let locks = with_long_limits("memory:").pool(direct.clone()).await?;
-    let usual = settings(&pool).await?;
+    let session = Session::open(&url, MySqlPoolOptions::new()).await?;
 
     let forms = [
         (Outer::LockedCall, Inner::Joined),
@@ -125,49 +203,37 @@ async fn a_call_that_loses_its_lock_at_any_request_leaves_no_setting() -> Result
         (Outer::Application, Inner::Joined),
         (Outer::Application, Inner::UntilCommit),
     ];
-    let mut wrong = Vec::new();
     for (outer, inner) in forms {
-        for nth in 1.. {
-            let reply = proxy.hold_reply(Request::Any, nth);
-            let body = async |tx: &mut Connection| {
-                outdate_snapshot(&locks, &direct, tx).await?;
-                inner.call(Order { statement: Some("DO 0"), ..Order::new(&locks, "free", 0) }, tx).await
-            };
-            let mut call = Box::pin(outer.run(&locks, &pool, body));
-            let has_ended = tokio::select! {
-                () = &mut call => true,
-                fired = reply.fired() => fired.map(|()| false)?,
-            };
+        let mut nth = 1;
+        while session.break_at(outer, inner, nth).await? {
+            nth += 1;
+        }
+        assert!(nth > 5, "{inner:?} has ended after {nth} requests");
+    }
+    Ok(())
+}
 
-            let start = Instant::now();
-            if !has_ended {
-                for holder in &locks.admin().show("/inner/free").await?.holders {
-                    locks.admin().break_lock(holder).await?;
-                }
-            }
-            // The call is polled first, so it sees that its lock has ended before it gets the reply.
-            let rest_of_call = async {
-                if !has_ended {
-                    call.await;
-                }
-            };
-            tokio::join!(biased; rest_of_call, async { proxy.heal() }).1?;
-            let may_have_given_up = outer == Outer::Application && start.elapsed() >= WAIT_FOR_REPLY;
+/// Galera can answer any statement with a conflict. The procedure stands in for that.
+#[tokio::test]
+async fn g12_a_conflict_is_reported_if_it_answers_the_restoring_of_profiling() -> Result<()> {
+    let (url, _owner) = empty::mariadb().await?;
+    let session = Session::open(&url, MySqlPoolOptions::new()).await?;
+    sqlx::raw_sql(LOSE_DEADLOCK).execute(&session.direct).await?;
 
-            let changed: Vec<_> =
-                settings(&pool).await?.into_iter().filter(|now| !usual.contains(now)).collect();
-            if !changed.is_empty() && !may_have_given_up {
-                wrong.push(format!("{inner:?} in {outer:?}, request {nth}: {changed:?}"));
-            }
-            if !changed.is_empty() {
-                pool.acquire().await?.close().await?;
-            }
-            if has_ended {
-                assert!(nth > 5, "{inner:?} has ended after {nth} requests");
-                break;
-            }
+    // On a slow machine, the call may stop waiting for a reply.
+    for _ in 0..20 {
+        let mut tx = session.pool.begin().await?;
+        insert(&mut tx, 1).await?;
+        session.proxy.interrupt("SHOW PROFILES", 1, 0);
+        let conflict = session.proxy.replace_request("SET profiling = IF", 1, "CALL lose_deadlock()");
+        let error = session.call(Inner::Joined, &mut tx).await.unwrap_err();
+        session.proxy.heal()?;
+
+        if conflict.has_fired() && matches!(error.downcast_ref(), Some(Error::TransactionEnded { .. })) {
+            assert!(insert(&mut tx, 2).await.is_err());
+            assert_eq!(copies(&session.direct, 1).await? + copies(&session.direct, 2).await?, 0);
+            return Ok(());
         }
     }
-    assert!(wrong.is_empty(), "these calls have left a setting:\n{}", wrong.join("\n"));
-    Ok(())
+    bail!("no call has reported the conflict")
 }
