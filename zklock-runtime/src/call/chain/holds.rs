@@ -44,7 +44,7 @@ impl Frame {
         self.bodies().next().is_some()
     }
 
-    /// Returns whether this call or an enclosing call writes in a transaction, whoever has begun it.
+    /// Returns whether this call or an enclosing call writes in a transaction of zklock or of the application.
     pub(crate) fn is_in_transaction(&self) -> bool {
         self.bodies().any(|body| body.is_transactional.load(Ordering::Relaxed))
     }
