@@ -7,7 +7,7 @@ use zklock::{
     Error, Locks,
     sqlx::{self, MySql, MySqlPool, Row as _, mysql::MySqlPoolOptions},
 };
-use zklock_fixtures::{empty, with_long_limits};
+use zklock_fixtures::{empty, pause, with_long_limits};
 use zklock_testkit::{Proxy, Request};
 
 use super::{
@@ -52,7 +52,12 @@ impl Session {
 
     /// Calls `inner` after another holder has outdated the snapshot of `tx`, which makes it turn `profiling` on.
     async fn call(&self, inner: Inner, tx: &mut Connection) -> Result<()> {
-        sqlx::raw_sql("SELECT * FROM entries").execute(&mut *tx).await?;
+        self.outdate_snapshot(tx).await?;
+        inner.call(Order { statement: Some("DO 0"), ..Order::new(&self.locks, "free", 0) }, tx).await
+    }
+
+    async fn outdate_snapshot(&self, tx: &mut Connection) -> Result<()> {
+        sqlx::raw_sql("SELECT * FROM entries").execute(tx).await?;
 
         let locks = self.locks.clone();
         let mut other = self.direct.begin().await?;
@@ -60,9 +65,7 @@ impl Session {
             locks.mutex("/inner/free").until_commit(&mut other).await?;
             anyhow::Ok(other.commit().await?)
         };
-        tokio::spawn(holder).await??;
-
-        inner.call(Order { statement: Some("DO 0"), ..Order::new(&self.locks, "free", 0) }, tx).await
+        tokio::spawn(holder).await?
     }
 
     async fn changed_settings(&self) -> Result<Vec<(String, String)>> {
@@ -178,13 +181,20 @@ async fn the_pool_can_turn_profiling_off_after_a_transaction_of_the_application(
     let (url, _owner) = empty::mariadb().await?;
     let session = Session::open(&url, options).await?;
 
-    let has_started = session.proxy.hold_request("DO 0", 1);
-    let body = async |tx: &mut Connection| session.call(Inner::Joined, tx).await;
+    let mut tx = session.pool.begin().await?;
+    session.outdate_snapshot(&mut tx).await?;
+
+    let (at, mut paused) = pause();
+    let body = async |_: &mut Connection| {
+        at.here().await;
+        anyhow::Ok(())
+    };
+    let lock = session.locks.mutex("/inner/free");
     tokio::select! {
-        () = Box::pin(Outer::Application.run(&session.locks, &session.pool, body)) => bail!("the call has ended"),
-        fired = has_started.fired() => fired?,
+        result = Box::pin(lock.transaction_on::<MySql, _, _>(&mut *tx, body)) => bail!("{result:?}"),
+        reached = paused.reached() => assert!(reached.is_ok(), "{reached:?}"),
     }
-    session.proxy.heal()?;
+    drop(tx);
 
     assert_eq!(session.changed_settings().await?, []);
     Ok(())
