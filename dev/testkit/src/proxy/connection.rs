@@ -11,32 +11,31 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::conversation::{Conversation, Step};
 use super::faults::Way;
 use super::link::Link;
-use super::rule::Rule;
 
-/// Forwards one connection until it ends, and returns the rule that cut it, if any. Dropping the
-/// future closes both sides.
+/// Forwards one connection until it ends. Dropping the future closes both sides.
 pub(crate) async fn forward(
     link: &Link,
     client: TcpStream,
     conversation: &Mutex<Conversation>,
-) -> Option<Rule> {
+) -> Result<(), Broken> {
     // A black hole also blocks the TCP handshake, so do not connect to the server until it ends.
-    link.faults.subscribe().wait_for(|faults| !faults.black_holes(Way::ToServer)).await.ok()?;
-    let server = connect(link).await.ok()?;
+    link.faults
+        .subscribe()
+        .wait_for(|faults| !faults.black_holes(Way::ToServer))
+        .await
+        .map_err(|_| Broken)?;
+    let server = connect(link).await.map_err(|_| Broken)?;
     for side in [&client, &server] {
         // Nagle's algorithm would add a delay that the test did not ask for.
-        side.set_nodelay(true).ok()?;
+        side.set_nodelay(true).map_err(|_| Broken)?;
     }
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
-    let ended = tokio::try_join!(
+    tokio::try_join!(
         one_way(link, Way::ToServer, conversation, from_client, to_server),
         one_way(link, Way::ToClient, conversation, from_server, to_client),
-    );
-    match ended {
-        Err(End::Cut(rule)) => Some(rule),
-        Ok(_) | Err(End::Broken) => None,
-    }
+    )
+    .map(drop)
 }
 
 /// Connects to the target. Between ensemble members, it retries for up to two seconds.
@@ -58,11 +57,8 @@ async fn connect(link: &Link) -> io::Result<TcpStream> {
     }
 }
 
-/// The reason why a connection ended before both sides had closed it.
-enum End {
-    Broken,
-    Cut(Rule),
-}
+/// Says that a connection has failed or was cut before both sides had closed it.
+pub(crate) struct Broken;
 
 /// A step and the time at which it is due.
 type Queued = (Instant, Step);
@@ -73,7 +69,7 @@ async fn one_way(
     conversation: &Mutex<Conversation>,
     from: OwnedReadHalf,
     to: OwnedWriteHalf,
-) -> Result<(), End> {
+) -> Result<(), Broken> {
     // This limit stands in for a network's buffers. When the queue is full, the sender has to wait.
     const CAPACITY: usize = 1_000;
 
@@ -89,7 +85,7 @@ async fn read(
     conversation: &Mutex<Conversation>,
     mut from: OwnedReadHalf,
     queue: mpsc::Sender<Queued>,
-) -> Result<(), End> {
+) -> Result<(), Broken> {
     let mut buffer = vec![0; 16 * 1024];
     loop {
         // Treat a reset like a normal close. The other side then first receives the bytes that are
@@ -108,7 +104,7 @@ async fn read(
         };
         let due = Instant::now() + link.faults.borrow().delay(way);
         for step in merge(steps) {
-            queue.send((due, step)).await.map_err(|_| End::Broken)?;
+            queue.send((due, step)).await.map_err(|_| Broken)?;
         }
     }
 }
@@ -130,7 +126,7 @@ async fn write(
     way: Way,
     mut queue: mpsc::Receiver<Queued>,
     mut to: OwnedWriteHalf,
-) -> Result<(), End> {
+) -> Result<(), Broken> {
     let mut faults = link.faults.subscribe();
     loop {
         let next = queue.recv().await;
@@ -138,18 +134,22 @@ async fn write(
             sleep_until(*due).await;
         }
         // `wait_for` fails only if the sender is dropped, and `link` owns the sender.
-        faults.wait_for(|faults| !faults.black_holes(way)).await.map_err(|_| End::Broken)?;
+        faults.wait_for(|faults| !faults.black_holes(way)).await.map_err(|_| Broken)?;
         match next {
             Some((_, Step::Forward(bytes))) => {
-                deliver(link, way, &bytes, &mut to).await.map_err(|_| End::Broken)?;
+                deliver(link, way, &bytes, &mut to).await.map_err(|_| Broken)?;
             }
             Some((_, Step::Hold(rule))) => {
                 rule.fire();
                 rule.released().await;
             }
-            Some((_, Step::Cut(rule))) => return Err(End::Cut(rule)),
+            Some((_, Step::Cut(rule))) => {
+                // The rule fires first, because a test may check it as soon as its client sees the cut.
+                rule.fire();
+                return Err(Broken);
+            }
             // The reading side has reached the end of its stream, so pass the close on.
-            None => return to.shutdown().await.map_err(|_| End::Broken),
+            None => return to.shutdown().await.map_err(|_| Broken),
         }
     }
 }

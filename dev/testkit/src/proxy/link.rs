@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::connection;
 use super::conversation::Conversation;
 use super::faults::Faults;
-use super::rule::{Rule, Rules};
+use super::rule::Rules;
 use crate::system::OwnedSocket;
 
 /// The state that a `Proxy` shares with its listener task and its connection tasks.
@@ -104,21 +104,17 @@ impl Link {
             });
             let link = Arc::clone(self);
             tokio::spawn(async move {
-                let cut_by = link.serve(client, cuts).await;
+                link.serve(client, cuts).await;
                 link.set(|status| {
                     let own = status.connections.iter().position(|other| *other == came_at);
                     own.map(|own| status.connections.swap_remove(own));
                 });
-                if let Some(rule) = cut_by {
-                    rule.fire();
-                }
             });
         }
     }
 
-    /// Serves one client until its connection ends. Returns the rule that cut the connection, if
-    /// any.
-    async fn serve(&self, client: TcpStream, mut cuts: watch::Receiver<u64>) -> Option<Rule> {
+    /// Serves one client until its connection ends.
+    async fn serve(&self, client: TcpStream, mut cuts: watch::Receiver<u64>) {
         let conversation = Mutex::new(match &self.speaks {
             Protocol::Clients => Conversation::new(),
             Protocol::Replication => Conversation::Raw,
@@ -129,8 +125,8 @@ impl Link {
             },
         });
         tokio::select! {
-            _ = cuts.changed() => None,
-            rule = connection::forward(self, client, &conversation) => rule,
+            _ = cuts.changed() => {}
+            _ = connection::forward(self, client, &conversation) => {}
         }
     }
 

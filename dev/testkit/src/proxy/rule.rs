@@ -44,8 +44,8 @@ pub(crate) enum Action {
 }
 
 impl Rule {
-    /// Waits until the rule has fired, which means that the proxy has cut the connection, or has
-    /// held or changed the message. Returns at once if the rule has already fired.
+    /// Waits until the rule has fired, which means that the proxy forwards nothing more on the connection,
+    /// or has held or changed the message. Returns at once if the rule has already fired.
     ///
     /// # Errors
     ///

@@ -40,6 +40,21 @@ macro_rules! situations {
                 Ok(())
             }
 
+            /// The proxy runs on another thread, so only many rounds can show a wrong order.
+            #[tokio::test]
+            async fn a_rule_has_fired_before_the_client_sees_its_cut() -> Result<(), Error> {
+                let (_, url, proxy, _) = setup().await?;
+                for round in 0..200 {
+                    let mut connection =
+                        <$connection>::connect(&proxy.url(&url)).await.expect("a connection");
+                    let cut =
+                        if round % 2 == 0 { proxy.drop_request("", 1) } else { proxy.swallow_reply("", 1) };
+                    assert!(connection.execute("SELECT 1").await.is_err());
+                    assert!(cut.has_fired(), "round {round}");
+                }
+                Ok(())
+            }
+
             #[tokio::test]
             async fn a_prepared_statement_is_known_when_executed() -> Result<(), Error> {
                 let (server, url, proxy, mut connection) = setup().await?;
