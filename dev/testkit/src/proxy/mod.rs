@@ -234,6 +234,15 @@ impl Proxy {
         self.link.rules.add(request.into(), nth, Action::Interrupt(statement))
     }
 
+    /// Imitates a `KILL QUERY` that falls between two statements of the `nth` matching request.
+    ///
+    /// A MariaDB or MySQL server runs the statements before the index `statement`, and announces further results
+    /// that never arrive. The index wraps around at the end of the request. If no statement precedes that index, the
+    /// first one runs. A request with a single statement passes unchanged, and the rule then never fires.
+    pub fn truncate(&self, request: impl Into<Request>, nth: u64, statement: usize) -> Rule {
+        self.link.rules.add(request.into(), nth, Action::Truncate(statement))
+    }
+
     /// Sends `statement` to a MariaDB or MySQL server in place of the `nth` matching request. If that statement
     /// meets a conflict, the client sees what it would see if its own request had met that conflict.
     pub fn replace_request(&self, request: impl Into<Request>, nth: u64, statement: &str) -> Rule {

@@ -37,6 +37,8 @@ pub(crate) enum Action {
     HoldReply,
     /// Makes the server fail the statement with this index, and skip the rest of the request.
     Interrupt(usize),
+    /// Makes a MariaDB or MySQL server skip the statements from this index on, without a reply.
+    Truncate(usize),
     /// Makes a MariaDB or MySQL server run this statement instead of the request.
     Replace(Arc<str>),
     /// Only counts the request.

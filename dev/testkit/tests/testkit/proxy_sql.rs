@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sqlx::{Connection, Executor, MySqlConnection, PgConnection};
 use tokio::time::timeout;
-use zklock_testkit::{Error, MariaDb, Postgres, Proxy};
+use zklock_testkit::{Error, MariaDb, Postgres, Proxy, wait_until};
 
 const ENOUGH: Duration = Duration::from_secs(30);
 const A_WHILE: Duration = Duration::from_millis(200);
@@ -144,6 +144,28 @@ macro_rules! situations {
             }
         }
     };
+}
+
+#[tokio::test]
+async fn a_truncated_message_runs_only_its_first_statements_and_never_ends() -> Result<(), Error> {
+    let server = MariaDb::shared().await?;
+    let url = server.create_database("proxy").await?;
+    server.sql(&url, "CREATE TABLE orders (id int)").await?;
+    let proxy = Proxy::start(&url).await?;
+    let mut connection = MySqlConnection::connect(&proxy.url(&url)).await.expect("a connection");
+
+    let rule = proxy.truncate("INTO orders", 1, 1);
+    let mut reply = connection.execute("INSERT INTO orders VALUES (1); INSERT INTO orders VALUES (2)");
+    let has_first = async || server.sql(&url, "SELECT id FROM orders").await.is_ok_and(|ids| ids == "1");
+    tokio::select! {
+        reply = &mut reply => panic!("the reply has ended with {reply:?}"),
+        waited = wait_until(ENOUGH, "the first row", has_first) => waited?,
+    }
+
+    assert!(rule.has_fired());
+    assert!(timeout(A_WHILE, reply).await.is_err());
+    assert_eq!(server.sql(&url, "SELECT id FROM orders").await?, "1");
+    Ok(())
 }
 
 fn assert_cancelled(error: &sqlx::Error) {

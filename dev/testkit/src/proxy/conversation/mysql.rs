@@ -60,6 +60,12 @@ impl MySql {
                     packet = interrupt(&packet, index);
                     rule.inspect(Rule::fire);
                 }
+                Some(Action::Truncate(index)) => {
+                    if let Some(truncated) = truncate(&packet, index) {
+                        packet = truncated;
+                        rule.inspect(Rule::fire);
+                    }
+                }
                 Some(Action::Replace(statement)) => {
                     packet = query(statement.as_bytes());
                     rule.inspect(Rule::fire);
@@ -100,7 +106,9 @@ impl MySql {
                     steps.push(Step::Hold(rule));
                 }
             }
-            steps.push(Step::Forward(packet));
+            if !packet.ends_with(TRUNCATED.as_bytes()) {
+                steps.push(Step::Forward(packet));
+            }
         }
         steps
     }
@@ -151,6 +159,20 @@ fn interrupt(packet: &[u8], index: usize) -> Vec<u8> {
         _ => &[],
     };
     query(&[kept, FAIL].concat())
+}
+
+/// The message of the error that ends a truncated request. The proxy withholds that error.
+const TRUNCATED: &str = "the proxy has truncated this request";
+
+/// Returns a replacement for `packet` that ends before the statement with the given index, but not before its first
+/// statement. Returns `None` if the packet has only one statement.
+fn truncate(packet: &[u8], index: usize) -> Option<Vec<u8>> {
+    let (command::QUERY, sql) = command(packet)? else { return None };
+    let kept =
+        [index, 1].map(|index| statements::before(sql, index)).into_iter().find(|kept| !kept.is_empty())?;
+
+    let end = format!("SIGNAL SQLSTATE '70100' SET MESSAGE_TEXT = '{TRUNCATED}'");
+    Some(query(&[kept, end.as_bytes()].concat()))
 }
 
 /// Returns the packet that sends `sql` as text.

@@ -62,7 +62,7 @@ impl Postgres {
                     frame = interrupt(&frame, index);
                     rule.inspect(Rule::fire);
                 }
-                Some(Action::Count | Action::Replace(_)) | None => {}
+                Some(Action::Count | Action::Replace(_) | Action::Truncate(_)) | None => {}
             }
             self.note_request(&frame);
             steps.push(Step::Forward(frame));

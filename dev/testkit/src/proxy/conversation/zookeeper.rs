@@ -39,7 +39,7 @@ impl ZooKeeper {
                     }
                     Action::HoldRequest => steps.push(Step::Hold(rule)),
                     Action::SwallowReply | Action::HoldReply => self.awaited.push((xid, rule)),
-                    Action::Count | Action::Interrupt(_) | Action::Replace(_) => {}
+                    Action::Count | Action::Interrupt(_) | Action::Replace(_) | Action::Truncate(_) => {}
                 }
             }
             steps.push(Step::Forward(frame));
