@@ -25,7 +25,7 @@ pub(super) struct Journal {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// The call has not returned from the named step.
-    Running(&'static str),
+    Running(String),
     Ok(Success),
     /// The body has failed on purpose.
     Declined,

@@ -33,7 +33,7 @@ pub(super) struct Uncommitted {
 impl Call {
     pub(super) fn start(service: &Service, plan: Plan) -> Self {
         let mut journal = service.journal.lock();
-        journal.calls.push((plan, Outcome::Running("the call")));
+        journal.calls.push((plan, Outcome::Running("the call".to_owned())));
 
         Self {
             id: journal.calls.len() - 1,

@@ -92,7 +92,7 @@ macro_rules! forms {
             let failure = match connection.begin().await {
                 Ok(mut tx) => match call.unless_hung_up(Box::pin(place_order(call, inner, &mut tx))).await {
                     Ok(uncommitted) => {
-                        call.set_outcome(Outcome::Running("the application's COMMIT"));
+                        call.set_outcome(Outcome::Running("the application's COMMIT".to_owned()));
                         match tx.commit().await {
                             Ok(()) => return Ok(call.on_commit(uncommitted)),
                             Err(error) => Failure::Commit(error),
@@ -102,7 +102,7 @@ macro_rules! forms {
                     // too, but would also hide the connections that zklock has wrongly returned.
                     Err(failure) if call.may_misread => failure,
                     Err(failure) => {
-                        call.set_outcome(Outcome::Running("the application's ROLLBACK"));
+                        call.set_outcome(Outcome::Running(format!("the application's ROLLBACK after: {failure}")));
                         if tx.rollback().await.is_ok() {
                             return Err(failure);
                         }

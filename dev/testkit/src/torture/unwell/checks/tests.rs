@@ -38,7 +38,7 @@ fn an_outcome_must_match_the_stored_rows() {
         (Outcome::Failed("lost", String::new()), &[0, ORDER], "false failure"),
         (Outcome::Unknown(String::new()), &[0, ORDER], ""),
         (Outcome::Unknown(String::new()), &[0], "partial commit"),
-        (Outcome::Running("COMMIT"), &[], "hang"),
+        (Outcome::Running("COMMIT".to_owned()), &[], "hang"),
     ] {
         let calls = [(Form::InApplication(Inner::Joined), outcome, rows)];
         assert_eq!(violations(records(&calls)), expected, "{calls:?}");
