@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use zklock::{Error, sqlx::Connection as _};
 use zklock_fixtures::{DropAt, Outcome, Problem, log, poll_times, soon, until};
-use zklock_testkit::Direction;
+use zklock_testkit::{Direction, Proxy, Rule};
 
 use super::shop::{Form, Shop, Then, number, run};
 
@@ -50,6 +50,39 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
         let (result, ()) = tokio::try_join!(async { Ok(shop.call(form, &mut outer, 1, then).await) }, kill)?;
 
         assert!(result.is_err() && outer.commit().await.is_err(), "{form:?}, {message}: {result:?}");
+        Outcome::Ok(())
+    };
+
+    try_join_all(shops.iter().zip(cases).map(check)).await.map(drop)
+}
+
+/// After a failed statement, a call asks whether its transaction has survived. The server can drop a part of that
+/// question too.
+#[tokio::test]
+async fn g05_a_connection_is_ended_if_the_question_about_its_transaction_is_cut_off() -> Outcome {
+    const FAIL: &str = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1105";
+    type Fault = fn(&Proxy) -> Rule;
+
+    let cases: [(&str, Fault); 4] = [
+        ("the read of the idle limit", |proxy| proxy.replace_request("@@wait_timeout", 1, FAIL)),
+        ("the call's savepoint", |proxy| proxy.replace_request("SAVEPOINT zklock_until_commit", 1, FAIL)),
+        // The first three matches set, release and remove the savepoint in which the call has taken its lock.
+        ("the claim's savepoint", |proxy| proxy.replace_request("SAVEPOINT _sqlx_savepoint_1", 4, FAIL)),
+        ("the stored result", |proxy| proxy.interrupt("RELEASE SAVEPOINT zklock_until_commit", 1, 1)),
+    ];
+    let shops = try_join_all(cases.map(|_| Shop::with_timeout(SHORT))).await?;
+
+    let check = async |(shop, (step, fault)): (&Shop, (&str, Fault))| {
+        let mut outer = shop.pool.begin().await?;
+        let failure = fault(&shop.proxy);
+        let question = shop.proxy.truncate("GET DIAGNOSTICS", 1, 1);
+
+        let call = shop.call(Form::UntilCommitOnce, &mut outer, 1, Then::Succeed);
+        let result = soon(&format!("the call after a failure of {step}"), call).await;
+        assert!(result.is_err() && failure.has_fired() && question.has_fired(), "{step}: {result:?}");
+
+        let commit = soon(&format!("COMMIT after a failure of {step}"), outer.commit()).await;
+        assert!(commit.is_err() && !shop.has(1).await?, "{step}");
         Outcome::Ok(())
     };
 

@@ -3,6 +3,8 @@
 #[cfg(feature = "sqlx")]
 use std::sync::Arc;
 
+#[cfg(feature = "mysql")]
+use crate::transaction::joined::kill_switch::KillSwitch;
 use crate::{
     boxed::BoxFuture,
     call::chain::{Frame, OwnedFrame},
@@ -30,6 +32,9 @@ pub struct Call {
     /// call failed to get its fence rows, and can return the stored result instead of `Error::Busy`.
     #[cfg(feature = "sqlx")]
     pub(super) repeats: Option<Box<(Arc<Once>, Record)>>,
+    /// Lets a call with `until_commit` end a connection of the application that would hang.
+    #[cfg(feature = "mysql")]
+    pub(super) kill_switch: Option<Arc<KillSwitch<sqlx::MySql>>>,
 }
 
 impl Call {
@@ -48,6 +53,8 @@ impl Call {
             admission: None,
             #[cfg(feature = "sqlx")]
             repeats: None,
+            #[cfg(feature = "mysql")]
+            kill_switch: None,
         }
     }
 
@@ -66,6 +73,21 @@ impl Call {
         if let Some(permit) = self.guard.span().permit() {
             permit.record_holder();
         }
+    }
+
+    /// Gives up on `step`, which has exceeded its time limit, and kills the application's connection if the server
+    /// will never reply. Returns the step's result if it arrives during that check.
+    #[cfg(feature = "sqlx")]
+    #[cfg_attr(
+        not(feature = "mysql"),
+        expect(unused_variables, clippy::unused_async, reason = "only MySQL drops statements")
+    )]
+    pub(super) async fn read_or_kill<T>(&self, step: impl Future<Output = T>) -> Option<T> {
+        #[cfg(feature = "mysql")]
+        if let Some(kill_switch) = &self.kill_switch {
+            return Box::pin(kill_switch.read_or_kill(step)).await;
+        }
+        None
     }
 
     /// Continues under `hold`, which may be a new grant of the same paths. The body must not have started.

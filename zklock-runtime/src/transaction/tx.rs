@@ -173,6 +173,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     }
 
     /// Returns the means to end the application's connection, if this is a savepoint that has them.
+    #[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL drops statements"))]
     pub(crate) fn kill_switch(&self) -> Option<Arc<KillSwitch<DB>>> {
         let Inner::Joined(joined) = &*self.inner else { return None };
         joined.kill_switch.clone()

@@ -52,8 +52,10 @@ pub(super) async fn warn(
             Ok(Ok(limit)) if limit < UNLIMITED => _ = caveats.settle(Caveat::TimeoutCannotFree),
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
-                let pass_on = pass_to_next_statement::<sqlx::MySql>(connection, &error);
-                let _ = tokio::time::timeout(RESTORE_TIMEOUT, pass_on).await;
+                let mut pass_on = Box::pin(pass_to_next_statement::<sqlx::MySql>(connection, &error));
+                if tokio::time::timeout(RESTORE_TIMEOUT, &mut pass_on).await.is_err() {
+                    call.read_or_kill(pass_on).await;
+                }
                 return;
             }
             Err(_) => return,

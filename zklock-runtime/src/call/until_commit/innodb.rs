@@ -2,11 +2,12 @@
 //!
 //! The tables in `transaction::joined::conflict` say what follows.
 
-use std::error::Error as StdError;
+use std::{error::Error as StdError, pin::pin};
 
 use sqlx::{MySql, MySqlConnection};
 
 use crate::{
+    boxed::boxed,
     call::granted::Call,
     error::{Error, code::is_interruption},
     transaction::{
@@ -28,8 +29,11 @@ pub(super) async fn after_statement(
     error: &(dyn StdError + Send + Sync + 'static),
 ) -> Fate {
     let failed = failed_call(call, stage);
-    let recover = failed.after_statement::<MySql>(connection, error);
-    let fate = until_after(call.guard.hold(), RESTORE_TIMEOUT, recover).await;
+    let mut recover = pin!(failed.after_statement::<MySql>(connection, error));
+    let fate = match until_after(call.guard.hold(), RESTORE_TIMEOUT, &mut recover).await {
+        Some(fate) => Some(fate),
+        None => call.read_or_kill(recover).await,
+    };
     with_inner_commits(call, fate.unwrap_or_else(|| failed.without_reply(error)))
 }
 
@@ -53,6 +57,13 @@ pub(super) async fn roll_back_after_body(
             Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), error)))
         }
         _ => Ok(fate),
+    }
+}
+
+/// Ends the application's connection if it waits for a reply that the server will never send.
+pub(super) async fn kill_if_stuck(call: &Call, connection: &mut MySqlConnection) {
+    if let Some(kill_switch) = &call.kill_switch {
+        boxed(kill_switch.kill_if_stuck(connection)).await;
     }
 }
 

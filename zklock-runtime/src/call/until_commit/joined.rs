@@ -15,7 +15,7 @@ use crate::{
     transaction::{
         AfterConflict, BoxFuture, Database, Impossible, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
         connection_id, failed,
-        joined::{kill_switch::KillSwitch, recovery::may_have_ended_transaction},
+        joined::recovery::may_have_ended_transaction,
         limits::{RESTORE_TIMEOUT, until_after},
         no_transaction,
     },
@@ -46,6 +46,11 @@ pub(super) async fn lock<DB: Database>(
 
 async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connection) -> Result<(), Error> {
     let mut tx = join::<DB>(call, connection, None).await?;
+    #[cfg(feature = "mysql")]
+    if let Some(kill_switch) = tx.kill_switch() {
+        call.kill_switch = (kill_switch as Arc<dyn std::any::Any + Send + Sync>).downcast().ok();
+    }
+
     if tx.has_stale_snapshot() {
         // zklock does not see the transaction's later reads, so the call must fail now. `stale_read_error`
         // only turns off the MySQL profiling with which a joined call detects its body's reads.
@@ -57,15 +62,13 @@ async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Conne
 }
 
 /// Inserts an unfinished record for `once`. Returns the name of its table, and the record of an earlier
-/// call if there is one. This also sets `kill_switch`, for the steps after the body.
+/// call if there is one.
 pub(super) async fn claim<DB: Database>(
     call: &mut Call,
     connection: &mut DB::Connection,
     once: &Arc<Once>,
-    kill_switch: &mut Option<Arc<KillSwitch<DB>>>,
 ) -> Result<(Arc<str>, Option<Record>), Error> {
     let mut tx = join::<DB>(call, connection, Some(once.clone())).await?;
-    *kill_switch = tx.kill_switch();
 
     let claim = tx.claim().ok_or(Impossible::NoClaim.into_error())?;
     let table = claim.table.clone();

@@ -11,7 +11,7 @@ use super::{joined, wait_for_turn};
 #[cfg(feature = "postgres")]
 use crate::transaction::{TimeLeft, until_commit::once as on_postgres};
 #[cfg(feature = "mysql")]
-use crate::transaction::{joined::kill_switch::KillSwitch, limits::until_after, release_and_store};
+use crate::transaction::{limits::until_after, release_and_store};
 use crate::{
     call::{
         granted::{Call, end},
@@ -53,8 +53,6 @@ pub struct ClaimedKey {
     table: Arc<str>,
     savepoint: Savepoint,
     is_mysql: bool,
-    #[cfg(feature = "mysql")]
-    kill_switch: Option<Arc<KillSwitch<sqlx::MySql>>>,
 }
 
 /// Claims the key, or breaks with the stored result of an earlier call.
@@ -77,10 +75,7 @@ pub(crate) async fn claim<R>(
         }
         Ok((key, Some(record))) => (key, record),
         Err(error) => {
-            let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
-            let Some(Err(cleanup)) = within(call, limit, savepoint.roll_back(tx)).await else {
-                return Err(error);
-            };
+            let Some(Err(cleanup)) = roll_back_claim(call, tx, &savepoint).await else { return Err(error) };
 
             // The rollback may have consumed the error that was meant for the caller's next statement.
             let fate = find_fate(call, tx, Stage::Start, &cleanup).await;
@@ -96,6 +91,21 @@ pub(crate) async fn claim<R>(
     Ok(ControlFlow::Break(value))
 }
 
+/// Undoes a claim that has failed. Returns `None` if the server does not reply in time.
+async fn roll_back_claim(
+    call: &Call,
+    tx: &mut dyn DynTransaction,
+    savepoint: &Savepoint,
+) -> Option<Result<(), SqlError>> {
+    let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
+    let mut roll_back = Box::pin(savepoint.roll_back(tx));
+
+    match within(call, limit, &mut roll_back).await {
+        Some(result) => Some(result),
+        None => call.read_or_kill(roll_back).await,
+    }
+}
+
 /// Inserts an unfinished record, or returns the record of an earlier call.
 fn insert<'a>(
     call: &'a mut Call,
@@ -103,20 +113,18 @@ fn insert<'a>(
     once: &'a Arc<Once>,
 ) -> BoxFuture<'a, Result<(ClaimedKey, Option<Record>), Error>> {
     Box::pin(async move {
-        #[cfg(feature = "mysql")]
-        let mut kill_switch = None;
         let ((table, record), is_mysql) = match UntilCommitRoute::choose(tx) {
             #[cfg(feature = "postgres")]
             UntilCommitRoute::JoinPostgres(connection) => {
-                (joined::claim::<sqlx::Postgres>(call, connection, once, &mut None).await?, false)
+                (joined::claim::<sqlx::Postgres>(call, connection, once).await?, false)
             }
             #[cfg(feature = "mysql")]
             UntilCommitRoute::JoinMySql(connection) => {
-                (joined::claim::<sqlx::MySql>(call, connection, once, &mut kill_switch).await?, true)
+                (joined::claim::<sqlx::MySql>(call, connection, once).await?, true)
             }
             #[cfg(feature = "sqlite")]
             UntilCommitRoute::JoinSqlite(connection) => {
-                (joined::claim::<sqlx::Sqlite>(call, connection, once, &mut None).await?, false)
+                (joined::claim::<sqlx::Sqlite>(call, connection, once).await?, false)
             }
             #[cfg(feature = "postgres")]
             UntilCommitRoute::TakeOver => {
@@ -131,14 +139,7 @@ fn insert<'a>(
             }
         };
 
-        let key = ClaimedKey {
-            once: once.clone(),
-            table,
-            savepoint: Savepoint::of(call),
-            is_mysql,
-            #[cfg(feature = "mysql")]
-            kill_switch,
-        };
+        let key = ClaimedKey { once: once.clone(), table, savepoint: Savepoint::of(call), is_mysql };
         Ok((key, record))
     })
 }
@@ -308,7 +309,7 @@ impl ClaimedKey {
                 Some(Fate::Survived) => {}
                 Some(Fate::RolledBack) => return Ok("deadlock"),
                 Some(_) => return Ok("unknown"),
-                None => self.kill_if_stuck(connection).await,
+                None => innodb::kill_if_stuck(call, connection).await,
             }
         }
 
@@ -318,13 +319,6 @@ impl ClaimedKey {
             return Err(fate.explain(interrupted(hold, error)));
         }
         Ok("unknown")
-    }
-
-    #[cfg(feature = "mysql")]
-    async fn kill_if_stuck(&self, connection: &mut sqlx::MySqlConnection) {
-        if let Some(kill_switch) = &self.kill_switch {
-            crate::boxed::boxed(kill_switch.kill_if_stuck(connection)).await;
-        }
     }
 
     /// Replaces the `UNFINISHED` mark in the key's record with `answer`, and releases the savepoint.
@@ -356,7 +350,7 @@ impl ClaimedKey {
             Backend::MySql(connection) => {
                 let store = Box::pin(release_and_store(connection, &savepoint.0, once, answer));
                 let Some(stored) = until_after(call.guard.hold(), RESTORE_TIMEOUT, store).await else {
-                    self.kill_if_stuck(connection).await;
+                    innodb::kill_if_stuck(call, connection).await;
                     return Err(not_committed(Cause::new("the database did not answer in time")));
                 };
                 return stored.map_err(on_sqlx);

@@ -5,8 +5,7 @@
 //! nor return the connection to its pool. sqlx cannot close a borrowed connection, so the server has to do that.
 //!
 //! In MariaDB 10.11, `dispatch_command` leaves its loop over the statements as soon as the connection is
-//! marked as killed. `g05_a_connection_without_its_reply_is_ended` in `tests/unwell/cases/stuck.rs` imitates
-//! this by holding the reply back.
+//! marked as killed. The tests in `tests/unwell/cases/stuck.rs` imitate this with a proxy.
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,8 +50,9 @@ impl<DB: Database> KillSwitch<DB> {
         self.read_or_kill(drain::<DB>(connection)).await;
     }
 
-    /// Does the same as [`kill_if_stuck`](Self::kill_if_stuck) with a [`drain`] that may have begun.
-    pub(super) async fn read_or_kill(&self, replies: impl Future) {
+    /// Does the same as [`kill_if_stuck`](Self::kill_if_stuck) while `step` waits for replies on the connection.
+    /// Returns the result of that step if it ends meanwhile.
+    pub(crate) async fn read_or_kill<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         let options = self.pool.connect_options();
         let is_stuck = async {
             tokio::time::sleep(self.patience.for_pending_reply()).await;
@@ -65,8 +65,13 @@ impl<DB: Database> KillSwitch<DB> {
 
         tokio::select! {
             biased;
-            _ = replies => {}
-            is_stuck = is_stuck => if is_stuck { self.kill().await },
+            value = step => Some(value),
+            is_stuck = is_stuck => {
+                if is_stuck {
+                    self.kill().await;
+                }
+                None
+            }
         }
     }
 
