@@ -11,6 +11,9 @@ use super::shop::{Form, Shop, Then, number, run};
 
 const SHORT: Duration = Duration::from_secs(5);
 
+/// Raises an error that is neither an interruption nor a conflict.
+const FAIL: &str = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1105";
+
 /// A withheld reply has the same effect as statements that the server has dropped.
 #[tokio::test]
 async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
@@ -60,7 +63,6 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
 /// question too.
 #[tokio::test]
 async fn g05_a_connection_is_ended_if_the_question_about_its_transaction_is_cut_off() -> Outcome {
-    const FAIL: &str = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1105";
     type Fault = fn(&Proxy) -> Rule;
 
     let cases: [(&str, Fault); 4] = [
@@ -87,6 +89,32 @@ async fn g05_a_connection_is_ended_if_the_question_about_its_transaction_is_cut_
     };
 
     try_join_all(shops.iter().zip(cases).map(check)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_stalled_recovery_keeps_its_connection_within_the_timeout() -> Outcome {
+    // This is longer than the time for which a call waits for a reply once its lock has ended.
+    const STALL: Duration = Duration::from_secs(10);
+
+    let shop = Shop::open().await?;
+    let mut outer = shop.pool.begin().await?;
+    shop.proxy.replace_request("@@wait_timeout", 1, FAIL);
+    let question = shop.proxy.hold_reply("GET DIAGNOSTICS", 1);
+
+    let stall = async {
+        question.fired().await?;
+        tokio::time::sleep(STALL).await;
+        question.release();
+        Outcome::Ok(())
+    };
+    let (result, stalled) =
+        tokio::join!(shop.call(Form::UntilCommitOnce, &mut outer, 1, Then::Succeed), stall);
+    stalled?;
+    result?;
+
+    outer.commit().await?;
+    assert!(shop.has(1).await?);
+    Ok(())
 }
 
 #[tokio::test]

@@ -75,8 +75,9 @@ impl Call {
         }
     }
 
-    /// Gives up on `step`, which has exceeded its time limit, and kills the application's connection if the server
-    /// will never reply. Returns the step's result if it arrives during that check.
+    /// Kills the application's connection if the server will never reply to `step`, which has exceeded its time
+    /// limit. Returns the step's result if it arrives during that check. Without a kill switch, this returns `None` at
+    /// once.
     #[cfg(feature = "sqlx")]
     #[cfg_attr(
         not(feature = "mysql"),

@@ -239,6 +239,7 @@ impl Proxy {
     /// A MariaDB or MySQL server runs the statements before the index `statement`, and announces further results
     /// that never arrive. The index wraps around at the end of the request. If no statement precedes that index, the
     /// first one runs. A request with a single statement passes unchanged, and the rule then never fires.
+    /// If one of the statements that run fails, the rule fires, but the client gets that error and does not hang.
     pub fn truncate(&self, request: impl Into<Request>, nth: u64, statement: usize) -> Rule {
         self.link.rules.add(request.into(), nth, Action::Truncate(statement))
     }

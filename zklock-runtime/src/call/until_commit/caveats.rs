@@ -42,7 +42,7 @@ pub(super) async fn warn(
     if let Backend::MySql(connection) = tx.connection() {
         use crate::transaction::{
             joined::recovery::pass_to_next_statement,
-            limits::RESTORE_TIMEOUT,
+            limits::{RESTORE_TIMEOUT, until_after},
             pool::idle_limit::{IdleLimit as _, UNLIMITED},
         };
 
@@ -53,7 +53,7 @@ pub(super) async fn warn(
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
                 let mut pass_on = Box::pin(pass_to_next_statement::<sqlx::MySql>(connection, &error));
-                if tokio::time::timeout(RESTORE_TIMEOUT, &mut pass_on).await.is_err() {
+                if until_after(call.guard.hold(), RESTORE_TIMEOUT, &mut pass_on).await.is_none() {
                     call.read_or_kill(pass_on).await;
                 }
                 return;
