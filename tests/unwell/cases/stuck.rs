@@ -72,37 +72,60 @@ async fn g05_a_connection_is_ended_if_the_question_about_its_transaction_is_cut_
         ("the claim's savepoint", |proxy| proxy.replace_request("SAVEPOINT _sqlx_savepoint_1", 4, FAIL)),
         ("the stored result", |proxy| proxy.interrupt("RELEASE SAVEPOINT zklock_until_commit", 1, 1)),
     ];
-    let shops = try_join_all(cases.map(|_| Shop::with_timeout(SHORT))).await?;
 
-    let check = async |(shop, (step, fault)): (&Shop, (&str, Fault))| {
-        let mut outer = shop.pool.begin().await?;
-        let failure = fault(&shop.proxy);
-        let question = shop.proxy.truncate("GET DIAGNOSTICS", 1, 1);
+    let check = async |(step, fault): (&str, Fault)| {
+        // On a slow machine, the call can run out of time before it asks its question.
+        for _ in 0..5 {
+            let shop = Shop::with_timeout(SHORT).await?;
+            let mut outer = shop.pool.begin().await?;
+            let failure = fault(&shop.proxy);
+            let question = shop.proxy.truncate("GET DIAGNOSTICS", 1, 1);
 
-        let call = shop.call(Form::UntilCommitOnce, &mut outer, 1, Then::Succeed);
-        let result = soon(&format!("the call after a failure of {step}"), call).await;
-        assert!(result.is_err() && failure.has_fired() && question.has_fired(), "{step}: {result:?}");
+            let call = shop.call(Form::UntilCommitOnce, &mut outer, 1, Then::Succeed);
+            let result = soon(&format!("the call after a failure of {step}"), call).await;
+            if !question.has_fired() {
+                continue;
+            }
+            assert!(result.is_err() && failure.has_fired(), "{step}: {result:?}");
 
-        let commit = soon(&format!("COMMIT after a failure of {step}"), outer.commit()).await;
-        assert!(commit.is_err() && !shop.has(1).await?, "{step}");
-        Outcome::Ok(())
+            let commit = soon(&format!("COMMIT after a failure of {step}"), outer.commit()).await;
+            assert!(commit.is_err() && !shop.has(1).await?, "{step}");
+            return Ok(());
+        }
+        Outcome::Err(format!("no call has asked about its transaction after a failure of {step}").into())
     };
 
-    try_join_all(shops.iter().zip(cases).map(check)).await.map(drop)
+    try_join_all(cases.map(check)).await.map(drop)
+}
+
+#[tokio::test]
+async fn g05_a_call_whose_recovery_is_cut_off_returns_no_token() -> Outcome {
+    let shop = Shop::with_timeout(SHORT).await?;
+    let mut outer = shop.pool.begin().await?;
+    shop.proxy.replace_request("@@wait_timeout", 1, FAIL);
+    let question = shop.proxy.truncate("GET DIAGNOSTICS", 1, 1);
+
+    let lock = shop.locks.mutex("/account").timeout(SHORT);
+    let result = soon("the call", lock.until_commit(&mut outer)).await;
+    assert!(question.has_fired() && matches!(result, Err(Error::Overrun { .. })), "{result:?}");
+
+    assert!(soon("COMMIT", outer.commit()).await.is_err());
+    Ok(())
 }
 
 #[tokio::test]
 async fn a_stalled_recovery_keeps_its_connection_within_the_timeout() -> Outcome {
-    // This is longer than the time for which a call waits for a reply once its lock has ended.
-    const STALL: Duration = Duration::from_secs(10);
+    // Once its lock has ended, a call waits 5 s for the reply, and the kill follows 3 s later.
+    const STALL: Duration = Duration::from_secs(12);
 
     let shop = Shop::open().await?;
     let mut outer = shop.pool.begin().await?;
-    shop.proxy.replace_request("@@wait_timeout", 1, FAIL);
+    let failure = shop.proxy.replace_request("@@wait_timeout", 1, FAIL);
     let question = shop.proxy.hold_reply("GET DIAGNOSTICS", 1);
 
     let stall = async {
         question.fired().await?;
+        assert!(failure.has_fired());
         tokio::time::sleep(STALL).await;
         question.release();
         Outcome::Ok(())

@@ -75,9 +75,9 @@ impl Call {
         }
     }
 
-    /// Kills the application's connection if the server will never reply to `step`, which has exceeded its time
-    /// limit. Returns the step's result if it arrives during that check. Without a kill switch, this returns `None` at
-    /// once.
+    /// Checks whether the server will ever reply to `step`, which has exceeded its time limit, and kills the
+    /// application's connection if not. Returns the step's result if it arrives during that check, and otherwise
+    /// abandons the step. Without a kill switch, this returns `None` at once.
     #[cfg(feature = "sqlx")]
     #[cfg_attr(
         not(feature = "mysql"),

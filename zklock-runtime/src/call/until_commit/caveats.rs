@@ -2,19 +2,22 @@
 
 use crate::{
     call::granted::Call,
+    error::Error,
     kind::Kind,
     transaction::{Backend, DynTransaction, connection_id, pool::caveats::Caveat},
 };
 
 /// Logs the warnings for a `call` that has given its locks to `tx`. `has_timeout` says that the user has
 /// written a `timeout` other than "none".
+///
+/// Fails if the lock has ended while zklock was recovering from a failed read of the server's limit.
 #[cfg_attr(not(feature = "mysql"), expect(clippy::unused_async, reason = "only MySQL has a limit to read"))]
 pub(super) async fn warn(
     call: &Call,
     tx: &mut dyn DynTransaction,
     has_timeout: bool,
     template: Option<&'static str>,
-) {
+) -> Result<(), Error> {
     let caveats = call.guard.locks().databases().caveats();
     let path = call.guard.path();
     let connection = match tx.connection() {
@@ -22,12 +25,12 @@ pub(super) async fn warn(
         Backend::MySql(connection) => connection_id::<sqlx::MySql>(connection),
         #[cfg(feature = "sqlite")]
         Backend::Sqlite(connection) => connection_id::<sqlx::Sqlite>(connection),
-        _ => return,
+        _ => return Ok(()),
     };
 
     // An enclosing call that has begun the transaction keeps the lock, and enforces its own `timeout`.
     if call.frame.with_transaction_on(connection, |_, _| ()).is_some() {
-        return;
+        return Ok(());
     }
 
     call.guard.locks().mixed_use().on_fence_only(call.guard.hold(), template);
@@ -36,7 +39,7 @@ pub(super) async fn warn(
     }
 
     if !has_timeout || !caveats.is_open(Caveat::TimeoutCannotFree) {
-        return;
+        return Ok(());
     }
     #[cfg(feature = "mysql")]
     if let Backend::MySql(connection) = tx.connection() {
@@ -53,13 +56,17 @@ pub(super) async fn warn(
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
                 let mut pass_on = Box::pin(pass_to_next_statement::<sqlx::MySql>(connection, &error));
-                if until_after(call.guard.hold(), RESTORE_TIMEOUT, &mut pass_on).await.is_none() {
-                    call.read_or_kill(pass_on).await;
+                if until_after(call.guard.hold(), RESTORE_TIMEOUT, &mut pass_on).await.is_some() {
+                    return Ok(());
                 }
-                return;
+
+                // The caller's next statement may now miss the error, so the call must not succeed.
+                call.read_or_kill(pass_on).await;
+                return call.guard.check();
             }
-            Err(_) => return,
+            Err(_) => return Ok(()),
         }
     }
     caveats.warn(Caveat::TimeoutCannotFree, path);
+    Ok(())
 }

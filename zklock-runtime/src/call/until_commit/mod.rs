@@ -104,7 +104,9 @@ pub(crate) fn lock(
         }
         call.frame.mark_as_transactional();
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
-        caveats::warn(&call, tx, has_timeout, template).await;
+        if let Err(error) = caveats::warn(&call, tx, has_timeout, template).await {
+            return Err(crate::call::granted::end(call, error).await);
+        }
         Ok(call)
     })
 }
