@@ -11,6 +11,9 @@ use super::shop::{Form, Shop, Then, number, run};
 
 const SHORT: Duration = Duration::from_secs(5);
 
+/// How many rounds a test may need, because on a slow machine a call can run out of time before its fault.
+const ROUNDS: usize = 5;
+
 /// Raises an error that is neither an interruption nor a conflict.
 const FAIL: &str = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1105";
 
@@ -74,8 +77,7 @@ async fn g05_a_connection_is_ended_if_the_question_about_its_transaction_is_cut_
     ];
 
     let check = async |(step, fault): (&str, Fault)| {
-        // On a slow machine, the call can run out of time before it asks its question.
-        for _ in 0..5 {
+        for _ in 0..ROUNDS {
             let shop = Shop::with_timeout(SHORT).await?;
             let mut outer = shop.pool.begin().await?;
             let failure = fault(&shop.proxy);
@@ -100,17 +102,23 @@ async fn g05_a_connection_is_ended_if_the_question_about_its_transaction_is_cut_
 
 #[tokio::test]
 async fn g05_a_call_whose_recovery_is_cut_off_returns_no_token() -> Outcome {
-    let shop = Shop::with_timeout(SHORT).await?;
-    let mut outer = shop.pool.begin().await?;
-    shop.proxy.replace_request("@@wait_timeout", 1, FAIL);
-    let question = shop.proxy.truncate("GET DIAGNOSTICS", 1, 1);
+    for _ in 0..ROUNDS {
+        let shop = Shop::with_timeout(SHORT).await?;
+        let mut outer = shop.pool.begin().await?;
+        shop.proxy.replace_request("@@wait_timeout", 1, FAIL);
+        let question = shop.proxy.truncate("GET DIAGNOSTICS", 1, 1);
 
-    let lock = shop.locks.mutex("/account").timeout(SHORT);
-    let result = soon("the call", lock.until_commit(&mut outer)).await;
-    assert!(question.has_fired() && matches!(result, Err(Error::Overrun { .. })), "{result:?}");
+        let lock = shop.locks.mutex("/account").timeout(SHORT);
+        let result = soon("the call", lock.until_commit(&mut outer)).await;
+        if !question.has_fired() {
+            continue;
+        }
 
-    assert!(soon("COMMIT", outer.commit()).await.is_err());
-    Ok(())
+        assert!(matches!(result, Err(Error::Overrun { .. })), "{result:?}");
+        assert!(soon("COMMIT", outer.commit()).await.is_err());
+        return Ok(());
+    }
+    Err("no call has asked about its transaction".into())
 }
 
 #[tokio::test]

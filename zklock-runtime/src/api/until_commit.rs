@@ -50,6 +50,7 @@ impl Lock {
     /// - [`Error::Database`] if a statement failed, or if the transaction's snapshot lacks the commit of
     ///   the previous holder, which can happen above READ COMMITTED. Run the transaction again.
     /// - [`Error::Fenced`] or [`Error::ForeignFence`] if the path's fence row rejects the token.
+    /// - [`Error::Overrun`] or [`Error::Lost`] if the lock ends before the database has replied.
     /// - The other errors of [`acquire`](Self::acquire).
     ///
     /// # Cancel safety

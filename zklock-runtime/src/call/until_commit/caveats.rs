@@ -10,7 +10,8 @@ use crate::{
 /// Logs the warnings for a `call` that has given its locks to `tx`. `has_timeout` says that the user has
 /// written a `timeout` other than "none".
 ///
-/// Fails if the lock has ended while zklock was recovering from a failed read of the server's limit.
+/// Fails if the recovery from a failed read of the server's limit is still running `RESTORE_TIMEOUT` after the lock
+/// has ended.
 #[cfg_attr(not(feature = "mysql"), expect(clippy::unused_async, reason = "only MySQL has a limit to read"))]
 pub(super) async fn warn(
     call: &Call,
