@@ -3,8 +3,6 @@
 #[cfg(feature = "sqlx")]
 use std::sync::Arc;
 
-#[cfg(feature = "mysql")]
-use crate::transaction::joined::kill_switch::KillSwitch;
 use crate::{
     boxed::BoxFuture,
     call::chain::{Frame, OwnedFrame},
@@ -32,9 +30,6 @@ pub struct Call {
     /// call failed to get its fence rows, and can return the stored result instead of `Error::Busy`.
     #[cfg(feature = "sqlx")]
     pub(super) repeats: Option<Box<(Arc<Once>, Record)>>,
-    /// Lets a call with `until_commit` end a connection of the application that would hang.
-    #[cfg(feature = "mysql")]
-    pub(super) kill_switch: Option<Arc<KillSwitch<sqlx::MySql>>>,
 }
 
 impl Call {
@@ -53,8 +48,6 @@ impl Call {
             admission: None,
             #[cfg(feature = "sqlx")]
             repeats: None,
-            #[cfg(feature = "mysql")]
-            kill_switch: None,
         }
     }
 
@@ -85,7 +78,7 @@ impl Call {
     )]
     pub(super) async fn read_or_kill<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         #[cfg(feature = "mysql")]
-        if let Some(kill_switch) = &self.kill_switch {
+        if let Some(kill_switch) = self.frame.kill_switch() {
             return Box::pin(kill_switch.read_or_kill(step)).await;
         }
         None

@@ -62,7 +62,7 @@ pub(super) async fn roll_back_after_body(
 
 /// Ends the application's connection if it waits for a reply that the server will never send.
 pub(super) async fn kill_if_stuck(call: &Call, connection: &mut MySqlConnection) {
-    if let Some(kill_switch) = &call.kill_switch {
+    if let Some(kill_switch) = call.frame.kill_switch() {
         boxed(kill_switch.kill_if_stuck(connection)).await;
     }
 }

@@ -47,8 +47,10 @@ pub(super) async fn lock<DB: Database>(
 async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connection) -> Result<(), Error> {
     let mut tx = join::<DB>(call, connection, None).await?;
     #[cfg(feature = "mysql")]
-    if let Some(kill_switch) = tx.kill_switch() {
-        call.kill_switch = (kill_switch as Arc<dyn std::any::Any + Send + Sync>).downcast().ok();
+    if let Some(kill_switch) = tx.kill_switch()
+        && let Ok(kill_switch) = (kill_switch as Arc<dyn std::any::Any + Send + Sync>).downcast()
+    {
+        call.frame.set_kill_switch(kill_switch);
     }
 
     if tx.has_stale_snapshot() {
