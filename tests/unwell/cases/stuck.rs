@@ -3,11 +3,17 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use zklock::{Error, sqlx::Connection as _};
+use zklock::{
+    Error, Locks,
+    sqlx::{Connection as _, MySqlPool},
+};
 use zklock_fixtures::{DropAt, Outcome, Problem, log, poll_times, soon, until};
 use zklock_testkit::{Direction, Proxy, Rule};
 
-use super::shop::{Form, Shop, Then, number, run};
+use super::{
+    Server,
+    shop::{Form, Shop, Then, number, run},
+};
 
 const SHORT: Duration = Duration::from_secs(5);
 
@@ -146,6 +152,43 @@ async fn a_stalled_recovery_keeps_its_connection_within_the_timeout() -> Outcome
     outer.commit().await?;
     assert!(shop.has(1).await?);
     Ok(())
+}
+
+/// The reply arrives while zklock checks the connection, and shows that the transaction has ended.
+#[tokio::test]
+async fn g12_a_recovery_that_ends_during_the_check_still_decides_the_error() -> Outcome {
+    for _ in 0..ROUNDS {
+        let url = Server::shared().await?.create_database("late").await?;
+        let mut shop = Shop::at(&url).await?;
+        let second = Proxy::start(&url).await?;
+        shop.locks = Locks::builder("memory:").pool(MySqlPool::connect(&second.url(&url)).await?).await?;
+        shop.timeout = SHORT;
+
+        let mut outer = shop.pool.begin().await?;
+        let failure =
+            shop.proxy.replace_request("SAVEPOINT zklock_until_commit", 1, &format!("ROLLBACK; {FAIL}"));
+        let question = shop.proxy.hold_reply("GET DIAGNOSTICS", 1);
+        let check = second.hold_request("FROM information_schema.PROCESSLIST WHERE ID", 1);
+
+        let result = {
+            let mut call = Box::pin(shop.call(Form::UntilCommitOnce, &mut outer, 1, Then::Succeed));
+            tokio::select! {
+                _ = &mut call => continue,
+                fired = check.fired() => fired?,
+            }
+            if !failure.has_fired() {
+                continue;
+            }
+            question.release();
+            soon("the call", call).await
+        };
+
+        assert!(matches!(result, Err(Problem::Lock(Error::TransactionEnded { .. }))), "{result:?}");
+        assert!(run(&mut outer, "INSERT INTO entries VALUES (2)").await.is_err());
+        assert!(!shop.has(2).await?);
+        return Ok(());
+    }
+    Err("no call has checked its connection during a recovery".into())
 }
 
 #[tokio::test]

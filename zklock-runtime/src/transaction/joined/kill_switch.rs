@@ -52,6 +52,9 @@ impl<DB: Database> KillSwitch<DB> {
 
     /// Does the same as [`kill_if_stuck`](Self::kill_if_stuck) while `step` waits for replies on the connection.
     /// Returns the result of that step if it ends meanwhile.
+    ///
+    /// The server is asked only once. If it is idle then, all remaining round trips of the step must end within
+    /// [`TRANSIT_TIME`].
     pub(crate) async fn read_or_kill<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         let options = self.pool.connect_options();
         let is_stuck = async {
