@@ -163,7 +163,7 @@ impl Bank {
         insert(tx, id).await?;
         if self.prepared().is_none() {
             if situation == Situation::OldSnapshot {
-                self.outdate_snapshot(tx).await?;
+                outdate_snapshot(&self.locks, &self.direct, tx).await?;
             }
             let mut prepared = self.prepare_conflict(nth, tx).await?;
             match fault {
@@ -188,19 +188,6 @@ impl Bank {
             credit?;
         }
         Ok(())
-    }
-
-    async fn outdate_snapshot(&self, tx: &mut Connection) -> Result<()> {
-        sqlx::raw_sql("SELECT * FROM entries LIMIT 1").execute(tx).await?;
-
-        // A call in this task would count as an inner call of the transfer.
-        let locks = self.locks.clone();
-        let mut other = self.direct.begin().await?;
-        let holder = async move {
-            locks.mutex("/inner/free").until_commit(&mut other).await?;
-            anyhow::Ok(other.commit().await?)
-        };
-        tokio::spawn(holder).await?
     }
 
     /// Makes the `nth` request on `tx` write the second account, which a rival transaction has written before.
@@ -233,6 +220,20 @@ impl Bank {
         let statement = format!("{limit} {WRITE_SECOND} AND CONNECTION_ID() = {connection}");
         Ok(Prepared { request: self.proxy.replace_request(Request::Any, nth, &statement), end_rival, rival })
     }
+}
+
+/// Takes the snapshot of `tx`, and then commits another holder of the inner lock on the pool `direct`.
+pub(super) async fn outdate_snapshot(locks: &Locks, direct: &MySqlPool, tx: &mut Connection) -> Result<()> {
+    sqlx::raw_sql("SELECT * FROM entries LIMIT 1").execute(tx).await?;
+
+    // A call in this task would count as an inner call of the transaction.
+    let locks = locks.clone();
+    let mut other = direct.begin().await?;
+    let holder = async move {
+        locks.mutex("/inner/free").until_commit(&mut other).await?;
+        anyhow::Ok(other.commit().await?)
+    };
+    tokio::spawn(holder).await?
 }
 
 /// Returns whether `result` is right for a transfer that has committed these numbers of entries.

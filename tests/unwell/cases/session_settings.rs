@@ -13,6 +13,7 @@ use zklock_testkit::{Proxy, Request};
 use super::{
     Connection,
     blocked_repeats::LOSE_DEADLOCK,
+    conflicts::outdate_snapshot,
     inner::{Inner, Order, copies, create_tables, insert},
 };
 
@@ -52,20 +53,8 @@ impl Session {
 
     /// Calls `inner` after another holder has outdated the snapshot of `tx`, which makes it turn `profiling` on.
     async fn call(&self, inner: Inner, tx: &mut Connection) -> Result<()> {
-        self.outdate_snapshot(tx).await?;
+        outdate_snapshot(&self.locks, &self.direct, tx).await?;
         inner.call(Order { statement: Some("DO 0"), ..Order::new(&self.locks, "free", 0) }, tx).await
-    }
-
-    async fn outdate_snapshot(&self, tx: &mut Connection) -> Result<()> {
-        sqlx::raw_sql("SELECT * FROM entries").execute(tx).await?;
-
-        let locks = self.locks.clone();
-        let mut other = self.direct.begin().await?;
-        let holder = async move {
-            locks.mutex("/inner/free").until_commit(&mut other).await?;
-            anyhow::Ok(other.commit().await?)
-        };
-        tokio::spawn(holder).await?
     }
 
     async fn changed_settings(&self) -> Result<Vec<(String, String)>> {
@@ -182,7 +171,7 @@ async fn the_pool_can_turn_profiling_off_after_a_transaction_of_the_application(
     let session = Session::open(&url, options).await?;
 
     let mut tx = session.pool.begin().await?;
-    session.outdate_snapshot(&mut tx).await?;
+    outdate_snapshot(&session.locks, &session.direct, &mut tx).await?;
 
     let (at, mut paused) = pause();
     let body = async |_: &mut Connection| {
