@@ -244,7 +244,8 @@ impl IntoResponse for Problem {
             Self::Lock(error) => {
                 tracing::warn!(kind = error.kind(), %error, "a locked call failed");
                 // After `Closed`, the client's next attempt reaches another instance.
-                let may_retry = zklock::is_retryable(&error) || matches!(error, zklock::Error::Closed);
+                let is_closed = matches!(error, Error::Closed { .. }) && !error.may_have_committed();
+                let may_retry = error.is_retryable() || is_closed;
                 (error.http_status(), error.kind().to_owned(), may_retry)
             }
             // The idempotency key makes a repeat safe, even after a restart of the database.

@@ -90,7 +90,7 @@ async fn pay(
     #[tx] tx: &mut SqliteConnection,
     Json(cents): Json<i64>,
 ) -> Result<String, Failure> {
-    raw_sql("SELECT 1").execute(tx).await.map_err(|_| Error::Closed)?;
+    raw_sql("SELECT 1").execute(tx).await.map_err(|_| Error::for_test("closed"))?;
     Ok(format!("{id}: {cents}"))
 }
 

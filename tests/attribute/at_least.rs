@@ -58,7 +58,7 @@ async fn a_lock_that_ends_with_its_transaction_refuses_the_option() -> Outcome {
         lock().until_commit(&mut pool.begin().await?).await.map(drop),
     ] {
         assert!(
-            matches!(&result, Err(Error::Config { reason }) if reason.contains("`once` and `keep`")),
+            matches!(&result, Err(Error::Config { reason, .. }) if reason.contains("`once` and `keep`")),
             "{result:?}"
         );
     }

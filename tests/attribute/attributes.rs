@@ -45,7 +45,7 @@ impl Boxed for Shop {
         (a, b): (u8, u8),
     ) -> Result<String, Error> {
         if id == 0 {
-            return Err(Error::Closed);
+            return Err(Error::for_test("closed"));
         }
         Ok(format!("{name}{a}{b} {}", guard.path()))
     }
@@ -277,7 +277,7 @@ mod kept {
         #![allow(unused_assignments, clippy::let_and_return)]
         let mut out = 1;
         out = id;
-        out.checked_add(0).ok_or(Error::Closed)
+        out.checked_add(0).ok_or(Error::for_test("closed"))
     }
 
     #[zk_lock(path = "/kept", locks = Locks::memory())]

@@ -51,7 +51,7 @@ async fn lists(
 async fn an_endless_list_in_the_attribute_is_refused() -> Outcome {
     let locks = patient("memory:").await?;
     let error = lists(&locks, endless(), endless()).await.unwrap_err();
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("too many")), "{error}");
+    assert!(matches!(&error, Error::Config { reason, .. } if reason.contains("too many")), "{error}");
     let error = lists(&locks, endless().map(|_| ""), endless()).await.unwrap_err();
     assert!(matches!(error, Error::InvalidPath { .. }), "{error}");
     Ok(lists(&locks, (0..70_000).map(|id| id % 3), 0..1).await?)

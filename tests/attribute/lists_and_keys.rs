@@ -60,7 +60,10 @@ async fn an_empty_or_oversized_list_is_refused() -> Outcome {
     let (locks, _pool, _folder) = open().await?;
     for (count, cause) in [(0, "no path in the list"), (1001, "1001 paths are too many")] {
         let refused = settle(&locks, count, "a").await;
-        assert!(matches!(&refused, Err(Error::Config { reason }) if reason.contains(cause)), "{refused:?}");
+        assert!(
+            matches!(&refused, Err(Error::Config { reason, .. }) if reason.contains(cause)),
+            "{refused:?}"
+        );
     }
     Ok(())
 }
@@ -148,7 +151,10 @@ async fn fill(
 async fn a_value_that_has_no_json_is_refused() -> Outcome {
     let (locks, _pool, _folder) = open().await?;
     let refused = fill(&locks, &HashMap::from([((1, 2), 3)])).await;
-    assert!(matches!(&refused, Err(Error::Config { reason }) if reason.contains("`same`")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(Error::Config { reason, .. }) if reason.contains("`same`")),
+        "{refused:?}"
+    );
     Ok(())
 }
 

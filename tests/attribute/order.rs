@@ -24,7 +24,7 @@ enum Way {
 async fn go(way: Way) -> Result<(), Error> {
     match way {
         Way::Ok => Ok(()),
-        Way::Err => Err(Error::Closed),
+        Way::Err => Err(Error::for_test("closed")),
         Way::Panic => panic!("on purpose"),
         Way::Hang => std::future::pending().await,
     }

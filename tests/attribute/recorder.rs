@@ -252,7 +252,7 @@ pub mod __private {
     ) -> impl Future<Output = Result<Tx, Error>> {
         async move {
             tokio::task::yield_now().await;
-            let Some(name) = source.name() else { return Err(Error::Closed) };
+            let Some(name) = source.name() else { return Err(Error::for_test("closed")) };
             log(format!("begin {name} {spec:?}"));
             Ok(Tx(Connection(())))
         }
@@ -284,7 +284,7 @@ pub mod __private {
             tokio::task::yield_now().await;
             log(end);
             drop(slot);
-            out.map_err(|_| Error::Closed)
+            out.map_err(|_| Error::for_test("closed"))
         }
     }
 

@@ -52,7 +52,7 @@ impl Shop {
 
     fn work(&self) -> Result<(), Error> {
         let is_third = self.runs.fetch_add(1, Ordering::Relaxed) % 3 == 2;
-        if is_third { Ok(()) } else { Err(Error::Fenced { path: LockPath::new("/inner")? }) }
+        if is_third { Ok(()) } else { Err(Error::for_test("fenced")) }
     }
 
     fn runs(&self) -> u32 {

@@ -99,7 +99,7 @@ mod bodies {
     async fn never(id: u8) -> Result<std::convert::Infallible, Error> {
         loop {
             if id == 1 {
-                return Err(Error::Closed);
+                return Err(Error::for_test("closed"));
             }
             tokio::task::yield_now().await;
         }

@@ -16,7 +16,10 @@ use crate::{is_busy, kind};
 #[test]
 fn run_blocking_needs_a_timeout() {
     let error = Locks::memory().mutex("/a").run_blocking(|_| ()).unwrap_err();
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("cannot stop a thread")), "{error}");
+    assert!(
+        matches!(&error, Error::Config { reason, .. } if reason.contains("cannot stop a thread")),
+        "{error}"
+    );
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub(crate) async fn closing_stops_bodies_and_waiters(world: World) -> Outcome {
     let closing_time = timed(locks.close()).await;
     assert!(soon("the end of the body", dropped).await.is_err());
     let result = soon("the waiter", waiter).await?;
-    assert!(matches!(result, Err(Error::Closed)), "{result:?}");
+    assert!(matches!(result, Err(Error::Closed { .. })), "{result:?}");
     let result = soon("the body", body).await?;
     assert!(matches!(result, Err(Error::Lost { reason: LostReason::Closed, .. })), "{result:?}");
     assert!(!kept.is_held());
@@ -85,7 +85,7 @@ pub(crate) async fn closing_ends_holders_and_waiters_of_every_kind(world: World)
         assert!(matches!(result, Err(Error::Lost { reason: LostReason::Closed, .. })), "{path}: {result:?}");
         for waiter in waiters {
             let result = soon("a waiter", waiter).await?;
-            assert!(matches!(result, Err(Error::Closed)), "{path}: {result:?}");
+            assert!(matches!(result, Err(Error::Closed { .. })), "{path}: {result:?}");
         }
         if world.is_shared_by_processes() {
             assert_free(&other, path, closing_time).await?;
@@ -175,9 +175,9 @@ pub(crate) async fn a_closed_handle_grants_nothing(world: World) -> Outcome {
     soon("closing", locks.close()).await;
     for fair in [true, false] {
         let result = soon("a refusal", locks.mutex("/a").fair(fair).acquire()).await.map(drop);
-        assert!(matches!(result, Err(Error::Closed)), "{result:?}");
+        assert!(matches!(result, Err(Error::Closed { .. })), "{result:?}");
         let result = locks.mutex("/b").fair(fair).wait(Duration::from_secs(1)).try_acquire().await.map(drop);
-        assert!(matches!(result, Err(Error::Closed)), "{result:?}");
+        assert!(matches!(result, Err(Error::Closed { .. })), "{result:?}");
     }
     Ok(())
 }

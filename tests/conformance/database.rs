@@ -252,7 +252,7 @@ async fn close_during_a_request() -> Outcome<bool> {
     let waiter = tokio::spawn(locks.mutex("/a").acquire());
     until("a blocked request", async || are_blocked(&mut slow, 1).await).await?;
     let closing = tokio::spawn(async move { locks.close().await });
-    assert!(matches!(soon("an error", waiter).await?, Err(Error::Closed)));
+    assert!(matches!(soon("an error", waiter).await?, Err(Error::Closed { .. })));
     proxy.cut();
     let mut has_arrived = false;
     until("the request of `close`", async || {
@@ -280,7 +280,7 @@ async fn connect_reports_an_unusable_setup() -> Outcome {
     let url = database().await?;
     let refused = |outcome: Result<Locks, Error>| outcome.map(drop).expect_err("it cannot work");
     let error = refused(patient(&url).migrate(false).connect().await);
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("CREATE TABLE")), "{error:?}");
+    assert!(matches!(&error, Error::Config { reason, .. } if reason.contains("CREATE TABLE")), "{error:?}");
     let server = Postgres::shared().await?;
     server.sql(&url, zklock::lock_tables_sql::<Db>()).await?;
     let locks = patient(&url).migrate(false).connect().await?;

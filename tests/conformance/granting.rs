@@ -30,7 +30,7 @@ pub(crate) async fn g03_a_held_lock_returns_busy_when_the_wait_expires(world: Wo
         }
     })
     .await;
-    let Error::Busy { path, waited, holder } = &error else { panic!("{error:?}") };
+    let Error::Busy { path, waited, holder, .. } = &error else { panic!("{error:?}") };
     assert_eq!(path.as_str(), "/a");
     assert!(*waited >= wait, "gave up after {waited:?}");
     let holder = holder.as_deref().unwrap_or_default();

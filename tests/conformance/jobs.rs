@@ -100,7 +100,7 @@ pub(crate) async fn a_shutdown_ends_standbys_and_lets_the_run_finish(world: Worl
         drop(finish);
         result
     });
-    assert!(matches!(standby?, Err(Error::Closed)));
+    assert!(matches!(standby?, Err(Error::Closed { .. })));
     assert!(is_clean && running.await??);
     if world.is_shared_by_processes() {
         assert!(!runs(yearly(&world.locks().await?, "/job")).await?);

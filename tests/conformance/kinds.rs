@@ -264,7 +264,7 @@ pub(crate) async fn g15_unsupported_options_are_refused(world: World) -> Outcome
     }
     for (lock, why) in refused {
         let error = lock.acquire().await.expect_err("the call must be refused");
-        assert!(matches!(&error, Error::Config { reason } if reason.contains(why)), "{error}");
+        assert!(matches!(&error, Error::Config { reason, .. } if reason.contains(why)), "{error}");
     }
     assert!(matches!(locks.set_permits(PATH, 0).await, Err(Error::Config { .. })));
     Ok(())

@@ -94,7 +94,7 @@ async fn g08_closing_during_a_request_leaves_no_queue_entry() -> Outcome {
     .await?;
     let start = Instant::now();
     let closing = tokio::spawn(async move { locks.close().await });
-    assert!(matches!(soon("an error", waiter).await?, Err(Error::Closed)));
+    assert!(matches!(soon("an error", waiter).await?, Err(Error::Closed { .. })));
     proxy.cut();
     slow.close().await?;
     soon("the end", closing).await?;
@@ -112,7 +112,7 @@ async fn connect_reports_an_unusable_setup() -> Outcome {
     let url = database().await?;
     let refused = |outcome: Result<Locks, Error>| outcome.map(drop).expect_err("it cannot work");
     let error = refused(patient(&url).migrate(false).connect().await);
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("CREATE TABLE")), "{error:?}");
+    assert!(matches!(&error, Error::Config { reason, .. } if reason.contains("CREATE TABLE")), "{error:?}");
     let server = MariaDb::shared().await?;
     server.sql(&url, zklock::lock_tables_sql::<Db>()).await?;
     let locks = patient(&url).migrate(false).connect().await?;

@@ -239,7 +239,10 @@ async fn g01_a_process_with_a_short_lease_waits_for_a_longer_old_lease() -> Outc
 async fn a_node_of_a_cluster_is_refused() -> Outcome {
     let server = Redis::start_as_cluster_node().await?;
     let error = at(&server.url()).await.unwrap_err();
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("node of a cluster")), "{error}");
+    assert!(
+        matches!(&error, Error::Config { reason, .. } if reason.contains("node of a cluster")),
+        "{error}"
+    );
     Ok(())
 }
 
@@ -312,7 +315,7 @@ async fn g07_eviction_policies_are_refused_and_a_missing_key_ends_the_hold() -> 
     }
     server.command("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru")?;
     let error = at(&server.url()).await.unwrap_err();
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("allkeys-lru")), "{error}");
+    assert!(matches!(&error, Error::Config { reason, .. } if reason.contains("allkeys-lru")), "{error}");
     Ok(())
 }
 

@@ -111,7 +111,7 @@ pub(crate) async fn g09_waiters_of_a_closed_handle_do_not_block_the_queue(world:
         soon("closing", dying.close()).await;
         for task in [one, three] {
             let result = soon("a closed waiter", task).await?;
-            assert!(matches!(result, Err(Error::Closed)), "{result:?}");
+            assert!(matches!(result, Err(Error::Closed { .. })), "{result:?}");
         }
     } else {
         for task in [one, three] {

@@ -340,7 +340,7 @@ async fn deadlock_of_tasks(world: &World, length: usize) -> Outcome {
         for task in tasks {
             match soon("the end of the deadlock", task).await? {
                 Ok(()) => {}
-                Err(Error::Deadlock { cycle, path }) => {
+                Err(Error::Deadlock { cycle, path, .. }) => {
                     assert_eq!(cycle.len(), length, "{cycle:?}");
                     assert_eq!(cycle[0], path);
                     deadlocks += 1;

@@ -239,7 +239,7 @@ pub(crate) async fn closing_ends_holders_and_waiters_of_lists(world: World) -> O
     let (ended, ()) =
         soon("the end", async { tokio::join!(async { body.await.map(drop) }, locks.close()) }).await;
     assert!(matches!(ended, Err(Error::Lost { .. })), "{ended:?}");
-    assert!(matches!(waits.await?, Err(Error::Closed)));
+    assert!(matches!(waits.await?, Err(Error::Closed { .. })));
     drop(held);
     if world.is_shared_by_processes() { wait_until_free(&others).await } else { Ok(()) }
 }

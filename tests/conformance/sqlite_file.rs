@@ -322,7 +322,7 @@ async fn g01_handles_on_an_in_memory_database_share_their_locks() -> Outcome {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connect_reports_an_unusable_setup() -> Outcome {
     let reason_of = |error: Error| match error {
-        Error::Config { reason } | Error::Refused { reason, .. } => reason,
+        Error::Config { reason, .. } | Error::Refused { reason, .. } => reason,
         other => panic!("{other:?}"),
     };
     let own = SqlitePoolOptions::new().max_connections(1).connect_with(SqliteConnectOptions::new()).await?;

@@ -31,7 +31,10 @@ async fn g01_a_second_lock_file_for_the_same_data_is_refused() -> Result<()> {
     // The link alone is harmless, as long as every process uses the same name.
     let _running = (connect(&web).await?, connect(&web).await?);
     let error = connect(&worker).await.map(drop).unwrap_err();
-    assert!(matches!(&error, zklock::Error::Config { reason } if reason.contains("hard links")), "{error}");
+    assert!(
+        matches!(&error, zklock::Error::Config { reason, .. } if reason.contains("hard links")),
+        "{error}"
+    );
     assert!(!worker.with_extension("db-locks").exists());
     Ok(())
 }

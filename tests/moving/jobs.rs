@@ -70,7 +70,7 @@ async fn an_instance_that_is_stopping_leaves_the_job_to_the_others() -> Outcome 
 
     for other in [Old, Recipe] {
         let error = stopping.scope(job_table::every_hour(&job.pool)).await.unwrap_err();
-        assert!(matches!(error.downcast_ref(), Some(Error::Closed)), "{error}");
+        assert!(matches!(error.downcast_ref(), Some(Error::Closed { .. })), "{error}");
 
         job.call(other).await?;
         assert_eq!(job.end_period().await?, 1, "{other:?}");

@@ -55,7 +55,7 @@ fn the_error_names_the_mistake() {
         (" \n", "empty"),
     ] {
         let error = Locks::builder(url).connect_lazy().unwrap_err();
-        assert!(matches!(&error, Error::Config { reason } if reason.contains(advice)), "{url}: {error}");
+        assert!(matches!(&error, Error::Config { reason, .. } if reason.contains(advice)), "{url}: {error}");
     }
 }
 

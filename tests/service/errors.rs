@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use axum::response::IntoResponse;
 use zklock::{
-    Cause, Error, LockPath, Locks, LostReason,
+    Error, Locks,
     sqlx::{PgConnection, PgPool},
     zk_lock,
 };
-use zklock_fixtures::PATIENCE;
+use zklock_fixtures::{
+    PATIENCE,
+    errors::{caused_by, without_rollback},
+};
 use zklock_testkit::{Postgres, Proxy};
 
 use crate::support::soon;
@@ -31,8 +34,7 @@ async fn a_closed_pool_is_not_retryable() {
 
 #[test]
 fn a_pool_that_is_only_exhausted_is_retryable() {
-    let source = Cause::new(zklock::sqlx::Error::PoolTimedOut);
-    assert!(Error::Database { path: LockPath::new("/a").unwrap(), source }.is_retryable());
+    assert!(caused_by("database", zklock::sqlx::Error::PoolTimedOut).is_retryable());
 }
 
 #[tokio::test]
@@ -41,15 +43,12 @@ async fn an_error_distinguishes_a_refusal_from_a_silent_server() {
     let pool = PgPool::connect(&url).await.unwrap();
     let read_only =
         zklock::sqlx::raw_sql("BEGIN READ ONLY; CREATE TABLE t ()").execute(&pool).await.unwrap_err();
-    let refused = Error::Refused { path: None, reason: "wrong password".to_owned() };
     let silent = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
-    for (source, expected) in [
-        (Cause::new(read_only), "connect to the primary"),
-        (Cause::new(refused), "responded"),
-        (Cause::new(silent), "no answer"),
+    for (error, expected) in [
+        (caused_by("unavailable", read_only), "connect to the primary"),
+        (caused_by("unavailable", Error::for_test("refused")), "responded"),
+        (caused_by("unavailable", silent), "no answer"),
     ] {
-        let error =
-            Error::Unavailable { servers: "db".to_owned(), waited: Duration::ZERO, source: Some(source) };
         let text = error.to_string();
         assert!(text.contains(expected), "{text}");
         assert_eq!(text.contains("server runs there"), expected == "no answer", "{text}");
@@ -91,17 +90,18 @@ async fn g14_a_once_call_that_is_lost_in_an_outage_can_be_repeated() {
 
 #[tokio::test]
 async fn an_http_response_is_problem_json_without_internal_details() {
-    let path = || LockPath::new("/internal").unwrap();
-    let holder = Some("internal:1".to_owned());
     for (error, status, may_retry) in [
-        (Error::Busy { path: path(), waited: Duration::ZERO, holder }, 423, true),
-        (Error::Lost { path: path(), reason: LostReason::NodeGone, rolled_back: true }, 503, true),
-        (Error::Lost { path: path(), reason: LostReason::NodeGone, rolled_back: false }, 503, false),
-        (Error::Overrun { path: path(), held: Duration::ZERO, rolled_back: true }, 504, false),
-        (Error::CommitUnknown { path: path(), source: Cause::new("internal") }, 500, false),
-        (Error::KeyReused { path: path(), key: "internal".into(), reason: "internal".into() }, 422, false),
-        (Error::Closed, 503, true),
+        (Error::for_test("busy"), 423, true),
+        (Error::for_test("lost"), 503, true),
+        (without_rollback("lost"), 503, false),
+        (Error::for_test("overrun"), 504, false),
+        (Error::for_test("commit unknown"), 500, false),
+        (Error::for_test("key reused"), 422, false),
+        (Error::for_test("internal"), 500, false),
+        (Error::for_test("closed"), 503, true),
     ] {
+        // Every path, key and cause of these errors has the word "sample".
+        assert!(error.to_string().contains("sample") || error.kind() == "closed", "{error}");
         let kind = error.kind();
         let (head, body) = error.into_response().into_parts();
         assert_eq!(
@@ -113,6 +113,6 @@ async fn an_http_response_is_problem_json_without_internal_details() {
         let body: serde_json::Value =
             serde_json::from_slice(&axum::body::to_bytes(body, 1024).await.unwrap()).unwrap();
         assert!(body["status"] == status && body["kind"] == kind && body["retryable"] == may_retry, "{body}");
-        assert!(!body.to_string().contains("internal"), "{body}");
+        assert!(!body.to_string().contains("sample"), "{body}");
     }
 }

@@ -61,8 +61,8 @@ async fn closing_a_lazy_locks_ends_the_calls_that_wait_for_its_connection() {
     let waiting = tokio::spawn(locks.mutex("/a").wait(None).acquire());
     until("the call to wait", || locks.snapshot().waiting.len() == 1).await;
     soon(locks.close()).await;
-    assert!(matches!(soon(waiting).await.unwrap(), Err(Error::Closed)));
-    assert!(matches!(soon(locks.inspect("/a")).await, Err(Error::Closed)));
+    assert!(matches!(soon(waiting).await.unwrap(), Err(Error::Closed { .. })));
+    assert!(matches!(soon(locks.inspect("/a")).await, Err(Error::Closed { .. })));
 }
 
 #[tokio::test]

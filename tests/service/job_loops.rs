@@ -12,7 +12,7 @@ async fn keep_calling<F: Future<Output = Result<()>> + Send + 'static>(job: impl
     loop {
         // Each call gets its own task, so that a panic does not end this loop.
         match tokio::spawn(job()).await.unwrap_or_else(|panic| Err(panic.into())) {
-            Err(error) if matches!(error.downcast_ref(), Some(Error::Closed)) => return,
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Closed { .. })) => return,
             Err(error) => eprintln!("a job has failed: {error:#}"),
             Ok(()) => {}
         }
@@ -28,7 +28,7 @@ async fn bill(tenant: u32) -> Result<()> {
 async fn bill_all(tenants: Vec<u32>) {
     for tenant in tenants {
         match tokio::spawn(bill(tenant)).await.unwrap_or_else(|panic| Err(panic.into())) {
-            Err(error) if matches!(error.downcast_ref(), Some(Error::Closed)) => return,
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Closed { .. })) => return,
             Err(error) => eprintln!("billing tenant {tenant} has failed: {error:#}"),
             Ok(()) => {}
         }

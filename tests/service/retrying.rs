@@ -4,49 +4,43 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use axum::response::IntoResponse;
-use zklock::{Cause, Error, LockPath, Locks, LostReason, sqlx};
-use zklock_fixtures::jobs;
+use zklock::{Error, sqlx};
+use zklock_fixtures::errors::{caused_by, without_rollback};
 
 /// Returns errors of every variant, each with whether the call may have committed something.
 fn examples() -> Vec<(Error, bool)> {
-    let (path, text, time) = (|| LockPath::new("/a").unwrap(), String::new, Duration::ZERO);
-    let source = || Cause::new("a cause");
-    let mut examples: Vec<_> = [
-        Error::Busy { path: path(), waited: time, holder: None },
-        Error::Deadlock { path: path(), cycle: Vec::new() },
-        Error::Unavailable { servers: text(), waited: time, source: None },
-        Error::Database { path: path(), source: source() },
-        Error::Database { path: path(), source: Cause::new(sqlx::Error::PoolClosed) },
-        Error::Fenced { path: path() },
-        Error::InvalidPath { path: text(), argument: None, reason: text() },
-        Error::InvalidKey { key: text(), argument: None, reason: text() },
-        Error::KeyReused { path: path(), key: text(), reason: text() },
-        Error::WrongKind { path: path(), found: text() },
-        Error::Closed,
-        Error::NestedTransaction { path: path(), outer: "", reason: "" },
-        Error::ForeignFence { path: path(), theirs: text(), ours: text() },
-        Error::NotInstalled { what: "" },
-        Error::Config { reason: text() },
-        Error::Refused { path: None, reason: text() },
-        Error::Backend { path: None, source: source() },
-    ]
-    .map(|error| (error, false))
-    .into();
-    for rolled_back in [false, true] {
-        let errors = [
-            Error::Lost { path: path(), reason: LostReason::NodeGone, rolled_back },
-            Error::NotCommitted { path: path(), rolled_back, source: source() },
-            Error::Overrun { path: path(), held: time, rolled_back },
-        ];
-        examples.extend(errors.map(|error| (error, !rolled_back)));
-    }
-    examples.push((Error::CommitUnknown { path: path(), source: source() }, true));
-    examples.push((Error::TransactionEnded { path: path(), source: source() }, true));
-    examples.push((Error::FenceTable { source: source() }, true));
+    let uncommitted = [
+        "backend",
+        "busy",
+        "closed",
+        "config",
+        "database",
+        "deadlock",
+        "fenced",
+        "foreign fence",
+        "invalid key",
+        "invalid path",
+        "job failed",
+        "key reused",
+        "lost",
+        "nested transaction",
+        "not committed",
+        "not installed",
+        "overloaded",
+        "overrun",
+        "refused",
+        "unavailable",
+        "wrong kind",
+    ];
+    let unknown = ["commit unknown", "fence table", "internal", "transaction ended"];
+
+    let mut examples = vec![(caused_by("database", sqlx::Error::PoolClosed), false)];
+    examples.extend(uncommitted.map(|kind| (Error::for_test(kind), false)));
+    examples.extend(unknown.map(|kind| (Error::for_test(kind), true)));
+    examples.extend(["lost", "not committed", "overrun"].map(|kind| (without_rollback(kind), true)));
     examples
 }
 
@@ -75,15 +69,8 @@ fn answer(cell: &str) -> Option<bool> {
 
 #[tokio::test]
 async fn the_response_and_the_manual_agree_with_is_retryable() {
-    let (table, mut examples) = (table(), examples());
-    // Only zklock can construct `JobFailed` and `Overloaded`.
-    let job = jobs::yearly(&Locks::memory(), "/a");
-    jobs::fail(job.clone()).await;
-    examples.push((jobs::runs(job).await.unwrap_err(), false));
-    let full = Locks::builder("memory:").max_calls(1).await.unwrap();
-    let _guard = full.mutex("/a").acquire().await.unwrap();
-    examples.push((full.mutex("/b").acquire().await.unwrap_err(), false));
-
+    let table = table();
+    let examples = examples();
     assert!(table.keys().all(|kind| examples.iter().any(|(error, _)| error.kind() == kind)), "{table:?}");
     for (error, may_have_committed) in examples {
         let (row, is_retryable) = (&table[error.kind()], error.is_retryable());
@@ -92,7 +79,7 @@ async fn the_response_and_the_manual_agree_with_is_retryable() {
         assert!(row["HTTP"].contains(&error.http_status().to_string()), "{row:?}");
         assert!(is_retryable || !error.to_string().contains("safe to retry"), "{error}");
         // The client's next attempt reaches another instance, whose `Locks` is open.
-        let may_retry = is_retryable || matches!(error, Error::Closed);
+        let may_retry = is_retryable || matches!(error, Error::Closed { .. });
         assert_eq!(zklock::is_retryable(&error), is_retryable, "{error}");
         let (head, body) = error.into_response().into_parts();
         let body: serde_json::Value =

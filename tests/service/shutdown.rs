@@ -23,7 +23,7 @@ async fn accepted_calls_finish_and_new_ones_are_refused() {
     until("the waiter", || locks.snapshot().waiting.len() == 1).await;
     let shutdown = begin_shutdown(&locks).await;
 
-    assert!(matches!(locks.mutex("/new").acquire().await, Err(Error::Closed)));
+    assert!(matches!(locks.mutex("/new").acquire().await, Err(Error::Closed { .. })));
     let nested = guard.run(locks.mutex("/nested").acquire()).await.unwrap().unwrap();
     nested.release().await.unwrap();
     guard.release().await.unwrap();

@@ -166,7 +166,7 @@ async fn a_huge_tls_file_is_refused_without_blaming_the_server() -> Outcome {
     for (scheme, option) in [("rediss", "ca"), ("zk", "tls_ca")] {
         let url = format!("{scheme}://127.0.0.1:{}?{option}={}", server.port(), file.path().display());
         let error = at(&url).await.unwrap_err();
-        assert!(matches!(&error, Error::Config { reason } if reason.contains("16 MiB")), "{error}");
+        assert!(matches!(&error, Error::Config { reason, .. } if reason.contains("16 MiB")), "{error}");
         let text = expect_cause(&at(&url).connect_lazy()?, "16 MiB").await?;
         assert!(!text.contains("responded"), "{text}");
     }

@@ -226,7 +226,7 @@ async fn a_connection_outside_a_transaction_and_a_shared_lock_are_refused() {
     let mut diesel =
         <diesel_async::AsyncPgConnection as diesel_async::AsyncConnection>::establish(url).await.unwrap();
     let is_refused = |result: Result<_, Error>, cause: &str| {
-        assert!(matches!(&result, Err(Error::Config { reason }) if reason.contains(cause)), "{result:?}");
+        assert!(matches!(&result, Err(Error::Config { reason, .. }) if reason.contains(cause)), "{result:?}");
     };
     is_refused(lock().until_commit(&mut own).await, "in no transaction");
     is_refused(lock().until_commit(&mut new).await, "in no transaction");

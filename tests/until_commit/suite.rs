@@ -29,7 +29,9 @@ async fn pay(locks: &Locks, tx: &mut Tx, id: u32, key: &str, end: End<'_>) -> Re
     let count = tx.increment().await;
     match end {
         End::Succeed => Ok(count),
-        End::Fail => tx.query_text("SELECT 1 / 0", &[]).await.map(|_| 0).map_err(|_| Error::Closed),
+        End::Fail => {
+            tx.query_text("SELECT 1 / 0", &[]).await.map(|_| 0).map_err(|_| Error::for_test("closed"))
+        }
         End::Hang(started) => {
             started.notify_one();
             std::future::pending().await
@@ -205,7 +207,7 @@ pub(crate) async fn g14_one_key_on_two_paths_runs_once(world: World) {
 
 pub(crate) async fn g14_a_failed_call_frees_its_key_and_a_dropped_one_is_reported(world: World) {
     let (mut tx, started) = (world.begin().await, Notify::new());
-    assert!(matches!(pay(&world.ours, &mut tx, 1, "failed", End::Fail).await, Err(Error::Closed)));
+    assert!(matches!(pay(&world.ours, &mut tx, 1, "failed", End::Fail).await, Err(Error::Closed { .. })));
     assert_eq!(pay(&world.ours, &mut tx, 1, "failed", End::Succeed).await.unwrap(), 1);
     tokio::select! {
         result = pay(&world.ours, &mut tx, 1, "dropped", End::Hang(&started)) => panic!("{result:?}"),

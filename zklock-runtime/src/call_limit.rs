@@ -14,7 +14,7 @@ use std::{
 };
 
 use crate::{
-    error::Error,
+    error::{Error, Outcome},
     kind::Kind,
     path::{LockPath, list::Paths},
     sync::Mutex,
@@ -75,7 +75,11 @@ impl CallLimit {
         if let Some(path) = crowded
             && !(joins && open.take_holder(paths))
         {
-            return Err(Error::Overloaded { path: path.clone(), max_calls: self.max_calls });
+            return Err(Error::Overloaded {
+                path: path.clone(),
+                max_calls: self.max_calls,
+                outcome: Outcome::PLAIN,
+            });
         }
 
         open.total += 1;

@@ -3,8 +3,9 @@
 use std::{fmt, ops::RangeInclusive, time::Duration};
 
 use crate::{
-    error::{Error, message::permits_advice},
+    error::{Error, Topic},
     path::LockPath,
+    typed::library_or_command,
 };
 
 /// The allowed number of permits for a semaphore.
@@ -117,7 +118,7 @@ impl Kind {
             }
             _ => return Ok(()),
         };
-        Err(Error::Config { reason })
+        Err(Error::config(reason))
     }
 
     /// Encodes the kind as a `u32`, so that it fits into an atomic. The kind must have passed
@@ -160,8 +161,16 @@ impl Kind {
 /// Builds the error for a semaphore caller that declares a different number of permits than the
 /// callers already in the queue. `theirs` is the number that those callers declared.
 pub(crate) fn other_permits(path: &LockPath, theirs: u32) -> Error {
-    let found = format!("other callers declare `permits = {theirs}`; {}", permits_advice());
-    Error::WrongKind { path: path.clone(), found }
+    let advice = library_or_command(
+        "declare the same number everywhere, or change it for all processes with `Locks::set_permits`",
+        "pass that number to --permits",
+    );
+    Error::wrong_kind(path.clone(), format!("other callers declare `permits = {theirs}`; {advice}"))
+}
+
+/// Builds the error for a caller that has met a lock with another `fair` setting, which `found` describes.
+pub(crate) fn mixed_fairness(path: LockPath, found: String) -> Error {
+    Error::wrong_kind(path, found).about(Topic::Fairness)
 }
 
 impl fmt::Display for Kind {

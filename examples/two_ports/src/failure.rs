@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde_json::json;
+use zklock::Error;
 use zklock::sqlx;
 
 /// The error type of the handlers. `#[zk_lock]` only requires that it implements
@@ -38,17 +39,17 @@ impl Failure {
     fn is_retryable(&self) -> bool {
         // A process that is shutting down fails its waiting calls with `Closed`. Their bodies never
         // ran, so another process can serve the retry.
-        matches!(self, Self::Lock(error) if error.is_retryable() || matches!(error, zklock::Error::Closed))
+        let is_closed = |error: &Error| matches!(error, Error::Closed { .. }) && !error.may_have_committed();
+        matches!(self, Self::Lock(error) if error.is_retryable() || is_closed(error))
     }
 
     /// Returns the HTTP status and a machine-readable error code.
     fn kind(&self) -> (StatusCode, &'static str) {
-        use zklock::Error;
         match self {
             Self::Lock(Error::Busy { .. }) => (StatusCode::LOCKED, "busy"),
             Self::Lock(Error::Overrun { .. }) => (StatusCode::GATEWAY_TIMEOUT, "overrun"),
             Self::Lock(Error::Lost { .. }) => (StatusCode::SERVICE_UNAVAILABLE, "lost"),
-            Self::Lock(Error::Closed) => (StatusCode::SERVICE_UNAVAILABLE, "closed"),
+            Self::Lock(Error::Closed { .. }) => (StatusCode::SERVICE_UNAVAILABLE, "closed"),
             Self::Lock(Error::WrongKind { .. }) => (StatusCode::CONFLICT, "wrong_kind"),
             Self::Lock(Error::InvalidPath { .. }) => (StatusCode::BAD_REQUEST, "invalid_path"),
             Self::Lock(error) if error.is_retryable() => (StatusCode::SERVICE_UNAVAILABLE, "try_again"),
@@ -85,18 +86,18 @@ impl fmt::Display for Failure {
 
 #[cfg(test)]
 mod tests {
-    use zklock::{Error, LockPath, LostReason};
-
     use super::*;
 
     #[test]
     fn only_what_left_nothing_behind_is_to_be_sent_again() {
-        for rolled_back in [true, false] {
-            let path = LockPath::new("/orders/42").expect("a path");
-            let lost = Error::Lost { path, reason: LostReason::SessionExpired, rolled_back };
+        for is_undone in [true, false] {
+            let mut lost = Error::for_test("lost");
+            if let Error::Lost { rolled_back, .. } = &mut lost {
+                *rolled_back = is_undone;
+            }
             let response = Failure::from(lost).into_response();
             assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
-            assert_eq!(response.headers().contains_key(RETRY_AFTER), rolled_back);
+            assert_eq!(response.headers().contains_key(RETRY_AFTER), is_undone);
         }
     }
 }

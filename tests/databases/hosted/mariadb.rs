@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use zklock::{
-    Cause, Error, Locks,
+    Error, Locks,
     sqlx::{self, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions},
     zk_lock,
 };
@@ -68,8 +68,7 @@ async fn a_read_only_storage_engine_is_an_outage() -> Result<()> {
     // This server cannot create the lock tables, so provoke its reply with a table of its own.
     let pool = MySqlPool::connect(&server.url()).await?;
     let reply = sqlx::raw_sql("DELETE FROM innodb_table_stats").execute(&pool).await.unwrap_err();
-    let error =
-        Error::Unavailable { servers: String::new(), waited: PATIENCE, source: Some(Cause::new(reply)) };
+    let error = zklock_fixtures::errors::caused_by("unavailable", reply);
     assert!(error.is_retryable() && error.to_string().contains("connect to the primary"), "{error}");
     Ok(())
 }

@@ -44,7 +44,10 @@ async fn g14_a_result_may_almost_fill_a_packet_and_a_larger_one_is_refused() -> 
         assert_eq!(repeat(&locks, limit - 5000, "x").await?.len(), limit - 5000);
     }
     let error = repeat(&locks, limit, "x").await.map(drop).unwrap_err().downcast::<Error>()?;
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("max_allowed_packet")), "{error}");
+    assert!(
+        matches!(&error, Error::Config { reason, .. } if reason.contains("max_allowed_packet")),
+        "{error}"
+    );
     assert_eq!(server.sql(&url, "SELECT COUNT(*) FROM calls").await?, "1");
     Ok(())
 }

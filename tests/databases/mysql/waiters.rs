@@ -72,7 +72,7 @@ mod mariadb {
         };
         ours.close().await;
         let ended = tokio::time::timeout(PATIENCE, wait).await?;
-        assert!(matches!(ended, Err(Error::Closed)), "{ended:?}");
+        assert!(matches!(ended, Err(Error::Closed { .. })), "{ended:?}");
         Ok(())
     }
 

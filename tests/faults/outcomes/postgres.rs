@@ -300,7 +300,7 @@ async fn lose_without_key(shop: &Shop, path: &LockPath, #[tx] _tx: &mut Connecti
 async fn g14_only_a_key_allows_a_repeat_after_an_unconfirmed_rollback() -> Outcome {
     let url = create(Postgres::shared().await?).await?;
     let error = lock_error(soon("the call", lose_with_key(&Shop::open("memory:", &url).await?)).await);
-    let Error::Lost { path, reason: LostReason::Closed, rolled_back: false } = &error else {
+    let Error::Lost { path, reason: LostReason::Closed, rolled_back: false, .. } = &error else {
         panic!("{error}")
     };
     assert!(error.clone().is_retryable() && error.to_string().contains("same idempotency key"), "{error}");

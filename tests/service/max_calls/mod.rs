@@ -45,7 +45,7 @@ fn report(locks: &Locks, id: u32) -> Result<(), Error> {
 #[tokio::test]
 async fn zero_is_a_configuration_error() {
     for result in [limited("memory:", 0).await, limited("memory:", 0).connect_lazy()] {
-        assert!(matches!(result, Err(Error::Config { reason }) if reason.contains("max_calls")));
+        assert!(matches!(result, Err(Error::Config { reason, .. }) if reason.contains("max_calls")));
     }
 }
 
@@ -98,7 +98,7 @@ async fn every_exit_frees_its_permit() {
     drop(holder);
 
     order(&locks, 3, async { Ok(()) }).await.unwrap();
-    order(&locks, 4, async { Err(Error::Closed) }).await.unwrap_err();
+    order(&locks, 4, async { Err(Error::for_test("closed")) }).await.unwrap_err();
     drop(locks.mutex("/kept").at_least(PATIENCE).wait(None).acquire().await.unwrap());
     let same = locks.clone();
     let panicking = tokio::spawn(async move { order(&same, 5, async { panic!("on purpose") }).await });
@@ -141,7 +141,7 @@ async fn a_shutdown_takes_precedence() {
     let locks = limited("memory:", 1).await.unwrap();
     let _guard = locks.mutex("/a").acquire().await.unwrap();
     timeout(Duration::ZERO, locks.shutdown(PATIENCE)).await.unwrap_err();
-    assert!(matches!(locks.mutex("/b").acquire().await, Err(Error::Closed)));
+    assert!(matches!(locks.mutex("/b").acquire().await, Err(Error::Closed { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]

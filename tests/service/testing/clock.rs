@@ -97,7 +97,7 @@ async fn a_leader_that_fails_backs_off() -> Outcome {
 async fn another_store_refuses_the_clock() {
     let refused = Locks::builder("sqlite::memory:").test_clock(&TestClock::new()).await;
     assert!(
-        matches!(&refused, Err(Error::Config { reason }) if reason.contains("test_clock")),
+        matches!(&refused, Err(Error::Config { reason, .. }) if reason.contains("test_clock")),
         "{refused:?}"
     );
 }

@@ -185,7 +185,7 @@ async fn an_inner_job_does_not_start_during_a_shutdown() -> Outcome {
     let outer = hourly(&locks).run(async |_| {
         sleep(2 * SECOND).await;
         let inner = runs(yearly(&locks, "/inner")).await;
-        assert!(matches!(inner, Err(Error::Closed)), "{inner:?}");
+        assert!(matches!(inner, Err(Error::Closed { .. })), "{inner:?}");
         locks.admin().job("/inner").await.map(|record| assert_eq!(record, None))
     });
     let shutdown = async {
@@ -221,7 +221,7 @@ async fn a_shutdown_ends_the_job_loop_of_a_leader() -> Outcome {
 async fn expect_refusal(job: OncePerJob, advice: &str) {
     let result = runs(job).await;
     assert!(
-        matches!(&result, Err(Error::Config { reason }) if reason.contains(advice)),
+        matches!(&result, Err(Error::Config { reason, .. }) if reason.contains(advice)),
         "{advice}: {result:?}"
     );
 }

@@ -35,7 +35,7 @@ async fn an_unreceived_grant_causes_no_delay_and_no_alarm() -> Outcome {
             stop.await;
             waiter.await
         };
-        assert!(matches!(result, Err(Error::Closed)), "{result:?}");
+        assert!(matches!(result, Err(Error::Closed { .. })), "{result:?}");
         assert_eq!(start.elapsed(), Duration::ZERO, "shutdown: {is_shutdown}, polled: {is_polled}");
         assert!(locks.snapshot().held.is_empty());
         assert_eq!(log::count(&["/unreceived"]), 0);

@@ -104,7 +104,9 @@ pub(super) async fn shutdown(cell: Cell, site: &Site) -> Result<()> {
     waiter.expect_waiting().await?;
     match site.send(1, cell.spelling, Request::new([fresh()])).await {
         Ok(_) => bail!("a new call was served during `shutdown`"),
-        Err(error) => ensure!(matches!(error.downcast_ref(), Some(Error::Closed)), "a new call got: {error}"),
+        Err(error) => {
+            ensure!(matches!(error.downcast_ref(), Some(Error::Closed { .. })), "a new call got: {error}")
+        }
     }
     holder.result().await.context("the holder failed")?;
     let (served, has_finished) = tokio::join!(waiter.result(), soon("the end of `shutdown`", shutdown));
@@ -121,7 +123,7 @@ pub(super) async fn close(cell: Cell, site: &Site) -> Result<()> {
     let (result, closed) = tokio::join!(waiter.result(), soon("the end of `close`", site.locks(1).close()));
     let Err(error) = result else { bail!("the waiter was served") };
     match error.downcast_ref() {
-        Some(Error::Closed) => closed?,
+        Some(Error::Closed { .. }) => closed?,
         Some(Error::Lost { reason: LostReason::Closed, .. }) if cell.differs(Difference::OuterCallIsLost) => {
             closed?;
         }

@@ -57,9 +57,7 @@ async fn upload() -> anyhow::Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn the_error_of_an_inner_call_is_retried_in_the_body_and_then_reported() -> Outcome {
-    let waited = Duration::ZERO;
-    let busy = Error::Busy { path: "/jobs/report".parse()?, waited, holder: None };
-    for error in [busy, Error::Unavailable { servers: "db".into(), waited, source: None }] {
+    for error in ["busy", "unavailable"].map(Error::for_test) {
         for (failures, reported) in [(2, None), (3, Some(error.to_string()))] {
             UPLOADS.set(0);
             FAILURES.set(vec![error.clone(); failures]);

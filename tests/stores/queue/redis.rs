@@ -33,7 +33,7 @@ async fn the_wait_after_a_start_outlasts_the_servers_idle_timeout() -> Outcome {
 async fn a_server_that_echoes_the_login_does_not_leak_the_password() -> Outcome {
     let server = Redis::start(&["--requirepass", "hunter2", "--rename-command", "HELLO", ""]).await?;
     let error = at(&server.url().replace("//", "//:hunter2@")).await.unwrap_err();
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("HELLO")), "{error}");
+    assert!(matches!(&error, Error::Config { reason, .. } if reason.contains("HELLO")), "{error}");
     assert!(!format!("{error} {error:?}").contains("hunter2"), "{error:?}");
     Ok(())
 }

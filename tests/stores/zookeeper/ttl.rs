@@ -95,10 +95,10 @@ async fn invalid_uses_of_detach_and_resume_are_refused() -> Outcome {
     let locks = &scene.near;
     let token = annotated(locks).await?;
     let elsewhere = resume(&Locks::memory(), &token).await;
-    assert!(matches!(elsewhere, Err(Error::Config { reason }) if reason.contains("ZooKeeper")));
+    assert!(matches!(elsewhere, Err(Error::Config { reason, .. }) if reason.contains("ZooKeeper")));
     for lock in [locks.mutex(PATH), locks.all([PATH, "/other"]).ttl(LONG)] {
         let detached = lock.wait(SOON).acquire().await?.detach().await;
-        assert!(matches!(detached, Err(Error::Config { reason }) if reason.contains("`ttl`")));
+        assert!(matches!(detached, Err(Error::Config { reason, .. }) if reason.contains("`ttl`")));
     }
     let held = take(locks, "ttl").await?;
     assert!(matches!(held.run(annotated(locks)).await?, Err(Error::Config { .. })));
@@ -114,7 +114,7 @@ async fn a_server_without_extended_types_is_named_as_the_cause() -> Outcome {
     let other = locks.write("/other").acquire().await?;
     let refused = take(&locks, "ttl").await;
     assert!(
-        matches!(&refused, Err(Error::Config { reason }) if reason.contains("extendedTypesEnabled")),
+        matches!(&refused, Err(Error::Config { reason, .. }) if reason.contains("extendedTypesEnabled")),
         "{refused:?}"
     );
     assert!(server.node(PATH).await?.is_none());

@@ -127,7 +127,7 @@ impl Shop {
 fn assert_refused(result: Result<()>, text: &str) {
     let error = result.expect_err("the work is refused");
     assert!(
-        matches!(error.downcast_ref(), Some(Error::Config { reason }) if reason.contains(text)),
+        matches!(error.downcast_ref(), Some(Error::Config { reason, .. }) if reason.contains(text)),
         "{error}"
     );
 }

@@ -57,7 +57,7 @@ async fn g02_one_newer_token_fences_a_long_list() -> Outcome {
     }
     for _ in 0..2 {
         for refused in [site.settle(paths(LONG), "own").await, settle_joined(&site, "joined").await] {
-            let Err(Problem::Lock(Error::Fenced { path })) = refused else { panic!("{refused:?}") };
+            let Err(Problem::Lock(Error::Fenced { path, .. })) = refused else { panic!("{refused:?}") };
             assert_eq!(path.as_str(), "/accounts/0277");
         }
         // In the second round, the row is created again and must inherit the floor's token.

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use sea_orm::{DbErr, RuntimeErr};
 use zklock::{
-    Cause, Error, LockPath, Locks, is_retryable,
+    Error, Locks, is_retryable,
     sqlx::{self, Connection as _},
 };
 
@@ -24,9 +24,8 @@ async fn a_conflict_is_retryable_unless_an_error_of_zklock_forbids_it() -> anyho
     assert!(!is_retryable(&fail("SELECT missing FROM orders").await));
     assert!(!is_retryable(&sqlx::Error::Io(std::io::ErrorKind::BrokenPipe.into())));
 
-    let path = LockPath::new("/orders")?;
-    let ended = Error::TransactionEnded { path: path.clone(), source: Cause::new(fail(NO_WAIT).await) };
-    for (error, expected) in [(ended, false), (Error::Fenced { path }, true)] {
+    let ended = zklock_fixtures::errors::caused_by("transaction ended", fail(NO_WAIT).await);
+    for (error, expected) in [(ended, false), (Error::for_test("fenced"), true)] {
         assert_eq!(is_retryable(&error), expected);
         assert_eq!(is_retryable(&Arc::new(error.clone())), expected);
         assert_eq!(is_retryable(&DbErr::from(error.clone())), expected);

@@ -75,7 +75,13 @@ async fn export(locks: &Locks, here: Option<Pause>) -> Result<Duration, Problem>
         here.here().await;
         return Err(Problem::Own("the first attempt fails"));
     }
-    Ok(locks.snapshot().held.iter().filter_map(|held| held.remaining).min().ok_or(Error::Closed)?)
+    Ok(locks
+        .snapshot()
+        .held
+        .iter()
+        .filter_map(|held| held.remaining)
+        .min()
+        .ok_or(Error::for_test("closed"))?)
 }
 
 #[zk_lock(path = "/exports", permits = 3, once = "{key}", timeout = limit, locks = locks, transactional(unfenced))]

@@ -14,7 +14,7 @@ use zklock_testkit::Proxy;
 
 #[zk_lock(path = "/cards", locks = locks, transactional(requires_new))]
 async fn charge(locks: &Locks, succeeds: bool, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
-    if succeeds { Ok(()) } else { Err(Error::Closed) }
+    if succeeds { Ok(()) } else { Err(Error::for_test("closed")) }
 }
 
 #[zk_lock(path = "/stock", locks = locks, wait = "0s")]

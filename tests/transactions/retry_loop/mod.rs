@@ -82,7 +82,7 @@ async fn the_loop_repeats_conflicts_but_no_unknown_outcome() -> Result<()> {
     assert!(commit.has_fired() && error.may_have_committed(), "{error}");
     assert_eq!(runs_and_charges().await?, (8, 2));
     assert_eq!(wrapped(&error).each_ref().map(status), ["pending"; 6]);
-    assert_eq!(wrapped(&Error::Closed).each_ref().map(status), ["failed"; 6]);
+    assert_eq!(wrapped(&Error::for_test("closed")).each_ref().map(status), ["failed"; 6]);
     Ok(())
 }
 

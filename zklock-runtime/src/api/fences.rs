@@ -7,7 +7,7 @@ use sqlx::Pool;
 
 use crate::{
     background::clock::Tick,
-    error::{Cause, Error},
+    error::{Cause, Error, Outcome},
     handle::locks::Locks,
     path::LockPath,
     transaction::{self, Database},
@@ -109,5 +109,5 @@ impl Locks {
 }
 
 fn failed(error: sqlx::Error) -> Error {
-    Error::FenceTable { source: Cause::new(error) }
+    Error::FenceTable { source: Cause::new(error), outcome: Outcome::PLAIN }
 }

@@ -82,7 +82,7 @@ impl FromStr for IdempotencyKey {
 
 fn invalid(key: &str, reason: impl Into<String>) -> Error {
     let key = key.chars().take(IdempotencyKey::MAX_LENGTH).collect();
-    Error::InvalidKey { key, argument: Some(KEY_HEADER.to_owned()), reason: reason.into() }
+    Error::invalid_key(key, Some(KEY_HEADER.to_owned()), reason.into())
 }
 
 impl fmt::Display for IdempotencyKey {

@@ -247,7 +247,7 @@ impl Lock {
     }
 
     fn refuse(&mut self, reason: String) {
-        self.paths = Err(Error::Config { reason });
+        self.paths = Err(Error::config(reason));
     }
 
     /// Sets how long the lock may be held. `None` means no limit, and zero is rejected. The default

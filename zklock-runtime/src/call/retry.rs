@@ -212,7 +212,7 @@ impl Retry {
                 | Error::Overrun { .. }
                 | Error::Overloaded { .. }
         );
-        if !may_repeat || is_final || !error.is_retryable() {
+        if !may_repeat || is_final || !error.is_retryable_alone() {
             return None;
         }
 
@@ -227,7 +227,7 @@ impl Retry {
         if !mem::take(&mut self.has_unsettled_break) || last.is_some_and(Error::has_unknown_outcome) {
             return unknown;
         }
-        if self.has_invited_repeat && unknown.is_none() && last.is_some_and(Error::is_retryable) {
+        if self.has_invited_repeat && unknown.is_none() && last.is_some_and(Error::is_retryable_alone) {
             return None;
         }
 
@@ -240,8 +240,7 @@ impl Retry {
         let later = last.or(unknown.as_ref())?;
         let reason =
             format!("the connection broke under the body, and another attempt ended as `{}`", later.kind());
-        let source = Cause::hiding_state(reason);
-        Some(Error::TransactionEnded { path: self.request.paths.first().clone(), source })
+        Some(Error::interrupted(self.request.paths.first().clone(), Cause::new(reason)))
     }
 
     /// The error of an earlier unknown outcome invites the caller to repeat the call with the same key. This
@@ -252,7 +251,7 @@ impl Retry {
             log!(warn: path = %self.request.paths, function = self.request.options.function,
                 "{reason}, so check the data before retrying");
             let path = self.request.paths.first().clone();
-            *unknown = Error::TransactionEnded { path, source: Cause::hiding_state(reason) };
+            *unknown = Error::interrupted(path, Cause::new(reason));
         }
     }
 

@@ -55,7 +55,7 @@ impl FailedAttempt {
     /// Returns whether `error` follows a commit inside this attempt, as opposed to one in the calls around it.
     pub(super) fn would_repeat_commit(&self, error: &Error) -> bool {
         let is_around = |caller: &Caller| self.callers.iter().any(|around| around.is_same_call(caller));
-        error.callers().iter().any(|caller| caller.forbids_repeat() && !is_around(caller))
+        error.facts().callers.iter().any(|caller| caller.forbids_repeat() && !is_around(caller))
     }
 
     /// Returns whether another attempt may cure `error`, which the body has got from an inner call.
@@ -65,7 +65,7 @@ impl FailedAttempt {
         }
 
         match error {
-            _ if error.is_retryable() => true,
+            _ if error.is_retryable_alone() => true,
             // A joined call cannot confirm its rollback on a broken connection, but the key of this call covers it.
             Error::NotCommitted { source, .. } | Error::TransactionEnded { source, .. }
                 if self.is_disconnected =>

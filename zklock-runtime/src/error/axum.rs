@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::Error;
+use super::{Error, Topic};
 use crate::logging::log;
 
 /// The name of the header with a request's idempotency key.
@@ -76,7 +76,7 @@ impl Error {
     }
 
     fn may_client_retry(&self) -> bool {
-        self.is_retryable() && !self.follows_commit() || matches!(self, Self::Closed)
+        self.is_retryable() || matches!(self, Self::Closed { .. }) && !self.may_have_committed()
     }
 
     /// Returns the explanation for the client.
@@ -90,7 +90,7 @@ impl Error {
             }
             Self::InvalidKey { .. } => "The idempotency key is not valid.",
             Self::KeyReused { .. } => "The idempotency key was already used for a different request.",
-            _ if self.is_invalid_list() => "A list in the request is empty or too long.",
+            _ if self.is_about(Topic::ListLength) => "A list in the request is empty or too long.",
             _ if self.is_invalid_identifier() => "An identifier in the request is not valid.",
             _ => match (self.may_client_retry(), self.may_have_committed()) {
                 (true, false) => "The request could not be completed. It is safe to send it again.",

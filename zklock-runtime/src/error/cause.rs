@@ -1,8 +1,8 @@
 //! The underlying error of a driver or a server, and what zklock concludes from it.
 
-use std::{error::Error as StdError, fmt, ops::Deref, sync::Arc};
+use std::{error::Error as StdError, fmt, sync::Arc};
 
-use super::{Caller, Error, client_fault::ClientFault};
+use super::{Error, client_fault::ClientFault};
 use crate::typed::bounded;
 
 #[cfg(feature = "sqlx")]
@@ -13,46 +13,14 @@ use super::{
 
 /// An error from a driver or a server that caused an [`Error`].
 #[derive(Clone)]
-#[expect(clippy::struct_excessive_bools, reason = "each flag is an independent fact about the failure")]
 pub struct Cause {
-    error: Wrapped,
-    /// `true` if the failed call has an idempotency key (`once`) that makes a repeat safe. This flag
-    /// and the next are stored here because the public variants of `Error` cannot gain fields.
-    pub(super) is_idempotent: bool,
-    /// `true` if this failure kept zklock from checking whether its transaction was still open.
-    pub(super) hides_state: bool,
-    /// `true` if this cause comes from `conflict`, and nothing else may have been committed.
-    pub(super) is_rolled_back: bool,
-    /// `true` if this cause comes from `after_end`.
-    #[cfg(feature = "sqlx")]
-    follows_end: bool,
+    error: Arc<dyn StdError + Send + Sync>,
     /// `true` if this cause comes from `unencodable`.
     is_unencodable: bool,
     /// `true` if a deferred trigger has refused the data at COMMIT.
     is_trigger_refusal: bool,
-    /// `true` if this cause comes from `placeholder`.
-    pub(super) is_placeholder: bool,
     /// Set by the lock store's code if it knows that the server responded and declined the request.
     reply: Option<Reply>,
-}
-
-/// The error inside a `Cause`, with the links of an `Error` that has no path to store them in. A field for the
-/// links would enlarge every `Error`, and so the future of every call.
-#[derive(Clone)]
-enum Wrapped {
-    Plain(Arc<dyn StdError + Send + Sync>),
-    Linked(Arc<(Self, Vec<Caller>)>),
-}
-
-impl Deref for Wrapped {
-    type Target = dyn StdError + Send + Sync;
-
-    fn deref(&self) -> &Self::Target {
-        match self {
-            Self::Plain(error) => &**error,
-            Self::Linked(linked) => &*linked.0,
-        }
-    }
 }
 
 /// The way in which a server that did respond declined a request, or a mistake in the settings
@@ -79,18 +47,7 @@ impl Cause {
         let error = error.into();
         #[cfg(feature = "sqlx")]
         let error = error.downcast_ref().and_then(without_pem).map_or(error, Into::into);
-        Self {
-            error: Wrapped::Plain(Arc::from(error)),
-            is_idempotent: false,
-            hides_state: false,
-            is_rolled_back: false,
-            #[cfg(feature = "sqlx")]
-            follows_end: false,
-            is_unencodable: false,
-            is_trigger_refusal: false,
-            is_placeholder: false,
-            reply: None,
-        }
+        Self { error: Arc::from(error), is_unencodable: false, is_trigger_refusal: false, reply: None }
     }
 
     /// Returns the message of `error`, without any part of a private key.
@@ -102,24 +59,6 @@ impl Cause {
     /// Returns the wrapped error, which can be downcast to its concrete type.
     pub fn inner(&self) -> &(dyn StdError + Send + Sync + 'static) {
         &*self.error
-    }
-
-    /// Returns a cause that only stores the links of an `Error::Unavailable` without a source. The error's message
-    /// and its method `source` leave this cause out.
-    pub(super) fn placeholder() -> Self {
-        Self { is_placeholder: true, ..Self::new("the lock store did not answer") }
-    }
-
-    pub(super) fn callers(&self) -> &[Caller] {
-        match &self.error {
-            Wrapped::Plain(_) => &[],
-            Wrapped::Linked(linked) => &linked.1,
-        }
-    }
-
-    /// Adds `callers` to this cause, but not to its earlier clones.
-    pub(super) fn add_callers(&mut self, callers: &[Caller]) {
-        self.error = Wrapped::Linked(Arc::new((self.error.clone(), [self.callers(), callers].concat())));
     }
 
     /// Wraps an error that a server sent as its response. An `Error::Unavailable` with this source
@@ -145,38 +84,6 @@ impl Cause {
     #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only some stores report it"))]
     pub(crate) fn mistake(description: String) -> Self {
         Self { reply: Some(Reply::Mistake), ..Self::new(description) }
-    }
-
-    /// Wraps a failure that kept zklock from checking whether its transaction was still open. An
-    /// `Error::TransactionEnded` with this source does not blame the body.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn hiding_state(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { hides_state: true, ..Self::new(error) }
-    }
-
-    /// Wraps a conflict for which the database has rolled back the whole transaction.
-    /// An `Error::TransactionEnded` with this source is retryable.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn conflict(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self::new(error).into_conflict()
-    }
-
-    /// Does the same as [`conflict`](Self::conflict) for an error that is already wrapped.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn into_conflict(self) -> Self {
-        Self { is_rolled_back: true, ..self }
-    }
-
-    /// Wraps the failure of a nested call to join a transaction that had already ended.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn after_end(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { follows_end: true, ..Self::new(error) }
-    }
-
-    /// Returns whether this cause comes from [`after_end`](Self::after_end).
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn follows_end(&self) -> bool {
-        self.follows_end
     }
 
     /// Wraps the failure of a COMMIT that has not taken effect.
@@ -288,6 +195,15 @@ impl Cause {
         false
     }
 
+    /// Returns whether the user or its secret is a likely cause.
+    pub(super) fn blames_login(&self) -> bool {
+        #[cfg(feature = "sqlx")]
+        if let Some(error) = self.error.downcast_ref() {
+            return login::advice(error).is_some();
+        }
+        self.error.downcast_ref().is_some_and(Error::blames_login)
+    }
+
     /// Returns a remark on roles if the database has denied access to one of zklock's tables, and otherwise
     /// an empty text.
     #[cfg_attr(not(feature = "sqlx"), allow(clippy::unused_self, reason = "only databases have roles"))]
@@ -313,7 +229,7 @@ impl Cause {
         self.is_unencodable
             || matches!(
                 self.error.downcast_ref(),
-                Some(Error::Closed | Error::Config { .. } | Error::Refused { .. })
+                Some(Error::Closed { .. } | Error::Config { .. } | Error::Refused { .. })
             )
     }
 }

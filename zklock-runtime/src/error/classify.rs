@@ -1,6 +1,11 @@
 //! Classifies errors: their kind, their path, and whether the call can be retried.
 
-use super::{Cause, Error, login, marks::Mark};
+#[cfg(feature = "sqlx")]
+use super::FailedAttempt;
+use super::{
+    Cause, Error,
+    outcome::{Ending, Repeat},
+};
 use crate::path::LockPath;
 
 impl Error {
@@ -26,28 +31,40 @@ impl Error {
     /// call is retryable regardless of its cause.
     ///
     /// The result describes only the database. The body may have run before [`Lost`](Self::Lost) or
-    /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone. If
-    /// a body passes on the error of a nested call, the result describes only the nested call. Use
-    /// the function [`is_retryable`](crate::is_retryable) to decide about the outer call.
+    /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone.
+    ///
+    /// A body can pass on the error of a nested call as its own. Such an error is therefore not retryable once a
+    /// transactional call around it has committed something, as with `requires_new`. The function
+    /// [`is_retryable`](crate::is_retryable) gives the same result, and also accepts errors of other types.
     ///
     /// Retry only a few times, with a pause between attempts, because zklock cannot recognize every
     /// permanent cause. After
     /// [`Deadlock`](Self::Deadlock), release the outer lock before you retry, because the other
     /// call in the cycle is waiting for it.
     pub fn is_retryable(&self) -> bool {
+        #[cfg(feature = "sqlx")]
+        if FailedAttempt::with(|attempt| attempt.may_repeat_inner_call(self)) {
+            return true;
+        }
+        self.is_retryable_alone() && !self.follows_commit()
+    }
+
+    /// Does the same as [`is_retryable`](Self::is_retryable), but ignores the enclosing calls.
+    pub(crate) fn is_retryable_alone(&self) -> bool {
+        let facts = self.facts();
+        let has_key = facts.repeat == Some(Repeat::SafeWithKey);
         match self {
+            _ if facts.repeat == Some(Repeat::Futile) => false,
             Self::Busy { .. } | Self::Fenced { .. } | Self::Deadlock { .. } | Self::Overloaded { .. } => true,
-            Self::Lost { path, rolled_back, .. } => *rolled_back || Mark::Repeatable.is_on(path),
+            Self::Lost { rolled_back, .. } => *rolled_back || has_key,
             Self::NotCommitted { rolled_back, source, .. } => {
-                (*rolled_back || source.is_idempotent) && !source.is_permanent() && !source.is_violation()
+                (*rolled_back || has_key) && !source.is_permanent() && !source.is_violation()
             }
             Self::Unavailable { source, .. } => !source.as_ref().is_some_and(Cause::is_mistake),
-            #[cfg(feature = "sqlx")]
-            Self::Database { source, .. } if source.follows_end() => source.is_rolled_back,
-            Self::Database { path, source } => !source.is_permanent() && !Mark::ReadOnly.is_on(path),
-            Self::CommitUnknown { source, .. } => source.is_idempotent,
-            Self::Overrun { path, .. } => Mark::Repeatable.is_on(path),
-            Self::TransactionEnded { source, .. } => source.is_rolled_back,
+            Self::Database { .. } if facts.ending == Some(Ending::BeforeJoin) => facts.is_conflict,
+            Self::Database { source, .. } => !source.is_permanent(),
+            Self::CommitUnknown { .. } | Self::Overrun { .. } => has_key,
+            Self::TransactionEnded { .. } => facts.is_conflict,
             Self::ForeignFence { .. }
             | Self::InvalidPath { .. }
             | Self::InvalidKey { .. }
@@ -57,10 +74,11 @@ impl Error {
             | Self::NestedTransaction { .. }
             | Self::NotInstalled { .. }
             | Self::Refused { .. }
-            | Self::Closed
+            | Self::Closed { .. }
             | Self::Config { .. }
             | Self::FenceTable { .. }
-            | Self::Backend { .. } => false,
+            | Self::Backend { .. }
+            | Self::Internal { .. } => false,
         }
     }
 
@@ -86,12 +104,13 @@ impl Error {
             Self::NotInstalled { .. } => "not installed",
             Self::Unavailable { .. } => "unavailable",
             Self::Refused { .. } => "refused",
-            Self::Closed => "closed",
+            Self::Closed { .. } => "closed",
             Self::Config { .. } => "config",
             Self::Backend { .. } => "backend",
             Self::FenceTable { .. } => "fence table",
             Self::Database { .. } => "database",
             Self::Overloaded { .. } => "overloaded",
+            Self::Internal { .. } => "internal",
         }
     }
 
@@ -103,47 +122,9 @@ impl Error {
                 Self::Unavailable { source: Some(cause), .. } => cause.reply(),
                 _ => None,
             };
-            (error.kind(), reply, login::is_blamed_by(error))
+            (error.kind(), reply, error.blames_login())
         };
         class(self) == class(other)
-    }
-
-    /// Sets the `rolled_back` field of an `Overrun` or `Lost` error. Other errors are returned
-    /// unchanged.
-    pub(crate) fn with_rolled_back(mut self, known: bool) -> Self {
-        if let Self::Overrun { rolled_back, .. } | Self::Lost { rolled_back, .. } = &mut self {
-            *rolled_back = known;
-        }
-        self
-    }
-
-    /// Clears the error's `rolled_back` field, if it has one, because some writes were outside the
-    /// call's transaction and may have been committed. A nested call with its own transaction is
-    /// one such case.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn with_possible_commits(mut self) -> Self {
-        match &mut self {
-            Self::NotCommitted { rolled_back, .. } => *rolled_back = false,
-            Self::TransactionEnded { source, .. } => source.is_rolled_back = false,
-            _ => {}
-        }
-        self.with_rolled_back(false)
-    }
-
-    /// Records that the failed call has an idempotency key (`once`), and that nothing suggests a
-    /// partial commit. The call may then be repeated although its outcome is unknown.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn repeatable(mut self) -> Self {
-        match &mut self {
-            Self::CommitUnknown { source, .. } | Self::NotCommitted { source, .. } => {
-                source.is_idempotent = true;
-            }
-            Self::Lost { path, rolled_back: false, .. } | Self::Overrun { path, rolled_back: false, .. } => {
-                Mark::Repeatable.put_on(path);
-            }
-            _ => {}
-        }
-        self
     }
 
     /// Returns `true` if the failed call may have committed some or all of its writes. Do not tell a
@@ -155,18 +136,22 @@ impl Error {
     ///
     /// The result describes the call that has produced the error. **If a body passes on the error of a nested
     /// call, `false` does not prove that the body's other steps have committed nothing.** zklock includes the
-    /// commit of a `requires_new` call in that body, whether it came before or after the error. Errors without a
-    /// path or a source, such as `Closed` and `Config`, cannot carry that fact. The finished steps of a function
-    /// without a transaction never count.
+    /// commit of a `requires_new` call in that body, whether it came before or after the error. The finished
+    /// steps of a function without a transaction never count.
     ///
     /// ```
     /// # use zklock_runtime as zklock;
     /// fn status(error: &zklock::Error) -> &'static str {
     ///     if error.may_have_committed() { "pending" } else { "failed" }
     /// }
-    /// assert_eq!(status(&zklock::Error::Closed), "failed");
+    /// assert_eq!(status(&zklock::Error::for_test("busy")), "failed");
     /// ```
     pub fn may_have_committed(&self) -> bool {
+        // Inside `retry_if`, the result describes the attempt, which does not repeat the commits of the calls around it.
+        #[cfg(feature = "sqlx")]
+        if FailedAttempt::with(|attempt| !attempt.would_repeat_commit(self)) {
+            return self.has_unknown_outcome();
+        }
         self.has_unknown_outcome() || self.follows_commit()
     }
 
@@ -176,8 +161,8 @@ impl Error {
             Self::Overrun { rolled_back, .. }
             | Self::Lost { rolled_back, .. }
             | Self::NotCommitted { rolled_back, .. } => !rolled_back,
-            Self::TransactionEnded { source, .. } => !source.is_rolled_back,
-            Self::CommitUnknown { .. } | Self::FenceTable { .. } => true,
+            Self::TransactionEnded { .. } => !self.facts().is_conflict,
+            Self::CommitUnknown { .. } | Self::FenceTable { .. } | Self::Internal { .. } => true,
             Self::Busy { .. }
             | Self::Fenced { .. }
             | Self::ForeignFence { .. }
@@ -191,7 +176,7 @@ impl Error {
             | Self::NotInstalled { .. }
             | Self::Unavailable { .. }
             | Self::Refused { .. }
-            | Self::Closed
+            | Self::Closed { .. }
             | Self::Config { .. }
             | Self::Backend { .. }
             | Self::Overloaded { .. }
@@ -217,7 +202,7 @@ impl Error {
             Self::Busy { path, .. }
             | Self::Overrun { path, .. }
             | Self::Lost { path, .. }
-            | Self::Fenced { path }
+            | Self::Fenced { path, .. }
             | Self::ForeignFence { path, .. }
             | Self::NotCommitted { path, .. }
             | Self::CommitUnknown { path, .. }
@@ -234,9 +219,10 @@ impl Error {
             | Self::InvalidKey { .. }
             | Self::NotInstalled { .. }
             | Self::Unavailable { .. }
-            | Self::Closed
+            | Self::Closed { .. }
             | Self::FenceTable { .. }
-            | Self::Config { .. } => None,
+            | Self::Config { .. }
+            | Self::Internal { .. } => None,
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Translates errors into HTTP statuses.
 
-use super::Error;
-use crate::path::list::Paths;
+use super::{Error, Topic};
 
 impl Error {
     /// Returns the HTTP status with which a service would usually respond to this error.
@@ -21,26 +20,20 @@ impl Error {
     ///
     /// ```
     /// # use zklock_runtime as zklock;
-    /// assert_eq!(zklock::Error::Closed.http_status(), 503);
+    /// assert_eq!(zklock::Error::for_test("closed").http_status(), 503);
     /// ```
     pub fn http_status(&self) -> u16 {
         match self {
             Self::InvalidKey { .. } => 400,
-            _ if self.is_invalid_identifier() || self.is_invalid_list() => 400,
+            _ if self.is_invalid_identifier() || self.is_about(Topic::ListLength) => 400,
             Self::WrongKind { .. } => 409,
             Self::KeyReused { .. } => 422,
             Self::Busy { .. } => 423,
             Self::Overrun { .. } => 504,
-            Self::Lost { .. } | Self::Closed | Self::Unavailable { .. } => 503,
+            Self::Lost { .. } | Self::Closed { .. } | Self::Unavailable { .. } => 503,
             _ if self.is_retryable() => 503,
             _ => 500,
         }
-    }
-
-    /// Returns `true` if a list of paths was empty or too long. Only the message shows that, because
-    /// released programs expect `Config`, and a public variant cannot gain a field.
-    pub(super) fn is_invalid_list(&self) -> bool {
-        matches!(self, Self::Config { reason } if Paths::is_refusal(reason))
     }
 
     /// Returns `true` if a value cannot be part of a path, or if the database's encoding cannot

@@ -1,8 +1,8 @@
 //! Recognizes a login that a server has rejected.
 
-use super::Error;
 #[cfg(feature = "sqlx")]
 use super::code::{my, pg};
+use super::{Error, Topic};
 
 /// Follows the server's message, which is often the same for all of these causes.
 #[cfg(any(feature = "sqlx", feature = "redis"))]
@@ -13,10 +13,24 @@ pub(crate) const ADVICE: &str = "; the login may be wrong, expired or disabled, 
 const POOLER_ADVICE: &str = "; check that the database behind PgBouncer is running and accepts connections. If \
                              it does, the login may be wrong, expired or disabled";
 
-/// Returns whether the message of `error` has advice on the login. This function matches on text, because
-/// `Error::Refused` keeps no source, and the errors of several Redis servers are joined.
-pub(crate) fn is_blamed_by(error: &Error) -> bool {
-    error.to_string().contains("the login may be wrong, expired or disabled")
+impl Error {
+    /// Builds the error for a database that has denied access with `error`.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn refused_by_database(error: &sqlx::Error) -> Self {
+        let refused = Self::refused(None, super::Cause::message_of(error));
+        if advice(error).is_some() { refused.about(Topic::Login) } else { refused }
+    }
+
+    /// Returns whether the user or its secret is a likely cause of this failure to connect.
+    pub(crate) fn blames_login(&self) -> bool {
+        match self {
+            _ if self.is_about(Topic::Login) => true,
+            Self::Unavailable { source: Some(source), .. } | Self::Backend { source, .. } => {
+                source.blames_login()
+            }
+            _ => false,
+        }
+    }
 }
 
 /// Returns the advice for an error from a database or its pooler, if the login may be its cause.

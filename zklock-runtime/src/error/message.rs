@@ -4,27 +4,17 @@
 
 use std::{fmt, time::Duration};
 
-use super::{Cause, Error, LostReason, cause::Reply, client_fault::ClientFault, dns, marks::Mark};
+use super::{
+    Cause, Error, LostReason, Topic,
+    cause::Reply,
+    client_fault::ClientFault,
+    dns,
+    outcome::{Ending, Repeat},
+};
 use crate::{
     path::LockPath,
     typed::{bounded, excerpt, library_or_command, shown, shown_argument},
 };
-
-/// Returns the advice for a caller that declares a different number of permits than the other users of the
-/// semaphore.
-pub(crate) fn permits_advice() -> &'static str {
-    library_or_command(
-        "declare the same number everywhere, or change it for all processes with `Locks::set_permits`",
-        "pass that number to --permits",
-    )
-}
-
-/// The advice for a reader that requests an exclusive lock on its own path.
-pub(crate) const UPGRADE_ADVICE: &str = "a read lock cannot be upgraded, because two readers would wait for \
-    each other, so acquire the write lock first";
-
-/// The advice for a nested call that requests a different kind of lock than the outer call holds.
-pub(crate) const REENTRY_ADVICE: &str = "request the same kind of lock in the outer and the inner call";
 
 /// The advice for a connection that requires TLS, if sqlx was built without it.
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -63,7 +53,7 @@ impl fmt::Display for Error {
             write!(f, "; {}", fault.advice())?;
         }
 
-        if self.path().is_some_and(|path| Mark::Guessed.is_on(path)) {
+        if self.is_about(Topic::Guess) {
             f.write_str(GUESS_ADVICE)?;
         }
         if self.follows_commit() {
@@ -76,104 +66,103 @@ impl fmt::Display for Error {
 impl Error {
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Busy { path, waited, holder } => {
-                busy(f, path, *waited, holder.as_deref(), self.follows_commit())
-            }
-            Self::Overrun { path, held, .. } if self.is_retryable() => write!(
+            Self::Busy { path, waited, holder, .. } => busy(f, self, path, *waited, holder.as_deref()),
+            Self::Overrun { path, held, .. } if self.is_retryable_alone() => write!(
                 f,
                 "lock \"{path}\" exceeded its `timeout` after {held:.1?}, and the database has been replaced \
                  or has stopped responding; {}",
                 self.advice()
             ),
-            Self::Overrun { path, held, rolled_back } => write!(
+            Self::Overrun { path, held, rolled_back, .. } => write!(
                 f,
                 "lock \"{path}\" exceeded its `timeout` after {held:.1?}{}; unless the call was waiting for a \
                  slow or unreachable server, do less work under the lock, or increase `timeout`",
                 consequence(*rolled_back)
             ),
-            Self::Lost { path, reason, rolled_back } => lost(f, path, *reason, *rolled_back, self.advice()),
-            Self::Fenced { path } => write!(
+            Self::Lost { path, reason, rolled_back, .. } => lost(f, self, path, *reason, *rolled_back),
+            Self::Fenced { path, .. } => write!(
                 f,
                 "a newer holder of lock \"{path}\" has already written to the database, so this \
                  transaction was rolled back; {}. If every retry fails, the lock store may have been \
                  restored from a backup, so run `zklock doctor --database URL`",
                 self.advice()
             ),
-            Self::ForeignFence { path, theirs, ours } => write!(
-                f,
-                "lock \"{path}\" belongs to another lock store (the table `zklock_fence` records store \
-                 {theirs}, but this process uses {ours}). Two stores do not exclude each other, so the \
-                 transaction did not run; connect to the same store as the other processes. If no process \
-                 uses the other store any more, as after tests with `memory:`, run `zklock adopt` or call \
-                 `Locks::adopt_fence`{CHROOT_ADVICE}"
-            ),
-            Self::NotCommitted { path, rolled_back, source } => {
-                not_committed(f, path, *rolled_back, source, self.advice())
+            Self::ForeignFence { path, theirs, ours, .. } => foreign_fence(f, path, theirs, ours),
+            Self::NotCommitted { path, rolled_back, source, .. } => {
+                not_committed(f, self, path, *rolled_back, source)
             }
-            Self::CommitUnknown { path, source } => write!(
+            Self::CommitUnknown { path, source, .. } => write!(
                 f,
                 "the transaction under lock \"{path}\" may or may not have been committed, because the reply \
                  to COMMIT was lost or inconclusive ({source}); {}",
                 self.advice()
             ),
-            Self::TransactionEnded { path, source } => {
-                ended(f, path, source, self.advice(), self.follows_commit())
-            }
-            Self::InvalidPath { path, argument: Some(argument), reason } => {
+            Self::TransactionEnded { path, source, .. } => ended(f, self, path, source),
+            Self::InvalidPath { path, argument: Some(argument), reason, .. } => {
                 let path = shown(path);
                 write!(f, "the value {path:?} of `{argument}` cannot be used in a lock path: {reason}")
             }
-            Self::InvalidPath { path, argument: None, reason } => {
+            Self::InvalidPath { path, argument: None, reason, .. } => {
                 let path = library_or_command(shown(path), shown_argument(path));
                 write!(f, "{path:?} is not a valid lock path: {reason}")
             }
-            Self::InvalidKey { key, argument, reason } => invalid_key(f, key, argument.as_deref(), reason),
-            Self::KeyReused { path, key, reason } => write!(
+            Self::InvalidKey { key, argument, reason, .. } => {
+                invalid_key(f, key, argument.as_deref(), reason)
+            }
+            Self::KeyReused { path, key, reason, .. } => write!(
                 f,
                 "the idempotency key {:?} of the call under lock \"{path}\" was already used for a different \
                  request: {reason}; use a new key for each new request",
                 excerpt(key)
             ),
-            Self::JobFailed { path, attempts, interrupted } => job_failed(f, path, *attempts, *interrupted),
-            Self::WrongKind { path, found } => wrong_kind(f, path, found),
-            Self::Deadlock { path, cycle } => deadlock(f, path, cycle),
-            Self::Overloaded { path, max_calls } => write!(
+            Self::JobFailed { path, attempts, interrupted, .. } => {
+                job_failed(f, path, *attempts, *interrupted)
+            }
+            Self::WrongKind { path, found, .. } => wrong_kind(f, path, found, self.is_about(Topic::Fairness)),
+            Self::Deadlock { path, cycle, .. } => deadlock(f, path, cycle),
+            Self::Overloaded { path, max_calls, .. } => write!(
                 f,
                 "the call for lock \"{path}\" did not start, because too many calls are open in total \
                  or for that path (`max_calls` is {max_calls}); retry later"
             ),
-            Self::NestedTransaction { path, outer, reason } => write!(
+            Self::NestedTransaction { path, outer, reason, .. } => write!(
                 f,
                 "the call under lock \"{path}\" cannot start a transaction inside the transaction of `{outer}`: \
                  {reason}; to join the outer transaction, add a parameter `outer: &mut ..` for its connection and \
                  write `transactional(pool = outer)`"
             ),
-            Self::NotInstalled { what } => f.write_str(what),
-            Self::Unavailable { servers, waited, source } => {
-                let source = source.as_ref().filter(|source| !source.is_placeholder);
-                unavailable(f, &excerpt(servers), *waited, source, self.follows_commit())
+            Self::NotInstalled { what, .. } => f.write_str(what),
+            Self::Unavailable { servers, waited, source, .. } => {
+                unavailable(f, &excerpt(servers), *waited, source.as_ref(), self.follows_commit())
             }
-            Self::Refused { path: Some(path), reason } => {
+            Self::Refused { path: Some(path), reason, .. } => {
                 write!(f, "the lock store refused access to lock \"{path}\": {}", bounded(reason))
             }
-            Self::Refused { path: None, reason } => {
+            Self::Refused { path: None, reason, .. } => {
                 write!(f, "the lock store refused access: {}", bounded(reason))
             }
-            Self::Closed => f.write_str(
+            Self::Closed { .. } => f.write_str(
                 "this `Locks` has been closed or is shutting down; connect a new one to acquire more locks",
             ),
-            Self::Config { reason } => f.write_str(&bounded(reason)),
-            Self::Backend { path: Some(path), source } => {
+            Self::Config { reason, .. } => f.write_str(&bounded(reason)),
+            Self::Backend { path: Some(path), source, .. } => {
                 write!(f, "the lock store returned an error for lock \"{path}\": {source}")
             }
-            Self::Backend { path: None, source } => write!(f, "the lock store returned an error: {source}"),
-            Self::FenceTable { source } => {
+            Self::Backend { path: None, source, .. } => {
+                write!(f, "the lock store returned an error: {source}")
+            }
+            Self::FenceTable { source, .. } => {
                 write!(
                     f,
                     "the fence table could not be updated: {source}; it is safe to repeat the operation"
                 )
             }
-            Self::Database { path, source } => database(f, path, source, self.follows_commit()),
+            Self::Database { path, source, .. } => database(f, path, source, self.follows_commit()),
+            Self::Internal { reason, .. } => write!(
+                f,
+                "zklock has reached a state that should be impossible ({reason}); check the data before \
+                 retrying, and report this bug"
+            ),
         }
     }
 }
@@ -181,9 +170,9 @@ impl Error {
 impl Error {
     /// Returns the advice on retrying a call whose body has run. It follows `is_retryable`.
     fn advice(&self) -> &'static str {
-        match (self.is_retryable(), self.has_unknown_outcome()) {
+        match (self.is_retryable_alone(), self.has_unknown_outcome()) {
             (true, _) if self.follows_commit() => "only this inner call is safe to retry",
-            (true, false) if matches!(self, Self::NotCommitted { source, .. } if source.is_idempotent) => {
+            (true, false) if self.facts().repeat == Some(Repeat::SafeWithKey) => {
                 "it is safe to retry the call with the same idempotency key"
             }
             (true, false) => "it is safe to retry the call",
@@ -198,10 +187,10 @@ impl Error {
 
 fn busy(
     f: &mut fmt::Formatter<'_>,
+    error: &Error,
     path: &LockPath,
     waited: Duration,
     holder: Option<&str>,
-    follows_commit: bool,
 ) -> fmt::Result {
     if is_immediate(waited) {
         write!(f, "lock \"{path}\" is not free")?;
@@ -212,7 +201,7 @@ fn busy(
         write!(f, " (held by {})", excerpt(holder))?;
     }
 
-    if Mark::Period.is_on(path) {
+    if error.is_about(Topic::Period) {
         let option = library_or_command("`at_least`", "--at-least");
         return write!(
             f,
@@ -222,7 +211,7 @@ fn busy(
         );
     }
 
-    if follows_commit {
+    if error.follows_commit() {
         return Ok(());
     }
     let advice = library_or_command("allow the call to wait longer", "wait longer with --wait");
@@ -245,13 +234,13 @@ fn consequence(rolled_back: bool) -> &'static str {
 
 fn lost(
     f: &mut fmt::Formatter<'_>,
+    error: &Error,
     path: &LockPath,
     reason: LostReason,
     rolled_back: bool,
-    advice: &str,
 ) -> fmt::Result {
     match reason {
-        _ if Mark::AttemptUsed.is_on(path) => {
+        _ if error.is_about(Topic::UsedAttempt) => {
             return write!(
                 f,
                 "lock \"{path}\" was lost ({reason}) while its job was starting. The job has not run, but \
@@ -274,17 +263,28 @@ fn lost(
         _ => write!(f, "lock \"{path}\" was lost ({reason}){}", consequence(rolled_back))?,
     }
 
-    write!(f, "; {advice}")
+    write!(f, "; {}", error.advice())
+}
+
+fn foreign_fence(f: &mut fmt::Formatter<'_>, path: &LockPath, theirs: &str, ours: &str) -> fmt::Result {
+    write!(
+        f,
+        "lock \"{path}\" belongs to another lock store (the table `zklock_fence` records store {theirs}, but \
+         this process uses {ours}). Two stores do not exclude each other, so the transaction did not run; \
+         connect to the same store as the other processes. If no process uses the other store any more, as \
+         after tests with `memory:`, run `zklock adopt` or call `Locks::adopt_fence`{CHROOT_ADVICE}"
+    )
 }
 
 fn not_committed(
     f: &mut fmt::Formatter<'_>,
+    error: &Error,
     path: &LockPath,
     rolled_back: bool,
     source: &Cause,
-    advice: &str,
 ) -> fmt::Result {
-    let outcome = match (rolled_back, source.is_idempotent) {
+    let has_key = error.facts().repeat == Some(Repeat::SafeWithKey);
+    let outcome = match (rolled_back, has_key) {
         (true, _) => "was not committed",
         (false, true) => "failed, and its rollback was not confirmed",
         // The body may have committed the transaction itself.
@@ -292,24 +292,18 @@ fn not_committed(
     };
     write!(f, "the transaction under lock \"{path}\" {outcome}: {source}{}; ", source.role_hint())?;
 
-    if !rolled_back && !source.is_idempotent {
+    if !rolled_back && !has_key {
         f.write_str(
             "some writes may have been committed (the rollback was not confirmed, a nested call had its own \
              transaction, or a table is non-transactional), so ",
         )?;
     }
-    f.write_str(advice)
+    f.write_str(error.advice())
 }
 
-fn ended(
-    f: &mut fmt::Formatter<'_>,
-    path: &LockPath,
-    source: &Cause,
-    advice: &str,
-    follows_commit: bool,
-) -> fmt::Result {
-    if source.is_rolled_back {
-        let repeat = if follows_commit { "" } else { ", but run it again from its start" };
+fn ended(f: &mut fmt::Formatter<'_>, error: &Error, path: &LockPath, source: &Cause) -> fmt::Result {
+    if error.facts().is_conflict {
+        let repeat = if error.follows_commit() { "" } else { ", but run it again from its start" };
         return write!(
             f,
             "the database rolled back the whole outer transaction because of a conflict at lock \"{path}\" \
@@ -317,7 +311,8 @@ fn ended(
         );
     }
 
-    if source.hides_state {
+    let advice = error.advice();
+    if error.facts().ending == Some(Ending::Unchecked) {
         return write!(
             f,
             "the transaction under lock \"{path}\" was interrupted before zklock could commit it ({source}). \
@@ -355,12 +350,14 @@ fn invalid_key(f: &mut fmt::Formatter<'_>, key: &str, argument: Option<&str>, re
     write!(f, " is not a valid idempotency key: {reason}")
 }
 
-/// Writes the message for `Error::WrongKind`. For a conflict over permits or re-entry, the `found`
-/// text already ends with advice. Every other conflict is between fair and unfair locks, so this
-/// function appends the advice for that case.
-fn wrong_kind(f: &mut fmt::Formatter<'_>, path: &LockPath, found: &str) -> fmt::Result {
+fn wrong_kind(
+    f: &mut fmt::Formatter<'_>,
+    path: &LockPath,
+    found: &str,
+    is_about_fairness: bool,
+) -> fmt::Result {
     write!(f, "lock \"{path}\" conflicts with an existing lock: {found}")?;
-    if [permits_advice(), UPGRADE_ADVICE, REENTRY_ADVICE].iter().any(|advice| found.ends_with(advice)) {
+    if !is_about_fairness {
         return Ok(());
     }
     f.write_str(library_or_command(
@@ -473,13 +470,22 @@ impl fmt::Display for LostReason {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::{Kind, other_permits};
+    use crate::{
+        error::Outcome,
+        kind::{Kind, mixed_fairness, other_permits},
+    };
 
     #[test]
     fn only_a_confirmed_rollback_is_called_not_committed() {
         let message = |rolled_back| {
             let path = LockPath::new("/a").unwrap();
-            Error::NotCommitted { path, rolled_back, source: Cause::new("a stale read") }.to_string()
+            Error::NotCommitted {
+                path,
+                rolled_back,
+                source: Cause::new("a stale read"),
+                outcome: Outcome::PLAIN,
+            }
+            .to_string()
         };
 
         assert!(message(true).contains("was not committed"), "{}", message(true));
@@ -494,9 +500,14 @@ mod tests {
             LockPath::new(&long).unwrap_err(),
             LockPath::new(&format!("/a-lock-{long}")).unwrap_err(),
             LockPath::from_segments([" ".repeat(50_000)]).unwrap_err(),
-            Error::InvalidKey { key: long.clone(), argument: None, reason: String::new() },
-            Error::KeyReused { path: path.clone(), key: long.clone(), reason: String::new() },
-            Error::Busy { path, waited: Duration::ZERO, holder: Some(long.clone()) },
+            Error::invalid_key(long.clone(), None, String::new()),
+            Error::KeyReused {
+                path: path.clone(),
+                key: long.clone(),
+                reason: String::new(),
+                outcome: Outcome::PLAIN,
+            },
+            Error::busy(path, Duration::ZERO, Some(long.clone())),
             Error::unavailable(long.clone(), Duration::ZERO, Cause::new(long.clone())),
             Error::config(long),
         ] {
@@ -509,7 +520,7 @@ mod tests {
         let path = LockPath::new("/a").unwrap();
         let permits = other_permits(&path, 3).to_string();
         assert!(permits.contains("set_permits") && !permits.contains("fair"), "{permits}");
-        let fairness = Error::WrongKind { path, found: Kind::Fair.to_string() }.to_string();
+        let fairness = mixed_fairness(path, Kind::Fair.to_string()).to_string();
         assert!(fairness.contains("`fair = false`") && !fairness.contains("permits"), "{fairness}");
     }
 }

@@ -1,11 +1,11 @@
 //! The error type of zklock.
 //!
-//! This file defines the variants. `classify` decides what an error means for the caller, in
-//! particular whether a retry is safe, `cause` interprets the underlying error of a driver, and
-//! `message` has the text of each error. An error never claims that writes were rolled back unless
-//! that is known (G12). `callers` links the error of an inner call to the calls around it. `retry` also
-//! classifies the errors of a body, for the option `retry` with the help of `attempt` and `failover`. `http` and
-//! `axum` build responses.
+//! This file defines the variants, and `constructors` builds them. Each variant has an `outcome`, which holds what
+//! its documented fields do not say, including the links to the calls around it (`callers`). `classify` decides what
+//! an error means for the caller, in particular whether a retry is safe, `cause` interprets the underlying error of a
+//! driver, and `message` has the text of each error. An error never claims that writes were rolled back unless that
+//! is known (G12). `retry` also classifies the errors of a body, for the option `retry` with the help of `attempt`
+//! and `failover`. `http` and `axum` build responses.
 
 #[cfg(feature = "sqlx")]
 mod attempt;
@@ -17,6 +17,7 @@ mod classify;
 pub(crate) mod client_fault;
 #[cfg(feature = "sqlx")]
 pub(crate) mod code;
+mod constructors;
 #[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
 pub(crate) mod diesel;
 mod dns;
@@ -24,8 +25,8 @@ mod dns;
 mod failover;
 mod http;
 pub(crate) mod login;
-mod marks;
 pub(crate) mod message;
+mod outcome;
 mod retry;
 #[cfg(feature = "sea-orm")]
 mod sea_orm;
@@ -36,9 +37,12 @@ use std::{convert::Infallible, error::Error as StdError, time::Duration};
 pub(crate) use self::attempt::FailedAttempt;
 #[cfg(feature = "axum")]
 pub(crate) use self::axum::KEY_HEADER;
-pub(crate) use self::callers::Caller;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::cause::is_tls_mistake;
+pub(crate) use self::{
+    callers::Caller,
+    outcome::{Outcome, Topic},
+};
 pub use self::{
     cause::Cause,
     retry::{is_retryable, may_have_committed},
@@ -56,6 +60,9 @@ use crate::path::LockPath;
 /// the body's writes may or may not have been committed. [`Overrun`](Error::Overrun),
 /// [`Lost`](Error::Lost) and [`NotCommitted`](Error::NotCommitted) have a `rolled_back` field that
 /// says whether all writes are known to have been undone.
+///
+/// Every variant is `#[non_exhaustive]`, so a pattern needs `..`, as in `Error::Closed { .. }`. Tests can build an
+/// error with [`for_test`](Error::for_test).
 ///
 /// The message includes the underlying cause, and [`source`](std::error::Error::source) returns the
 /// same cause for downcasting. Log the error with `{error}`. If you also print the chain of
@@ -84,6 +91,7 @@ pub enum Error {
     /// A call that is nested inside another lock may give up sooner, so that the outer call can
     /// finish within its `timeout`. Such a call can wait longer only if the outer `timeout` is
     /// raised too. See [`Lock::wait`](crate::Lock::wait).
+    #[non_exhaustive]
     Busy {
         /// The path that the call waited for.
         path: LockPath,
@@ -91,12 +99,15 @@ pub enum Error {
         waited: Duration,
         /// The identity of the last known holder of the lock, if the store reported one.
         holder: Option<String>,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The lock was held for longer than its `timeout`.
     ///
     /// zklock stopped the body, ended its transaction (if any) and released the lock. Code that
     /// holds a guard without using [`Guard::run`](crate::Guard::run) cannot be stopped; it only
     /// receives this error from the guard's methods.
+    #[non_exhaustive]
     Overrun {
         /// The path that was locked.
         path: LockPath,
@@ -109,6 +120,8 @@ pub enum Error {
         /// had no transaction or ended the transaction itself, if a nested call had its own
         /// transaction, or if the database did not confirm the rollback in time.
         rolled_back: bool,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The lock was lost while the body ran.
     ///
@@ -116,6 +129,7 @@ pub enum Error {
     /// using [`Guard::run`](crate::Guard::run) cannot be stopped; it only receives this error from
     /// the guard's methods. If an operator has broken a transaction lock, the body may have run to its
     /// end before the call noticed.
+    #[non_exhaustive]
     Lost {
         /// The path that was locked.
         path: LockPath,
@@ -124,16 +138,22 @@ pub enum Error {
         /// `true` if the body had not started, or if all of its writes are known to have been
         /// rolled back. [`Overrun`](Self::Overrun) lists the cases in which this is `false`.
         rolled_back: bool,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// A newer holder of the lock has already written to the database, so this transaction was
     /// rolled back.
+    #[non_exhaustive]
     Fenced {
         /// The path that was locked.
         path: LockPath,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The path's fence row was written under a different lock store
     /// ([`Ensemble`](crate::Ensemble)). Fencing tokens from different stores cannot be compared, so
     /// the transaction was refused.
+    #[non_exhaustive]
     ForeignFence {
         /// The path that was locked.
         path: LockPath,
@@ -141,8 +161,11 @@ pub enum Error {
         theirs: String,
         /// The id of the ensemble that this process is connected to.
         ours: String,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// zklock did not commit the call's transaction, or the database refused the COMMIT.
+    #[non_exhaustive]
     NotCommitted {
         /// The path that was locked.
         path: LockPath,
@@ -159,17 +182,22 @@ pub enum Error {
         rolled_back: bool,
         /// The error that prevented the commit.
         source: Cause,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// zklock sent COMMIT but received no conclusive reply, so the transaction may or may not have
     /// been committed.
     ///
     /// Check the data before you retry, unless [`is_retryable`](Error::is_retryable) returns `true`,
     /// as it usually does for a call with `once`.
+    #[non_exhaustive]
     CommitUnknown {
         /// The path that was locked.
         path: LockPath,
         /// The error that prevented the reply from arriving.
         source: Cause,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The transaction ended, or may have ended, before zklock sent COMMIT.
     ///
@@ -184,14 +212,18 @@ pub enum Error {
     /// On MariaDB and MySQL, a nested call also gets this error if the database rolls back the outer
     /// transaction while the call waits for its lock, as after a deadlock, or because the body wrote from a
     /// snapshot that is older than the lock. That error is retryable.
+    #[non_exhaustive]
     TransactionEnded {
         /// The path that was locked.
         path: LockPath,
         /// The error that revealed that the transaction had ended.
         source: Cause,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The path, or a value inserted into a path template, cannot name a lock. See [`LockPath`] for
     /// the rules.
+    #[non_exhaustive]
     InvalidPath {
         /// The rejected path, template or value.
         path: String,
@@ -199,8 +231,11 @@ pub enum Error {
         argument: Option<String>,
         /// The rule that the path or value violates.
         reason: String,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The idempotency key of a call with `once` is invalid. The call did not request the lock.
+    #[non_exhaustive]
     InvalidKey {
         /// The rejected key.
         key: String,
@@ -208,9 +243,12 @@ pub enum Error {
         argument: Option<String>,
         /// The rule that the key violates.
         reason: String,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The idempotency key of a call with `once` was already used by another function, or with
     /// different `same` values. This call changed nothing.
+    #[non_exhaustive]
     KeyReused {
         /// The path that was locked.
         path: LockPath,
@@ -218,6 +256,8 @@ pub enum Error {
         key: String,
         /// How this call differs from the call that first used the key.
         reason: String,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// Other calls have used up the attempts of a [job](crate::OncePerJob) in this period, and none has
     /// stored a success. This call did not run the body.
@@ -230,28 +270,37 @@ pub enum Error {
         /// `false` if the body of the last attempt returned an error. `true` if that attempt stored no
         /// outcome, for example after a crash or an overrun. It may have done any part of its work.
         interrupted: bool,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The requested lock is incompatible with an existing one.
     ///
     /// This happens when fair and unfair (`fair = false`) locks meet on one path, when one path is
     /// below another path that has an unfair lock, when contenders declare different numbers of
     /// `permits`, or when a reader requests the write lock on its own path.
+    #[non_exhaustive]
     WrongKind {
         /// The requested path.
         path: LockPath,
         /// A description of the conflicting lock.
         found: String,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// Waiting for the lock would deadlock: its holder is waiting, directly or indirectly, for a
     /// lock that the caller holds.
+    #[non_exhaustive]
     Deadlock {
         /// The requested path.
         path: LockPath,
         /// The paths that form the cycle, in the order in which their holders wait for each other.
         cycle: Vec<LockPath>,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// A transactional function was called inside another function's transaction on the same
     /// database, without joining that transaction.
+    #[non_exhaustive]
     NestedTransaction {
         /// The path that the inner function locks.
         path: LockPath,
@@ -259,15 +308,21 @@ pub enum Error {
         outer: &'static str,
         /// Why the inner function cannot start its own transaction.
         reason: &'static str,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The attribute names no [`Locks`](crate::Locks) and none is installed, or the `Locks` has no
     /// pool for the function's type of database.
+    #[non_exhaustive]
     NotInstalled {
         /// A message that says whether the `Locks` or the pool is missing.
         what: &'static str,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// No server of the lock store responded in time, or the server responded that it cannot grant
     /// locks at the moment, for example because it is read-only. The message says which.
+    #[non_exhaustive]
     Unavailable {
         /// The addresses of the servers that were tried.
         servers: String,
@@ -275,42 +330,63 @@ pub enum Error {
         waited: Duration,
         /// The error from the last attempt, if there was one.
         source: Option<Cause>,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The lock store denied access, for example because of a wrong password or a missing
     /// permission.
+    #[non_exhaustive]
     Refused {
         /// The requested path, if the request concerned one.
         path: Option<LockPath>,
         /// The permission that is missing, or the credentials that were rejected.
         reason: String,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The `Locks` has been closed or is shutting down, so the body did not run.
-    Closed,
+    #[non_exhaustive]
+    Closed {
+        #[doc(hidden)]
+        outcome: Outcome,
+    },
     /// The configuration or the request cannot work, for example because of a malformed address, an
     /// unsupported option or a missing table.
+    #[non_exhaustive]
     Config {
         /// A message that describes the problem and how to fix it.
         reason: String,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// The lock store returned an error that zklock cannot recover from.
+    #[non_exhaustive]
     Backend {
         /// The requested path, if the request concerned one.
         path: Option<LockPath>,
         /// The error that the lock store returned.
         source: Cause,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// Cleaning up or adopting the rows of the fence table failed.
+    #[non_exhaustive]
     FenceTable {
         /// The error that the database returned.
         source: Cause,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// Before the body ran, the database returned an error or did not respond within the lock's
     /// `timeout`. Nothing was written.
+    #[non_exhaustive]
     Database {
         /// The path that was locked.
         path: LockPath,
         /// The error that the database or its driver returned.
         source: Cause,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
     /// [`max_calls`](crate::LocksBuilder::max_calls) refused the call, which did not ask for its lock.
     #[non_exhaustive]
@@ -319,25 +395,17 @@ pub enum Error {
         path: LockPath,
         /// The limit on all open calls, of which one path gets at most half, rounded up.
         max_calls: usize,
+        #[doc(hidden)]
+        outcome: Outcome,
     },
-}
-
-impl Error {
-    pub(crate) fn config(reason: impl Into<String>) -> Self {
-        Self::Config { reason: reason.into() }
-    }
-
-    pub(crate) fn unavailable(servers: String, waited: Duration, source: Cause) -> Self {
-        Self::Unavailable { servers, waited, source: Some(source) }
-    }
-
-    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
-    pub(crate) fn backend(
-        path: Option<LockPath>,
-        source: impl Into<Box<dyn StdError + Send + Sync>>,
-    ) -> Self {
-        Self::Backend { path, source: Cause::new(source) }
-    }
+    /// zklock has reached a state that its design rules out, which is a bug in zklock. The call may have committed.
+    #[non_exhaustive]
+    Internal {
+        /// The assumption that did not hold.
+        reason: String,
+        #[doc(hidden)]
+        outcome: Outcome,
+    },
 }
 
 impl StdError for Error {
@@ -349,8 +417,8 @@ impl StdError for Error {
             | Self::TransactionEnded { source, .. }
             | Self::Backend { source, .. }
             | Self::Database { source, .. }
-            | Self::FenceTable { source } => Some(source.inner()),
-            Self::Unavailable { source: Some(source), .. } if !source.is_placeholder => Some(source.inner()),
+            | Self::FenceTable { source, .. }
+            | Self::Unavailable { source: Some(source), .. } => Some(source.inner()),
             _ => None,
         }
     }

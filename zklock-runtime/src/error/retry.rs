@@ -7,7 +7,8 @@ use super::Error;
 use super::FailedAttempt;
 
 /// Returns `true` if a `transactional` call that failed with `error` can safely be repeated, and a
-/// later attempt may succeed. Unlike [`Error::is_retryable`], this also covers the body's errors.
+/// later attempt may succeed. For an [`Error`], this is [`Error::is_retryable`], but the function also
+/// covers the body's errors.
 ///
 /// The function searches `error` and its sources. If it finds a zklock [`Error`], that error
 /// decides. An error of a database library whose cargo feature is on is retryable if it reports a conflict with another
@@ -86,7 +87,7 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
 ///     if zklock::may_have_committed(error) { "pending" } else { "failed" }
 /// }
 ///
-/// let error: Box<dyn std::error::Error> = zklock::Error::Closed.into();
+/// let error: Box<dyn std::error::Error> = zklock::Error::for_test("busy").into();
 /// assert_eq!(status(&*error), "failed"); // `&*error` also works for an `anyhow::Error`
 /// ```
 pub fn may_have_committed(error: &(dyn StdError + 'static)) -> bool {
@@ -158,20 +159,12 @@ thread_local! {
 /// those wrappers only forward `source`. The search would then find the deadlock that caused a
 /// `TransactionEnded`, and would allow the retry of a call that was partly committed.
 pub(super) fn visit(error: &Error) {
-    let is_retryable = error.is_retryable() && !error.follows_commit();
     #[cfg(feature = "sqlx")]
-    if is_retryable {
+    if error.is_retryable_alone() && !error.follows_commit() {
         FailedAttempt::note_retryable_error();
     }
-    #[cfg(feature = "sqlx")]
-    let is_retryable = is_retryable || FailedAttempt::with(|attempt| attempt.may_repeat_inner_call(error));
 
-    // Inside `retry_if`, both answers describe the attempt, which does not repeat the commits of the calls around it.
-    let follows_commit = error.follows_commit();
-    #[cfg(feature = "sqlx")]
-    let follows_commit =
-        follows_commit && !FailedAttempt::with(|attempt| !attempt.would_repeat_commit(error));
-    let may_have_committed = error.has_unknown_outcome() || follows_commit;
-
-    LAST_VISITED.set(Some(Visited { is_retryable, may_have_committed }));
+    let visited =
+        Visited { is_retryable: error.is_retryable(), may_have_committed: error.may_have_committed() };
+    LAST_VISITED.set(Some(visited));
 }

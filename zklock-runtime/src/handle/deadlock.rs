@@ -13,7 +13,14 @@ use std::{
 use tokio::sync::Notify;
 
 use super::runtime_end::PendingReleases;
-use crate::{background::clock::Tick, error::Error, hold::Hold, path::LockPath, store::Store, sync::Mutex};
+use crate::{
+    background::clock::Tick,
+    error::{Error, Outcome},
+    hold::Hold,
+    path::LockPath,
+    store::Store,
+    sync::Mutex,
+};
 
 /// The waiting calls of one `Locks`, and the holders of its paths.
 #[derive(Debug)]
@@ -171,7 +178,9 @@ impl WaitGraph {
 impl Graph {
     fn enter(&mut self, store: &dyn Store, id: u64, waiting: Waiting) -> Result<(), Error> {
         if let Some((cycle, is_guessed)) = self.cycle(store, &waiting.enclosing, &waiting.path) {
-            return Err(Error::Deadlock { path: waiting.path, cycle }.with_guess(is_guessed));
+            return Err(
+                Error::Deadlock { path: waiting.path, cycle, outcome: Outcome::PLAIN }.with_guess(is_guessed)
+            );
         }
         self.waiting.insert(id, waiting);
         Ok(())

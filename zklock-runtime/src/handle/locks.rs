@@ -203,7 +203,7 @@ impl Locks {
         let path = path.try_into().map_err(Into::into)?;
         let permits = permits.into();
         if self.is_closed() {
-            return Err(Error::Closed);
+            return Err(Error::closed());
         }
         permits.map_or(Ok(()), |permits| Kind::Permit(permits).check(&path))?;
         self.0.store.set_permits(&path, permits).await

@@ -12,7 +12,7 @@ impl Hold {
         self.check().map_err(|reason| self.error(reason))?;
         if let Some(reason) = self.parts().iter().find_map(|part| part.why_not_downgraded()) {
             let reason = format!("cannot downgrade lock \"{}\" to a read lock: {reason}", self.path());
-            return Err(Error::Config { reason });
+            return Err(Error::config(reason));
         }
 
         self.kind.store(Kind::Read.pack(), Ordering::SeqCst);

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::{Hold, State};
-use crate::error::{Error, LostReason};
+use crate::error::{Error, LostReason, Outcome};
 
 impl Hold {
     pub(crate) fn state(&self) -> State {
@@ -132,10 +132,10 @@ impl Hold {
             None => (self.part_that_ended().path(), self.held_for(), self.is_kept_on_guess()),
         };
         // The path may come from another call's error, whose mark "safe to repeat" does not apply here.
-        let path = path.clone().unmarked();
+        let path = path.clone();
         let error = match reason {
-            LostReason::Overrun => Error::Overrun { path, held, rolled_back: false },
-            reason => Error::Lost { path, reason, rolled_back: false },
+            LostReason::Overrun => Error::Overrun { path, held, rolled_back: false, outcome: Outcome::PLAIN },
+            reason => Error::lost(path, reason),
         };
         error.with_guess(is_guessed)
     }

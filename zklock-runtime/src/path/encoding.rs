@@ -132,11 +132,7 @@ impl Encoder {
             return Ok(());
         };
 
-        Err(Error::InvalidPath {
-            path: raw.to_owned(),
-            argument: Some(argument()),
-            reason: reason.to_owned(),
-        })
+        Err(Error::invalid_path(raw.to_owned(), Some(argument()), reason.to_owned()))
     }
 
     pub(super) fn end_segment(&mut self) {
@@ -193,7 +189,7 @@ impl Encoder {
             return Ok(());
         }
         let reason = format!("it is more than {} bytes long, but the limit is {MAX_PATH}", self.text.len());
-        Err(Error::InvalidPath { path: self.text.clone(), argument: None, reason })
+        Err(Error::invalid_path(self.text.clone(), None, reason))
     }
 
     pub(super) fn finish(self) -> Result<LockPath, Error> {

@@ -2,23 +2,19 @@
 
 use std::fmt;
 
-use crate::{error::Error, path::LockPath};
+use crate::{
+    error::{Error, Topic},
+    path::LockPath,
+};
 
 /// The paths that one call locks, in the order in which every process acquires them. The list is
 /// never empty.
-///
-/// A path may come from the error of another call. The list drops the marks of that error, which would
-/// otherwise appear in the errors of this call.
 #[derive(Clone, Debug)]
 pub struct Paths {
     first: LockPath,
     /// The remaining paths. They are sorted, distinct, and all greater than `first`.
     others: Vec<LockPath>,
 }
-
-const EMPTY: &str = "there is no path in the list; pass at least one path to lock";
-const THE_FIRST: &str = "the first ";
-const TOO_MANY: &str = " paths are too many for one call";
 
 impl Paths {
     /// The maximum number of paths in one call. Each path needs its own request, and the first
@@ -36,12 +32,6 @@ impl Paths {
             list.push(path);
         }
         list.finish()
-    }
-
-    /// Returns whether `reason` is a message with which `new` refuses the length of a list.
-    pub(crate) fn is_refusal(reason: &str) -> bool {
-        reason == EMPTY
-            || reason.trim_start_matches(THE_FIRST).trim_start_matches(char::is_numeric).starts_with(TOO_MANY)
     }
 
     pub(crate) fn first(&self) -> &LockPath {
@@ -72,7 +62,7 @@ impl Paths {
 
 impl From<LockPath> for Paths {
     fn from(first: LockPath) -> Self {
-        Self { first: first.unmarked(), others: Vec::new() }
+        Self { first, others: Vec::new() }
     }
 }
 
@@ -108,8 +98,8 @@ impl PathList {
     pub fn push(&mut self, path: Result<LockPath, Error>) {
         let Ok(paths) = &mut self.0 else { return };
         let pushed = path.and_then(|path| {
-            paths.push(path.unmarked());
-            if paths.len() < Self::CAPACITY { Ok(()) } else { compact(paths, THE_FIRST) }
+            paths.push(path);
+            if paths.len() < Self::CAPACITY { Ok(()) } else { compact(paths, "the first ") }
         });
         if let Err(error) = pushed {
             self.0 = Err(error);
@@ -130,7 +120,9 @@ impl PathList {
         let mut paths = self.0?;
         compact(&mut paths, "")?;
         let mut paths = paths.into_iter();
-        let first = paths.next().ok_or_else(|| Error::config(EMPTY))?;
+        let first = paths
+            .next()
+            .ok_or_else(|| refusal("there is no path in the list; pass at least one path to lock"))?;
         Ok(Paths { first, others: paths.collect() })
     }
 }
@@ -142,11 +134,15 @@ fn compact(paths: &mut Vec<LockPath>, prefix: &str) -> Result<(), Error> {
     if paths.len() <= Paths::MAX_PATHS {
         return Ok(());
     }
-    Err(Error::config(format!(
-        "{prefix}{}{TOO_MANY}, which can lock at most {}; lock a single path that represents all of them",
+    Err(refusal(format!(
+        "{prefix}{} paths are too many for one call, which can lock at most {}; lock a single path that represents all of them",
         paths.len(),
         Paths::MAX_PATHS
     )))
+}
+
+fn refusal(reason: impl Into<String>) -> Error {
+    Error::config(reason).about(Topic::ListLength)
 }
 
 #[cfg(test)]

@@ -3,14 +3,12 @@
 //! This module defines `LockPath` and the rules for a valid path, which are the same for all stores
 //! (G15). `encoding` fills templates so that different values never produce the same path (G11).
 //! `list` sorts the paths of a call that locks several at once. `room` names the waiting room of a lock.
-//! `text` lets the path of an error carry facts about that error.
 
 mod encoding;
 pub(crate) mod list;
 pub(crate) mod room;
 #[cfg(test)]
 mod tests;
-mod text;
 
 use std::{
     fmt::{self, Display},
@@ -19,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-use self::{encoding::Encoder, text::Text};
+use self::encoding::Encoder;
 use crate::{
     error::Error,
     typed::{library_or_command, shown},
@@ -96,7 +94,7 @@ pub(crate) use self::encoding::fill;
 /// Do not store data in a node that is used as the path of a fair lock. Data that is written there
 /// while the lock is in use may be erased.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LockPath(Text);
+pub struct LockPath(Arc<str>);
 
 impl LockPath {
     /// Validates `path` and uses it unchanged, without any escaping.
@@ -106,13 +104,18 @@ impl LockPath {
     /// Returns [`Error::InvalidPath`] if `path` is not a [valid path](Self#valid-paths).
     pub fn new(path: &str) -> Result<Self, Error> {
         match find_violation(path) {
-            None => Ok(Self(Text::Plain(path.into()))),
-            Some(reason) => Err(Error::InvalidPath { path: path.to_owned(), argument: None, reason }),
+            None => Ok(Self(path.into())),
+            Some(reason) => Err(Error::invalid_path(path.to_owned(), None, reason)),
         }
     }
 
     pub(crate) fn text(&self) -> &Arc<str> {
-        self.0.get()
+        &self.0
+    }
+
+    /// Returns the path of the errors that tests build.
+    pub(crate) fn sample() -> Self {
+        Self("/sample".into())
     }
 
     /// Wraps the result of filling a template. The macro has validated the literal text and the
@@ -122,7 +125,7 @@ impl LockPath {
             return Self::new(path);
         }
         debug_assert_eq!(find_violation(path), None, "{path}");
-        Ok(Self(Text::Plain(path.into())))
+        Ok(Self(path.into()))
     }
 
     /// Builds a path with one segment for each value. Each value is

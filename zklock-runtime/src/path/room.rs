@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 
 #[cfg(feature = "sqlx")]
 use super::list::Paths;
-use super::{LockPath, MAX_PATH, Text};
+use super::{LockPath, MAX_PATH};
 use crate::sync::Mutex;
 
 pub(crate) const SUFFIX: &str = " (waiting";
@@ -32,7 +32,7 @@ const HASH_LENGTH: usize = 16;
 /// Returns the room of the calls that lock only `path`, unless that path is too long for the suffix.
 pub(crate) fn of_path(path: &LockPath) -> Option<LockPath> {
     let room = format!("{path}{SUFFIX})");
-    (room.len() <= MAX_PATH).then(|| LockPath(Text::Plain(room.into())))
+    (room.len() <= MAX_PATH).then(|| LockPath(room.into()))
 }
 
 /// Returns the room of the calls that lock `paths`. If two lists used one room, its first call could
@@ -47,9 +47,7 @@ pub(crate) fn of(paths: &Paths) -> LockPath {
 
     let suffix = format!("{SUFFIX} {:.HASH_LENGTH$})", crate::hex::encode(&Sha256::digest(paths.name())));
     let first = paths.first().as_str();
-    LockPath(Text::Plain(
-        format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into(),
-    ))
+    LockPath(format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into())
 }
 
 /// Returns the key under which a `Locks` remembers the room of `paths`.

@@ -71,7 +71,7 @@ pub fn with_name(mut once: Result<Arc<Once>, Error>, name: &str) -> Result<Arc<O
 /// Applies a `keep` that is an expression to a key that [`once`] or [`once_all`] has just built.
 pub fn with_keep(once: Result<Arc<Once>, Error>, keep: Limit) -> Result<Arc<Once>, Error> {
     let mut once = once?;
-    Arc::get_mut(&mut once).ok_or(Impossible::KeyAlreadyShared.into_error())?.set_keep(keep.or(None))?;
+    Arc::get_mut(&mut once).ok_or(Impossible::KeyAlreadyShared)?.set_keep(keep.or(None))?;
     Ok(once)
 }
 

@@ -193,16 +193,14 @@ impl Shared {
         let error = self.settings.last_cause.get().map(delayed).or_else(|| progress.last_error.clone());
 
         match (self.store.get(), error) {
-            _ if progress.is_closed => Err(Error::Closed),
+            _ if progress.is_closed => Err(Error::closed()),
             (Some(store), _) => Ok(&**store),
             (None, Some(Error::Unavailable { servers, source, .. })) => {
-                Err(Error::Unavailable { servers, waited, source: source.map(Cause::while_reconnecting) })
+                Err(Error::unavailable(servers, waited, source.map(Cause::while_reconnecting)))
             }
-            (None, error) => Err(Error::Unavailable {
-                servers: self.settings.address.clone(),
-                waited,
-                source: error.map(Cause::new),
-            }),
+            (None, error) => {
+                Err(Error::unavailable(self.settings.address.clone(), waited, error.map(Cause::new)))
+            }
         }
     }
 }

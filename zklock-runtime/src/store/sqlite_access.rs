@@ -23,7 +23,7 @@ pub fn check_sqlite_reader(database: &Path) -> Result<(), Error> {
          `chmod g+rw` on the files",
         shown(&database.to_string_lossy())
     );
-    Err(Error::Refused { path: None, reason })
+    Err(Error::refused(None, reason))
 }
 
 /// Does the same as [`check_sqlite_reader`] for a listing, which also works on a file that nobody may write. The

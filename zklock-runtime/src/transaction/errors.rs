@@ -3,13 +3,14 @@
 use std::fmt;
 
 use crate::{
-    error::{Cause, Error, code::pg},
+    error::{Cause, Error, Outcome, code::pg},
     hold::Hold,
+    logging::log,
 };
 
 /// Returns the error for a statement that has failed before the body of the call under `hold`.
 pub(crate) fn failed(hold: &Hold, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-    Error::Database { path: hold.path().clone(), source: Cause::new(error) }
+    Error::database(hold.path().clone(), Cause::new(error))
 }
 
 pub(super) type Source = Box<dyn std::error::Error + Send + Sync>;
@@ -17,7 +18,7 @@ pub(super) type Source = Box<dyn std::error::Error + Send + Sync>;
 /// Builds the error for a transaction that zklock has not committed. Unless the rollback is already
 /// proven, the error must pass through [`after_rollback`].
 pub(crate) fn not_committed(hold: &Hold, source: impl Into<Source>) -> Error {
-    Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::new(source) }
+    Error::not_committed(hold.path().clone(), Cause::new(source))
 }
 
 /// Makes `error` claim a rollback only if `is_undone` says that all writes are known to be undone.
@@ -32,22 +33,23 @@ pub(crate) fn after_rollback(hold: &Hold, error: Error, is_undone: bool) -> Erro
 
 /// Builds the error for a transaction that is known to have ended before zklock could commit it.
 pub(crate) fn ended(hold: &Hold, source: impl Into<Source>) -> Error {
-    Error::TransactionEnded { path: hold.path().clone(), source: Cause::new(source) }
+    Error::ended(hold.path().clone(), Cause::new(source))
 }
 
 /// Builds the error for a transaction that may have ended early, because `source` kept zklock from
 /// checking.
 pub(crate) fn interrupted(hold: &Hold, source: impl Into<Source>) -> Error {
-    Error::TransactionEnded { path: hold.path().clone(), source: Cause::hiding_state(source) }
+    Error::interrupted(hold.path().clone(), Cause::new(source))
 }
 
 /// Converts the error from storing a `once` result. A dialect reports a result that exceeds the
 /// server's limit as a configuration error, because a retry would fail in the same way.
 pub(crate) fn not_stored(hold: &Hold, error: sqlx::Error) -> Error {
     match error {
-        sqlx::Error::Configuration(reason) => Error::Config {
-            reason: format!("the `once` call under lock \"{}\" was not committed: {reason}", hold.path()),
-        },
+        sqlx::Error::Configuration(reason) => Error::config(format!(
+            "the `once` call under lock \"{}\" was not committed: {reason}",
+            hold.path()
+        )),
         error => not_committed(hold, error),
     }
 }
@@ -113,10 +115,12 @@ pub(crate) enum Impossible {
     TransactionGivenTwice,
 }
 
-impl Impossible {
-    /// Returns the error with which the call fails, instead of panicking, if the state does occur.
-    #[expect(clippy::unused_self, reason = "the public error does not name the state")]
-    pub(crate) fn into_error(self) -> Error {
-        Error::Closed
+/// Makes the call fail instead of panicking, if the state does occur.
+impl From<Impossible> for Error {
+    #[cold]
+    fn from(state: Impossible) -> Self {
+        let error = Self::Internal { reason: format!("{state:?}"), outcome: Outcome::PLAIN };
+        log!(error: %error, "a call has failed because of a bug in zklock");
+        error
     }
 }

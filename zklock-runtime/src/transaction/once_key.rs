@@ -183,11 +183,11 @@ fn function_around(item: &str) -> String {
 }
 
 fn blank(key: String, argument: &str) -> Error {
-    Error::InvalidKey {
+    Error::invalid_key(
         key,
-        argument: Some(argument.to_owned()),
-        reason: "it is empty or blank, so all callers without a key would share one stored result".to_owned(),
-    }
+        Some(argument.to_owned()),
+        "it is empty or blank, so all callers without a key would share one stored result".to_owned(),
+    )
 }
 
 /// A longer `keep` is treated as forever, because adding it to a date could overflow in the
@@ -230,7 +230,7 @@ fn fill(parts: &[Part], values: &[&dyn Display]) -> Result<Filled, Error> {
         if let Some(next) = values.next()
             && let Err(reason) = collect::append(&mut value, next)
         {
-            return Err(Error::InvalidKey { key: value, argument: Some((*name).to_owned()), reason });
+            return Err(Error::invalid_key(value, Some((*name).to_owned()), reason));
         }
         if value.trim().is_empty() && filled.blank.is_none() {
             filled.blank = Some((name, value.clone()));

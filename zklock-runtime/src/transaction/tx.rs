@@ -80,7 +80,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         Box::pin(async move {
             match &mut *self.inner {
                 Inner::Joined(joined) => joined.commit().await,
-                Inner::Own(_) => Err(Impossible::UsedAfterEnd.into_error()),
+                Inner::Own(_) => Err(Impossible::UsedAfterEnd.into()),
             }
         })
     }
@@ -99,7 +99,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
             commit::spawn_work(tracked, work);
             return Ok(());
         };
-        let transaction = transaction.take().ok_or(Impossible::UsedAfterEnd.into_error())?;
+        let transaction = transaction.take().ok_or(Impossible::UsedAfterEnd)?;
         commit::commit_and_spawn(transaction, tracked, work).await
     }
 
@@ -139,10 +139,11 @@ impl<'a, DB: Database> Tx<'a, DB> {
         };
 
         let error = match error {
-            Error::TransactionEnded { path, source } | Error::NotCommitted { path, source, .. }
+            Error::TransactionEnded { path, source, outcome }
+            | Error::NotCommitted { path, source, outcome, .. }
                 if is_conflict =>
             {
-                Error::NotCommitted { path, rolled_back: true, source }
+                Error::NotCommitted { path, rolled_back: true, source, outcome }
             }
             error => error,
         };
@@ -225,7 +226,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     pub(crate) fn connection(&mut self) -> Result<&mut DB::Connection, Error> {
         match &mut *self.inner {
             Inner::Own(Some(transaction)) => transaction.connection(),
-            Inner::Own(None) => Err(Impossible::UsedAfterEnd.into_error()),
+            Inner::Own(None) => Err(Impossible::UsedAfterEnd.into()),
             Inner::Joined(joined) => Ok(joined.connection()),
         }
     }
@@ -234,7 +235,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     pub(super) async fn nested(&mut self) -> Result<sqlx::Result<Transaction<'_, DB>>, Error> {
         Ok(match &mut *self.inner {
             Inner::Own(Some(transaction)) => DB::nested(transaction.connection()?).await,
-            Inner::Own(None) => return Err(Impossible::UsedAfterEnd.into_error()),
+            Inner::Own(None) => return Err(Impossible::UsedAfterEnd.into()),
             Inner::Joined(joined) => joined.nested().await,
         })
     }

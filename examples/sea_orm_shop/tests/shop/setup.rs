@@ -41,11 +41,11 @@ async fn a_role_that_owns_only_its_schema_runs_the_shop() {
 #[tokio::test]
 async fn a_connection_without_the_right_pool_is_refused() {
     let error = sea_orm_pool::<Sqlite>(&DatabaseConnection::default()).unwrap_err();
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("Disconnected")), "{error}");
+    assert!(matches!(&error, Error::Config { reason, .. } if reason.contains("Disconnected")), "{error}");
 
     let sqlite = Database::connect("sqlite::memory:").await.unwrap();
     let error = sea_orm_pool::<Postgres>(&sqlite).unwrap_err();
-    assert!(matches!(&error, Error::Config { reason } if reason.contains("PostgreSQL")), "{error}");
+    assert!(matches!(&error, Error::Config { reason, .. } if reason.contains("PostgreSQL")), "{error}");
 }
 
 #[tokio::test]

@@ -173,7 +173,7 @@ impl Admin {
                 be broken",
                 holder.name
             );
-            return Err(Error::Config { reason });
+            return Err(Error::config(reason));
         }
         let store = self.store()?;
         in_time(&*store, store.break_lock(holder)).await
@@ -181,7 +181,7 @@ impl Admin {
 
     fn store(&self) -> Result<Arc<dyn AdminStore>, Error> {
         match &self.0 {
-            Source::Locks(locks) if locks.is_closed() => Err(Error::Closed),
+            Source::Locks(locks) if locks.is_closed() => Err(Error::closed()),
             Source::Locks(locks) => locks.store().admin(locks.reaper()).ok_or_else(|| {
                 Error::unavailable(
                     "the lock store".to_owned(),
@@ -199,13 +199,13 @@ fn checked_prefix(prefix: &str) -> Result<&str, Error> {
     let prefix = if prefix.is_empty() { "/" } else { prefix };
     if !prefix.starts_with('/') {
         let reason = "it does not begin with `/`".to_owned();
-        return Err(Error::InvalidPath { path: prefix.to_owned(), argument: None, reason });
+        return Err(Error::invalid_path(prefix.to_owned(), None, reason));
     }
     Ok(prefix)
 }
 
 async fn in_time<T>(store: &dyn AdminStore, reply: AdminReply<'_, T>) -> Result<T, Error> {
-    let late = |_| Err(Error::Unavailable { servers: store.describe(), waited: TIME_LIMIT, source: None });
+    let late = |_| Err(Error::unavailable(store.describe(), TIME_LIMIT, None));
     tokio::time::timeout(TIME_LIMIT, reply).await.unwrap_or_else(late)
 }
 

@@ -53,7 +53,7 @@ impl LocksBuilder {
                 Arc::default(),
                 self.server.last_cause.clone(),
             );
-            return Ok(Some(store.map_err(|reason| Error::Config { reason })?.admin()));
+            return Ok(Some(store.map_err(Error::config)?.admin()));
         }
 
         #[cfg(feature = "sqlx")]

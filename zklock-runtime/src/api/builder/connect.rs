@@ -189,7 +189,7 @@ impl LocksBuilder {
 
         let advice = address::advice(&self.url).unwrap_or_else(|| format!("write {suggestion}"));
         let reason = format!("{:?} is not a supported lock store URL; {advice}", without_secrets(&self.url));
-        Err(Error::Config { reason })
+        Err(Error::config(reason))
     }
 
     #[cfg(feature = "zookeeper")]
@@ -272,7 +272,7 @@ impl LocksBuilder {
             return self.queue_attempt(database?);
         };
         let reason = format!("cannot connect to {:?}: {reason}", without_secrets(&self.url));
-        let error = Error::Config { reason };
+        let error = Error::config(reason);
         let attempt = self.queue_attempt(database.map_err(|_| error.clone())?)?;
         Ok(Box::new(|background, is_idle| {
             Box::pin(async move {

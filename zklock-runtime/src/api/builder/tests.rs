@@ -4,7 +4,7 @@ use super::*;
 
 async fn refusal(url: &str) -> String {
     match Locks::connect(url).await {
-        Err(Error::Config { reason }) => reason,
+        Err(Error::Config { reason, .. }) => reason,
         other => panic!("{url}: {other:?}"),
     }
 }

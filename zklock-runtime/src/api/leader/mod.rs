@@ -248,7 +248,7 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
             biased;
             () = locks.stopping() => return Ok(()),
             guard = join_election(&locks, &path, has_led) => match guard {
-                Err(Error::Closed) => return Ok(()),
+                Err(Error::Closed { .. }) => return Ok(()),
                 guard => guard?,
             },
         };
@@ -297,7 +297,7 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
             Err(error) => error,
         };
 
-        if matches!(error, Error::Closed) || !has_led && is_mistake_in_program(&error) {
+        if matches!(error, Error::Closed { .. }) || !has_led && is_mistake_in_program(&error) {
             return Err(error);
         }
         if logged.replace(error.kind()) != Some(error.kind()) {
@@ -354,7 +354,7 @@ async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
 /// errors do not count, because they report the state of a server or of a TLS file.
 fn is_mistake_in_program(error: &Error) -> bool {
     #[cfg(feature = "zookeeper")]
-    if crate::store::zookeeper::errors::is_rejected_acl(error) {
+    if error.is_about(crate::error::Topic::Acl) {
         return true;
     }
     matches!(error, Error::InvalidPath { .. } | Error::WrongKind { .. })

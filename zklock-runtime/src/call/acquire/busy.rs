@@ -15,7 +15,7 @@ const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Replaces the holder that the store has named in `error`, if an open transaction blocks the path.
 pub(super) async fn correct_holder(locks: &Locks, error: Error) -> Error {
-    let Error::Busy { path, waited, holder: Some(holder) } = error else { return error };
+    let Error::Busy { path, waited, holder: Some(holder), outcome } = error else { return error };
     let paths = path.clone().into();
     let key = room::key(&paths);
     if locks.waiting_rooms().start_busy_check(Tick::now()) {
@@ -30,5 +30,10 @@ pub(super) async fn correct_holder(locks: &Locks, error: Error) -> Error {
         }
     }
     let is_blocked = locks.waiting_rooms().has_waiters(key, Tick::now());
-    Error::Busy { path, waited, holder: Some(if is_blocked { OPEN_TRANSACTION.to_owned() } else { holder }) }
+    Error::Busy {
+        path,
+        waited,
+        holder: Some(if is_blocked { OPEN_TRANSACTION.to_owned() } else { holder }),
+        outcome,
+    }
 }

@@ -34,7 +34,7 @@ pub(crate) async fn acquire_all(
     // the enclosing calls, because `paths` is sorted.
     let limit = Wait { limit: options.wait, is_default: wait_is_default };
     let until = nested_wait::wait_until(limit, asked, paths.first(), chain::current().as_deref());
-    let busy = |path, holder| Error::Busy { path, waited: locks.clock().now().since(asked), holder };
+    let busy = |path, holder| Error::busy(path, locks.clock().now().since(asked), holder);
 
     loop {
         let via = mem::replace(&mut via, Via::Queue);

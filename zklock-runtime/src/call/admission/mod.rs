@@ -156,7 +156,7 @@ impl Admission {
                     // `Locks::close` has ended a grant that this waiting call happened to have.
                     // Return the same error as for the waiters without a grant.
                     Err(Error::Lost { .. }) if is_waiter && steps.locks().is_closed() => {
-                        return Err(Error::Closed);
+                        return Err(Error::closed());
                     }
                     attempted => attempted?,
                 },
@@ -222,7 +222,7 @@ async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<()
 
     // All timers of a closed `Locks` are due at once, so the call could loop forever.
     if locks.is_closed() {
-        return Err(Error::Closed);
+        return Err(Error::closed());
     }
 
     if must_unlock {
@@ -252,7 +252,7 @@ async fn watch(steps: &mut Steps, route: &mut dyn Attempts, limit: Duration) -> 
             status = &mut watch => break status?,
             performed = steps.perform() => match performed {
                 Ok(()) => {}
-                Err(Error::Closed) => return Err(Error::Closed),
+                Err(Error::Closed { .. }) => return Err(Error::closed()),
                 Err(error) => {
                     // After `Busy`, the caller's transaction must be usable, so wait for the watch's
                     // statement to end.

@@ -131,7 +131,7 @@ impl Steps {
         self.decide(Visit::on_admission);
         match std::mem::replace(&mut self.claim, Claim::None) {
             Claim::Granted(hold) => Ok(hold),
-            Claim::None | Claim::Requested(_) => Err(Impossible::AdmittedWithoutAttempt.into_error()),
+            Claim::None | Claim::Requested(_) => Err(Impossible::AdmittedWithoutAttempt.into()),
         }
     }
 
@@ -230,10 +230,8 @@ impl Steps {
             let granting = request.repeat(wait);
             let granted = if has_connection { with_connection(granting).await } else { granting.await };
 
-            let busy = |path, holder| Error::Busy {
-                path,
-                waited: request.locks.clock().elapsed(asked),
-                holder: blocker.map(str::to_owned).or(holder),
+            let busy = |path, holder| {
+                Error::busy(path, request.locks.clock().elapsed(asked), blocker.map(str::to_owned).or(holder))
             };
             granted.map_err(|error| match error {
                 Error::Busy { path, holder, .. } => busy(path, holder),
@@ -398,11 +396,7 @@ impl Steps {
 
     fn busy(&self) -> Error {
         let waited = self.locks().clock().elapsed(self.admission.deadline.asked);
-        Error::Busy {
-            path: self.admission.request.paths.first().clone(),
-            waited,
-            holder: self.blocker.map(str::to_owned),
-        }
+        Error::busy(self.admission.request.paths.first().clone(), waited, self.blocker.map(str::to_owned))
     }
 }
 

@@ -46,7 +46,7 @@ async fn g13_busy_during_a_watch_leaves_no_statement_running_in_the_callers_tran
     };
     let deadline = Deadline::extended(&request, Tick::now());
 
-    let refusal = async { Err(Error::Busy { path, waited: Duration::ZERO, holder: None }) };
+    let refusal = async { Err(Error::busy(path, Duration::ZERO, None)) };
     let mut route = LockedRows::default();
     let mut steps =
         Steps::new(Admission::new(request, deadline), FirstGrant::Pending(Box::pin(refusal)), &route);

@@ -25,7 +25,7 @@ impl InnerFailure {
 
     fn of(error: &Error) -> Self {
         match error {
-            Error::Database { source, .. } if source.follows_end() => Self::AfterEnd,
+            Error::Database { .. } if error.follows_end() => Self::AfterEnd,
             Error::TransactionEnded { .. } => Self::Conflict,
             _ if my::is_conflict_in(error) || my::number_in(error) == Some(my::LOCK_WAIT_TIMEOUT) => {
                 Self::Conflict

@@ -22,7 +22,7 @@ use crate::{
         chain,
         nested_wait::{self, Wait},
     },
-    error::{Cause, Error},
+    error::{Error, Outcome, Topic},
     handle::guard::Guard,
     observe::{self, CallInfo, Event, log},
     store::job::{Change, JobOutcome, JobRequest, MIN_REQUEST_TIME, Record, millis, time_of},
@@ -49,7 +49,7 @@ pub(crate) fn start(
 
         let granted = tokio::select! {
             biased;
-            () = locks.stopping() => Err(Error::Closed),
+            () = locks.stopping() => Err(Error::closed()),
             granted = call.acquire_if_due() => granted,
         };
         let Some((guard, due)) = granted? else { return Ok(None) };
@@ -198,7 +198,7 @@ impl Starting {
     /// Pauses if the call should repeat the request that has failed with `error`, and returns `error` otherwise.
     async fn pause_in_outage(&self, mut error: Error) -> Result<(), Error> {
         let now = self.request.locks.clock().now();
-        let is_retryable = error.is_retryable();
+        let is_retryable = error.is_retryable_alone();
         let Error::Unavailable { waited, .. } = &mut error else { return Err(error) };
         if !is_retryable || now + OUTAGE_PAUSE >= self.repeat_until {
             *waited = now.since(self.call.called);
@@ -300,16 +300,21 @@ impl Starting {
         let CallInfo { function, path, .. } = &self.info;
         log!(warn: function, %path, "this job has not run, but its start may have been stored, which uses an \
             attempt; if the next call finds none left, run `zklock jobs --reset PATH`");
-        error.with_used_attempt()
+        if matches!(error, Error::Lost { .. }) { error.about(Topic::UsedAttempt) } else { error }
     }
 
     fn failed(&self, last: Record) -> Error {
         let interrupted = last.outcome == JobOutcome::Started;
-        Error::JobFailed { path: self.info.path.clone(), attempts: last.attempt, interrupted }
+        Error::JobFailed {
+            path: self.info.path.clone(),
+            attempts: last.attempt,
+            interrupted,
+            outcome: Outcome::PLAIN,
+        }
     }
 
     fn unusable_store(&self, reason: &str) -> Error {
-        Error::Backend { path: Some(self.info.path.clone()), source: Cause::new(reason) }
+        Error::backend(Some(self.info.path.clone()), reason)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
         admission::room,
         chain,
     },
-    error::Error,
+    error::{Error, Outcome},
     handle::locks::Locks,
     kind::Kind,
     transaction::{BoxFuture, Database, Isolation, Once, Origin, Source, TxSpec, WeakTestTransaction},
@@ -41,6 +41,7 @@ impl<'a, DB: Database> Route<'a, DB> {
                 what: "this `Locks` has no pool for the database type of the `#[tx]` parameter: install \
                        one with `Locks::builder(..).pool(pool)`, or name one with `transactional(pool = \
                        ..)`",
+                outcome: Outcome::PLAIN,
             })?,
         };
         Ok(databases.test_transaction(&pool).map_or(Self::Own(pool), Self::Test))

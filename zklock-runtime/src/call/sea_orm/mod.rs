@@ -278,7 +278,7 @@ impl<DB: SeaOrmDatabase> TxParam for SeaOrmTx<'_, DB> {
                 state: Mutex::new(State::new(connection)),
                 savepoint: None,
                 level: 0,
-                hold: hold.ok_or(Impossible::UsedAfterEnd.into_error())?,
+                hold: hold.ok_or(Impossible::UsedAfterEnd)?,
             })
         });
         Box::pin(std::future::ready(opened))

@@ -7,13 +7,14 @@ use crate::error::{Cause, Error};
 /// marked as rolled back, because the function has written nothing.
 pub(crate) fn before_the_body(error: Error) -> Error {
     match error {
-        Error::Overrun { path, held, .. } => Error::Database {
+        Error::Overrun { path, held, outcome, .. } => Error::Database {
             path,
             source: Cause::new(format!(
                 "the transaction did not start within the {held:.1?} that the lock may be held. Possible \
                  causes: the database is overloaded, the connection got no reply, or an older transaction \
                  on the same path was still open; retry, or allow a longer `timeout`"
             )),
+            outcome,
         },
         error => error.with_rolled_back(true),
     }

@@ -98,7 +98,7 @@ async fn roll_back<DB: Database>(
                 && let Err(reason) = proof.await
             {
                 set_replayed(false);
-                let error = Error::CommitUnknown { path: hold.path().clone(), source: Cause::new(reason) };
+                let error = Error::commit_unknown(hold.path().clone(), Cause::new(reason));
                 return fail(call, error, false);
             }
 
@@ -118,8 +118,7 @@ async fn roll_back<DB: Database>(
             Step::Done
         }
         Report::RowChanged => {
-            let source = Cause::conflict(ROW_CHANGED);
-            let error = Error::TransactionEnded { path: hold.path().clone(), source };
+            let error = ended(hold, ROW_CHANGED).after_conflict();
             fail(call, error, false)
         }
         Report::EndedEarly => {
@@ -250,7 +249,7 @@ fn fail(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
     };
 
     // The runbook searches for this line, because the application may not log the error.
-    if error.has_unknown_outcome() && !error.is_retryable() {
+    if error.has_unknown_outcome() && !error.is_retryable_alone() {
         observe::log!(warn: path = %all_paths(&call), function = call.guard.hold().function(), kind = error.kind(),
             "a call has failed, but some or all of its writes may remain, so check the data before retrying");
     }

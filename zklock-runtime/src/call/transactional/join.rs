@@ -16,7 +16,7 @@ use crate::{
         chain,
         granted::Call,
     },
-    error::Error,
+    error::{Error, Outcome},
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
@@ -198,7 +198,12 @@ pub(super) async fn begin_in_test<'a, DB: Database>(
         } else {
             UNSEEN
         };
-        return Err(Error::NestedTransaction { path: hold.path().clone(), outer, reason });
+        return Err(Error::NestedTransaction {
+            path: hold.path().clone(),
+            outer,
+            reason,
+            outcome: Outcome::PLAIN,
+        });
     }
 
     let outer = test_transaction.borrow(hold).await.map_err(before_the_body)?;

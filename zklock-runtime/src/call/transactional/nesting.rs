@@ -4,7 +4,7 @@ use sqlx::Pool;
 
 use crate::{
     call::granted::Call,
-    error::Error,
+    error::{Error, Outcome},
     transaction::{self, Database, Running, Tx, TxSpec},
 };
 
@@ -31,7 +31,12 @@ pub(super) fn check_nesting<DB: Database>(call: &Call, spec: TxSpec, pool: &Pool
         } else {
             return None;
         };
-        Some(Error::NestedTransaction { path: hold.path().clone(), outer: open.function, reason })
+        Some(Error::NestedTransaction {
+            path: hold.path().clone(),
+            outer: open.function,
+            reason,
+            outcome: Outcome::PLAIN,
+        })
     });
     refused.map_or(Ok(()), Err)
 }
@@ -53,6 +58,7 @@ pub(super) fn nesting_error<DB: Database>(call: &Call, spec: TxSpec, tx: &Tx<'_,
             path: call.guard.path().clone(),
             outer: open.function,
             reason: UNSEEN,
+            outcome: Outcome::PLAIN,
         })
     })
 }
@@ -101,7 +107,7 @@ pub(super) fn explain_exhausted_pool<DB: Database>(call: &Call, pool: &Pool<DB>,
 
     match (outer, &error) {
         (Some(outer), Error::Database { source, .. })
-            if error.is_retryable() && !transaction::pool::has_room(pool) =>
+            if error.is_retryable_alone() && !transaction::pool::has_room(pool) =>
         {
             let advice = format!(
                 "`requires_new` needs a second connection while `{outer}` keeps its own, and the pool is \

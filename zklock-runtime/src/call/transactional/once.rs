@@ -11,7 +11,7 @@ use crate::{
         chain,
         granted::{Call, end},
     },
-    error::{Cause, Error},
+    error::{Cause, Error, Outcome},
     handle::locks::Locks,
     observe::log,
     transaction::{
@@ -62,7 +62,7 @@ pub fn stored_result<R, DB: Database>(
         }
         State::Nested => return Some(Err(nested(&claim.once))),
         State::Ends(_) | State::Over | State::Skipped => {
-            return Some(Err(Impossible::ClaimExaminedTwice.into_error()));
+            return Some(Err(Impossible::ClaimExaminedTwice.into()));
         }
     };
 
@@ -198,7 +198,12 @@ fn decode_record<R>(
 ) -> Result<R, Error> {
     let path = &once.first_path;
     let key = once.shown_key();
-    let reused = |reason| Error::KeyReused { path: path.clone(), key: key.to_owned(), reason };
+    let reused = |reason| Error::KeyReused {
+        path: path.clone(),
+        key: key.to_owned(),
+        reason,
+        outcome: Outcome::PLAIN,
+    };
 
     if record.function != once.function {
         return Err(reused(format!(
@@ -225,13 +230,13 @@ fn decode_record<R>(
     }
 
     if record.answer.as_deref().map_or(commits_by_ddl, |answer| answer == UNFINISHED) {
-        return Err(Error::TransactionEnded {
-            path: path.clone(),
-            source: Cause::new(format!(
+        return Err(Error::ended(
+            path.clone(),
+            Cause::new(format!(
                 "the first call with the `once` key {key:?} was partly committed and did not finish; \
                  repair its data, then delete the key's row from `zklock_once`"
             )),
-        });
+        ));
     }
 
     (codec.replay)(record).map_err(|error| {
@@ -260,7 +265,7 @@ pub(super) async fn store_result<DB: Database>(
     answer: String,
 ) -> Result<(), Error> {
     let is_own = tx.running().is_some();
-    let claim = tx.claim().ok_or(Impossible::NoClaim.into_error())?;
+    let claim = tx.claim().ok_or(Impossible::NoClaim)?;
     let once = claim.once.clone();
     let table = claim.table.clone();
     claim.state = State::Over;

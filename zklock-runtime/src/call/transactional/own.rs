@@ -41,11 +41,11 @@ pub(super) async fn begin_own<'a, DB: Database>(
 
     let locks = call.guard.locks().clone();
     let first = FirstGrant::Granted(call.guard.hold().clone());
-    let admission = call.take_admission::<DB>().ok_or(Impossible::NoAdmission.into_error())?;
+    let admission = call.take_admission::<DB>().ok_or(Impossible::NoAdmission)?;
     let mut attempts =
         OwnAttempts { call, spec, pool, once, is_try: admission.is_try(), kept: None, tx: None };
     admission.run(first, &mut attempts).await?;
-    let mut tx = attempts.tx.take().ok_or(Impossible::AdmittedWithoutAttempt.into_error())?;
+    let mut tx = attempts.tx.take().ok_or(Impossible::AdmittedWithoutAttempt)?;
     drop(attempts);
 
     // `check_nesting` has compared only addresses, and two addresses can lead to the same database.

@@ -139,7 +139,12 @@ mod tests {
     /// Returns the facts of a failed body whose rollback is unconfirmed, changed by each of `events`.
     fn facts(events: &[&str]) -> Facts {
         let path = || LockPath::new("/orders").unwrap();
-        let lost = |rolled_back| Error::Lost { path: path(), reason: LostReason::NodeGone, rolled_back };
+        let lost = |rolled_back| Error::Lost {
+            path: path(),
+            reason: LostReason::NodeGone,
+            rolled_back,
+            outcome: crate::error::Outcome::PLAIN,
+        };
         let mut facts = Facts {
             end: End::RollBack,
             error: None,
@@ -162,7 +167,7 @@ mod tests {
                 "old snapshot" => facts.has_stale_snapshot = true,
                 "stale read" => {
                     let source = Cause::new("stale");
-                    facts.stale_read = Some(Error::NotCommitted { path: path(), rolled_back: true, source });
+                    facts.stale_read = Some(Error::not_committed(path(), source));
                 }
                 "undone" => facts.is_undone = true,
                 "deadlock" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::Deadlock)),
@@ -176,8 +181,12 @@ mod tests {
                 "inner conflict" => facts.inner_failure = Some(InnerFailure::Conflict),
                 "inner after end" => facts.inner_failure = Some(InnerFailure::AfterEnd),
                 "timeout" => {
-                    facts.loss =
-                        Some(Error::Overrun { path: path(), held: Duration::ZERO, rolled_back: false });
+                    facts.loss = Some(Error::Overrun {
+                        path: path(),
+                        held: Duration::ZERO,
+                        rolled_back: false,
+                        outcome: crate::error::Outcome::PLAIN,
+                    });
                 }
                 "lost" => facts.loss = Some(lost(false)),
                 "break" => facts.break_error = Some(lost(false)),

@@ -57,7 +57,7 @@ async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Conne
         // zklock does not see the transaction's later reads, so the call must fail now. `stale_read_error`
         // only turns off the MySQL profiling with which a joined call detects its body's reads.
         drop(tx.stale_read_error().await);
-        let error = Error::Database { path: call.guard.path().clone(), source: Cause::new(STALE_SNAPSHOT) };
+        let error = Error::database(call.guard.path().clone(), Cause::new(STALE_SNAPSHOT));
         return Err(tx.rollback_after(error).await.1);
     }
     tx.commit().await
@@ -72,7 +72,7 @@ pub(super) async fn claim<DB: Database>(
 ) -> Result<(Arc<str>, Option<Record>), Error> {
     let mut tx = join::<DB>(call, connection, Some(once.clone())).await?;
 
-    let claim = tx.claim().ok_or(Impossible::NoClaim.into_error())?;
+    let claim = tx.claim().ok_or(Impossible::NoClaim)?;
     let table = claim.table.clone();
     let earlier = match std::mem::replace(&mut claim.state, State::Over) {
         State::Repeats(record) => Some(record),
@@ -83,7 +83,7 @@ pub(super) async fn claim<DB: Database>(
                 return Err(failed(call.guard.hold(), "the database did not answer in time"));
             };
             if let Err(error) = marked {
-                let error = Error::Database { path: once.first_path.clone(), source: Cause::new(error) };
+                let error = Error::database(once.first_path.clone(), Cause::new(error));
                 return Err(if may_have_ended_transaction::<DB>(&error) {
                     tx.rollback_after(error).await.1
                 } else {

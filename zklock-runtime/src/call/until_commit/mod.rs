@@ -115,10 +115,12 @@ async fn take_turn(request: &LockRequest, transaction: usize) -> Result<Transact
     let LockRequest { locks, paths, options, .. } = request;
     let asked = locks.clock().now();
     let until = options.wait.map_or(Tick::NEVER, |wait| asked + wait.max(SHORTEST_TURN_WAIT));
-    wait_for_turn(locks, transaction, until).await.ok_or_else(|| Error::Busy {
-        path: paths.first().clone(),
-        waited: locks.clock().elapsed(asked),
-        holder: Some("another call in the same transaction".to_owned()),
+    wait_for_turn(locks, transaction, until).await.ok_or_else(|| {
+        Error::busy(
+            paths.first().clone(),
+            locks.clock().elapsed(asked),
+            Some("another call in the same transaction".to_owned()),
+        )
     })
 }
 

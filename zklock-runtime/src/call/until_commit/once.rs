@@ -135,7 +135,7 @@ fn insert<'a>(
                 (claim.map_err(|error| error.before_the_body(&once.first_path))?, false)
             }
             UntilCommitRoute::Unsupported(_) => {
-                return Err(Impossible::LockOnUnsupportedDatabase.into_error());
+                return Err(Impossible::LockOnUnsupportedDatabase.into());
             }
         };
 
@@ -262,7 +262,9 @@ fn may_have_aborted(error: &SqlError) -> bool {
 fn as_conflict(error: Error) -> Error {
     let is_conflict = my::is_conflict_in(&error);
     match error {
-        Error::NotCommitted { path, source, .. } if is_conflict => Error::TransactionEnded { path, source },
+        Error::NotCommitted { path, source, outcome, .. } if is_conflict => {
+            Error::TransactionEnded { path, source, outcome }
+        }
         error => error,
     }
 }
@@ -330,8 +332,8 @@ impl ClaimedKey {
     async fn store(&self, call: &Call, tx: &mut dyn DynTransaction, answer: &str) -> Result<(), Error> {
         let Self { once, savepoint, .. } = self;
         let path = || once.first_path.clone();
-        let not_committed = |source| Error::NotCommitted { path: path(), rolled_back: true, source };
-        let refused = |reason| not_committed(Cause::new(Error::Config { reason }));
+        let not_committed = |source| Error::not_committed(path(), source);
+        let refused = |reason| not_committed(Cause::new(Error::config(reason)));
         let failed = |error: SqlError| match error.sqlstate() {
             Some(code) if PERMANENT.contains(&code) => {
                 refused(format!("the result of `once` cannot be stored: {error}"))
@@ -365,7 +367,7 @@ impl ClaimedKey {
                     return Err(on_sqlx(crate::transaction::not_written()));
                 }
             }
-            _ => return Err(Impossible::LockOnUnsupportedDatabase.into_error()),
+            _ => return Err(Impossible::LockOnUnsupportedDatabase.into()),
         }
 
         savepoint.release(tx).await.map_err(failed)

@@ -390,7 +390,7 @@ impl Locking<'_> {
     }
 
     fn busy(&self, path: LockPath, holder: Option<String>) -> Error {
-        Error::Busy { path, waited: self.request.locks.clock().elapsed(self.asked), holder }
+        Error::busy(path, self.request.locks.clock().elapsed(self.asked), holder)
     }
 
     fn failed(&self, error: SqlError) -> Error {

@@ -75,11 +75,7 @@ pub(super) async fn wait_for_holder(
         return Ok(());
     }
     let holder = "a `Guard` or a call in this process; a call under that guard must be inside `Guard::run`";
-    Err(Error::Busy {
-        path: path.clone(),
-        waited: locks.clock().elapsed(asked),
-        holder: Some(holder.to_owned()),
-    })
+    Err(Error::busy(path.clone(), locks.clock().elapsed(asked), Some(holder.to_owned())))
 }
 
 /// Returns whether an enclosing call holds `grant`. A call that has entered the transaction lock has a `Hold` of its

@@ -127,7 +127,7 @@ impl<DB: Database> AnySource<'_, DB> {
             Origin::Installed => Origin::Installed,
             Origin::Pool(pool) => Origin::Pool(pool.clone()),
             Origin::Outer(_) | Origin::Pending(_) => {
-                Origin::Pending(Box::pin(ready(Err(Impossible::TransactionGivenTwice.into_error()))))
+                Origin::Pending(Box::pin(ready(Err(Impossible::TransactionGivenTwice.into()))))
             }
         };
         Self(mem::replace(&mut self.0, next))

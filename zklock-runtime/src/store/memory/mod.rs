@@ -40,7 +40,7 @@ use crate::{
     boxed::BoxFuture,
     error::Error,
     hold::{Hold, Overseer, Register, reaper::Reaper},
-    kind::{Kind, other_permits},
+    kind::{Kind, mixed_fairness, other_permits},
     observe::Health,
     options::LockOptions,
     path::LockPath,
@@ -202,7 +202,7 @@ impl Shared {
 
         let State { queues, last_waiter, .. } = &mut *state;
         // The queue exists, because `take` has just found the lock taken.
-        let queue = queues.get_mut(path).ok_or(Error::Closed)?;
+        let queue = queues.get_mut(path).ok_or_else(Error::closed)?;
         if request.wait_until <= now {
             return Ok(Tried::Busy(queue.describe_holder(&self.identity)));
         }
@@ -224,7 +224,7 @@ impl Shared {
         now: Tick,
     ) -> Result<Taken, Error> {
         if state.closed {
-            return Err(Error::Closed);
+            return Err(Error::closed());
         }
 
         let State { queues, permits, tree, grants, .. } = state;
@@ -240,7 +240,7 @@ impl Shared {
         };
 
         if queue.fair != options.kind.is_fair() {
-            return Err(Error::WrongKind { path, found: Kind::mutex(queue.fair).to_string() });
+            return Err(mixed_fairness(path, Kind::mutex(queue.fair).to_string()));
         }
 
         let stored = permits.get(&path).copied();
@@ -347,7 +347,7 @@ impl Waiting {
         let Some(turn) = &mut self.turn else { return std::future::pending().await };
         let received = turn.await;
         self.turn = None;
-        received.map_err(|_| Error::Closed)
+        received.map_err(|_| Error::closed())
     }
 
     /// Leaves the queue. Returns the hold if it was granted at the last moment.
@@ -388,7 +388,7 @@ impl Register for Shared {
 }
 
 fn busy(request: &Request, waited: Duration, holder: Option<String>) -> Error {
-    Error::Busy { path: request.path.clone(), waited, holder }
+    Error::busy(request.path.clone(), waited, holder)
 }
 
 impl_debug!(Memory, |memory| paths: memory.shared.state.lock().queues.len());

@@ -2,7 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::{error::Error, kind::Kind, path::LockPath};
+use crate::{
+    error::Error,
+    kind::{Kind, mixed_fairness},
+    path::LockPath,
+};
 
 /// Tracks which locked paths lie below others. On ZooKeeper an unfair lock is an ephemeral node,
 /// which cannot have children, and this store rejects the same combinations.
@@ -44,7 +48,7 @@ impl Nodes {
     }
 
     fn add(&mut self, path: &LockPath, fair: bool) -> Result<(), Error> {
-        let wrong = |found| Err(Error::WrongKind { path: path.clone(), found });
+        let wrong = |found| Err(mixed_fairness(path.clone(), found));
         if let Some(above) = above(path).find(|above| self.unfair.contains(*above)) {
             return wrong(format!("its ancestor \"{above}\" is {}", Kind::Unfair));
         }

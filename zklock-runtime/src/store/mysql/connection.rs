@@ -143,14 +143,15 @@ impl MySql {
 
     /// Converts the error for a rejected login or a missing privilege.
     pub(super) fn refused(&self, error: &sqlx::Error) -> Error {
-        let mut reason = Cause::message_of(error);
-        if my::number(error) == Some(my::LOGIN_DENIED)
+        let mut refused = Error::refused_by_database(error);
+        if let Error::Refused { reason, .. } = &mut refused
+            && my::number(error) == Some(my::LOGIN_DENIED)
             && matches!(self.options.now().get_ssl_mode(), MySqlSslMode::Disabled | MySqlSslMode::Preferred)
         {
-            reason +=
+            *reason +=
                 "; if the user and the password are right, the server may require TLS, so set `ssl-mode`";
         }
-        Error::Refused { path: None, reason }
+        refused
     }
 
     /// Warns if the server is a node of Galera, or of Group Replication with several primaries.
@@ -173,7 +174,7 @@ impl MySql {
         {
             let advice = grants::advice(connection, self.migrate).await.unwrap_or_default();
             let reason = format!("cannot access the lock tables: {error}{advice}");
-            return Err(Error::Refused { path: None, reason });
+            return Err(Error::refused(None, reason));
         }
 
         ensemble.map_err(|error| match my::number(&error) {

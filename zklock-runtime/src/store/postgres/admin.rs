@@ -213,7 +213,7 @@ impl Postgres {
             Delivery::Hidden => {
                 let reason = "this role cannot see whether the holder has committed and waits for a \
                     synchronous standby; grant the role `pg_read_all_stats` and `pg_signal_backend`";
-                return Err(Error::Refused { path: None, reason: reason.to_owned() });
+                return Err(Error::refused(None, reason.to_owned()));
             }
         }
 

@@ -220,7 +220,7 @@ impl Postgres {
             ),
             (None, None) => return Ok(()),
         };
-        Err(Error::Refused { path: None, reason })
+        Err(Error::refused(None, reason))
     }
 
     async fn create_tables(&self, connection: &mut Connection, connecting: Connecting) -> Result<(), Error> {

@@ -127,9 +127,7 @@ impl Server for Postgres {
         let asked = Tick::now();
         let unavailable = |error: sqlx::Error| self.unavailable(asked.elapsed(), Cause::new(error));
         let mut connection = self.open_connection().await.map_err(|error| match &error {
-            _ if pg::is_login_rejected(&error) => {
-                Error::Refused { path: None, reason: Cause::message_of(&error) }
-            }
+            _ if pg::is_login_rejected(&error) => Error::refused_by_database(&error),
             _ => self.options.mistake(&self.address(), &error).unwrap_or_else(|| unavailable(error)),
         })?;
 
@@ -150,10 +148,9 @@ impl Server for Postgres {
         connection.may_create_ensemble =
             !connecting.is_idle && (connecting.purpose == Purpose::Start || connection.inventory.has_index);
         let ensemble = connection.begin_run().await.map_err(|error| match error {
-            sqlx::Error::Database(_) if Self::is_refusal(&error) => Error::Refused {
-                path: None,
-                reason: format!("cannot access the lock tables: {}", Cause::new(error)),
-            },
+            sqlx::Error::Database(_) if Self::is_refusal(&error) => {
+                Error::refused(None, format!("cannot access the lock tables: {}", Cause::new(error)))
+            }
             error => unavailable(error),
         })?;
 

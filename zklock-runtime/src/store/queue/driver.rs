@@ -108,7 +108,7 @@ impl<S: Server> Driver<S> {
     }
 
     pub(super) fn unavailable(&self, asked: Tick) -> Error {
-        Error::Unavailable { servers: self.server.address(), waited: asked.elapsed(), source: None }
+        Error::unavailable(self.server.address(), asked.elapsed(), None)
     }
 }
 

@@ -186,13 +186,13 @@ mod tests {
         let allowed = |limits: &Limits| paths.each_ref().map(|path| limits.allows(Part::Joins, Some(path)));
         for path in &paths[..2] {
             limits.current = Some(Part::Joins);
-            limits.pause(Some(path.clone()), &Error::Closed, hour);
+            limits.pause(Some(path.clone()), &Error::closed(), hour);
         }
         limits.advance(Tick::now());
         assert_eq!(allowed(&limits), [false, false, true]);
         limits.advance(limits.retry_due());
         assert_eq!(allowed(&limits), [true, false, false]);
-        limits.pause(Some(paths[0].clone()), &Error::Closed, hour);
+        limits.pause(Some(paths[0].clone()), &Error::closed(), hour);
         limits.advance(limits.retry_due());
         assert_eq!(allowed(&limits), [false, true, false]);
         limits.advance(Tick::now());

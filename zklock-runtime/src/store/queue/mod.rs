@@ -150,7 +150,7 @@ impl QueueStore {
             drop(alive);
         }));
 
-        let shared = opened.await.unwrap_or(Err(Error::Closed))?;
+        let shared = opened.await.unwrap_or(Err(Error::closed()))?;
         Ok(Self {
             shared,
             admin,
@@ -212,7 +212,7 @@ impl QueueStore {
         let shared = self.shared.clone();
         Box::pin(async move {
             tokio::select! {
-                queue = reply => queue.unwrap_or(Err(Error::Closed)),
+                queue = reply => queue.unwrap_or(Err(Error::closed())),
                 () = timers.sleep_until(Tick::now() + ADMIN_TIMEOUT) => Err(shared.unavailable(ADMIN_TIMEOUT)),
             }
         })

@@ -36,8 +36,7 @@ impl OwnSession {
     ) -> Result<(Self, S::Connection), Error> {
         let &Settings { lease: session_timeout, connect_timeout, ref identity, is_idle, .. } = settings;
         let asked = Tick::now();
-        let silent =
-            |_| Error::Unavailable { servers: server.address(), waited: asked.elapsed(), source: None };
+        let silent = |_| Error::unavailable(server.address(), asked.elapsed(), None);
 
         let attempt = async {
             let (mut connection, ensemble) =
@@ -151,7 +150,7 @@ pub(super) fn request_timeout(session_timeout: Duration) -> Duration {
 /// Converts an error of the server's client library to the error that callers see.
 pub(super) fn convert_error<S: Server>(error: S::Error, server: &S) -> Error {
     if S::is_refusal(&error) {
-        Error::Refused { path: None, reason: Cause::new(error).to_string() }
+        Error::refused(None, Cause::new(error).to_string())
     } else if error.is_server_reply() && !S::is_outage(&error) {
         Error::backend(None, error)
     } else {

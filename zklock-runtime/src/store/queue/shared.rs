@@ -161,7 +161,7 @@ impl Shared {
         let (reply, replied) = oneshot::channel();
         let mut state = self.lock();
         if state.is_closed {
-            let _ = reply.send(Err(Error::Closed));
+            let _ = reply.send(Err(Error::closed()));
             return replied;
         }
         state.admin_requests.push_back(AdminRequest { command, reply });
@@ -179,7 +179,7 @@ impl Shared {
         let (sender, reply) = oneshot::channel();
         self.lock().job_request = Some((request, sender));
         self.work.notify_one();
-        reply.await.unwrap_or(Err(Error::Closed))
+        reply.await.unwrap_or(Err(Error::closed()))
     }
 
     pub(super) fn unavailable(&self, waited: Duration) -> Error {
@@ -189,7 +189,7 @@ impl Shared {
     #[cfg(feature = "sqlx")]
     pub(super) fn ensemble(&self) -> Result<Ensemble, Error> {
         let state = self.lock();
-        if state.is_closed { Err(Error::Closed) } else { Ok(state.ensemble) }
+        if state.is_closed { Err(Error::closed()) } else { Ok(state.ensemble) }
     }
 
     /// Returns and clears the `has_freed` flag. The flag means that a transaction of this process
@@ -272,9 +272,7 @@ impl Shared {
         drop((left, untaken));
         for (Waiter { request, turn }, refusal) in refused {
             let error = match refusal {
-                Refusal::Busy(holder) => {
-                    Error::Busy { path: request.path.clone(), waited: Duration::ZERO, holder: Some(holder) }
-                }
+                Refusal::Busy(holder) => Error::busy(request.path.clone(), Duration::ZERO, Some(holder)),
                 Refusal::Disagrees(theirs) => other_permits(&request.path, theirs),
             };
             let _ = turn.send(Err(error));
@@ -359,7 +357,7 @@ impl Shared {
         drop(state);
         drop(waiters);
         for admin_request in admin_requests {
-            let _ = admin_request.reply.send(Err(Error::Closed));
+            let _ = admin_request.reply.send(Err(Error::closed()));
         }
         self.work.notify_one();
     }
@@ -431,7 +429,7 @@ impl State {
             Some(Error::Unavailable { source, .. }) => source.clone().map(Cause::while_reconnecting),
             last_error => last_error.clone().map(Cause::new),
         };
-        Error::Unavailable { servers: server.to_owned(), waited, source }
+        Error::unavailable(server.to_owned(), waited, source)
     }
 
     pub(super) fn holder(&self, identity: &str, path: &LockPath) -> Option<String> {

@@ -30,12 +30,12 @@ impl Shared {
         }
         let mut state = self.lock();
         if state.is_closed {
-            return Err(Error::Closed);
+            return Err(Error::closed());
         }
         let path = &request.path;
         if is_try && !request.options.kind.is_shared() && state.queues.is_wanted(path) {
             let holder = state.holder(&self.identity, path);
-            return Err(Error::Busy { path: path.clone(), waited: Duration::ZERO, holder });
+            return Err(Error::busy(path.clone(), Duration::ZERO, holder));
         }
         Ok(self.enqueue(&mut state.queues, request, is_try))
     }
@@ -127,7 +127,7 @@ impl Waiting {
         let Some(turn) = &mut self.turn else { return std::future::pending().await };
         let received = turn.await;
         self.turn = None;
-        received.unwrap_or(Err(Error::Closed))
+        received.unwrap_or(Err(Error::closed()))
     }
 
     /// Leaves the queue because the deadline has passed. Returns the hold if it was granted at the
@@ -138,14 +138,14 @@ impl Waiting {
     }
 
     fn give_up(&mut self) -> (Option<Result<Arc<Hold>, Error>>, Error) {
-        let Some(mut turn) = self.turn.take() else { return (None, Error::Closed) };
+        let Some(mut turn) = self.turn.take() else { return (None, Error::closed()) };
         let path = self.request.path.clone();
         let waited = self.asked.elapsed();
 
         let mut state = self.shared.lock();
         turn.close();
         if let Ok(received) = turn.try_recv() {
-            return (Some(received), Error::Closed);
+            return (Some(received), Error::closed());
         }
 
         // Decide whether to report `Busy` or `Unavailable`. A try-lock call (`is_try`) normally gets
@@ -159,13 +159,13 @@ impl Waiting {
             && state.last_error.is_none()
         {
             match failure.clone() {
-                Error::Unavailable { servers, source, .. } => Error::Unavailable { servers, waited, source },
+                Error::Unavailable { servers, source, .. } => Error::unavailable(servers, waited, source),
                 other => other,
             }
         } else if !is_queued && (is_silent || state.last_error.is_some()) {
             state.unavailable(&self.shared.server, waited)
         } else {
-            Error::Busy { path, waited, holder: state.holder(&self.shared.identity, &self.request.path) }
+            Error::busy(path, waited, state.holder(&self.shared.identity, &self.request.path))
         };
 
         state.queues.give_up(self.id);
@@ -212,7 +212,7 @@ impl Contender for HeldEntry {
         Box::pin(async move {
             shared.lock().queues.downgrade(entry);
             let reply = shared.ask(AdminCommand::Amend(Amendment::Downgrade { entry })).await;
-            reply.unwrap_or(Err(Error::Closed)).map(drop)
+            reply.unwrap_or(Err(Error::closed())).map(drop)
         })
     }
 }

@@ -123,16 +123,12 @@ impl AdminServer for Redis {
 
     fn convert(&self, error: RedisError) -> Error {
         if Self::is_refusal(&error) {
-            Error::Refused { path: None, reason: error.to_string() }
+            Error::refused(None, error.to_string())
         } else if error.is_server_reply() && (!errors::is_outage(&error) || error.code() == Some("READONLY"))
         {
-            Error::Backend { path: None, source: Cause::new(error) }
+            Error::backend(None, error)
         } else {
-            Error::Unavailable {
-                servers: self.address(),
-                waited: Duration::ZERO,
-                source: Some(Cause::new(error)),
-            }
+            Error::unavailable(self.address(), Duration::ZERO, Cause::new(error))
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
     address::{Address, Topology},
     tls::NO_SYSTEM_ROOTS,
 };
-use crate::error::{Cause, Error, login};
+use crate::error::{Cause, Error, Topic, login};
 
 pub(super) const IS_CLUSTER_NODE: &str =
     "it is a node of a cluster; write the address as \"redis+cluster://host1:6379,host2:6379\"";
@@ -85,7 +85,8 @@ impl Address {
                 _ => "",
             };
             let text = text.trim_end_matches('.');
-            Error::Refused { path: None, reason: located(&format!("{text}{advice}")) }
+            let refused = Error::refused(None, located(&format!("{text}{advice}")));
+            if error.code() == Some("WRONGPASS") { refused.about(Topic::Login) } else { refused }
         } else if error.kind() == ErrorKind::RESP3NotSupported || text.contains("HELLO") {
             // Drop the server's message, because a proxy may repeat the password in its own words.
             self.unfit(located(
@@ -119,11 +120,11 @@ impl Address {
     }
 
     pub(super) fn unfit(&self, reason: impl Display) -> Error {
-        Error::Config { reason: format!("{self} cannot store locks: {reason}") }
+        Error::config(format!("{self} cannot store locks: {reason}"))
     }
 
     pub(super) fn unavailable(&self, cause: Cause) -> Error {
-        Error::Unavailable { servers: self.to_string(), waited: Duration::ZERO, source: Some(cause) }
+        Error::unavailable(self.to_string(), Duration::ZERO, cause)
     }
 }
 

@@ -107,7 +107,7 @@ fn read(option: &str, file: &Path) -> Result<Vec<u8>, Error> {
     // The other errors quote `file`, and pasted PEM text may include a private key.
     if is_pem_content(&file.to_string_lossy()) {
         let reason = format!("the option `{option}` takes the path of a file, not its content");
-        return Err(Error::Config { reason });
+        return Err(Error::config(reason));
     }
 
     let content = crate::collect::tls_file(file).map_err(|error| unusable(option, file, error))?;
@@ -116,7 +116,5 @@ fn read(option: &str, file: &Path) -> Result<Vec<u8>, Error> {
 
 fn unusable(option: &str, file: &Path, reason: impl std::fmt::Display) -> Error {
     let file = file.display();
-    Error::Config {
-        reason: format!("the file {file} in the Redis option `{option}` cannot be used: {reason}"),
-    }
+    Error::config(format!("the file {file} in the Redis option `{option}` cannot be used: {reason}"))
 }

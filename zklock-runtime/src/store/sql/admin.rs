@@ -67,7 +67,7 @@ pub(in crate::store) fn no_tables(server: &str) -> Error {
 }
 
 pub(in crate::store) fn refused(error: &sqlx::Error) -> Error {
-    Error::Refused { path: None, reason: Cause::message_of(error) }
+    Error::refused_by_database(error)
 }
 
 /// Converts an error that needs no special explanation.

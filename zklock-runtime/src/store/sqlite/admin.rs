@@ -27,7 +27,7 @@ impl AdminServer for Sqlite {
     }
 
     async fn open(&self) -> Result<Connection, Error> {
-        let location = self.location.clone().map_err(|reason| Error::Config { reason })?;
+        let location = self.location.clone().map_err(Error::config)?;
         if let Location::File(file) = &location {
             check_sqlite_listing(file)?;
         }

@@ -101,7 +101,7 @@ impl Server for Sqlite {
     /// that database may be about to be restored.
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
-        let location = self.location.clone().map_err(|reason| Error::Config { reason })?;
+        let location = self.location.clone().map_err(Error::config)?;
         if let Location::File(file) = &location
             && connecting.is_idle
             && self.migrate
@@ -121,10 +121,7 @@ impl Server for Sqlite {
         let failed = |error: sqlx::Error| match sqlite::primary(&error) {
             Some(sqlite::PERM | sqlite::READONLY | sqlite::CANTOPEN | sqlite::AUTH | sqlite::NOTADB) => {
                 let error = lack_of_descriptors().unwrap_or_else(|| with_advice(&error));
-                Error::Refused {
-                    path: None,
-                    reason: format!("cannot access the lock file {location}: {error}"),
-                }
+                Error::refused(None, format!("cannot access the lock file {location}: {error}"))
             }
             _ => Error::unavailable(self.address(), asked.elapsed(), Cause::new(error)),
         };

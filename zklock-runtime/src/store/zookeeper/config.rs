@@ -81,19 +81,11 @@ impl Config {
 
     /// Returns the error for a request that has given up waiting for a session or a reply.
     pub(crate) fn unanswered(&self) -> Error {
-        Error::Unavailable {
-            servers: self.address.servers(),
-            waited: Duration::ZERO,
-            source: self.last_cause.get(),
-        }
+        Error::unavailable(self.address.servers(), Duration::ZERO, self.last_cause.get())
     }
 
     pub(crate) fn unavailable(&self, error: Option<zk::Error>) -> Error {
-        Error::Unavailable {
-            servers: self.address.servers(),
-            waited: Duration::ZERO,
-            source: error.map(Cause::new),
-        }
+        Error::unavailable(self.address.servers(), Duration::ZERO, error.map(Cause::new))
     }
 }
 

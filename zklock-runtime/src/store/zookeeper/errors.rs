@@ -3,7 +3,13 @@
 use zookeeper_client as zk;
 
 use super::config::Config;
-use crate::{background::clock::Tick, error::Error, path::LockPath, typed::auth_name};
+use crate::{
+    background::clock::Tick,
+    error::{Error, Topic},
+    kind::mixed_fairness,
+    path::LockPath,
+    typed::auth_name,
+};
 
 /// What an error of the client library implies about the request that caused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,13 +65,6 @@ pub(crate) fn is_caused_by(error: &Error, cause: &zk::Error) -> bool {
     matches!(error, Error::Unavailable { source: Some(source), .. } if source.inner().downcast_ref() == Some(cause))
 }
 
-const REJECTED_ACL: &str = "ZooKeeper rejected the ACL";
-
-/// Returns whether `error` says that the program uses `Acl::Creator` without credentials.
-pub(crate) fn is_rejected_acl(error: &Error) -> bool {
-    matches!(error, Error::Refused { reason, .. } if reason.starts_with(REJECTED_ACL))
-}
-
 /// The reason why an attempt to acquire a lock stopped.
 #[derive(Debug)]
 pub(crate) enum AttemptError {
@@ -85,34 +84,25 @@ impl From<Error> for AttemptError {
 /// permission that the request needs.
 pub(crate) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: zk::Error) -> Error {
     match error {
-        zk::Error::NoAuth => Error::Refused {
-            path: path.cloned(),
-            reason: format!(
+        zk::Error::NoAuth => Error::refused(path.cloned(), format!(
                 "the {right} permission on node \"{node}\" is missing; check whether the login ({}, SASL \
                  or a client certificate) is missing, wrong or outdated, or grant it the permission",
                 auth_name()
-            ),
-        },
-        zk::Error::InvalidAcl => Error::Refused {
-            path: path.cloned(),
-            reason: format!(
-                "{REJECTED_ACL} for node \"{node}\"; `Acl::Creator` and acl=creator need credentials, \
+            )),
+        zk::Error::InvalidAcl => Error::refused(path.cloned(), format!(
+                "ZooKeeper rejected the ACL for node \"{node}\"; `Acl::Creator` and acl=creator need credentials, \
                  so set them with {}, or use a SASL login or a client certificate that the servers verify",
                 auth_name()
-            ),
-        },
+            )).about(Topic::Acl),
         zk::Error::NoChildrenForEphemerals => match path {
-            Some(path) => Error::WrongKind {
-                path: path.clone(),
-                found: format!("\"{node}\" or a node above it is held as a lock with `fair = false`"),
-            },
+            Some(path) => mixed_fairness(path.clone(), format!("\"{node}\" or a node above it is held as a lock with `fair = false`")),
             None => Error::config(format!(
                 "\"{node}\" is an ephemeral node and cannot have children; use another chroot"
             )),
         },
         zk::Error::BadArguments(reason) => match path {
             Some(path) => {
-                Error::InvalidPath { path: path.to_string(), argument: None, reason: (*reason).to_string() }
+                Error::invalid_path(path.to_string(), None, (*reason).to_string())
             }
             None => Error::config(format!("\"{node}\": {reason}")),
         },
@@ -139,9 +129,7 @@ pub(crate) fn request_failed(config: &Config, right: &str, node: &str, error: zk
 /// returned unchanged.
 pub(crate) fn after(started: Tick, error: Error) -> Error {
     match error {
-        Error::Unavailable { servers, source, .. } => {
-            Error::Unavailable { servers, waited: started.elapsed(), source }
-        }
+        Error::Unavailable { servers, source, .. } => Error::unavailable(servers, started.elapsed(), source),
         error => error,
     }
 }

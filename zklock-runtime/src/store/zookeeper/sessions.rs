@@ -104,7 +104,7 @@ impl More {
 
             let next = ZooKeeper::connect(self.background.clone(), self.config.clone(), until).await?;
             let common = next.common.clone();
-            self.opened.lock().as_mut().ok_or(Error::Closed)?.push(next);
+            self.opened.lock().as_mut().ok_or_else(Error::closed)?.push(next);
             Ok(common)
         };
 
@@ -118,7 +118,7 @@ impl More {
 
     fn find(&self, number: usize) -> Result<Option<Arc<Common>>, Error> {
         let opened = self.opened.lock();
-        Ok(opened.as_ref().ok_or(Error::Closed)?.get(number).map(|next| next.common.clone()))
+        Ok(opened.as_ref().ok_or_else(Error::closed)?.get(number).map(|next| next.common.clone()))
     }
 }
 

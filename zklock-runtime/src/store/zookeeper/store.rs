@@ -60,7 +60,7 @@ impl ZooKeeper {
                     Some(error @ Error::Unavailable { .. }) => error,
                     _ => opening.unavailable(None),
                 }),
-                () = gone => Err(Error::Closed),
+                () = gone => Err(Error::closed()),
             };
 
             let first = opened.map_err(|error| after(started, error))?;
@@ -114,7 +114,7 @@ impl ZooKeeper {
                 tokio::select! {
                     done = common.on_any_session(|session| task(session, path.clone())) => done,
                     () = expiry => Err(after(started, common.config.unanswered())),
-                    () = gone => Err(Error::Closed),
+                    () = gone => Err(Error::closed()),
                 }
             })
             .await
@@ -124,7 +124,7 @@ impl ZooKeeper {
     pub(super) fn resume(&self, request: Request, id: Uuid) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
         let tasks = self.common.tasks.clone();
         let resume = resume(self.common.clone(), request, id);
-        Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::Closed)) })
+        Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::closed())) })
     }
 
     #[cfg(feature = "sqlx")]
@@ -243,7 +243,7 @@ where
     let answer = answered.await;
     drop(here);
     // The sender is dropped without a reply only if the background thread has stopped.
-    answer.unwrap_or(Err(Error::Closed))
+    answer.unwrap_or(Err(Error::closed()))
 }
 
 type Gone = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;

@@ -94,7 +94,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
 
     fn open<'t>(tx: &'t mut Tx<'_, DB>) -> BoxFuture<'t, Result<Self::Slot<'t>, Error>> {
         let Some(hold) = tx.hold().cloned() else {
-            return Box::pin(std::future::ready(Err(Impossible::UsedAfterEnd.into_error())));
+            return Box::pin(std::future::ready(Err(Impossible::UsedAfterEnd.into())));
         };
 
         Box::pin(async move {
@@ -120,7 +120,7 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                     is_joined,
                     patience,
                 })),
-                Err(error) => Err(Error::Database { path: hold.path().clone(), source: Cause::new(error) }),
+                Err(error) => Err(Error::database(hold.path().clone(), Cause::new(error))),
             }
         })
     }

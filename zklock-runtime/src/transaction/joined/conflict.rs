@@ -141,16 +141,22 @@ impl Fate {
             return error;
         }
 
-        let (path, source) = match error {
+        let ended = match error {
             Error::NotCommitted { .. } if !self.is_retryable() => return error.with_possible_commits(),
-            Error::Database { path, source }
-            | Error::NotCommitted { path, source, .. }
-            | Error::TransactionEnded { path, source } => (path, source),
-            Error::Busy { ref path, .. } => (path.clone(), Cause::new(error)),
+            Error::Database { path, source, outcome }
+            | Error::NotCommitted { path, source, outcome, .. }
+            | Error::TransactionEnded { path, source, outcome } => {
+                Error::TransactionEnded { path, source, outcome }
+            }
+            Error::Busy { ref path, ref outcome, .. } => Error::TransactionEnded {
+                path: path.clone(),
+                outcome: outcome.clone(),
+                source: Cause::new(error),
+            },
             error => return error.with_possible_commits(),
         };
 
-        let ended = Error::TransactionEnded { path, source: source.into_conflict() };
+        let ended = ended.after_conflict();
         if self.is_retryable() { ended } else { ended.with_possible_commits() }
     }
 }
@@ -211,10 +217,10 @@ mod tests {
     fn g12_the_error_agrees_with_the_fate() {
         let path = || LockPath::new("/orders").unwrap();
         let errors = [
-            Error::Database { path: path(), source: Cause::new("conflict") },
-            Error::NotCommitted { path: path(), rolled_back: true, source: Cause::new("conflict") },
-            Error::TransactionEnded { path: path(), source: Cause::conflict("conflict") },
-            Error::Busy { path: path(), waited: std::time::Duration::ZERO, holder: None },
+            Error::database(path(), Cause::new("conflict")),
+            Error::not_committed(path(), Cause::new("conflict")),
+            Error::ended(path(), Cause::new("conflict")).after_conflict(),
+            Error::busy(path(), std::time::Duration::ZERO, None),
         ];
 
         for error in errors {

@@ -478,15 +478,16 @@ async fn explain_failed_savepoint<DB: Database>(
 
     let path = hold.path().clone();
     let source = match error {
-        sqlx::Error::BeginFailed => Cause::after_end("the caller's transaction had ended before this call"),
-        error => Cause::after_end(error),
+        sqlx::Error::BeginFailed => Cause::new("the caller's transaction had ended before this call"),
+        error => Cause::new(error),
     };
-    let OuterOwner::Ours(_) = owner else { return Error::TransactionEnded { path, source } };
+    let OuterOwner::Ours(_) = owner else { return Error::ended(path, source).after_end() };
 
     // No repeat of this call can succeed in the same transaction, so the error is retryable only if a conflict calls
     // for a new one. The outer call's rollback looks for an earlier commit, and then replaces this error.
     let follows_conflict = DB::ENDS_ON_CONFLICT && recovery::record_earlier_conflict::<DB>(connection).await;
-    Error::Database { path, source: if follows_conflict { source.into_conflict() } else { source } }
+    let error = Error::database(path, source).after_end();
+    if follows_conflict { error.after_conflict() } else { error }
 }
 
 /// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows

@@ -56,10 +56,7 @@ impl Claim {
              Either the body has committed a part of its work by itself, or another call with that key has succeeded",
             self.once.shown_key()
         );
-        Some(Error::TransactionEnded {
-            path: self.once.first_path.clone(),
-            source: Cause::hiding_state(reason),
-        })
+        Some(Error::interrupted(self.once.first_path.clone(), Cause::new(reason)))
     }
 
     /// Takes the result that still has to be stored before COMMIT, if there is one.

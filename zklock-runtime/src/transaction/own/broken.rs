@@ -48,7 +48,7 @@ pub(crate) async fn break_error<DB: Database>(
             outcome => outcome == Some(CommitOutcome::NotCommitted),
         },
     };
-    Some(Error::Lost { path: path.clone().unmarked(), reason: LostReason::NodeGone, rolled_back })
+    Some(Error::lost(path.clone(), LostReason::NodeGone).with_rolled_back(rolled_back))
 }
 
 async fn was_broken<DB: Database>(running: &Running<DB>, admin: Option<Arc<dyn AdminStore>>) -> bool {

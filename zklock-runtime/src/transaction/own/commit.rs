@@ -193,7 +193,7 @@ async fn send_commit<DB: Database>(
 
 /// Builds the error for a COMMIT that was sent, and is known not to have taken effect.
 fn failed_commit(hold: &Hold, source: Source) -> Error {
-    Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::failed_commit(source) }
+    Error::not_committed(hold.path().clone(), Cause::failed_commit(source))
 }
 
 const TOO_LATE: &str = "the database did not answer in time";
@@ -406,5 +406,5 @@ async fn lapse(holds: &[Arc<Hold>]) {
 }
 
 fn unknown(hold: &Hold, source: impl Into<Source>) -> Error {
-    Error::CommitUnknown { path: hold.path().clone(), source: Cause::new(source) }
+    Error::commit_unknown(hold.path().clone(), Cause::new(source))
 }

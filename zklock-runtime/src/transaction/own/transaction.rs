@@ -109,14 +109,14 @@ impl<DB: Database> OwnTransaction<DB> {
     }
 
     pub(crate) fn connection(&mut self) -> Result<&mut DB::Connection, Error> {
-        self.connection.as_deref_mut().ok_or(Impossible::UsedAfterEnd.into_error())
+        self.connection.as_deref_mut().ok_or_else(|| Impossible::UsedAfterEnd.into())
     }
 
     /// Borrows the connection together with the place for the claim on the `once` key.
     pub(super) fn connection_and_claim(
         &mut self,
     ) -> Result<(&mut DB::Connection, &mut Option<Claim>), Error> {
-        let connection = self.connection.as_deref_mut().ok_or(Impossible::UsedAfterEnd.into_error())?;
+        let connection = self.connection.as_deref_mut().ok_or(Impossible::UsedAfterEnd)?;
         Ok((connection, &mut self.claim))
     }
 

@@ -82,7 +82,7 @@ impl Shortage {
                 .err()
                 .unwrap_or_else(|| no_connection(pool, waited, missed.had_to_queue)),
         };
-        Err(Error::Database { path: hold.path().clone(), source })
+        Err(Error::database(hold.path().clone(), source))
     }
 
     /// Finds out whether the database accepts connections. The pool does not show that: while the

@@ -112,9 +112,14 @@ impl CheckError {
 
 /// Replaces the errors that would tell the caller that the body has not run.
 pub(super) fn after_the_body(hold: &Arc<Hold>, error: Error) -> Error {
+    let follows_end = error.follows_end();
     match error {
-        Error::Database { path, source } if source.follows_end() => Error::TransactionEnded { path, source },
-        Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
+        Error::Database { path, source, outcome } if follows_end => {
+            Error::TransactionEnded { path, source, outcome }
+        }
+        Error::Database { path, source, outcome } => {
+            Error::NotCommitted { path, rolled_back: true, source, outcome }
+        }
         error @ Error::Fenced { .. } => not_committed(hold, error),
         error => error,
     }

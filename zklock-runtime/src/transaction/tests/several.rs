@@ -47,7 +47,7 @@ async fn each_path_of_several_is_fenced<DB: TestDatabase>() {
         commit(&lab, &lab.hold(superseded).0, id).await;
         for spec in [FENCED, STRICT] {
             match lab.begin_as(&old, spec).await {
-                Err(Error::Fenced { path }) => assert_eq!(path.as_str(), superseded),
+                Err(Error::Fenced { path, .. }) => assert_eq!(path.as_str(), superseded),
                 other => panic!("{other:?}"),
             }
         }
@@ -80,7 +80,7 @@ async fn several_paths_are_fenced_in_a_joined_call<DB: TestDatabase>() {
         let origin = Origin::<DB>::Outer(connection(&mut outer));
         let joined = soon(Tx::begin(origin, &hold, FENCED, &lab.background, &lab.states, GRACE)).await;
         match joined {
-            Err(Error::Fenced { path }) if is_late => assert_eq!(path.as_str(), "/b"),
+            Err(Error::Fenced { path, .. }) if is_late => assert_eq!(path.as_str(), "/b"),
             joined => {
                 assert!(!is_late);
                 let mut tx = joined.unwrap();

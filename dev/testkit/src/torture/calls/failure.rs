@@ -32,7 +32,7 @@ impl Failure {
             Error::TransactionEnded { .. } => Outcome::TransactionEnded,
             Error::CommitUnknown { .. } => Outcome::CommitUnknown,
             Error::Database { .. } => Outcome::Database,
-            Error::Backend { .. } | Error::Closed => Outcome::Backend,
+            Error::Backend { .. } | Error::Closed { .. } => Outcome::Backend,
             _ => Outcome::Unexpected,
         };
         (outcome, error.to_string())

@@ -38,7 +38,7 @@ impl QueueStore {
                     let (sender, reply) = oneshot::channel();
                     // If the worker has stopped, this drops `sender`, which gives `Closed` below.
                     drop(queue.send((request.clone(), sender)));
-                    match reply.await.unwrap_or(Err(Error::Closed)) {
+                    match reply.await.unwrap_or(Err(Error::closed())) {
                         Err(Error::Unavailable { source, .. }) => last_cause = source,
                         result => return Some(result),
                     }
@@ -69,7 +69,7 @@ impl QueueStore {
             };
             result.unwrap_or_else(|| {
                 let source = last_cause.map(Cause::while_reconnecting);
-                Err(Error::Unavailable { servers: shared.server.clone(), waited: asked.elapsed(), source })
+                Err(Error::unavailable(shared.server.clone(), asked.elapsed(), source))
             })
         })
     }

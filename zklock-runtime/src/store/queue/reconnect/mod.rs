@@ -20,7 +20,7 @@ use crate::{
     background::clock::Tick,
     backoff::Backoff,
     boxed::boxed,
-    error::{Error, LostReason, login},
+    error::{Error, LostReason},
     hold::Lease,
     observe::log,
     store::{lazy::awaits_call, logged_failures::LoggedFailures},
@@ -265,7 +265,7 @@ impl<S: Server> Renewal<S> {
     /// Warns of a failure that needs an operator, such as an expired login, before it becomes an outage.
     fn log_failure(&mut self, error: &Error) {
         // A login that PgBouncer has rejected counts as retryable.
-        let needs_operator = !error.is_retryable() || login::is_blamed_by(error);
+        let needs_operator = !error.is_retryable() || error.blames_login();
         if needs_operator && self.logged.insert(error) {
             log!(warn: %error, "cannot renew the connection to the lock store; until the cause is corrected, \
                 locks work only as long as the old connection lasts");
@@ -297,8 +297,7 @@ impl<S: Server> Renewal<S> {
         self.attempt = JoinSet::new();
         self.attempt.spawn(boxed(async move {
             let attempt = connect(&*server, connecting(Purpose::Background, session_timeout));
-            let silent =
-                || Error::Unavailable { servers: server.address(), waited: connect_timeout, source: None };
+            let silent = || Error::unavailable(server.address(), connect_timeout, None);
             timeout(connect_timeout, attempt).await.unwrap_or_else(|_| Err(silent()))
         }));
     }
@@ -306,7 +305,7 @@ impl<S: Server> Renewal<S> {
     /// Waits for the result of the attempt in progress, if there is one. This method is cancel safe.
     pub(super) async fn connected(&mut self) -> Connected<S> {
         match self.attempt.join_next().await {
-            Some(connected) => connected.unwrap_or(Err(Error::Closed)),
+            Some(connected) => connected.unwrap_or(Err(Error::closed())),
             None => std::future::pending().await,
         }
     }

@@ -45,7 +45,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_attempt_outlasts_a_spare_that_fails() {
-        let result = race(after(5, Ok("first")), SECOND, after(0, Err(Error::Closed))).await;
+        let result = race(after(5, Ok("first")), SECOND, after(0, Err(Error::closed()))).await;
         assert_eq!(result.unwrap(), "first");
     }
 

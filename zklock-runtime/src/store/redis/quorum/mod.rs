@@ -57,7 +57,7 @@ impl Quorum {
                 Some(Ok(finished)) = attempts.running.join_next() => finished,
                 changed = votes.changed() => match changed {
                     Ok(()) => continue,
-                    Err(_) => return Err(Error::Closed),
+                    Err(_) => return Err(Error::closed()),
                 },
             };
 

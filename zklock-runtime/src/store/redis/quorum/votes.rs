@@ -5,7 +5,7 @@ use redis::ConnectionAddr;
 use super::{cluster::missing_host, primary::Primary};
 use crate::{
     background::clock::Tick,
-    error::{Cause, Error},
+    error::{Cause, Error, Topic},
     store::redis::{
         address::Address,
         errors::{has_answered, is_absent, is_permanent},
@@ -120,7 +120,9 @@ impl Votes {
         let answers = self.describe(|_| true).join("; ");
         let reason = format!("no majority of the {} names the same primary ({answers})", self.noun());
         let has_reply = is_named || errors().any(has_answered);
-        Some(address.unavailable(if has_reply { Cause::answered(reason) } else { Cause::new(reason) }))
+        let outage =
+            address.unavailable(if has_reply { Cause::answered(reason) } else { Cause::new(reason) });
+        Some(if errors().any(Error::blames_login) { outage.about(Topic::Login) } else { outage })
     }
 
     /// Says that `primary` is not confirmed.
@@ -173,7 +175,7 @@ mod tests {
                 'L' => votes.on_late(index),
                 'R' => votes.on_answer(index, failed(io::ErrorKind::ConnectionRefused)),
                 'T' => votes.on_answer(index, failed(io::ErrorKind::TimedOut)),
-                'P' => votes.on_answer(index, Err(Error::Refused { path: None, reason: String::new() })),
+                'P' => votes.on_answer(index, Err(Error::refused(None, String::new()))),
                 _ => votes
                     .on_answer(index, Ok((Primary::at(&answer.to_string()), Tick::from_nanos(index as u64)))),
             }

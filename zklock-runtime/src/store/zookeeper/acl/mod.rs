@@ -79,14 +79,14 @@ async fn of_chroot(root: &zk::Client, config: &Config) -> Result<Vec<zk::Acl>, E
     root.sync(chroot).await.map_err(|error| config.unavailable(Some(error)))?;
 
     match root.get_acl(chroot).await {
-        Ok((entries, _)) if entries.iter().any(|entry| masked_user(entry).is_some()) => Err(Error::Refused {
-            path: None,
-            reason: format!(
+        Ok((entries, _)) if entries.iter().any(|entry| masked_user(entry).is_some()) => Err(Error::refused(
+            None,
+            format!(
                 "acl=chroot cannot copy the ACL of \"{chroot}\", because the server masks its digests for a \
                  client without the ADMIN permission; check whether the login is wrong or outdated, or \
                  grant it ADMIN on that node"
             ),
-        }),
+        )),
         Ok((entries, _)) => Ok(entries),
         Err(zk::Error::NoNode) => Err(Error::config(format!(
             "the chroot \"{chroot}\" does not exist, so acl=chroot has no ACL to copy; correct the address, \

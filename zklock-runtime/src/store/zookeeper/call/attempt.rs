@@ -48,6 +48,6 @@ impl Attempt<'_> {
         if !self.call.is_try() {
             return Ok(());
         }
-        Err(Error::Busy { path: self.path().clone(), waited: self.call.started.elapsed(), holder }.into())
+        Err(Error::busy(self.path().clone(), self.call.started.elapsed(), holder).into())
     }
 }

@@ -68,11 +68,11 @@ pub(crate) async fn live(
                 return Err(error.clone());
             }
             Current::Live(_) | Current::None(_) => {}
-            Current::Closed => return Err(Error::Closed),
+            Current::Closed => return Err(Error::closed()),
         }
 
         if current.changed().await.is_err() {
-            return Err(Error::Closed);
+            return Err(Error::closed());
         }
     }
 }

@@ -47,7 +47,7 @@ impl Call {
         call.spawn_task();
         let _caller = Caller(call);
         // The sender is dropped without a reply only if the background threads have stopped.
-        answer.await.unwrap_or(Err(Error::Closed))
+        answer.await.unwrap_or(Err(Error::closed()))
     }
 
     pub(crate) fn new(common: Arc<Common>, request: Request) -> (Arc<Self>, oneshot::Receiver<Reply>) {

@@ -101,7 +101,7 @@ impl Call {
                 is_there.then(|| session.last_confirmed())
             }
             Current::None(_) => None,
-            Current::Closed => return Error::Closed,
+            Current::Closed => return Error::closed(),
         };
         let Some(answered) = answers else { return self.unanswered() };
 
@@ -123,7 +123,7 @@ impl Call {
                 if stage == Stage::Queueing
                     || !is_try && (asked_for < ONE_TRY || answered.elapsed() < asked_for) =>
             {
-                Error::Busy { path: self.request.path.clone(), waited, holder: None }
+                Error::busy(self.request.path.clone(), waited, None)
             }
             _ => self.unanswered(),
         }
@@ -141,14 +141,14 @@ impl Call {
             Current::None(error) => error.clone().map(Cause::new),
         };
         let servers = self.common.config.address.servers();
-        Error::Unavailable { servers, waited: self.started.elapsed(), source }
+        Error::unavailable(servers, self.started.elapsed(), source)
     }
 
     /// Adds the holder's name to a `Busy` error that lacks one.
     pub(crate) async fn with_holder(&self, error: Error) -> Error {
         match error {
-            Error::Busy { path, waited, holder: None } => {
-                Error::Busy { holder: self.holder().await, path, waited }
+            Error::Busy { path, waited, holder: None, outcome } => {
+                Error::Busy { holder: self.holder().await, path, waited, outcome }
             }
             error => error,
         }

@@ -102,8 +102,8 @@ pub(super) async fn attempt(
     // `None` means that the client library panicked.
     let (client, task) = connected.ok_or_else(|| config.unavailable(None))?;
     let client = client.map_err(|error| match error {
-        zk::Error::AuthFailed => Error::Refused { path: None, reason: rejected_login(config) },
-        zk::Error::BadArguments(reason) => Error::Config { reason: (*reason).to_string() },
+        zk::Error::AuthFailed => Error::refused(None, rejected_login(config)),
+        zk::Error::BadArguments(reason) => Error::config((*reason).to_string()),
         error => config.unavailable(Some(error)),
     })?;
 

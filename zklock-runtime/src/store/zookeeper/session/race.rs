@@ -83,7 +83,7 @@ impl Race {
         while !is_done(self) {
             // An attempt is cancelled only when the runtime shuts down.
             let Some(Ok((server, result))) = self.attempts.join_next().await else {
-                return ControlFlow::Break(Err(Error::Closed));
+                return ControlFlow::Break(Err(Error::closed()));
             };
             self.running.remove(&server);
             match result {

@@ -47,7 +47,7 @@ impl Tls {
         }
         // A slow file system must not block this thread, which sends the heartbeats of other
         // sessions. The task is cancelled only when the runtime shuts down.
-        tokio::task::spawn_blocking(|| Self::read(files)).await.map_err(|_| Error::Closed)?.map(Some)
+        tokio::task::spawn_blocking(|| Self::read(files)).await.map_err(|_| Error::closed())?.map(Some)
     }
 
     fn read(files: TlsFiles) -> Result<Self, Error> {
@@ -181,7 +181,7 @@ impl Tls {
                          to the address"
                     ),
                 };
-                return Some(Error::Refused { path: None, reason });
+                return Some(Error::refused(None, reason));
             }
             AlertReceived(Alert::HandshakeFailure | Alert::ProtocolVersion) | PeerIncompatible(_) => {
                 "it requires a client certificate, or allows only outdated protocols or cipher suites"

@@ -15,5 +15,5 @@ pub(crate) async fn run_to_completion<T: Send + 'static>(
 ) -> Result<T, AttemptError> {
     let (answer, answered) = oneshot::channel();
     session.tasks.spawn(async move { drop(answer.send(write.await)) });
-    answered.await.map_err(|_| Error::Closed)?
+    answered.await.map_err(|_| Error::closed())?
 }

@@ -119,7 +119,7 @@ impl Own {
     }
 
     fn lost(&self, reason: LostReason) -> Error {
-        Error::Lost { path: self.pair.path.clone(), reason, rolled_back: false }
+        Error::lost(self.pair.path.clone(), reason)
     }
 }
 

@@ -53,7 +53,7 @@ impl Pair {
         loop {
             session.answers().await?;
             if !attempt.call.reply.is_open() {
-                return Err(Error::Closed.into());
+                return Err(Error::closed().into());
             }
 
             let client = session.connected_client().await?;
@@ -210,7 +210,7 @@ fn not_created(attempt: &Attempt<'_>, with_directory: bool, error: zk::Error) ->
             "lock \"{path}\" has a `ttl`, and the ZooKeeper servers do not allow nodes with a TTL: set \
              `extendedTypesEnabled=true` in the zoo.cfg of all of them"
         );
-        return Error::Config { reason }.into();
+        return Error::config(reason).into();
     }
     if !with_directory {
         return refusal(attempt.session, path, "CREATE or DELETE", error);

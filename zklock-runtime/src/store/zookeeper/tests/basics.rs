@@ -193,9 +193,9 @@ async fn close_releases_locks_and_ends_waiters() {
     wait_for_queue(server, &chroot, "/a", 3).await;
     within(SOON, peer.close()).await;
     assert_eq!(hold.state(), State::Ended(LostReason::Closed));
-    assert!(matches!(waiting.await.unwrap(), Err(Error::Closed)));
+    assert!(matches!(waiting.await.unwrap(), Err(Error::Closed { .. })));
     release(within(SOON, next).await.unwrap().unwrap()).await;
-    assert!(matches!(peer.acquire(fair("/a", SOON)).await, Err(Error::Closed)));
+    assert!(matches!(peer.acquire(fair("/a", SOON)).await, Err(Error::Closed { .. })));
     within(SOON, peer.close()).await;
 }
 

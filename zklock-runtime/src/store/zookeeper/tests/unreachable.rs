@@ -12,12 +12,14 @@ use crate::{error::Error, path::LockPath, store::zookeeper::config::Config};
 /// comes from an acquire instead of the connect.
 async fn refusal(url: &str) -> String {
     match Peer::with(config(url, "a")).await {
-        Err(Error::Config { reason }) => reason,
+        Err(Error::Config { reason, .. }) => reason,
         Err(error) => panic!("{url}: {error:?}"),
         Ok(peer) => {
             let mut refused = None;
             until("a refusal", async || {
-                if let Err(Error::Config { reason }) = peer.acquire(fair("/refused", Duration::ZERO)).await {
+                if let Err(Error::Config { reason, .. }) =
+                    peer.acquire(fair("/refused", Duration::ZERO)).await
+                {
                     refused = Some(reason);
                 }
                 refused.is_some()
@@ -54,7 +56,9 @@ async fn g01_a_returning_server_of_another_ensemble_ends_the_session() {
     let hold = peer.lock("/a").await;
     proxy.heal().unwrap();
     within(3 * SOON, hold.ended()).await;
-    let Err(Error::Config { reason }) = peer.acquire(fair("/a", SOON)).await else { panic!("two holders") };
+    let Err(Error::Config { reason, .. }) = peer.acquire(fair("/a", SOON)).await else {
+        panic!("two holders")
+    };
     assert!(reason.contains(&proxy.addr().to_string()), "{reason}");
     // Locks work again once the foreign server is gone.
     proxy.refuse();

@@ -52,12 +52,12 @@ pub(crate) async fn resume(common: Arc<Common>, request: Request, uuid: Uuid) ->
                 request.granted(&hold);
                 return Ok(hold);
             }
-            Tried::Gone => return Err(Error::Lost { path, reason: LostReason::Expired, rolled_back: false }),
+            Tried::Gone => return Err(Error::lost(path, LostReason::Expired)),
             Tried::Owned(left) => sleep(left.min(POLL).min(request.wait_until.remaining())).await,
         }
 
         if request.wait_until <= Tick::now() {
-            return Err(Error::Busy { path, waited: started.elapsed(), holder: None });
+            return Err(Error::busy(path, started.elapsed(), None));
         }
     }
 }

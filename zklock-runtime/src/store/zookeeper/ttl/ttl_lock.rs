@@ -61,7 +61,7 @@ impl Drop for TtlLock {
                     // Only a failure before the expiry proves that another client took the nodes.
                     let reason =
                         if Tick::now() < expires { LostReason::NodeGone } else { LostReason::Expired };
-                    done.failed(Error::Lost { path, reason, rolled_back: false });
+                    done.failed(Error::lost(path, reason));
                 }
                 (Ok(Ok(Err(error))), Some(done)) if !detach => done.failed(error),
                 (Ok(_), _) => {}

@@ -137,16 +137,14 @@ impl SqlError {
     pub(crate) fn before_the_body(self, path: &LockPath) -> Error {
         match self.sqlstate() {
             Some(code) if pg::UNENCODABLE.contains(&code) => {
-                Error::Database { path: path.clone(), source: Cause::unencodable(self) }
+                Error::database(path.clone(), Cause::unencodable(self))
             }
-            Some(pg::NO_ACTIVE_TRANSACTION) => {
-                Error::TransactionEnded { path: path.clone(), source: Cause::new(self) }
-            }
-            Some(pg::READ_ONLY_TRANSACTION) => Error::read_only_transaction(path.clone(), Cause::new(self)),
+            Some(pg::NO_ACTIVE_TRANSACTION) => Error::ended(path.clone(), Cause::new(self)),
+            Some(pg::READ_ONLY_TRANSACTION) => Error::database(path.clone(), Cause::new(self)).permanent(),
             Some(pg::INSUFFICIENT_PRIVILEGE) => {
                 Error::config(format!("the database refused `until_commit` for lock \"{path}\": {self}"))
             }
-            _ => Error::Database { path: path.clone(), source: Cause::new(self) },
+            _ => Error::database(path.clone(), Cause::new(self)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Builds the errors of a transaction, or of a joined call, whose body could not start.
 
 use crate::{
-    error::{Cause, Error},
+    error::{Cause, Error, Outcome},
     hold::Hold,
     transaction::{
         driver::Database,
@@ -48,15 +48,17 @@ pub(crate) fn refused(
                 path,
                 theirs: stored.ensemble_name(),
                 ours: hold.token().ensemble().to_string(),
+                outcome: Outcome::PLAIN,
             })
         }
         Some(stored) if stored.token == CLOSED => Err(Error::ForeignFence {
             path,
             theirs: "(the ensemble that adopted all fence rows)".to_owned(),
             ours: hold.token().ensemble().to_string(),
+            outcome: Outcome::PLAIN,
         }),
         Some(stored) if row.may_follow(stored) && !is_last_try => Ok(()),
-        Some(_) => Err(Error::Fenced { path }),
+        Some(_) => Err(Error::fenced(path)),
     }
 }
 

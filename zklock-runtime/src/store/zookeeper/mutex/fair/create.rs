@@ -72,7 +72,7 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptE
 
         let answered = send_create(attempt, way, session.directories.enter(directory), uuid)?;
         // The sender is dropped without a reply only if the I/O thread has stopped.
-        let tried = answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?;
+        let tried = answered.await.map_err(|_| AttemptError::Failed(Error::closed()))?;
 
         match tried? {
             CreateOutcome::Created(contender) => return Ok(contender),

@@ -19,6 +19,7 @@ use crate::{
     backoff::Backoff,
     boxed::{BoxFuture, outlined},
     error::{Error, LostReason},
+    kind::mixed_fairness,
     observe::log,
     path::LockPath,
     store::zookeeper::{
@@ -112,7 +113,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                 };
                 let answered = ask(attempt, queue.clone(), whom, tries.contention)?;
                 // The sender is dropped without a reply only if the I/O thread has stopped.
-                let create = answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?;
+                let create = answered.await.map_err(|_| AttemptError::Failed(Error::closed()))?;
 
                 match create? {
                     // The node went to the waiter that was first when the reply arrived, which may
@@ -284,12 +285,10 @@ async fn unwatched_changed(session: Arc<Session>, node: Arc<str>, czxid: i64) {
 }
 
 pub(crate) fn a_directory(path: &LockPath, node: &str) -> Error {
-    Error::WrongKind {
-        path: path.clone(),
-        found: format!(
-            "node \"{node}\" is a directory, so it belongs to a fair lock or has other locks below it"
-        ),
-    }
+    mixed_fairness(
+        path.clone(),
+        format!("node \"{node}\" is a directory, so it belongs to a fair lock or has other locks below it"),
+    )
 }
 
 enum CreateOutcome {

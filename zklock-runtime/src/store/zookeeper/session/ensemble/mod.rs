@@ -144,14 +144,14 @@ async fn read_at(root: &zk::Client, acl: &NodeAcl, node: &str) -> Result<Ensembl
 
 fn failed(config: &Config, node: &str, error: zk::Error) -> Error {
     match error {
-        zk::Error::NoAuth => Error::Refused {
-            path: None,
-            reason: format!(
+        zk::Error::NoAuth => Error::refused(
+            None,
+            format!(
                 "the ensemble id in node \"{node}\" can neither be read nor created; check whether the \
                  login is wrong or outdated. Otherwise grant CREATE on \"/\" and READ on \"{NODE}\", or \
                  create that node once with a UUID as its data"
             ),
-        },
+        ),
         zk::Error::BadArguments(_) => Error::backend(
             None,
             format!(

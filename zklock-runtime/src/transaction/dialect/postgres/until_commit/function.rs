@@ -11,7 +11,7 @@ use super::{
     unexpected_reply,
 };
 use crate::{
-    error::{Error, code::pg},
+    error::{self, Error, code::pg},
     options::LockOptions,
     path::LockPath,
     store::{
@@ -181,9 +181,14 @@ impl Arguments<'_> {
         } else if parse_token(store, token)?.to_bytes() == fence_row::CLOSED {
             "(the ensemble that adopted all fence rows)".to_owned()
         } else {
-            return Some(Error::Fenced { path });
+            return Some(Error::fenced(path));
         };
-        Some(Error::ForeignFence { path, theirs, ours: self.ensemble.to_string() })
+        Some(Error::ForeignFence {
+            path,
+            theirs,
+            ours: self.ensemble.to_string(),
+            outcome: error::Outcome::PLAIN,
+        })
     }
 }
 

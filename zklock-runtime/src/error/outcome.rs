@@ -1,0 +1,214 @@
+//! What an error knows about its call, beyond the documented fields of its variant.
+
+use std::{fmt, time::Duration};
+
+use super::{Caller, Error};
+
+/// The facts that decide whether a failed call may have committed, and whether it may be repeated. Every variant of
+/// [`Error`] has one, and the methods of `Error` interpret it.
+///
+/// Most errors have no such fact. The box keeps those errors small, and with them the future of every call.
+#[derive(Clone, Default)]
+pub struct Outcome(Option<Box<Facts>>);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Facts {
+    /// The database has rolled back the whole transaction because of a conflict, and nothing else may have been
+    /// committed.
+    pub(super) is_conflict: bool,
+    pub(super) ending: Option<Ending>,
+    pub(super) repeat: Option<Repeat>,
+    pub(super) topic: Option<Topic>,
+    /// The transactional calls around the failed one.
+    pub(super) callers: Vec<Caller>,
+}
+
+/// How a call has learned that its transaction is gone, if the body is not to blame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no transaction"))]
+pub(super) enum Ending {
+    /// A failure has kept zklock from checking whether the transaction was still open.
+    Unchecked,
+    /// The caller's transaction had already ended when a nested call tried to join it.
+    BeforeJoin,
+}
+
+/// Overrides what the variant and its source say about a repeat of the call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no transaction"))]
+pub(super) enum Repeat {
+    /// The call's idempotency key covers everything that the call may have committed.
+    SafeWithKey,
+    /// A repeat would fail in the same way.
+    Futile,
+}
+
+/// Distinguishes errors of one variant that need different advice or handling.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Topic {
+    /// `Busy`: the call has `at_least`, so the holder of its lock may have finished.
+    Period,
+    /// `Lost`: the call of a job may have stored its start, although the body has not run.
+    UsedAttempt,
+    /// `WrongKind`: a fair and an unfair lock have met.
+    Fairness,
+    /// `Config`: a list of paths is empty or too long.
+    ListLength,
+    /// `Refused` or `Unavailable`: the user or its secret is a likely cause.
+    #[cfg_attr(not(any(feature = "sqlx", feature = "redis")), allow(dead_code, reason = "no such login"))]
+    Login,
+    /// `Refused`: the program asks for the creator's ACL without credentials.
+    #[cfg(feature = "zookeeper")]
+    Acl,
+    /// A lock that zklock kept on a guess has caused the error.
+    Guess,
+}
+
+impl Outcome {
+    /// The outcome of an error whose variant and fields say everything.
+    pub(crate) const PLAIN: Self = Self(None);
+}
+
+impl fmt::Debug for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Some(facts) => facts.fmt(f),
+            None => f.write_str("Plain"),
+        }
+    }
+}
+
+/// Evaluates to the field `outcome` of `$error`, which is a shared or a mutable reference.
+macro_rules! outcome_of {
+    ($error:expr) => {
+        match $error {
+            Error::Busy { outcome, .. }
+            | Error::Overrun { outcome, .. }
+            | Error::Lost { outcome, .. }
+            | Error::Fenced { outcome, .. }
+            | Error::ForeignFence { outcome, .. }
+            | Error::NotCommitted { outcome, .. }
+            | Error::CommitUnknown { outcome, .. }
+            | Error::TransactionEnded { outcome, .. }
+            | Error::InvalidPath { outcome, .. }
+            | Error::InvalidKey { outcome, .. }
+            | Error::KeyReused { outcome, .. }
+            | Error::JobFailed { outcome, .. }
+            | Error::WrongKind { outcome, .. }
+            | Error::Deadlock { outcome, .. }
+            | Error::NestedTransaction { outcome, .. }
+            | Error::NotInstalled { outcome, .. }
+            | Error::Unavailable { outcome, .. }
+            | Error::Refused { outcome, .. }
+            | Error::Closed { outcome }
+            | Error::Config { outcome, .. }
+            | Error::Backend { outcome, .. }
+            | Error::FenceTable { outcome, .. }
+            | Error::Database { outcome, .. }
+            | Error::Overloaded { outcome, .. }
+            | Error::Internal { outcome, .. } => outcome,
+        }
+    };
+}
+
+impl Error {
+    pub(super) fn facts(&self) -> &Facts {
+        static NONE: Facts =
+            Facts { is_conflict: false, ending: None, repeat: None, topic: None, callers: Vec::new() };
+        outcome_of!(self).0.as_deref().unwrap_or(&NONE)
+    }
+
+    pub(super) fn facts_mut(&mut self) -> &mut Facts {
+        outcome_of!(self).0.get_or_insert_default()
+    }
+
+    pub(crate) fn about(mut self, topic: Topic) -> Self {
+        self.facts_mut().topic = Some(topic);
+        self
+    }
+
+    pub(crate) fn is_about(&self, topic: Topic) -> bool {
+        self.facts().topic == Some(topic)
+    }
+
+    /// Makes the message of `Busy` explain the minimum period, if the call has one.
+    pub(crate) fn with_period(self, period: Option<Duration>) -> Self {
+        let has_period = period.is_some_and(|period| !period.is_zero());
+        if has_period && matches!(self, Self::Busy { .. }) { self.about(Topic::Period) } else { self }
+    }
+
+    /// Makes the message name `until_commit = false`, if the lock at fault is kept on a guess.
+    pub(crate) fn with_guess(self, is_guessed: bool) -> Self {
+        if is_guessed { self.about(Topic::Guess) } else { self }
+    }
+
+    /// Sets the `rolled_back` field of an `Overrun` or `Lost` error. Other errors are returned
+    /// unchanged.
+    pub(crate) fn with_rolled_back(mut self, known: bool) -> Self {
+        if let Self::Overrun { rolled_back, .. } | Self::Lost { rolled_back, .. } = &mut self {
+            *rolled_back = known;
+        }
+        self
+    }
+}
+
+#[cfg(feature = "sqlx")]
+impl Error {
+    /// Withdraws the error's claim of a rollback, because some writes were outside the call's transaction and may
+    /// have been committed. A nested call with its own transaction is one such case.
+    pub(crate) fn with_possible_commits(mut self) -> Self {
+        match &mut self {
+            Self::NotCommitted { rolled_back, .. } => *rolled_back = false,
+            Self::TransactionEnded { .. } => self.facts_mut().is_conflict = false,
+            _ => {}
+        }
+        self.with_rolled_back(false)
+    }
+
+    /// Records that the failed call has an idempotency key (`once`), and that nothing suggests a
+    /// partial commit. The call may then be repeated although its outcome is unknown.
+    pub(crate) fn repeatable(mut self) -> Self {
+        if matches!(
+            self,
+            Self::CommitUnknown { .. }
+                | Self::NotCommitted { .. }
+                | Self::Lost { rolled_back: false, .. }
+                | Self::Overrun { rolled_back: false, .. }
+        ) {
+            self.facts_mut().repeat.get_or_insert(Repeat::SafeWithKey);
+        }
+        self
+    }
+
+    /// Records that a repeat of the call would fail in the same way.
+    pub(crate) fn permanent(mut self) -> Self {
+        self.facts_mut().repeat = Some(Repeat::Futile);
+        self
+    }
+
+    /// Makes the error permanent if it says that the caller's transaction is read-only. A retry helps only
+    /// with zklock's own transactions, because zklock replaces a connection that leads to a standby.
+    pub(crate) fn in_callers_transaction(self) -> Self {
+        let is_read_only = matches!(&self, Self::Database { source, .. }
+            if source.inner().downcast_ref().is_some_and(super::code::is_read_only_transaction));
+        if is_read_only { self.permanent() } else { self }
+    }
+
+    /// Records that the database has rolled back the whole transaction because of a conflict, which makes a
+    /// `TransactionEnded` retryable.
+    pub(crate) fn after_conflict(mut self) -> Self {
+        self.facts_mut().is_conflict = true;
+        self
+    }
+
+    /// Records that a nested call has tried to join a transaction that had already ended.
+    pub(crate) fn after_end(mut self) -> Self {
+        self.facts_mut().ending = Some(Ending::BeforeJoin);
+        self
+    }
+
+    /// Returns whether this error has passed through [`after_end`](Self::after_end).
+    pub(crate) fn follows_end(&self) -> bool {
+        self.facts().ending == Some(Ending::BeforeJoin)
+    }
+}
