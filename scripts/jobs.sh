@@ -1,4 +1,4 @@
-# Settings and functions for running test executables side by side, which `scripts/test` and `scripts/test-released` share.
+# Settings and functions for running tests, which `scripts/test` and `scripts/test-released` share.
 # A job is a line of arguments for `cargo test`.
 
 # Incremental data slows a first build down. Set CARGO_INCREMENTAL=1 while you edit and test repeatedly.

@@ -34,7 +34,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # scripts/test-released extracts the released versions from the history.
+          # scripts/test-released extracts the previous release from the history.
           fetch-depth: 0
           persist-credentials: false
       - name: Let root use the checkout, which belongs to the runner's user
@@ -44,8 +44,6 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.debian }}
-      - name: Remove the released sources, of which the cache keeps only fragments
-        run: rm -rf target/released
       - run: .ci/run
 
   readme:

@@ -1,24 +1,26 @@
 //! Old and new processes make `transactional` calls on the same accounts, with the locks stored in the
-//! accounts' database. The versions wait for a taken path in different ways, and must still exclude
-//! each other.
+//! accounts' database. The versions may wait for a taken path in different ways, and must still
+//! exclude each other.
 
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use zklock::sqlx::{self, AssertSqlSafe};
+use zklock_fixtures::{
+    child::{hear, say},
+    size,
+};
 
 use self::Call::{Deposit, Transfer};
 use crate::{
-    child::{hear, say},
     counting::run_children,
-    releases::linked_versions,
     support::{Outcome, mariadb, postgres},
     versions::{Refused, Service, new},
 };
 
 /// Returns how many times each task of a child repeats its call.
 fn rounds() -> usize {
-    crate::size::size(6, 15)
+    size(6, 15)
 }
 
 /// The tasks of a child that contends for one path.
@@ -68,8 +70,7 @@ async fn adds_up<Observer: Service>(database: &str, task: &str, per_round: [i64;
     observer.execute("INSERT INTO accounts VALUES (1, 0), (2, 0)").await?;
 
     // A second child of today's version makes today's code contend with itself too.
-    let versions = linked_versions().into_iter().chain(["new"]);
-    let children: Vec<_> = versions.map(|version| (version, task)).collect();
+    let children = ["old", "new", "new"].map(|version| (version, task));
     run_children(database, database, &children).await?;
 
     let balances = [
@@ -165,7 +166,7 @@ macro_rules! bank {
     };
 }
 
-linked_releases!(bank, OnPostgres, PgConnection);
-linked_releases!(bank, OnMariaDb, MySqlConnection);
+bank!(old, old_zklock, OnPostgres, PgConnection);
+bank!(old, old_zklock, OnMariaDb, MySqlConnection);
 bank!(new, zklock, OnPostgres, PgConnection);
 bank!(new, zklock, OnMariaDb, MySqlConnection);

@@ -1,22 +1,16 @@
+use zklock_fixtures::child::Child;
+
 use crate::{
-    child::Child,
-    releases::linked_versions,
     roles::{DATABASE, LOCKS, TASK, rounds},
     support::{Outcome, SOON, chroot, mariadb, postgres, soon, until},
-    versions::{self, CountUnder, Service, new},
+    versions::{CountUnder, Service, new, old},
 };
-
-/// Returns [`linked_versions`], followed by 6e8f078 if it is linked.
-fn versions_with_mutexes() -> impl Iterator<Item = &'static str> {
-    linked_versions().into_iter().chain(cfg!(feature = "all-releases").then_some("v6e8f078"))
-}
 
 /// Only the lock keeps the processes apart, because their transactions are unfenced.
 #[tokio::test]
 async fn g01_old_and_new_processes_count_exactly_without_a_fence() -> Outcome {
-    let old = versions_with_mutexes().last().ok_or("no version is linked")?;
     for under in ["fair lock", "unfair lock"] {
-        let children = [old, "new", old, "new"].map(|version| (version, under));
+        let children = ["old", "new", "old", "new"].map(|version| (version, under));
         count::<new::OnPostgres>(&chroot().await?.url(), &postgres().await?, &children).await?;
     }
     Ok(())
@@ -25,7 +19,7 @@ async fn g01_old_and_new_processes_count_exactly_without_a_fence() -> Outcome {
 /// Only the fence row keeps the processes apart, because each has its own in-memory locks.
 #[tokio::test]
 async fn g02_old_and_new_processes_count_exactly_without_a_common_lock() -> Outcome {
-    let children: Vec<_> = versions_with_mutexes().map(|version| (version, "fair lock and fence")).collect();
+    let children = ["old", "new"].map(|version| (version, "fair lock and fence"));
     count::<new::OnPostgres>("memory:", &postgres().await?, &children).await?;
     count::<new::OnMariaDb>("memory:", &mariadb().await?, &children).await
 }
@@ -67,19 +61,11 @@ pub(crate) async fn run_children(locks: &str, database: &str, roles: &[(&str, &s
 }
 
 #[tokio::test]
-async fn g02_old_and_new_transactions_fence_each_other() -> Outcome {
-    macro_rules! check {
-        ($version:ident, $zklock:ident) => {
-            fences::<versions::$version::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
-            fences::<new::OnPostgres, versions::$version::OnPostgres>(&postgres().await?).await?;
-            fences::<versions::$version::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
-            fences::<new::OnMariaDb, versions::$version::OnMariaDb>(&mariadb().await?).await?;
-        };
-    }
-    #[cfg(feature = "all-releases")]
-    check!(v6e8f078, zklock_6e8f078);
-    linked_releases!(check);
-    Ok(())
+async fn g02_old_and_new_transactions_fence_each_other_with_locks_in_memory() -> Outcome {
+    fences::<old::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
+    fences::<new::OnPostgres, old::OnPostgres>(&postgres().await?).await?;
+    fences::<old::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
+    fences::<new::OnMariaDb, old::OnMariaDb>(&mariadb().await?).await
 }
 
 /// `Late` gets its lock first, but cannot begin its transaction because its pool is empty. `Next`

@@ -1,6 +1,12 @@
-//! Writes and restores the files in `dev/released/dumps`, which hold data that older releases have stored.
+//! Writes and restores the files in `dev/released/dumps`, which hold data that releases have stored.
 
-use std::{collections::BTreeMap, fs, path::PathBuf, process::Command};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::PathBuf,
+    process::Command,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use redis::Commands as _;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -11,6 +17,9 @@ use zklock::sqlx::{
 use zklock_testkit::ZooKeeper;
 
 use crate::support::Outcome;
+
+/// The file that lists the first digits of each job record. Releases without jobs have no such file.
+const JOB_STARTS: &str = "job-starts.json";
 
 /// The data that one service of a release has left in its database and in its lock store.
 pub(crate) struct Dump {
@@ -32,7 +41,7 @@ impl Dump {
 
     /// Fills empty servers. Returns the ensemble id and the last token that the release has granted.
     pub(crate) async fn restore(&self, servers: &Servers<'_>) -> Outcome<(String, String)> {
-        self.restore_database(servers.database).await?;
+        run_sql(servers.database, self.read("database.sql")?).await?;
         if let Some(zookeeper) = servers.zookeeper {
             restore_nodes(zookeeper, self.read_json("zookeeper.json")?).await?;
         } else if servers.locks.starts_with("redis:") {
@@ -43,16 +52,17 @@ impl Dump {
         self.read_json("token.json")
     }
 
-    pub(crate) async fn restore_database(&self, url: &str) -> Outcome {
-        run_sql(url, self.read("database.sql")?).await
+    pub(crate) fn exists(&self) -> bool {
+        self.folder.join("token.json").exists()
     }
 
-    /// Writes the dump, with the `token` that [`Self::restore`] returns. An existing dump stays unchanged.
-    pub(crate) async fn write(&self, servers: &Servers<'_>, token: &(String, String)) -> Outcome {
-        if self.folder.join("token.json").exists() {
-            return Ok(());
-        }
-
+    /// Writes the dump, with the `token` that [`Self::restore`] returns. `job_starts` has the time in each job record.
+    pub(crate) async fn write(
+        &self,
+        servers: &Servers<'_>,
+        token: &(String, String),
+        job_starts: &[SystemTime],
+    ) -> Outcome {
         fs::create_dir_all(&self.folder)?;
         fs::write(self.folder.join("database.sql"), dump_sql(servers.database)?)?;
         if let Some(zookeeper) = servers.zookeeper {
@@ -62,12 +72,26 @@ impl Dump {
         } else if servers.locks.starts_with("sqlite:") {
             fs::write(self.folder.join("lock-file.sql"), dump_sql(&lock_file(servers.locks))?)?;
         }
+
+        let job_starts = job_starts.iter().map(millis).collect::<Outcome<Vec<_>>>()?;
+        self.write_json(JOB_STARTS, &job_starts)?;
         self.write_json("token.json", token)
     }
 
+    /// Reads a file of the dump, and moves its job records to the present. A record counts only in the period of its start.
     fn read(&self, name: &str) -> Outcome<String> {
         let file = self.folder.join(name);
-        fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()).into())
+        let mut text =
+            fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+
+        let job_starts = self.folder.join(JOB_STARTS);
+        if job_starts.exists() {
+            let now = millis(&SystemTime::now())?;
+            for start in serde_json::from_slice::<Vec<String>>(&fs::read(job_starts)?)? {
+                text = text.replace(&start, &now);
+            }
+        }
+        Ok(text)
     }
 
     fn read_json<T: DeserializeOwned>(&self, name: &str) -> Outcome<T> {
@@ -77,6 +101,10 @@ impl Dump {
     fn write_json(&self, name: &str, value: &impl Serialize) -> Outcome {
         Ok(fs::write(self.folder.join(name), serde_json::to_string_pretty(value)? + "\n")?)
     }
+}
+
+fn millis(time: &SystemTime) -> Outcome<String> {
+    Ok(time.duration_since(UNIX_EPOCH)?.as_millis().to_string())
 }
 
 fn lock_file(sqlite_url: &str) -> String {
@@ -150,7 +178,7 @@ struct Tree {
 
 async fn restore_nodes(server: &ZooKeeper, tree: Tree) -> Outcome {
     for (path, data) in &tree.nodes {
-        server.create_node(path, data.as_bytes()).await?;
+        server.create_node(&restamp(server, path).await?, data.as_bytes()).await?;
     }
 
     // Each read opens and closes a session, which are two transactions.
@@ -158,6 +186,16 @@ async fn restore_nodes(server: &ZooKeeper, tree: Tree) -> Outcome {
         server.node("/").await?;
     }
     Ok(())
+}
+
+/// Returns the path at which to restore a node.
+///
+/// The stamp of a copied ensemble id names the creation of its chroot, which an upgrade does not change. With the
+/// stamp of the dump, zklock would delete the copy as one that comes from another ensemble.
+async fn restamp(server: &ZooKeeper, path: &str) -> Outcome<String> {
+    let Some((chroot, _)) = path.split_once("/_c_zklock_ensemble/copy-") else { return Ok(path.to_owned()) };
+    let node = server.node(chroot).await?.ok_or("the chroot is missing")?;
+    Ok(format!("{chroot}/_c_zklock_ensemble/copy-{:x}-{}", node.czxid, node.ctime))
 }
 
 async fn dump_nodes(server: &ZooKeeper) -> Outcome<Tree> {

@@ -1,24 +1,19 @@
-//! Each test opens one format that `stored`, `every_store` and `function` do not write. The release that
-//! introduced the format writes the data if it is linked. Otherwise the last release does.
+//! Each test covers one format that `stored` and `every_store` do not share between the versions.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 use zklock::{Error, Locks, LostReason, sqlx};
-use zklock_testkit::{Folder, Redis, ZooKeeper};
+use zklock_testkit::{Redis, ZooKeeper};
 
 use crate::{
     counting::counter,
-    support::{Outcome, SOON, chroot, mariadb, postgres, soon, sqlite, until_answered},
-    versions::{CountUnder::FairLockAndFence, Service, new},
+    support::{Outcome, SOON, chroot, mariadb, postgres, soon, until_answered},
+    versions::{CountUnder::FairLockAndFence, Service, new, old},
 };
-
-const YEAR: Duration = Duration::from_hours(366 * 24);
 
 #[tokio::test]
 async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
-    use_release_or_last!(vf9b4b86, zklock_f9b4b86);
-
     const UNUSED: &str =
         "SELECT count(*) FROM zklock_fence WHERE path = '/counted/one' AND writer = 'unused'";
 
@@ -55,8 +50,6 @@ async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
 
 #[tokio::test]
 async fn a_lock_that_looks_like_a_waiting_room_is_listed_under_its_own_path() -> Outcome {
-    use_release_or_last!(vf9b4b86, zklock_f9b4b86);
-
     let chroot = chroot().await?;
     let old = old_zklock::Locks::builder(&chroot.url()).default_timeout(None).await?;
     let _held = old.mutex("/a (waiting)").acquire().await?;
@@ -70,8 +63,6 @@ async fn a_lock_that_looks_like_a_waiting_room_is_listed_under_its_own_path() ->
 
 #[tokio::test]
 async fn until_commit_works_with_the_released_function() -> Outcome {
-    use_release_or_last!(v8911db0, zklock_8911db0);
-
     let database = postgres().await?;
     let old = old::OnPostgres::open(&database, &database, 2).await?;
     let mut tx = old.pool.begin().await?;
@@ -90,8 +81,6 @@ async fn until_commit_works_with_the_released_function() -> Outcome {
 
 #[tokio::test]
 async fn redis_keys_with_a_prefix_are_shared() -> Outcome {
-    use_release_or_last!(v16cb9a2, zklock_16cb9a2);
-
     let server = Redis::start(&[]).await?;
     server.backdate_keys("0", "shop:zklock:")?;
     let url = format!("{}/0?prefix=shop", server.url());
@@ -108,8 +97,6 @@ async fn redis_keys_with_a_prefix_are_shared() -> Outcome {
 
 #[tokio::test]
 async fn a_break_note_tells_the_holder_why_its_connection_was_closed() -> Outcome {
-    use_release_or_last!(v16cb9a2, zklock_16cb9a2);
-
     macro_rules! check {
         ($service:ident, $connection:ident, $database:expr) => {
             let database = $database;
@@ -150,74 +137,7 @@ async fn a_break_note_tells_the_holder_why_its_connection_was_closed() -> Outcom
 }
 
 #[tokio::test]
-async fn the_job_records_of_the_other_version_count() -> Outcome {
-    use_release_or_last!(vac175ee, zklock_ac175ee);
-
-    macro_rules! check {
-        ($first:ident, $second:ident, $path:literal) => {
-            let first = $first.mutex($path).timeout(SOON).wait(SOON).once_per(YEAR).attempts(3);
-            let second = $second.mutex($path).timeout(SOON).wait(SOON).once_per(YEAR).attempts(3);
-            let failed = first.clone().run(async |_| Outcome::Err("the body fails".into())).await;
-            assert_eq!(failed.err().map(|error| error.to_string()).as_deref(), Some("the body fails"));
-
-            second.run(async |_| Outcome::Ok(())).await?;
-            first.run(async |_| Outcome::Err("the job runs again after its success".into())).await?;
-            assert_eq!($first.admin().job($path).await?.map(|record| record.attempt), Some(2));
-        };
-    }
-    let folder = Folder::create("released")?;
-    for url in empty_stores(&folder).await? {
-        let old = old_zklock::Locks::builder(&url).connect_timeout(SOON).await?;
-        let new = Locks::builder(&url).connect_timeout(SOON).await?;
-        check!(old, new, "/old-first");
-        check!(new, old, "/new-first");
-        old.close().await;
-        new.close().await;
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn every_release_locks_beside_the_record_of_a_job() -> Outcome {
-    let folder = Folder::create("released")?;
-    for url in empty_stores(&folder).await? {
-        let new = Locks::builder(&url).connect_timeout(SOON).await?;
-        let job = new.mutex("/job").timeout(SOON).wait(SOON).once_per(YEAR).attempts(99);
-        let mut attempts = 0;
-
-        // The body fails, so that it runs once beside each release.
-        macro_rules! check {
-            ($version:ident, $zklock:ident) => {
-                let check = async {
-                    let builder = $zklock::Locks::builder(&url).connect_timeout(SOON);
-                    let old = builder.default_timeout(None).connect().await?;
-                    let failing = job.clone().run(async |_| {
-                        assert!(until_answered(|| old.mutex("/job").try_acquire()).await?.is_none());
-                        Outcome::Err("the body fails".into())
-                    });
-                    let error = failing.await.err().map(|error| error.to_string());
-                    assert_eq!(error.as_deref(), Some("the body fails"), "{}", stringify!($version));
-                    soon("the mutex", old.mutex("/job").acquire()).await?.release().await?;
-                    soon("the permit", old.semaphore("/job", 2).acquire()).await?.release().await?;
-                    old.set_permits("/job", None).await?;
-                    old.close().await;
-                    Outcome::Ok(())
-                };
-                Box::pin(check).await?;
-                attempts += 1;
-            };
-        }
-        linked_releases!(check);
-        assert_eq!(new.admin().job("/job").await?.map(|record| record.attempt), Some(attempts));
-        new.close().await;
-    }
-    Ok(())
-}
-
-#[tokio::test]
 async fn g02_the_other_versions_copy_of_the_ensemble_id_outlives_the_roots_id() -> Outcome {
-    use_release_or_last!(v851b765, zklock_851b765);
-
     const ROOT_ID: &str = "/_c_zklock_ensemble";
 
     async fn check<Writer: Service, Reader: Service>(server: &ZooKeeper) -> Outcome {
@@ -258,13 +178,4 @@ async fn g02_the_other_versions_copy_of_the_ensemble_id_outlives_the_roots_id() 
     let server = ZooKeeper::start().await?;
     check::<old::OnPostgres, new::OnPostgres>(&server).await?;
     check::<new::OnPostgres, old::OnPostgres>(&server).await
-}
-
-/// Returns the address of an empty store of each type. SQLite keeps its files in `folder`.
-async fn empty_stores(folder: &Folder) -> Outcome<[String; 5]> {
-    let redis = Redis::shared().await?;
-    let on_redis = redis.new_database();
-    redis.backdate(&on_redis)?;
-
-    Ok([chroot().await?.url(), on_redis, postgres().await?, mariadb().await?, sqlite(folder)])
 }

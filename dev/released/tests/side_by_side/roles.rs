@@ -1,10 +1,14 @@
 use std::env;
 
-use crate::{
+use zklock_fixtures::{
     child::{ROLE, hear, say},
+    size,
+};
+
+use crate::{
     contention::{self, Bank},
     support::Outcome,
-    versions::{self, CountUnder, Service},
+    versions::{CountUnder, Service, new, old},
 };
 
 // The environment variables that configure a child process.
@@ -14,7 +18,7 @@ pub(crate) const TASK: &str = "ZKLOCK_TEST_CHILD_TASK";
 
 /// Returns how many times each child increments the counter.
 pub(crate) fn rounds() -> usize {
-    crate::size::size(20, 50)
+    size(20, 50)
 }
 
 #[test]
@@ -23,25 +27,15 @@ fn child() -> Outcome {
     let role = env::var(ROLE)?;
     let is_postgres = env::var(DATABASE)?.starts_with("postgres");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    macro_rules! run_if_named {
-        ($version:ident, $zklock:ident, $task:ident) => {
-            if role == stringify!($version) {
-                return if is_postgres {
-                    runtime.block_on($task::<versions::$version::OnPostgres>())
-                } else {
-                    runtime.block_on($task::<versions::$version::OnMariaDb>())
-                };
-            }
-        };
+    match (role.as_str(), is_postgres) {
+        ("old", true) => runtime.block_on(work::<old::OnPostgres>()),
+        ("old", false) => runtime.block_on(work::<old::OnMariaDb>()),
+        ("new", true) => runtime.block_on(work::<new::OnPostgres>()),
+        ("new", false) => runtime.block_on(work::<new::OnMariaDb>()),
+        _ => Err(format!("unknown version {role:?}").into()),
     }
-    #[cfg(feature = "all-releases")]
-    run_if_named!(v6e8f078, zklock_6e8f078, count);
-    linked_releases!(run_if_named, work);
-    run_if_named!(new, zklock, work);
-    Err(format!("unknown version {role:?}").into())
 }
 
-/// Runs the child's task with a version that can lock a list of paths.
 async fn work<B: Bank>() -> Outcome {
     match env::var(TASK)?.as_str() {
         "deposits" => contention::call::<B>(&env::var(DATABASE)?, &contention::DEPOSITS).await,

@@ -3,7 +3,7 @@
 //! The store considers the path free during such a transaction, and each version waits for the fence row
 //! in its own way. No two transactions may overlap, and no service may starve.
 
-use std::{any::type_name, cell::Cell, time::Duration};
+use std::{cell::Cell, time::Duration};
 
 use futures_util::future::{LocalBoxFuture, try_join_all};
 use zklock::sqlx;
@@ -11,93 +11,57 @@ use zklock::sqlx;
 use crate::{
     counting::counter,
     support::{Outcome, SOON, chroot, mariadb, postgres},
-    versions::{CountUnder::FairLockAndFence, Refused, Service, new},
+    versions::{CountUnder::FairLockAndFence, Refused, Service, new, old},
 };
 
 /// How long a transaction stays open after its locked call. No version waits that long at its first attempt.
 const WORK: Duration = Duration::from_millis(200);
 const CALLERS_PER_SERVICE: usize = 2;
 /// All callers keep the path busy until each of the three services has committed this often.
-const COMMITS: [u32; 3] = [4; 3];
+const COMMITS: u32 = 4;
 
-/// Defines the tests of one release.
-macro_rules! tests {
-    // The tests cover the releases since 16f22fa.
-    (v5800c38, $zklock:ident) => {};
-    (v16cb9a2, $zklock:ident) => {};
-    ($version:ident, $zklock:ident) => {
-        application!($version, $zklock, OnPostgres, PgConnection);
-        application!($version, $zklock, OnMariaDb, MySqlConnection);
-
-        mod $version {
-            use super::*;
-            use crate::versions::$version as old;
-
-            #[tokio::test]
-            async fn g09_no_version_starves_on_postgres() -> Outcome {
-                let database = postgres().await?;
-                none_starves::<old::OnPostgres, new::OnPostgres, new::OnPostgres>(
-                    &database, &database, COMMITS,
-                )
-                .await
-            }
-
-            #[tokio::test]
-            async fn g09_no_version_starves_on_mariadb() -> Outcome {
-                let database = mariadb().await?;
-                none_starves::<old::OnMariaDb, new::OnMariaDb, new::OnMariaDb>(&database, &database, COMMITS)
-                    .await
-            }
-
-            #[tokio::test]
-            async fn g09_no_version_starves_on_zookeeper() -> Outcome {
-                let (locks, database) = (chroot().await?.url(), postgres().await?);
-                none_starves::<old::OnPostgres, new::OnPostgres, new::OnPostgres>(&locks, &database, COMMITS)
-                    .await
-            }
-        }
-    };
-}
-
-/// MariaDB is left out. On InnoDB, a waiter of 8911db0 can keep the fence row while 16f22fa has the
-/// grant, and today's code has no part in that deadlock.
-#[cfg(feature = "all-releases")]
 #[tokio::test]
-async fn g09_three_versions_share_a_path() -> Outcome {
-    use crate::versions::{v16f22fa, v8911db0};
-
-    let check = none_starves::<v16f22fa::OnPostgres, v8911db0::OnPostgres, new::OnPostgres>;
+async fn g09_no_version_starves_on_postgres() -> Outcome {
     let database = postgres().await?;
-    check(&database, &database, COMMITS).await?;
-    // On ZooKeeper, 8911db0 can starve behind 16f22fa even without today's code, so it needs no commit.
-    check(&chroot().await?.url(), &postgres().await?, [4, 0, 4]).await
+    none_starves::<old::OnPostgres, new::OnPostgres>(&database, &database).await
 }
 
-/// Lets three services compete, after the version `A` has created the tables and the fence row.
-async fn none_starves<A, B, C>(locks: &str, database: &str, needed: [u32; 3]) -> Outcome
+#[tokio::test]
+async fn g09_no_version_starves_on_mariadb() -> Outcome {
+    let database = mariadb().await?;
+    none_starves::<old::OnMariaDb, new::OnMariaDb>(&database, &database).await
+}
+
+#[tokio::test]
+async fn g09_no_version_starves_on_zookeeper() -> Outcome {
+    none_starves::<old::OnPostgres, new::OnPostgres>(&chroot().await?.url(), &postgres().await?).await
+}
+
+/// Lets one old and two new services compete, after the old version has created the tables and the fence row.
+async fn none_starves<Old, New>(locks: &str, database: &str) -> Outcome
 where
-    A: Service + Application,
-    B: Service + Application,
-    C: Service + Application,
+    Old: Service + Application,
+    New: Service + Application,
 {
-    let setup = counter::<A>(locks, database).await?;
+    let setup = counter::<Old>(locks, database).await?;
     setup.count(FairLockAndFence, "one").await?;
-    let a = A::open(locks, database, 4).await?;
-    let b = B::open(locks, database, 4).await?;
-    let c = C::open(locks, database, 4).await?;
-    let commits =
-        compete(&[(type_name::<A>(), &a), (type_name::<B>(), &b), (type_name::<C>(), &c)], needed).await?;
+
+    let old = Old::open(locks, database, 4).await?;
+    let first = New::open(locks, database, 4).await?;
+    let second = New::open(locks, database, 4).await?;
+    let commits = compete(&[("old", &old), ("first new", &first), ("second new", &second)]).await?;
+
     assert_eq!(setup.number("SELECT value FROM counter").await?, i64::from(1 + commits));
     Ok(())
 }
 
-/// Lets the named `services` compete for the path until each has its `needed` commits. Returns the total.
-async fn compete(services: &[(&str, &dyn Application)], needed: [u32; 3]) -> Outcome<u32> {
+/// Lets the named `services` compete for the path until each has [`COMMITS`] commits. Returns the total.
+async fn compete(services: &[(&str, &dyn Application)]) -> Outcome<u32> {
     let commits = vec![Cell::new(0); services.len()];
     let is_taken = Cell::new(false);
     let keep_calling = async |caller: usize| {
         let service = caller % services.len();
-        while commits.iter().zip(needed).any(|(commits, needed)| commits.get() < needed) {
+        while commits.iter().any(|commits| commits.get() < COMMITS) {
             services[service].1.count_slowly(caller < services.len(), &is_taken).await?;
             commits[service].update(|commits| commits + 1);
         }
@@ -114,15 +78,12 @@ async fn compete(services: &[(&str, &dyn Application)], needed: [u32; 3]) -> Out
 
 trait Application {
     /// Increments the counter in a transaction of the application, which sets `is_taken` from its lock until
-    /// just before its COMMIT. A version without `until_commit` always `joins` the transaction.
+    /// just before its COMMIT. The lock comes from a call that `joins` the transaction, or else from `until_commit`.
     fn count_slowly<'a>(&'a self, joins: bool, is_taken: &'a Cell<bool>) -> LocalBoxFuture<'a, Outcome>;
 }
 
 macro_rules! application {
-    // This release has no `until_commit`.
-    (v16f22fa, $($rest:ident),*) => { application!(@define v16f22fa, $($rest),*); };
-    ($($all:ident),*) => { application!(@define $($all),*, until_commit); };
-    (@define $version:ident, $zklock:ident, $name:ident, $connection:ident $(, $until_commit:ident)?) => {
+    ($version:ident, $zklock:ident, $name:ident, $connection:ident) => {
         const _: () = {
             #[$zklock::zk_lock(
                 path = "/counted/one", timeout = "60s", locks = locks, transactional(pool = outer), crate = $zklock
@@ -135,10 +96,10 @@ macro_rules! application {
                 Ok(())
             }
 
-            async fn lock(locks: &$zklock::Locks, _joins: bool, tx: &mut sqlx::$connection) -> Outcome {
-                $(if !_joins {
-                    return Ok(locks.mutex("/counted/one").timeout(SOON).$until_commit(tx).await.map(drop)?);
-                })?
+            async fn lock(locks: &$zklock::Locks, joins: bool, tx: &mut sqlx::$connection) -> Outcome {
+                if !joins {
+                    return Ok(locks.mutex("/counted/one").timeout(SOON).until_commit(tx).await.map(drop)?);
+                }
                 Ok(join(locks, tx).await?)
             }
 
@@ -161,6 +122,7 @@ macro_rules! application {
     };
 }
 
+application!(old, old_zklock, OnPostgres, PgConnection);
+application!(old, old_zklock, OnMariaDb, MySqlConnection);
 application!(new, zklock, OnPostgres, PgConnection);
 application!(new, zklock, OnMariaDb, MySqlConnection);
-linked_releases!(tests);

@@ -6,7 +6,7 @@ use crate::{
     counting::counter,
     dump::{Dump, Servers},
     support::{Outcome, mariadb, postgres, soon, sqlite},
-    versions::{CountUnder::FairLockAndFence, Service, new},
+    versions::{CountUnder::FairLockAndFence, Service, new, old},
 };
 
 const ENSEMBLE: &str = "/_c_zklock_ensemble";
@@ -21,25 +21,8 @@ fn long_chroot(zookeeper: &ZooKeeper, name: &str) -> String {
     format!("{}/{name}/{}", zookeeper.url(), "y".repeat(400))
 }
 
-macro_rules! test {
-    ($version:ident, $zklock:ident, $refusal:literal) => {
-        mod $version {
-            use crate::versions::$version::{OnMariaDb, OnPostgres, OnSqlite};
-
-            #[tokio::test]
-            async fn what_the_release_has_stored_is_taken_over() -> super::Outcome {
-                super::all_is_taken_over::<OnPostgres, OnMariaDb, OnSqlite>($refusal).await
-            }
-        }
-    };
-}
-
-#[cfg(feature = "all-releases")]
-test!(v6e8f078, zklock_6e8f078, "fenced");
-linked_releases!(test, "foreign fence");
-
 #[tokio::test]
-async fn g14_the_dumps_of_6e8f078_are_taken_over() -> Outcome {
+async fn g02_the_dumps_of_6e8f078_are_taken_over() -> Outcome {
     async fn check<New: Service>(name: &str, database: &str) -> Outcome {
         let zookeeper = ZooKeeper::start().await?;
         let locks = &long_chroot(&zookeeper, name);
@@ -54,44 +37,22 @@ async fn g14_the_dumps_of_6e8f078_are_taken_over() -> Outcome {
     check::<new::OnSqlite>("sqlite", &sqlite(&folder)).await
 }
 
-#[cfg(feature = "all-releases")]
 #[tokio::test]
-#[ignore = "writes to dev/released/dumps"]
-async fn write_missing_dumps() -> Outcome {
-    use crate::versions::v6e8f078 as old;
-
-    async fn write<Old: Service>(name: &str, database: &str) -> Outcome {
-        let zookeeper = ZooKeeper::start().await?;
-        let locks = &long_chroot(&zookeeper, name);
-        let last_token = store_rows::<Old>(locks, database).await?;
-        let servers = Servers { locks, database, zookeeper: Some(&zookeeper) };
-        Dump::of("6e8f078", name).write(&servers, &last_token).await
-    }
-
-    let folder = Folder::create("released")?;
-    write::<old::OnPostgres>("postgres", &postgres().await?).await?;
-    write::<old::OnMariaDb>("mariadb", &mariadb().await?).await?;
-    write::<old::OnSqlite>("sqlite", &sqlite(&folder)).await
-}
-
-/// `refusal` is the kind of error with which the release reports a floor that an adoption has closed.
-async fn all_is_taken_over<OldPostgres: Service, OldMariaDb: Service, OldSqlite: Service>(
-    refusal: &str,
-) -> Outcome {
+async fn g02_the_fence_rows_of_the_previous_release_are_taken_over() -> Outcome {
     // Start a new server, so that the old code creates the ensemble id.
     let zookeeper = ZooKeeper::start().await?;
     let url = zookeeper.url();
     let chroot = |name| long_chroot(&zookeeper, name);
     let folder = Folder::create("released")?;
-    is_taken_over::<OldPostgres, new::OnPostgres>(&chroot("postgres"), &postgres().await?).await?;
+    is_taken_over::<old::OnPostgres, new::OnPostgres>(&chroot("postgres"), &postgres().await?).await?;
     let ensemble = zookeeper.node(ENSEMBLE).await?.map(|node| (node.data, node.czxid));
     assert!(ensemble.is_some());
-    is_taken_over::<OldMariaDb, new::OnMariaDb>(&chroot("mariadb"), &mariadb().await?).await?;
-    is_taken_over::<OldSqlite, new::OnSqlite>(&chroot("sqlite"), &sqlite(&folder)).await?;
+    is_taken_over::<old::OnMariaDb, new::OnMariaDb>(&chroot("mariadb"), &mariadb().await?).await?;
+    is_taken_over::<old::OnSqlite, new::OnSqlite>(&chroot("sqlite"), &sqlite(&folder)).await?;
     assert_eq!(zookeeper.node(ENSEMBLE).await?.map(|node| (node.data, node.czxid)), ensemble);
     // Use no chroot here, so that a path has the same fence row on ZooKeeper as in memory.
-    is_adopted::<OldPostgres, new::OnPostgres>(&url, &postgres().await?, refusal).await?;
-    is_adopted::<OldMariaDb, new::OnMariaDb>(&url, &mariadb().await?, refusal).await
+    is_adopted::<old::OnPostgres, new::OnPostgres>(&url, &postgres().await?).await?;
+    is_adopted::<old::OnMariaDb, new::OnMariaDb>(&url, &mariadb().await?).await
 }
 
 async fn is_taken_over<Old: Service, New: Service>(locks: &str, database: &str) -> Outcome {
@@ -117,7 +78,7 @@ async fn store_rows<Old: Service>(locks: &str, database: &str) -> Outcome<(Strin
 }
 
 async fn continue_from_rows<New: Service>(locks: &str, database: &str, before: (String, String)) -> Outcome {
-    const ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path NOT LIKE 'floor:%'";
+    const ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE '/%' OR path LIKE 'sha256:%'";
     const DIGESTS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'sha256:%'";
     const FLOORS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'floor:%'";
 
@@ -145,7 +106,7 @@ async fn continue_from_rows<New: Service>(locks: &str, database: &str, before: (
 
 /// The old version locked in memory. The new version locks in `locks` and adopts the fence rows,
 /// after which the fence must refuse the old version.
-async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str, refusal: &str) -> Outcome {
+async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str) -> Outcome {
     let old = counter::<Old>("memory:", database).await?;
     for name in ["one", "another"] {
         soon("a count by the old version", old.count(FairLockAndFence, name)).await?;
@@ -156,7 +117,7 @@ async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str, ref
     soon("a count by the new version", new.count(FairLockAndFence, "one")).await?;
     assert_eq!(old.count(FairLockAndFence, "another").await.unwrap_err().kind, "foreign fence");
     // The fence also refuses the old version on a path that had no row.
-    assert_eq!(old.count(FairLockAndFence, "third").await.unwrap_err().kind, refusal);
+    assert_eq!(old.count(FairLockAndFence, "third").await.unwrap_err().kind, "foreign fence");
     assert_eq!(new.number("SELECT value FROM counter").await?, 3);
     old.close().await;
     new.close().await;

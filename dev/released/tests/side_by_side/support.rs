@@ -1,8 +1,7 @@
 use std::time::{Duration, Instant};
 
+pub(crate) use zklock_fixtures::Outcome;
 use zklock_testkit::{Chroot, Folder, MariaDb, Postgres, ZooKeeper, wait_until};
-
-pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// The deadline for every wait. Only a broken test should ever reach it.
 pub(crate) const SOON: Duration = Duration::from_mins(1);
@@ -22,7 +21,7 @@ pub(crate) async fn until(what: &str, condition: impl AsyncFnMut() -> bool) -> O
     Ok(wait_until(SOON, what, condition).await?)
 }
 
-/// Repeats a try while it fails after a second or more. Every version gives the store one second to
+/// Repeats a try while it fails after a second or more. Both versions give the store one second to
 /// reply, so such a failure may only show that the machine is slow.
 pub(crate) async fn until_answered<T, E, F>(mut attempt: impl FnMut() -> F) -> Result<T, E>
 where

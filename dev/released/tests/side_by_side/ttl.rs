@@ -31,12 +31,6 @@ macro_rules! is_resumed {
 
 #[tokio::test]
 async fn a_detached_lock_is_resumed_by_the_other_version() -> Outcome {
-    macro_rules! check {
-        ($version:ident, $zklock:ident) => {
-            is_resumed!($zklock, zklock).await??;
-            is_resumed!(zklock, $zklock).await??;
-        };
-    }
-    linked_releases!(check);
-    Ok(())
+    is_resumed!(old_zklock, zklock).await??;
+    is_resumed!(zklock, old_zklock).await?
 }

@@ -1,6 +1,6 @@
-//! `until_commit` on every supported library excludes the `transactional` calls of a release.
+//! `until_commit` on every supported library excludes the `transactional` calls of the previous release.
 
-#[path = "../../../../target/released/ce526ce/tests/until_commit/libraries.rs"]
+#[path = "../../../../tests/until_commit/libraries.rs"]
 #[allow(dead_code, reason = "these tests use only a part of the module")]
 mod libraries;
 
@@ -11,11 +11,8 @@ use self::libraries::Library;
 use crate::{
     counting::counter,
     support::{Outcome, SOON, chroot, postgres},
-    versions::{CountUnder::FairLockAndFence, Service as _},
+    versions::{CountUnder::FairLockAndFence, Service as _, old},
 };
-
-// This is the newest release that knows nothing of `until_commit`.
-use_release_or_last!(v16f22fa, zklock_16f22fa);
 
 const LIBRARIES: [Library; 6] = [
     Library::Sqlx,

@@ -2,8 +2,7 @@ use std::{any::Any, fmt};
 
 use crate::support::Outcome;
 
-/// A service that uses one version of zklock and one database. This trait covers the features that
-/// every release has.
+/// A service that uses one version of zklock and one database.
 pub(crate) trait Service: Sized {
     type Guard;
 
@@ -19,8 +18,6 @@ pub(crate) trait Service: Sized {
     fn token(guard: &Self::Guard) -> (String, String);
     /// Returns how many locks the service holds, and how many it is waiting for.
     fn holds_and_waits(&self) -> (usize, usize);
-    /// Returns the length of the fair lock's queue, including the holder.
-    async fn queue(&self) -> Outcome<usize>;
 
     /// Increments the counter with a separate read and write, so that overlapping calls lose updates.
     async fn count(&self, lock: CountUnder, name: &str) -> Result<(), Refused>;
@@ -41,12 +38,19 @@ pub(crate) enum CountUnder {
     UnfairLock,
 }
 
-/// The error of a locked call, from any version of zklock.
+/// The error of a locked call, from either version of zklock.
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) kind: &'static str,
     pub(crate) is_retryable: bool,
     text: String,
+}
+
+impl Refused {
+    /// Returns the error of a body that has failed by itself.
+    pub(crate) fn by_body(text: impl ToString) -> Self {
+        Self { kind: "body", is_retryable: false, text: text.to_string() }
+    }
 }
 
 impl fmt::Display for Refused {
@@ -59,7 +63,7 @@ impl std::error::Error for Refused {}
 
 impl From<zklock::sqlx::Error> for Refused {
     fn from(error: zklock::sqlx::Error) -> Self {
-        Self { kind: "query in the body", is_retryable: false, text: error.to_string() }
+        Self::by_body(error)
     }
 }
 
@@ -168,10 +172,6 @@ macro_rules! service {
                 (now.held.len(), now.waiting.len())
             }
 
-            async fn queue(&self) -> crate::support::Outcome<usize> {
-                Ok(self.locks.inspect("/held/fair").await?.len())
-            }
-
             async fn count(
                 &self,
                 lock: crate::versions::CountUnder,
@@ -210,10 +210,6 @@ macro_rules! service {
 
 /// Expands to the `LocksBuilder` that [`Service::open`] describes.
 macro_rules! builder {
-    // This release cannot store locks in a database.
-    (zklock_6e8f078, $locks:expr, $database:expr, $pool:expr) => {
-        zklock_6e8f078::Locks::builder($locks).pool($pool)
-    };
     ($zklock:ident, $locks:expr, $database:expr, $pool:expr) => {
         if $locks == $database {
             $zklock::Locks::database($pool)
@@ -234,7 +230,5 @@ macro_rules! increment {
     }};
 }
 
-#[cfg(feature = "all-releases")]
-version!(v6e8f078, zklock_6e8f078);
-linked_releases!(version);
+version!(old, old_zklock);
 version!(new, zklock);

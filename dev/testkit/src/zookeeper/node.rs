@@ -8,6 +8,8 @@ pub struct Node {
     pub czxid: i64,
     /// The id of the transaction that last changed the node's data.
     pub mzxid: i64,
+    /// The time at which the node was created, in milliseconds since 1970.
+    pub ctime: i64,
     /// How many times the data has been changed since the node was created.
     pub version: i32,
     /// The id of the owning session, or 0 if the node is not ephemeral. ZooKeeper uses special

@@ -127,11 +127,11 @@ impl Session {
         let mut answer = Reader(&answer);
         let data = answer.bytes()?.to_vec();
         let (czxid, mzxid) = (answer.long()?, answer.long()?);
-        let (_ctime, _mtime) = (answer.long()?, answer.long()?);
+        let (ctime, _mtime) = (answer.long()?, answer.long()?);
         let (version, _cversion, _aversion) = (answer.int()?, answer.int()?, answer.int()?);
         let ephemeral_owner = answer.long()?;
         let (_length, children) = (answer.int()?, answer.int()?);
-        Ok(Some(Node { data, czxid, mzxid, version, ephemeral_owner, children }))
+        Ok(Some(Node { data, czxid, mzxid, ctime, version, ephemeral_owner, children }))
     }
 
     /// Returns the sorted names of a node's children, or an empty list if the node does not exist.

@@ -3,6 +3,7 @@
 use std::{cell::Cell, time::Duration};
 
 use tokio::{sync::oneshot, try_join};
+use zklock_testkit::{Direction, Proxy};
 
 use super::{
     Site,
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::{
     counting::count,
-    releases::linked_versions,
+    once,
     support::{Outcome, postgres, until, until_answered},
     versions::{CountUnder::FairLockAndFence, Service},
 };
@@ -158,17 +159,88 @@ async fn transaction_excludes(a: &impl FullService, b: &impl FullService, id: u3
 
 /// Tries a transactional call, and returns whether it got `Busy`.
 async fn is_busy(service: &impl FullService, id: u32) -> Outcome<bool> {
-    let attempt = || async {
-        match service.transaction(id, Some(Duration::ZERO), Box::pin(async {})).await {
-            // Each repeat would be just as late, so `until_answered` must not see this error.
-            Err(error) if error.kind == "busy" && service.may_report_busy_late() => Ok(true),
-            result => result.map(|_| false),
-        }
-    };
+    let attempt = || service.transaction(id, Some(Duration::ZERO), Box::pin(async {}));
     match until_answered(attempt).await {
         Err(error) if error.kind == "busy" => Ok(true),
-        result => Ok(result?),
+        result => Ok(result.map(|_| false)?),
     }
+}
+
+/// Waiters of both versions get a fair lock in the order of their requests.
+pub(super) async fn waiters_keep_their_order<A: FullService, B: FullService>(site: &Site) -> Outcome {
+    const PATH: &str = "/ordered";
+
+    let a = A::connect(site, "a").await?;
+    let b = B::connect(site, "b").await?;
+    let held = a.take(Kind::Mutex, PATH).await?;
+    let has_served_b = Cell::new(false);
+
+    let second = async {
+        let guard = b.take(Kind::Mutex, PATH).await?;
+        has_served_b.set(true);
+        B::release(guard).await
+    };
+    let third = async {
+        until("B to queue up", async || a.sees_queued("b", PATH).await).await?;
+        let guard = a.take(Kind::Mutex, PATH).await?;
+        assert!(has_served_b.get(), "A has overtaken B");
+        A::release(guard).await
+    };
+    let first = async {
+        until("A to wait again", async || a.holds_and_waits() == (1, 1)).await?;
+        A::release(held).await
+    };
+    try_join!(second, third, first)?;
+    close(a, b).await
+}
+
+/// `A` loses its lock without noticing, and `B` commits under that lock. The fence must then refuse `A`.
+pub(super) async fn stale_holder_is_fenced<A: FullService, B: FullService>(site: &Site) -> Outcome {
+    const PATH: &str = "/counted/one";
+
+    // The proxy keeps the news of the loss from `A`. SQLite sends none, so `A` learns it from its next heartbeat.
+    let proxy = if site.locks.starts_with("sqlite:") { None } else { Some(Proxy::start(&site.locks).await?) };
+    let locks = proxy.as_ref().map_or(site.locks.clone(), |proxy| proxy.url(&site.locks));
+    let a = A::connect_unaware(&locks, &site.database).await?;
+    let b = B::connect(site, "b").await?;
+    a.execute("CREATE TABLE counter (value BIGINT NOT NULL)").await?;
+    a.execute("INSERT INTO counter VALUES (0)").await?;
+    a.count(FairLockAndFence, "one").await?;
+
+    // If `A` notices its loss before the fence does, the round is repeated.
+    for commits in 2.. {
+        // Without a connection, `A` cannot begin its transaction after the grant.
+        let borrowed = a.borrow_connection().await?;
+        let stale = async { Ok(a.count(FairLockAndFence, "one").await.expect_err("`A` has lost its lock")) };
+        let overtake = async {
+            until("the grant", async || a.holds_and_waits() == (1, 0)).await?;
+            proxy.iter().for_each(|proxy| proxy.black_hole(Direction::Both));
+            b.break_lock(PATH).await?;
+            b.count(FairLockAndFence, "one").await?;
+            drop(borrowed);
+            Outcome::Ok(())
+        };
+        let (refused, ()) = try_join!(stale, overtake)?;
+        proxy.iter().for_each(Proxy::let_through);
+
+        assert_eq!(b.number("SELECT value FROM counter").await?, commits);
+        if refused.kind == "fenced" {
+            break;
+        }
+        assert_eq!(refused.kind, "lost", "{refused}");
+    }
+    close(a, b).await
+}
+
+/// A key commits once in every form of record, whichever version gets it first.
+pub(super) async fn keys_run_once<A: FullService, B: FullService>(site: &Site) -> Outcome {
+    let a = A::connect(site, "a").await?;
+    let b = B::connect(site, "b").await?;
+
+    once::store_records(&a).await?;
+    once::continue_from_records(&b).await?;
+    once::race(&a, &b).await?;
+    close(a, b).await
 }
 
 /// `A` stores a fence row, a `once` record and a number of permits, and stops. `B` must continue from
@@ -194,7 +266,8 @@ pub(super) async fn store_data<A: FullService>(site: &Site) -> Outcome<(String, 
 }
 
 pub(super) async fn continue_from_data<B: FullService>(site: &Site, before: (String, String)) -> Outcome {
-    const FENCE_ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path NOT LIKE 'floor:%'";
+    const FENCE_ROWS: &str =
+        "SELECT count(*) FROM zklock_fence WHERE path LIKE '%/payments/%' OR path LIKE '%/counted/kept'";
 
     let b = B::connect(site, "b").await?;
     assert_eq!(b.number(FENCE_ROWS).await?, 2, "the payment and the count have each left a fence row");
@@ -222,7 +295,7 @@ pub(super) async fn continue_from_data<B: FullService>(site: &Site, before: (Str
     Ok(())
 }
 
-/// Processes of all versions increment one counter. Half of them are unfenced and always wait in the
+/// Processes of both versions increment one counter. Half of them are unfenced and always wait in the
 /// queue. The others take transaction locks where the store has them.
 pub(super) async fn processes_count_exactly<Observer: Service>(site: &Site) -> Outcome {
     // SQLite runs one transaction at a time, so a counter there would be exact even without a lock.
@@ -230,7 +303,7 @@ pub(super) async fn processes_count_exactly<Observer: Service>(site: &Site) -> O
         if site.database.starts_with("sqlite:") { postgres().await? } else { site.database.clone() };
     let locks = site.locks.trim_end_matches("?mode=rwc");
     let both_tasks = |version| [(version, "fair lock"), (version, "fair lock and fence")];
-    let roles: Vec<_> = linked_versions().into_iter().flat_map(both_tasks).collect();
+    let roles: Vec<_> = ["old", "new"].into_iter().flat_map(both_tasks).collect();
     count::<Observer>(locks, &database, &roles).await
 }
 
@@ -240,7 +313,7 @@ fn assert_grows(before: &(String, String), after: &(String, String)) {
     assert!(before.1 < after.1, "{after:?} was granted after {before:?}");
 }
 
-async fn close(a: impl Service, b: impl Service) -> Outcome {
+pub(super) async fn close(a: impl Service, b: impl Service) -> Outcome {
     a.close().await;
     b.close().await;
     Ok(())

@@ -1,18 +1,30 @@
-//! Today's code continues from the dumps of older releases.
+//! Today's code continues from the committed dumps.
 
 use tokio::time::timeout;
+use zklock::sqlx::{self, PgPool};
 use zklock_testkit::ZooKeeper;
 
-use super::{Site, cases, service::FullService};
+use super::{
+    Site,
+    cases::{self, continue_from_data},
+    jobs,
+    service::FullService,
+};
 use crate::{
     dump::{Dump, Servers},
+    once,
     support::{Outcome, SOON, postgres},
-    versions::{self, new},
+    versions::{CountUnder::FairLockAndFence, Service as _, new, old},
 };
 
-/// Defines the test of each dump of one release, and the ignored test that writes these dumps.
+/// The release that `old` links, under which `write_missing_dumps` stores its dumps.
+const PREVIOUS_RELEASE: &str = "d339b5d";
+
+const UNUSED_ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE writer = 'unused'";
+
+/// Defines a test that runs `$check` for each dump of one release.
 macro_rules! dumps {
-    ($version:ident, $release:literal, $($store:ident: $service:ident),+) => {
+    ($version:ident, $release:literal, $check:ident, $($store:ident: $service:ident),+) => {
         mod $version {
             use super::*;
 
@@ -21,43 +33,125 @@ macro_rules! dumps {
 
                 #[tokio::test]
                 async fn g14_the_dump_is_taken_over() -> Outcome {
-                    is_taken_over::<new::$service>($release, stringify!($store)).await
+                    for migrate in [true, false] {
+                        let site = Site { migrate, ..empty_site(stringify!($store)).await? };
+                        let last_token = Dump::of($release, stringify!($store)).restore(&servers(&site)).await?;
+                        timeout(SOON, $check::<new::$service>(&site, last_token)).await??;
+                    }
+                    Ok(())
                 }
             })+
-
-            #[cfg(feature = "all-releases")]
-            #[tokio::test]
-            #[ignore = "writes to dev/released/dumps"]
-            async fn write_missing_dumps() -> Outcome {
-                $(write::<versions::$version::$service>($release, stringify!($store)).await?;)+
-                Ok(())
-            }
         }
     };
 }
 
 dumps!(
-    v5800c38, "5800c38",
+    v5800c38, "5800c38", continue_from_data,
     zookeeper: OnPostgres, redis: OnPostgres, postgres: OnPostgres, mariadb: OnMariaDb, sqlite: OnSqlite
 );
 // These releases introduced the three versions of the PostgreSQL function.
-dumps!(v16cb9a2, "16cb9a2", postgres: OnPostgres);
-dumps!(v16f22fa, "16f22fa", postgres: OnPostgres);
-dumps!(v8911db0, "8911db0", postgres: OnPostgres);
+dumps!(v16cb9a2, "16cb9a2", continue_beside_functions, postgres: OnPostgres);
+dumps!(v16f22fa, "16f22fa", continue_beside_functions, postgres: OnPostgres);
+dumps!(v8911db0, "8911db0", continue_beside_functions, postgres: OnPostgres);
+dumps!(
+    vd339b5d, "d339b5d", continue_from_data_and_records,
+    zookeeper: OnPostgres, redis: OnPostgres, redis_with_prefix: OnSqlite,
+    postgres: OnPostgres, mariadb: OnMariaDb, sqlite: OnSqlite
+);
 
-async fn is_taken_over<New: FullService>(release: &str, store: &str) -> Outcome {
-    for migrate in [true, false] {
-        let site = Site { migrate, ..empty_site(store).await? };
-        let last_token = Dump::of(release, store).restore(&servers(&site)).await?;
-        timeout(SOON, cases::continue_from_data::<New>(&site, last_token)).await??;
-    }
+/// Also checks that the stored functions still exist afterwards, because a running process may call them.
+async fn continue_beside_functions<New: FullService>(site: &Site, last_token: (String, String)) -> Outcome {
+    let pool = PgPool::connect(&site.database).await?;
+    let functions = || {
+        sqlx::query_scalar::<_, String>("SELECT proname::text FROM pg_proc WHERE proname LIKE 'zklock%'")
+            .fetch_all(&pool)
+    };
+    let before = functions().await?;
+    assert!(!before.is_empty());
+
+    continue_from_data::<New>(site, last_token).await?;
+
+    let after = functions().await?;
+    assert!(before.iter().all(|name| after.contains(name)), "{before:?} has become {after:?}");
     Ok(())
 }
 
-async fn write<Old: FullService>(release: &str, store: &str) -> Outcome {
+async fn continue_from_data_and_records<New: FullService>(
+    site: &Site,
+    last_token: (String, String),
+) -> Outcome {
+    continue_from_data::<New>(site, last_token).await?;
+
+    let new = New::connect(site, "new").await?;
+    once::continue_from_records(&new).await?;
+    jobs::continue_from_records(&new).await?;
+    if site.database.starts_with("mysql:") {
+        // The row belongs to another store, so it would refuse this call if it had no mark.
+        assert_eq!(new.number(UNUSED_ROWS).await?, 1);
+        new.count(FairLockAndFence, "unused").await?;
+        assert_eq!(new.number(UNUSED_ROWS).await?, 0);
+    }
+    new.close().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_the_dumped_copy_of_the_ensemble_id_outlives_the_roots_id() -> Outcome {
+    const ROOT_ID: &str = "/_c_zklock_ensemble";
+
+    let site = empty_site("zookeeper").await?;
+    let servers = servers(&site);
+    let last_token = Dump::of("d339b5d", "zookeeper").restore(&servers).await?;
+
+    let zookeeper = servers.zookeeper.ok_or("the site has no ZooKeeper")?;
+    assert!(zookeeper.delete_node(ROOT_ID).await?);
+    zookeeper.create_node(ROOT_ID, b"0b5c2f0e-6d1a-4c57-9a43-7e8f1d2c3b4a").await?;
+
+    timeout(SOON, continue_from_data::<new::OnPostgres>(&site, last_token)).await?
+}
+
+#[tokio::test]
+#[ignore = "writes to dev/released/dumps"]
+async fn write_missing_dumps() -> Outcome {
+    write::<old::OnPostgres>("zookeeper").await?;
+    write::<old::OnPostgres>("redis").await?;
+    write::<old::OnSqlite>("redis_with_prefix").await?;
+    write::<old::OnPostgres>("postgres").await?;
+    write::<old::OnMariaDb>("mariadb").await?;
+    write::<old::OnSqlite>("sqlite").await
+}
+
+async fn write<Old: FullService>(store: &str) -> Outcome {
+    let dump = Dump::of(PREVIOUS_RELEASE, store);
+    if dump.exists() {
+        return Ok(());
+    }
+
     let site = empty_site(store).await?;
+    let old = Old::connect(&site, "old").await?;
+    let job_starts = jobs::store_records(&old).await?;
+    once::store_records(&old).await?;
+    old.close().await;
+    if site.database.starts_with("mysql:") {
+        leave_an_unused_row(&site.database).await?;
+    }
+
     let last_token = cases::store_data::<Old>(&site).await?;
-    Dump::of(release, store).write(&servers(&site), &last_token).await
+    dump.write(&servers(&site), &last_token, &job_starts).await
+}
+
+/// Lets a service with its locks in memory roll back the first transaction on a path.
+async fn leave_an_unused_row(database: &str) -> Outcome {
+    let old = old::OnMariaDb::open("memory:", database, 2).await?;
+
+    // On a slow machine the second connection may be too late to create the row, so repeat the call.
+    while old.number(UNUSED_ROWS).await? == 0 {
+        let mut tx = old.pool.begin().await?;
+        old.locks.mutex("/counted/unused").timeout(SOON).until_commit(&mut tx).await?;
+        tx.rollback().await?;
+    }
+    old.close().await;
+    Ok(())
 }
 
 async fn empty_site(store: &str) -> Outcome<Site> {
@@ -68,6 +162,7 @@ async fn empty_site(store: &str) -> Outcome<Site> {
             Ok(Site::new(format!("{}/shop", server.url()), postgres().await?, server))
         }
         "redis" => Site::redis().await,
+        "redis_with_prefix" => Site::redis_with_prefix().await,
         "postgres" => Site::postgres().await,
         "mariadb" => Site::mariadb().await,
         "sqlite" => Site::sqlite().await,

@@ -1,33 +1,41 @@
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use zklock::sqlx::{self, Connection as _};
+use zklock_fixtures::jobs::YEAR;
 
 use super::Site;
 use crate::{
-    support::Outcome,
-    versions::{Refused, Service, builder},
+    once::Keys,
+    support::{Outcome, SOON},
+    versions::{Refused, builder},
 };
 
-/// Extends [`Service`] with the features that 5800c38 added.
-pub(super) trait FullService: Service {
+/// A service with all that the checks on every store need.
+pub(super) trait FullService: Keys {
     /// Creates all tables from the SQL that this version gives to operators.
     async fn create_tables(site: &Site) -> Outcome;
     /// Connects under `identity`, which the other version sees in the queue.
     async fn connect(site: &Site, identity: &str) -> Outcome<Self>;
+    /// Connects to the store at `locks` with a long session, so that the service does not soon notice a lost lock.
+    /// The pool has one connection, and every lock goes through the store's queue.
+    async fn connect_unaware(locks: &str, database: &str) -> Outcome<Self>;
 
     async fn take(&self, kind: Kind, path: &str) -> Outcome<Self::Guard>;
     async fn try_take(&self, kind: Kind, path: &str) -> Outcome<Option<Self::Guard>>;
     /// Returns whether the store has a queue entry of `identity` for `path`.
     async fn sees_queued(&self, identity: &str, path: &str) -> bool;
     async fn set_permits(&self, path: &str, permits: u32) -> Outcome;
+    /// Takes `path` away from its holder, as an operator would.
+    async fn break_lock(&self, path: &str) -> Outcome;
 
     /// Awaits `body` in a fenced transaction under the lock `/tx/{id}`, and returns the token.
     async fn transaction(&self, id: u32, wait: Option<Duration>, body: Body<'_>) -> Result<String, Refused>;
-    /// Returns whether a transactional try waits for a second if the holder has not yet committed the
-    /// path's fence row.
-    fn may_report_busy_late(&self) -> bool;
-    /// Adds `amount` to the counter once for each `key`, and returns the new value of the counter.
-    async fn pay(&self, key: &str, amount: i64) -> Result<i64, Refused>;
+
+    /// Calls a yearly job with three attempts, and returns whether it has run. Its body awaits `body`, and then
+    /// fails unless it `succeeds`.
+    async fn job(&self, path: &str, succeeds: bool, body: Body<'_>) -> Result<bool, Refused>;
+    /// Returns the start, the attempt and the outcome in the record of a job.
+    async fn job_record(&self, path: &str) -> Outcome<(SystemTime, u32, String)>;
 }
 
 pub(super) type Body<'a> = std::pin::Pin<Box<dyn Future<Output = ()> + 'a>>;
@@ -43,25 +51,7 @@ pub(super) enum Kind {
 
 macro_rules! full_service {
     ($version:ident, $zklock:ident, $name:ident, $database:ident, $connection:ident) => {
-        // A `once` record stores the full name of its function, and any other function is refused
-        // that key. An unnamed constant gives `pay` the same name in both versions. The dumps
-        // contain that name too.
         const _: () = {
-            #[$zklock::zk_lock(
-                path = "/payments/{key}", once = "{key}", same = "{amount}", timeout = "60s", locks = locks,
-                transactional, crate = $zklock
-            )]
-            async fn pay(
-                locks: &$zklock::Locks,
-                key: &str,
-                amount: i64,
-                #[tx] tx: &mut sqlx::$connection,
-            ) -> Result<i64, Refused> {
-                let update = format!("UPDATE counter SET value = value + {amount}");
-                sqlx::query(sqlx::AssertSqlSafe(update)).execute(&mut *tx).await?;
-                Ok(sqlx::query_scalar("SELECT value FROM counter").fetch_one(&mut *tx).await?)
-            }
-
             #[$zklock::zk_lock(
                 path = "/tx/{id}", timeout = "60s", wait = wait, locks = locks, transactional, crate = $zklock
             )]
@@ -110,6 +100,12 @@ macro_rules! full_service {
                     Ok(Self { locks: builder.default_timeout(None).default_wait(None).connect().await?, pool })
                 }
 
+                async fn connect_unaware(locks: &str, database: &str) -> Outcome<Self> {
+                    let pool = sqlx::pool::PoolOptions::new().max_connections(1).connect(database).await?;
+                    let builder = $zklock::Locks::builder(locks).pool(pool.clone()).transaction_locks(false);
+                    Ok(Self { locks: builder.session_timeout(SOON).default_wait(None).connect().await?, pool })
+                }
+
                 async fn take(&self, kind: Kind, path: &str) -> Outcome<Self::Guard> {
                     Ok(lock(&self.locks, kind, path).acquire().await?)
                 }
@@ -129,6 +125,13 @@ macro_rules! full_service {
                     Ok(self.locks.set_permits(path, permits).await?)
                 }
 
+                async fn break_lock(&self, path: &str) -> Outcome {
+                    let admin = self.locks.admin();
+                    let holder = admin.show(path).await?.holders.pop().ok_or("the path has no holder")?;
+                    assert!(admin.break_lock(&holder).await?);
+                    Ok(())
+                }
+
                 async fn transaction(
                     &self,
                     id: u32,
@@ -138,21 +141,27 @@ macro_rules! full_service {
                     transaction(&self.locks, id, wait, body).await
                 }
 
-                fn may_report_busy_late(&self) -> bool {
-                    (stringify!($version), stringify!($database)) == ("v5800c38", "Postgres")
+                async fn job(&self, path: &str, succeeds: bool, body: Body<'_>) -> Result<bool, Refused> {
+                    let job = self.locks.mutex(path).timeout(SOON).wait(SOON).once_per(YEAR).attempts(3);
+                    job.run(async |_| {
+                        body.await;
+                        if succeeds { Ok(()) } else { Err(Refused::by_body("the job fails")) }
+                    })
+                    .await
                 }
 
-                async fn pay(&self, key: &str, amount: i64) -> Result<i64, Refused> {
-                    pay(&self.locks, key, amount).await
+                async fn job_record(&self, path: &str) -> Outcome<(SystemTime, u32, String)> {
+                    let record = self.locks.admin().job(path).await?.ok_or("the job has no record")?;
+                    Ok((record.started, record.attempt, record.outcome.to_string()))
                 }
             }
         };
     };
 }
 
-linked_releases!(full_service, OnPostgres, Postgres, PgConnection);
-linked_releases!(full_service, OnMariaDb, MySql, MySqlConnection);
-linked_releases!(full_service, OnSqlite, Sqlite, SqliteConnection);
+full_service!(old, old_zklock, OnPostgres, Postgres, PgConnection);
+full_service!(old, old_zklock, OnMariaDb, MySql, MySqlConnection);
+full_service!(old, old_zklock, OnSqlite, Sqlite, SqliteConnection);
 full_service!(new, zklock, OnPostgres, Postgres, PgConnection);
 full_service!(new, zklock, OnMariaDb, MySql, MySqlConnection);
 full_service!(new, zklock, OnSqlite, Sqlite, SqliteConnection);
