@@ -1,10 +1,12 @@
 //! `doctor` while commits wait, on replicas, and on Group Replication.
 
+use std::time::Duration;
+
 use zklock::{
     Locks,
     sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, PgConnection, raw_sql},
 };
-use zklock_testkit::{MariaDb, MySqlGroup, Postgres, wait_until};
+use zklock_testkit::{Direction, MariaDb, MySqlGroup, Postgres, Proxy, wait_until};
 
 use crate::{
     doctor::{expect, findings},
@@ -98,25 +100,52 @@ async fn a_synchronous_standby_is_named_only_while_it_does_not_reply() {
 }
 
 #[tokio::test]
+async fn a_procedure_that_keeps_committing_is_no_stall() {
+    const BACKFILL: &str = "CREATE TABLE batches (id serial); CREATE PROCEDURE backfill() LANGUAGE plpgsql \
+                            AS 'BEGIN LOOP INSERT INTO batches DEFAULT VALUES; COMMIT; END LOOP; END'";
+
+    let site = Site::new(Store::Sqlite).await;
+    let primary = Postgres::builder().setting("synchronous_commit", "on").start().await.unwrap();
+    let url = primary.url();
+    create_tables(&url).await;
+    let link = Proxy::start(&url).await.unwrap();
+    let _standby = Postgres::builder().standby_of(&link.url(&url)).start().await.unwrap();
+    for sql in [BACKFILL, "ALTER SYSTEM SET synchronous_standby_names = '*'", "SELECT pg_reload_conf()"] {
+        primary.sql(&url, sql).await.unwrap();
+    }
+    wait_for_row(&primary, "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'").await;
+
+    // With this delay, the procedure spends nearly all its time waiting for the standby.
+    link.delay(Duration::from_millis(20), Direction::Both);
+    start_on_postgres(&url, "CALL backfill()").await;
+    wait_for_row(&primary, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+
+    let found = findings(&site, &url).await;
+    assert!(!found.iter().any(|line| line.contains(" replication: ")), "{found:#?}");
+}
+
+#[tokio::test]
 async fn a_missing_semi_synchronous_replica_is_named() {
     let site = Site::new(Store::Sqlite).await;
     let server = MariaDb::builder().option("--log-bin=log").option("--rpl-semi-sync-master-timeout=3600000");
     let server = server.start().await.unwrap();
     let url = server.create_database("shop").await.unwrap();
     create_tables(&url).await;
-    server
-        .sql(&url, &format!("{SILENT_ON_MYSQL}; SET GLOBAL rpl_semi_sync_master_enabled = ON"))
-        .await
-        .unwrap();
+    let service = "CREATE USER shop@'127.0.0.1'; GRANT ALL ON * TO shop@'127.0.0.1'";
+    let setup = format!("{SILENT_ON_MYSQL}; {service}; SET GLOBAL rpl_semi_sync_master_enabled = ON");
+    server.sql(&url, &setup).await.unwrap();
 
     start_on_mysql(&url, "INSERT INTO zklock_path VALUES ('/a')").await;
     let waiting = "SELECT 1 FROM information_schema.PROCESSLIST WHERE STATE LIKE '%semi-sync%' AND TIME >= 2";
     let is_waiting = async || !server.sql(&url, waiting).await.unwrap().is_empty();
     wait_until(DEADLINE, "a waiting commit", is_waiting).await.unwrap();
 
-    let found = findings(&site, &url).await;
-    expect(&found, &["error replication: commits are waiting for a semi-synchronous replica"]);
-    expect_no_blame(&found);
+    // The service's login does not see the connection that waits.
+    for url in [url.replace("root@", "shop@"), url] {
+        let found = findings(&site, &url).await;
+        expect(&found, &["error replication: commits are waiting for a semi-synchronous replica"]);
+        expect_no_blame(&found);
+    }
 }
 
 #[tokio::test]

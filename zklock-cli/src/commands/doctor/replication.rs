@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zklock::{
     __private::Topology,
-    sqlx::{self, Connection, PgConnection},
+    sqlx::{self, Connection, MySqlConnection, PgConnection},
 };
 
 use super::{
@@ -98,15 +98,16 @@ const STANDBY: Check = Check {
 /// the default of `synchronous_commit`, so that default counts only if `is_data` says that this is another database.
 ///
 /// Any role sees the rows of `pg_stat_replication`, but only a privileged one sees their `sync_state`. The wait
-/// events show a standby that is connected but silent. A role sees at least those of its own backends.
+/// events show a standby that is connected but silent. A role sees at least those of its own backends. A wait is
+/// identified by its transaction, because one statement can commit many times, as a procedure does.
 fn stalls_on_postgres(is_data: bool) -> String {
     format!(
-        "SELECT 'the server needs a synchronous standby and has none, so commits wait', NULL AS statement \
+        "SELECT 'the server needs a synchronous standby and has none, so commits wait', NULL AS wait \
          WHERE current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery() \
          AND (current_setting('synchronous_commit') NOT IN ('off', 'local') OR NOT {is_data}) \
          AND NOT EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IS NULL OR sync_state <> 'async') \
-         UNION ALL SELECT 'commits are waiting for a synchronous standby', concat(pid, ' ', query_start) \
-         FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY statement NULLS FIRST"
+         UNION ALL SELECT 'commits are waiting for a synchronous standby', concat_ws(' ', pid, backend_xid, xact_start) \
+         FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY wait NULLS FIRST"
     )
 }
 
@@ -124,7 +125,9 @@ async fn find_on_postgres(report: &mut Report, url: &str, is_data: bool) -> sqlx
 const READ_ONLY: Check = Check {
     level: Level::Error,
     name: "replica",
-    query: "SELECT 'the server of --database is read-only' FROM DUAL WHERE @@global.read_only",
+    // `read_only` is a word on MariaDB 12, and a number elsewhere.
+    query: "SELECT 'the server of --database is read-only' FROM DUAL \
+            WHERE CONCAT(@@global.read_only) NOT IN ('0', 'OFF')",
     advice: USE_PRIMARY,
 };
 
@@ -139,26 +142,50 @@ async fn find_on_mysql(report: &mut Report, url: &str, is_data: bool) -> sqlx::R
         sql::run(report, &mut connection, &[READ_ONLY]).await;
     }
 
-    let (state, awaited, advice) = if let Topology::Group { .. } = Topology::read(&mut connection).await? {
-        match connection.value(LOST_MAJORITY).await {
-            Ok(message) if message.is_empty() => {}
-            Ok(message) => return Ok(Some(Stall { message, advice: RESTORE_GROUP })),
-            Err(error) => {
-                report.skipped(CHECK, format_args!("the members of the group cannot be read: {error}"));
-            }
-        }
-        ("waiting for handler commit", "the group, which may have lost its majority", RESTORE_GROUP)
-    } else {
-        ("Waiting for semi-sync ACK%", "a semi-synchronous replica", RESTORE_STANDBY)
+    let stall = match Topology::read(&mut connection).await? {
+        Topology::Group { .. } => find_in_group(report, &mut connection).await?,
+        _ => find_semi_synchronous(&mut connection).await?,
     };
+    let _ = connection.close().await;
+    Ok(stall)
+}
 
+async fn find_in_group(report: &mut Report, connection: &mut MySqlConnection) -> sqlx::Result<Option<Stall>> {
     // A login sees at least its own connections. `TIME` excludes a connection that commits often but briefly. The
     // server's own threads can keep showing the state of their last commit.
-    let waiting = format!(
-        "SELECT ID FROM information_schema.PROCESSLIST \
-         WHERE STATE LIKE '{state}' AND TIME >= 2 AND USER <> 'system user' AND INFO IS NOT NULL"
-    );
-    let is_stalled = !connection.lasting_rows(&waiting).await?.is_empty();
-    let _ = connection.close().await;
-    Ok(is_stalled.then(|| Stall { message: format!("commits are waiting for {awaited}"), advice }))
+    const WAITING: &str = "SELECT ID FROM information_schema.PROCESSLIST \
+        WHERE STATE = 'waiting for handler commit' AND TIME >= 2 AND USER <> 'system user' AND INFO IS NOT NULL";
+
+    match connection.value(LOST_MAJORITY).await {
+        Ok(message) if message.is_empty() => {}
+        Ok(message) => return Ok(Some(Stall { message, advice: RESTORE_GROUP })),
+        Err(error) => report.skipped(CHECK, format_args!("the members of the group cannot be read: {error}")),
+    }
+
+    let is_stalled = !connection.lasting_rows(WAITING).await?.is_empty();
+    let message = "commits are waiting for the group, which may have lost its majority".to_owned();
+    Ok(is_stalled.then_some(Stall { message, advice: RESTORE_GROUP }))
+}
+
+/// Reports a stall if commits wait for a replica, and none of them ends during a pause.
+///
+/// The process list would not do. Only the first waiting commit shows that state, and it may belong to another login.
+async fn find_semi_synchronous(connection: &mut MySqlConnection) -> sqlx::Result<Option<Stall>> {
+    let Some(ended) = ended_waits(connection).await? else { return Ok(None) };
+    connection.pause().await?;
+
+    let is_stalled = ended_waits(connection).await? == Some(ended);
+    let message = "commits are waiting for a semi-synchronous replica".to_owned();
+    Ok(is_stalled.then_some(Stall { message, advice: RESTORE_STANDBY }))
+}
+
+/// Returns how many commits have ended their wait for a replica, or `None` if no commit is waiting.
+async fn ended_waits(connection: &mut MySqlConnection) -> sqlx::Result<Option<u64>> {
+    // The names of these counters continue with `master` or `source`, depending on the server's plugin.
+    let counters = connection.rows("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync%'").await?;
+    let sum = |suffix: &str| -> u64 {
+        let rows = counters.iter().filter(|row| row.first().is_some_and(|name| name.ends_with(suffix)));
+        rows.filter_map(|row| row.last()?.parse::<u64>().ok()).sum()
+    };
+    Ok((sum("_wait_sessions") > 0).then(|| sum("_yes_tx") + sum("_no_tx")))
 }

@@ -74,11 +74,16 @@ pub(super) trait Sample: Query {
     /// The SQL function that sleeps. The server could close a connection that was idle instead.
     const SLEEP: &str;
 
+    /// Waits for [`LASTING`].
+    async fn pause(&mut self) -> sqlx::Result<()> {
+        self.rows(&format!("SELECT {}({})", Self::SLEEP, LASTING.as_secs())).await.map(drop)
+    }
+
     /// Returns the rows that `query` selects both now and after [`LASTING`].
     async fn lasting_rows(&mut self, query: &str) -> sqlx::Result<Vec<Vec<String>>> {
         let mut rows = self.rows(query).await?;
         if !rows.is_empty() {
-            self.rows(&format!("SELECT {}({})", Self::SLEEP, LASTING.as_secs())).await?;
+            self.pause().await?;
             let later = self.rows(query).await?;
             rows.retain(|row| later.contains(row));
         }
