@@ -192,6 +192,34 @@ async fn g12_a_recovery_that_ends_during_the_check_still_decides_the_error() -> 
 }
 
 #[tokio::test]
+async fn g05_a_stuck_connection_is_ended_although_it_is_listed_as_busy() -> Outcome {
+    let url = Server::shared().await?.create_database("busy").await?;
+    let mut shop = Shop::at(&url).await?;
+    let second = Proxy::start(&url).await?;
+    shop.locks = Locks::builder("memory:").pool(MySqlPool::connect(&second.url(&url)).await?).await?;
+    shop.timeout = SHORT;
+
+    let mut outer = shop.pool.begin().await?;
+    let id = number(&mut outer, "SELECT CONNECTION_ID()").await?;
+    let listed = format!("SELECT count(*) FROM information_schema.PROCESSLIST WHERE ID = {id}");
+    let mut observer = shop.direct.acquire().await?;
+
+    let reply = shop.proxy.hold_reply("RELEASE SAVEPOINT", 1);
+    // The server gives this reply for a connection whose command is `Busy`.
+    let busy = second.replace_request("FROM information_schema.PROCESSLIST WHERE ID", 1, "SELECT 0, 1");
+    let kill = async {
+        let is_gone = async || number(&mut observer, &listed).await.is_ok_and(|count| count == 0);
+        let killed = until("the kill", is_gone).await;
+        reply.release();
+        killed
+    };
+    let (result, killed) = tokio::join!(shop.call(Form::Joined, &mut outer, 1, Then::Succeed), kill);
+
+    assert!(result.is_err() && busy.has_fired(), "{result:?}");
+    killed
+}
+
+#[tokio::test]
 async fn the_log_says_why_a_connection_could_not_be_ended() -> Outcome {
     log::start();
     let shop = Shop::with_timeout(SHORT).await?;

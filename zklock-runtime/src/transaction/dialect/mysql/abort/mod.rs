@@ -165,16 +165,30 @@ enum Activity {
 }
 
 /// Returns what the connection `id` is doing.
+///
+/// MariaDB lists the command `Busy` if another thread has locked the connection's data, which says nothing about
+/// the connection. The question is then repeated. See `list_callback` in MariaDB's `sql_show.cc`.
+/// `g05_a_stuck_connection_is_ended_although_it_is_listed_as_busy` in `tests/unwell/cases/stuck.rs` imitates this.
 async fn read_activity(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Activity> {
+    const MAX_QUESTIONS: u32 = 50;
+
     // After `KILL QUERY`, MariaDB shows even an idle connection as killed.
     let text = format!(
-        "SELECT COMMAND IN ('Sleep', 'Killed') AND INFO IS NULL FROM information_schema.PROCESSLIST WHERE ID = {id}"
+        "SELECT COMMAND IN ('Sleep', 'Killed') AND INFO IS NULL, COMMAND = 'Busy' \
+         FROM information_schema.PROCESSLIST WHERE ID = {id}"
     );
-    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
 
-    let Some(row) = rows.first() else { return Ok(Activity::Unlisted) };
-    let is_idle: bool = row.try_get_unchecked(0)?;
-    Ok(if is_idle { Activity::Idle } else { Activity::Busy })
+    for _ in 0..MAX_QUESTIONS {
+        let rows = raw_sql(AssertSqlSafe(text.clone())).fetch_all(&mut *connection).await?;
+        let Some(row) = rows.first() else { return Ok(Activity::Unlisted) };
+        let is_idle: bool = row.try_get_unchecked(0)?;
+        let is_hidden: bool = row.try_get_unchecked(1)?;
+        if !is_hidden {
+            return Ok(if is_idle { Activity::Idle } else { Activity::Busy });
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    Ok(Activity::Busy)
 }
 
 /// Opens a separate connection, with a lock wait timeout and isolation level that do not depend on
