@@ -165,11 +165,16 @@ impl Store for Sessions {
 
     /// Reports the health from the connection and the heartbeats, and not from the lease's expiry
     /// time. Only writes extend the lease, so the lease of a healthy but idle session runs out.
+    /// Every session counts, because a call goes to a later one whenever the earlier ones are full.
     fn health(&self) -> Health {
-        match &*self.first.common.current.borrow() {
-            Current::Live(session) if session.lease.is_connected() && session.may_ask() => Health::Ready,
-            _ => Health::Disconnected,
-        }
+        let is_ready = |store: &ZooKeeper| match &*store.common.current.borrow() {
+            Current::Live(session) => session.lease.is_connected() && session.may_ask(),
+            Current::None(_) | Current::Closed => false,
+        };
+
+        let more = self.more.opened.lock();
+        let are_ready = is_ready(&self.first) && more.iter().flatten().all(is_ready);
+        if are_ready { Health::Ready } else { Health::Disconnected }
     }
 
     fn resume(&self, request: Request, id: Uuid) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
@@ -247,6 +252,11 @@ mod tests {
         /// Returns the number of sessions.
         pub(crate) fn count(&self) -> usize {
             1 + self.more.opened.lock().as_ref().map_or(0, Vec::len)
+        }
+
+        /// Adds a session that was opened elsewhere.
+        pub(crate) fn add(&self, session: ZooKeeper) {
+            self.more.opened.lock().as_mut().unwrap().push(session);
         }
     }
 }

@@ -2,14 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use zklock_testkit::{ZooKeeper as Server, wait_until};
+use zklock_testkit::{Proxy, ZooKeeper as Server, wait_until};
 
 use super::support::{PATIENT, Peer, SOON, chroot, config, fair, release, request, unfair, until, within};
 use crate::{
     background::{clock::Tick, thread::Background},
+    observe::Health,
     store::{
         Store,
-        zookeeper::{config::Config, sessions::Sessions},
+        zookeeper::{config::Config, sessions::Sessions, store::ZooKeeper},
     },
 };
 
@@ -42,6 +43,24 @@ async fn servers_survive_the_end_of_a_process_that_has_thousands_of_locks() {
     server.restart().await.unwrap();
     let next = Peer::connect(&server.url(), "b").await;
     release(next.lock(&format!("/{long}0")).await).await;
+}
+
+#[tokio::test]
+async fn the_health_covers_every_session() {
+    let (server, chroot) = chroot("health").await;
+    let proxy = Proxy::start(server.connect_string()).await.unwrap();
+    let background = Arc::new(Background::start().unwrap());
+    let deadline = Tick::now() + PATIENT;
+    let locks = Sessions::connect(background.clone(), config(&chroot.url(), "a"), deadline).await.unwrap();
+    let behind_proxy = config(&chroot.via(proxy.addr()).url(), "a");
+    locks.add(ZooKeeper::connect(background, behind_proxy, deadline).await.unwrap());
+    until("both sessions are ready", async || locks.health() == Health::Ready).await;
+
+    proxy.refuse();
+    proxy.cut();
+    until("the second session is missed", async || locks.health() == Health::Disconnected).await;
+    proxy.heal().unwrap();
+    until("the second session is back", async || locks.health() == Health::Ready).await;
 }
 
 #[tokio::test]
