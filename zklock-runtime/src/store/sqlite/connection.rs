@@ -239,7 +239,7 @@ fn copy_access(data: &fs::Metadata, file: &Path) -> io::Result<()> {
 /// Reads the fence table in the application's database. Returns the lock store id (ensemble) of the
 /// most recently used row, and the run (the first four bytes) of that store's highest token.
 /// Returns `None` if there is no such row or the table cannot be read.
-async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
+pub(super) async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
     let options = data.clone().read_only(true).create_if_missing(false);
     let mut connection = outlined(options.connect()).await.ok()?;
 

@@ -26,6 +26,11 @@ pub(crate) trait JobServer: Server {
     /// Whether requests may use the lock connection if no other can be opened.
     const MAY_USE_LOCK_CONNECTION: bool = true;
 
+    /// Prepares a new connection for the records, before its first request.
+    fn prepare(&self, _connection: &mut Self::Connection) -> impl TryFuture<(), Self::Error> {
+        async { Ok(()) }
+    }
+
     /// Applies `change` to the number under `key`, in one round trip. Returns the number that is
     /// stored afterwards, and the server's time in milliseconds since 1970.
     fn exchange(

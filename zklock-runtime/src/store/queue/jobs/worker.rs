@@ -144,14 +144,20 @@ impl<S: JobServer> Worker<S> {
 
     async fn connect(&mut self) -> Result<Route<S::Connection>, Error> {
         let limit = self.connect_limits.next_pause();
-        let attempt = connect(&*self.server, connecting(Purpose::Call, self.session_timeout));
+        let server = &*self.server;
+        let attempt = async {
+            let (mut connection, _) =
+                connect(server, connecting(Purpose::Call, self.session_timeout)).await?;
+            outlined(server.prepare(&mut connection)).await.map_err(|error| convert(error, server))?;
+            Ok(connection)
+        };
         let result = timeout(limit, attempt).await;
         if result.is_ok() {
             self.connect_limits = TIME_LIMITS;
         }
 
         match result.unwrap_or_else(|_| Err(self.shared.unavailable(limit))) {
-            Ok((connection, _)) => Ok(Route::Own(connection)),
+            Ok(connection) => Ok(Route::Own(connection)),
             Err(error) if S::MAY_USE_LOCK_CONNECTION && self.shared.lease().is_connected() => {
                 log!(info: %error, "cannot open a second connection for the records of jobs, so zklock uses \
                     the lock connection for now");

@@ -1,10 +1,12 @@
 //! Stores the records of jobs in `zklock_permits`.
 
+mod stamp;
+
 use std::time::UNIX_EPOCH;
 
 use sqlx::{Row, query};
 
-use super::{Sqlite, connection::Connection};
+use super::{Sqlite, address::Location, connection::Connection};
 use crate::{
     error::Error,
     store::{
@@ -25,6 +27,13 @@ const READ: &str = "SELECT CAST(permits AS text) FROM zklock_permits WHERE path 
 impl JobServer for Sqlite {
     /// The `PRAGMA` of a write would slow down all later locks, and a file has no login that could expire.
     const MAY_USE_LOCK_CONNECTION: bool = false;
+
+    async fn prepare(&self, connection: &mut Connection) -> sqlx::Result<()> {
+        match self.location {
+            Ok(Location::File(_)) => stamp::update(connection, &self.data, self.migrate).await,
+            _ => Ok(()),
+        }
+    }
 
     async fn exchange(
         connection: &mut Connection,
@@ -51,10 +60,7 @@ mod tests {
     use sqlx::sqlite::SqliteConnectOptions;
 
     use super::*;
-    use crate::store::{
-        queue::server::{Connecting, Purpose, Server},
-        sqlite::address::Location,
-    };
+    use crate::store::queue::server::{Connecting, Purpose, Server};
 
     #[tokio::test]
     async fn a_record_is_synced_to_disk_although_its_connection_does_not_sync_locks() {
