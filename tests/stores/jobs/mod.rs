@@ -8,4 +8,6 @@ mod outcomes;
 mod overtaken;
 mod recipe;
 mod records;
+mod redis_copies;
 mod requests;
+mod sqlite_stamp;

@@ -58,7 +58,7 @@ async fn the_lock_connection_does_not_wait_for_a_locked_record(store: Store) -> 
 
 #[tokio::test]
 async fn a_success_is_stored_after_the_password_has_expired() -> Outcome {
-    let server = running_redis(&[]).await?;
+    let server = running_redis(&["--appendonly", "yes"]).await?;
     server.command("ACL SETUSER shop on >token ~* &* +@all")?;
     let locks = with_long_limits(&format!("redis://shop:token@127.0.0.1:{}", server.port())).await?;
     let body = async |_: &_| {
@@ -133,6 +133,8 @@ async fn an_outcome_that_is_never_stored_does_not_keep_the_lock() -> Outcome {
 #[tokio::test]
 async fn only_records_in_use_return_to_a_crashed_redis_before_it_grants_locks() -> Outcome {
     let server = running_redis(&[]).await?;
+    // The restart undoes this setting, so the server loses its records.
+    server.command("CONFIG SET appendonly yes")?;
     // After the crash, Redis grants no locks for longer than this test waits.
     let locks = with_long_limits(&server.url()).await?;
     assert!(runs(yearly(&locks, "/finished")).await?);

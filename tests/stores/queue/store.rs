@@ -71,7 +71,7 @@ impl Store {
     }
 
     pub(crate) async fn redis() -> Outcome<Self> {
-        let server = running_redis(&[]).await?;
+        let server = running_redis(&["--appendonly", "yes"]).await?;
         Ok(Self { url: server.url(), server: Server::Redis(Box::new(server)) })
     }
 

@@ -161,19 +161,24 @@ async fn an_unreadable_job_is_named_and_hides_no_other() {
 }
 
 #[tokio::test]
-async fn doctor_notes_job_records_without_appendonly() {
+async fn a_redis_without_appendonly_refuses_jobs_and_doctor_says_so() {
+    const CURE: &str = "CONFIG SET appendonly yes";
     let mut site = Site::new(Store::Sqlite).await;
     let server = Redis::start(&[]).await.unwrap();
     site.url = server.url();
     server.backdate(&site.url).unwrap();
-    let has_note =
-        async || finish(site.zklock("doctor")).await.expect_code(0).stdout.contains("appendonly yes");
+    let has_advice = async |code| finish(site.zklock("doctor")).await.expect_code(code).stdout.contains(CURE);
 
-    assert!(!has_note().await);
+    assert!(!has_advice(0).await);
+    finish(site.run(JOB, "touch ran")).await.expect_code(125).expect_message(CURE);
+    assert!(!site.file("ran").exists());
+
+    server.command(CURE).unwrap();
     finish(site.run(JOB, "true")).await.expect_code(0);
-    assert!(has_note().await);
-    server.command("CONFIG SET appendonly yes").unwrap();
-    assert!(!has_note().await);
+    assert!(!has_advice(0).await);
+
+    server.command("CONFIG SET appendonly no").unwrap();
+    assert!(has_advice(1).await);
 }
 
 /// Stores the given value for each path.

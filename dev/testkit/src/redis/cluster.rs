@@ -84,6 +84,8 @@ impl RedisCluster {
     async fn start_node(&self) -> Result<Redis, Error> {
         // A validity factor of 0 lets a replica take over however long it has been disconnected.
         let settings = ["--cluster-node-timeout", "60000", "--cluster-replica-validity-factor", "0"];
+        // Jobs need `appendonly` on a primary without a replica.
+        let settings = [&settings[..], &["--appendonly", "yes"]].concat();
         Redis::start_cluster_node(self.certificates.as_ref(), &settings).await
     }
 

@@ -132,10 +132,10 @@ impl Redis {
         }
     }
 
-    /// Returns the server that all tests of this process share.
+    /// Returns the server that all tests of this process share. It has `appendonly`, which jobs need.
     pub async fn shared() -> Result<&'static Self, Error> {
         static SHARED: OnceCell<Redis> = OnceCell::const_new();
-        SHARED.get_or_try_init(async || Self::start(&[]).await).await
+        SHARED.get_or_try_init(async || Self::start(&["--appendonly", "yes"]).await).await
     }
 
     /// Returns the port that the server listens on at 127.0.0.1.
@@ -219,7 +219,7 @@ impl Redis {
         Ok(())
     }
 
-    /// Kills the server and restarts it with the data of the last `SAVE`, if there was one.
+    /// Kills the server and restarts it with the data of its append-only file or its last `SAVE`, if any.
     pub async fn restart(&self) -> Result<(), Error> {
         self.server.restart().await
     }

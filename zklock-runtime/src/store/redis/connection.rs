@@ -37,6 +37,8 @@ pub(super) struct Connection {
     listens_for: Option<(Uuid, String)>,
     /// The SHA-1 digest under which the server has cached the [`BATCH`] script.
     batch_digest: String,
+    /// Whether the connection only writes back the records of jobs that the server has lost.
+    pub(super) is_for_repair: bool,
 }
 
 impl Connection {
@@ -50,6 +52,7 @@ impl Connection {
             keys,
             listens_for: None,
             batch_digest: String::new(),
+            is_for_repair: false,
         })
     }
 
@@ -70,6 +73,11 @@ impl Connection {
         self.quorum
             .as_ref()
             .map_or(Tick::NEVER, |quorum| quorum.confirmed_at().unwrap_or(Tick::from_nanos(0)))
+    }
+
+    /// Returns whether the address names sentinels or a cluster.
+    pub(super) fn follows_failovers(&self) -> bool {
+        self.quorum.is_some()
     }
 
     /// Returns the sentinels' configuration epoch, or `None` without sentinels.

@@ -4,14 +4,38 @@
 
 -- The first key is the sorted set, such as `zklock:line`. The first argument is an unused session id.
 local PERMITS = string.sub(KEYS[1], 1, -5) .. 'permits'
-local field, from, to = ARGV[2], ARGV[3], ARGV[4]
+local field, from, to, required_copy = ARGV[2], ARGV[3], ARGV[4], ARGV[5]
 
 local function is_number(text)
   return string.match(text, '^[1-9]%d*$') and (#text < 19 or #text == 19 and text <= '9223372036854775807')
 end
 
+-- Returns whether a counter or flag of INFO is zero. Hosted servers forbid CONFIG, and some also omit fields of
+-- INFO or forbid it in scripts. Only a server that reports the lack of both copies is refused.
+local function is_zero(section, name)
+  local info = redis.pcall('INFO', section)
+  return type(info) == 'string' and string.find(info, '\n' .. name .. ':0\r', 1, true) ~= nil
+end
+
+-- Returns an error if the server lacks the required copy. It keeps the backlog for `repl-backlog-ttl`, an hour by
+-- default, after its last replica has left or after its own promotion.
+local function missing_copy()
+  if required_copy == 'none' or not is_zero('persistence', 'aof_enabled')
+      or not is_zero('replication', 'connected_slaves') then
+    return nil
+  elseif is_zero('replication', 'repl_backlog_active') then
+    return 'NOCOPY the server has neither `appendonly` nor a replica'
+  elseif required_copy == 'current' then
+    return 'REPLICAAWAY no job can start until a replica connects again, or `appendonly` is turned on'
+  end
+end
+
 local stored = redis.call('HGET', PERMITS, field)
 if to and (not stored or stored == from or to == '0' and not is_number(stored)) then
+  local refusal = missing_copy()
+  if refusal then
+    return redis.error_reply(refusal)
+  end
   redis.call('HSET', PERMITS, field, to)
   stored = to
 end

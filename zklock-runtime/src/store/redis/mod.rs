@@ -258,7 +258,7 @@ impl Server for Redis {
     }
 
     fn is_transient(error: &RedisError) -> bool {
-        error.code() == Some("NOSCRIPT")
+        matches!(error.code(), Some("NOSCRIPT" | job::REPLICA_AWAY))
     }
 
     fn is_refusal(error: &RedisError) -> bool {

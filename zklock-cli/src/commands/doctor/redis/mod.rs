@@ -120,7 +120,7 @@ fn check_server(report: &mut Report, info: &InfoDict) {
     }
 }
 
-/// Reports job records that a crash would lose. Locks need no persistence, so a server without jobs passes.
+/// Reports a server without `appendonly` that has job records. Locks need no persistence.
 async fn check_persistence(
     report: &mut Report,
     connection: &mut MultiplexedConnection,
@@ -138,11 +138,20 @@ async fn check_persistence(
         let (next, records): (u64, Vec<redis::Value>) = scan.query_async(connection).await?;
 
         if !records.is_empty() {
+            let (level, consequence) = if info.get::<u32>("connected_slaves") == Some(0) {
+                (Level::Error, "Without a replica, jobs are refused.")
+            } else {
+                (Level::Note, "A job can run twice if the server restarts before a replica has taken over.")
+            };
+            let advice = format!(
+                "{consequence} Run `CONFIG SET appendonly yes`, and then add that setting to the server's \
+                 configuration."
+            );
             report.add(
-                Level::Note,
+                level,
                 "persistence",
                 "the server has records of jobs, but `appendonly` is off",
-                "A crash loses the records since the last snapshot, so a job can run twice. Set `appendonly yes`.",
+                &advice,
             );
         }
 
