@@ -39,7 +39,9 @@ async fn g14_the_example_of_a_web_service_pays_once() -> Outcome {
     tokio::spawn(async move { axum::serve(listener, router).await });
 
     assert_eq!(request(service, None, PAYMENT).await?.0, 400);
-    assert_eq!(request(service, Some(""), PAYMENT).await?.0, 400);
+    for blank in ["", r#""""#, r#"" ""#, "''"] {
+        assert_eq!(request(service, Some(blank), PAYMENT).await?.0, 400, "{blank}");
+    }
     let first = request(service, Some("a"), PAYMENT).await?;
     assert_eq!(first.0, 200, "{first:?}");
     assert_eq!(request(service, Some("a"), PAYMENT).await?, first);

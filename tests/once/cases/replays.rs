@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use zklock::{Error, track_replay, zk_lock};
 use zklock_fixtures::{Outcome, Problem, log, until};
 
@@ -100,7 +101,10 @@ async fn g14_a_stored_result_of_another_type_does_not_run_the_body_again() -> Ou
     let repeat =
         once().run(&bank.pool, async |tx: &mut Connection| super::bank::pay(tx, "key", 1).await).await;
     let Err(Problem::Lock(error @ Error::Config { .. })) = repeat else { panic!("{repeat:?}") };
-    assert!(error.to_string().contains("cannot be read as the current return type"), "{error}");
+    assert!(error.to_string().contains("has committed, but its stored result cannot be read"), "{error}");
+    assert!(error.may_have_committed() && !error.is_retryable(), "{error}");
+    let (_, detail) = <(StatusCode, String)>::from(error);
+    assert!(detail.contains("has already taken effect"), "{detail}");
     assert_eq!((bank.count("payments").await?, bank.count("zklock_once").await?), (0, 1));
     Ok(())
 }

@@ -10,10 +10,10 @@ use axum::{
 use crate::error::{Error, KEY_HEADER};
 
 /// An axum extractor for the `Idempotency-Key` header. It implements `Display`, so a handler can
-/// name it in a template, as in `once = "{account} {key}"`.
+/// name it in a template, as in `key = "{account} {key}"`.
 ///
 /// The request must have exactly one such header, with 1 to 255 printable ASCII characters that are
-/// not all spaces. Any other request is rejected with [`Error::InvalidKey`] and the status 400.
+/// not all spaces or quotes. Any other request is rejected with [`Error::InvalidKey`] and the status 400.
 /// The key is the header's exact text, including any quotes.
 ///
 /// An `Option<IdempotencyKey>` is `None` if the header is missing. It still rejects an invalid header.
@@ -68,7 +68,8 @@ impl FromStr for IdempotencyKey {
     type Err = Error;
 
     fn from_str(key: &str) -> Result<Self, Error> {
-        if key.trim().is_empty() {
+        // The header's specification puts the key in quotes, so a client without a key may send `""`.
+        if key.chars().all(|c| c.is_whitespace() || matches!(c, '"' | '\'')) {
             Err(invalid(key, "it is empty or blank"))
         } else if !key.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
             Err(invalid(key, "it has a character that is not printable ASCII"))

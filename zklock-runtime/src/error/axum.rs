@@ -89,7 +89,12 @@ impl Error {
                 "The request needs one Idempotency-Key header with 1 to 255 printable ASCII characters."
             }
             Self::InvalidKey { .. } => "The idempotency key is not valid.",
-            Self::KeyReused { .. } => "The idempotency key was already used for a different request.",
+            Self::KeyReused { .. } => {
+                "A different request with this idempotency key has already taken effect."
+            }
+            _ if self.is_about(Topic::StoredResult) => {
+                "The request has already taken effect, but its result is not available."
+            }
             _ if self.is_about(Topic::ListLength) => "A list in the request is empty or too long.",
             _ if self.is_invalid_identifier() => "An identifier in the request is not valid.",
             _ => match (self.may_client_retry(), self.may_have_committed()) {

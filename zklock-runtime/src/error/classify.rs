@@ -3,7 +3,7 @@
 #[cfg(feature = "sqlx")]
 use super::FailedAttempt;
 use super::{
-    Cause, Error,
+    Cause, Error, Topic,
     outcome::{Ending, Repeat},
 };
 use crate::path::LockPath;
@@ -147,6 +147,10 @@ impl Error {
     /// assert_eq!(status(&zklock::Error::for_test("busy")), "failed");
     /// ```
     pub fn may_have_committed(&self) -> bool {
+        if self.is_about(Topic::StoredResult) {
+            return true;
+        }
+
         // Inside `retry_if`, the result describes the attempt, which does not repeat the commits of the calls around it.
         #[cfg(feature = "sqlx")]
         if FailedAttempt::with(|attempt| !attempt.would_repeat_commit(self)) {

@@ -111,8 +111,7 @@ impl Error {
             }
             Self::KeyReused { path, key, reason, .. } => write!(
                 f,
-                "the idempotency key {:?} of the call under lock \"{path}\" was already used for a different \
-                 request: {reason}; use a new key for each new request",
+                "the idempotency key {:?} of the call under lock \"{path}\" was already used: {reason}",
                 excerpt(key)
             ),
             Self::JobFailed { path, attempts, interrupted, .. } => {

@@ -246,8 +246,8 @@ pub enum Error {
         #[doc(hidden)]
         outcome: Outcome,
     },
-    /// The idempotency key of a call with `once` was already used by another function, or with
-    /// different `same` values. This call changed nothing.
+    /// The idempotency key of a call with `once` has already committed in another function, under
+    /// another path, or with different `same` values. This call changed nothing.
     #[non_exhaustive]
     KeyReused {
         /// The path that was locked.

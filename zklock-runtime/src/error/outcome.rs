@@ -54,6 +54,9 @@ pub(crate) enum Topic {
     Fairness,
     /// `Config`: a list of paths is empty or too long.
     ListLength,
+    /// `Config`: the record of an idempotency key proves a commit, but its result cannot be read.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no record"))]
+    StoredResult,
     /// `Refused` or `Unavailable`: the user or its secret is a likely cause.
     #[cfg_attr(not(any(feature = "sqlx", feature = "redis")), allow(dead_code, reason = "no such login"))]
     Login,

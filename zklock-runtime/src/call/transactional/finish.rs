@@ -130,9 +130,6 @@ async fn roll_back<DB: Database>(
             ))
         }
         Report::Error(error) => {
-            if end == End::Repeat {
-                set_replayed(false);
-            }
             let error = transaction::after_rollback(hold, error, is_undone);
             let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
             fail(call, error, is_repeatable)

@@ -11,7 +11,7 @@ use crate::{
         chain,
         granted::{Call, end},
     },
-    error::{Cause, Error, Outcome},
+    error::{Cause, Error, Outcome, Topic},
     handle::locks::Locks,
     observe::log,
     transaction::{
@@ -241,10 +241,12 @@ fn decode_record<R>(
 
     (codec.replay)(record).map_err(|error| {
         Error::config(format!(
-            "the stored result for the `once` key {key:?} of lock \"{path}\" cannot be read as the \
-             current return type of `{}`; keep that type compatible with stored results: {error}",
+            "the first call with the `once` key {key:?} of lock \"{path}\" has committed, but its stored result \
+             cannot be read as the current return type of `{}`; keep that type compatible with stored results: \
+             {error}",
             once.function
         ))
+        .about(Topic::StoredResult)
     })
 }
 

@@ -120,9 +120,10 @@ impl Facts {
     }
 
     /// Returns a loss of the lock of which the body's error may be a symptom. A `timeout` that has passed during
-    /// a slow rollback cannot have caused that error.
+    /// a slow rollback cannot have caused that error. A stored result proves its commit with or without the lock.
     fn relevant_loss(&self) -> Option<&Error> {
-        self.loss.as_ref().filter(|loss| !(self.has_ended_in_time && matches!(loss, Error::Overrun { .. })))
+        let loss = self.loss.as_ref().filter(|_| self.end != End::Repeat);
+        loss.filter(|loss| !(self.has_ended_in_time && matches!(loss, Error::Overrun { .. })))
     }
 }
 
@@ -236,7 +237,8 @@ mod tests {
             (&["repeat", "undone"], "Repeated", true, Certain),
             (&["repeat", "undone", "old snapshot", "stale read"], "Repeated", true, Certain),
             (&["repeat", "undone", "break"], "Repeated", true, Certain),
-            (&["repeat", "undone", "lost"], "lost", true, Certain),
+            (&["repeat", "undone", "lost"], "Repeated", true, Certain),
+            (&["repeat", "undone", "timeout", "late body"], "Repeated", true, Certain),
         ];
 
         for &(events, report, is_undone, rollback) in table {
