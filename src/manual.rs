@@ -77,7 +77,6 @@ pub mod operating {
         failovers: "operating/failovers.md",
         restoring_and_moving: "operating/restoring-and-moving.md",
         upgrading: "operating/upgrading.md",
-        older_releases: "operating/older-releases.md",
     }
 }
 

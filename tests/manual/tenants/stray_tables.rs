@@ -72,7 +72,7 @@ async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged()
     tokio::join!(one.close(), other.close());
 
     // The second run stands for a repeat after an interruption.
-    let [_, merge, find_doubles] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
+    let [_, _, merge, find_doubles] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
     server.sql(&url, merge).await?;
     server.sql(&url, merge).await?;
     let doubles = server.sql(&url, find_doubles).await?;
@@ -129,7 +129,7 @@ async fn a_tenant_with_all_tables_of_its_own_keeps_its_converted_keys_and_its_jo
     Box::pin(bill(&old, &mut runs)).await?;
     old.close().await;
 
-    let [convert, merge, _] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
+    let [_, convert, merge, _] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
     server.sql(&url, convert).await?;
     server.sql(&url, merge).await?;
 

@@ -6,7 +6,6 @@ mod messages;
 mod outages;
 mod outcomes;
 mod overtaken;
-mod recipe;
 mod records;
 mod redis_copies;
 mod requests;
