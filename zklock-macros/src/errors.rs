@@ -62,32 +62,10 @@ pub(crate) fn suggestion(word: &str, known: &[&str]) -> String {
 fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     known
         .iter()
-        .map(|known| (distance(word, known), *known))
+        .map(|known| (strsim::osa_distance(word, known), *known))
         .filter(|&(distance, known)| distance <= 1 + known.len().max(word.len()) / 4)
         .min_by_key(|&(distance, _)| distance)
         .map(|(_, known)| known)
-}
-
-/// Returns the edit distance between two words. Swapping two adjacent characters counts as one
-/// edit.
-fn distance(from: &str, to: &str) -> usize {
-    let from: Vec<char> = from.chars().collect();
-    let to: Vec<char> = to.chars().collect();
-
-    let mut before: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=to.len()).collect();
-    for (i, &a) in from.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, &b) in to.iter().enumerate() {
-            let mut best = (row[j] + 1).min(last[j + 1] + 1).min(last[j] + usize::from(a != b));
-            if i > 0 && j > 0 && a == to[j - 1] && from[i - 1] == b {
-                best = best.min(before[j - 1] + 1);
-            }
-            row.push(best);
-        }
-        before = std::mem::replace(&mut last, row);
-    }
-    last[to.len()]
 }
 
 #[cfg(test)]
@@ -101,6 +79,5 @@ mod tests {
         assert_eq!(nearest("fiar", &known), Some("fair"));
         assert_eq!(nearest("timout", &known), Some("timeout"));
         assert_eq!(nearest("retries", &known), None);
-        assert_eq!(distance("", "wait"), 4);
     }
 }

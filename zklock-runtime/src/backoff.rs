@@ -31,7 +31,8 @@ impl Backoff {
 /// Returns a random duration between zero and `longest`.
 #[cfg(any(feature = "zookeeper", feature = "sqlx"))]
 pub(crate) fn jitter(longest: Duration) -> Duration {
-    // The first 32 bits of a version 4 UUID are random, so no random number generator is needed.
+    // The first 32 bits of a version 4 UUID come from the operating system. A generator with its own state, such
+    // as `fastrand`, would give all forked children of a process the same pauses.
     longest.mul_f64(f64::from(uuid::Uuid::new_v4().as_fields().0) / f64::from(u32::MAX))
 }
 

@@ -42,7 +42,6 @@ mod call_limit;
 mod collect;
 mod error;
 mod handle;
-mod hex;
 mod hold;
 mod kind;
 mod logging;

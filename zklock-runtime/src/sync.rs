@@ -8,6 +8,9 @@ use tokio::sync::Notify;
 ///
 /// Locks are released in destructors, which also run during a panic. If those destructors panicked
 /// on a poisoned mutex, the process would abort.
+///
+/// `parking_lot` has no poisoning either, but it keeps the waiters of all mutexes in one global table. A
+/// forked child can inherit a locked part of that table, and would then hang on a mutex of its own.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(std::sync::Mutex<T>);
 

@@ -1,12 +1,8 @@
 //! Turns a panic in a future into an error, so that a long-lived task can go on.
 
-use std::{
-    any::Any,
-    future::poll_fn,
-    panic::{AssertUnwindSafe, catch_unwind},
-    pin::pin,
-    task::Poll,
-};
+use std::{any::Any, panic::AssertUnwindSafe};
+
+use futures_util::FutureExt as _;
 
 /// Runs `future`. If it panics, this function drops it and returns a message that starts with `subject`.
 pub(crate) fn catch_panic<T>(
@@ -24,12 +20,7 @@ pub(crate) async fn catch_panic_with<T>(
     future: impl Future<Output = T>,
     describe: impl Fn(Option<&str>) -> String,
 ) -> Result<T, String> {
-    let mut future = pin!(future);
-    poll_fn(move |context| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
-        Ok(poll) => poll.map(Ok),
-        Err(payload) => Poll::Ready(Err(describe(message_of(&*payload)))),
-    })
-    .await
+    AssertUnwindSafe(future).catch_unwind().await.map_err(|payload| describe(message_of(&*payload)))
 }
 
 fn message_of(payload: &(dyn Any + Send)) -> Option<&str> {

@@ -19,7 +19,6 @@ pub(crate) mod locks;
 #[cfg(feature = "sqlx")]
 pub(crate) mod mixed_use;
 pub(crate) mod runtime_end;
-mod runtime_id;
 mod shutdown;
 #[cfg(feature = "sqlx")]
 pub(crate) mod waiting_room;

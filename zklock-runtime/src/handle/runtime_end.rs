@@ -25,9 +25,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::{runtime::Handle, sync::watch, task::AbortHandle};
+use tokio::{
+    runtime::{Handle, Id as RuntimeId},
+    sync::watch,
+    task::AbortHandle,
+};
 
-use super::runtime_id::RuntimeId;
 use crate::{boxed::boxed, store::Store, sync::Mutex};
 
 /// How long the end of one runtime waits in total, for all `Locks` together.
@@ -104,7 +107,7 @@ impl PendingReleases {
     /// runtime is already ending, this method waits for them itself.
     pub(crate) fn finish_before_runtime_ends(self: &Arc<Self>) {
         let Ok(handle) = Handle::try_current() else { return };
-        let Some(id) = RuntimeId::of(&handle) else { return };
+        let id = handle.id();
 
         let mut runtimes = self.runtimes.lock();
         if let Some(runtime) = runtimes.iter().find(|runtime| runtime.id == id) {
@@ -142,8 +145,7 @@ impl PendingReleases {
     /// Returns the idle task of the current runtime. Call this method before the store closes.
     pub(super) fn current_idle_task(&self) -> Option<IdleTask> {
         let runtime = Handle::try_current().ok()?;
-        let id = RuntimeId::of(&runtime)?;
-        let task = self.idle_tasks.lock().get(&id)?.clone();
+        let task = self.idle_tasks.lock().get(&runtime.id())?.clone();
         let earlier_count = runtime.metrics().num_alive_tasks();
         Some(IdleTask { task, runtime, earlier_count })
     }

@@ -223,7 +223,7 @@ fn write_value(path: &mut String, raw: &str, is_separator: impl Fn(char) -> bool
 
         if path.len() - start > MAX_VALUE {
             path.truncate(cut);
-            let _ = write!(path, "~{}", crate::hex::encode(&Sha256::digest(raw)));
+            let _ = write!(path, "~{}", hex::encode(Sha256::digest(raw)));
             return;
         }
     }

@@ -45,7 +45,7 @@ pub(crate) fn of(paths: &Paths) -> LockPath {
         return room;
     }
 
-    let suffix = format!("{SUFFIX} {:.HASH_LENGTH$})", crate::hex::encode(&Sha256::digest(paths.name())));
+    let suffix = format!("{SUFFIX} {:.HASH_LENGTH$})", hex::encode(Sha256::digest(paths.name())));
     let first = paths.first().as_str();
     LockPath(format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into())
 }

@@ -205,7 +205,7 @@ proptest! {
             .zip(&read)
             .map(|(value, read)| match read {
                 Read::Whole(_) => Read::Whole(value.as_bytes().to_vec()),
-                Read::Hash(_) => Read::Hash(crate::hex::encode(&Sha256::digest(value))),
+                Read::Hash(_) => Read::Hash(hex::encode(Sha256::digest(value))),
             })
             .collect();
         prop_assert_eq!(read, expected);

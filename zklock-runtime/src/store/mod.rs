@@ -8,6 +8,7 @@
 //! - `lazy` stands in for one of these stores until it has connected, and `last_cause` records
 //!   what delays a connection. `logged_failures` decides which failures to connect are logged.
 //! - `job` defines the record that each store keeps for a job with `once_per`.
+//! - `pem_file` and `crypto` prepare TLS connections.
 //!
 //! Every store keeps the same promises: one holder at a time (G1), no orphaned queue entries (G8),
 //! FIFO order for fair locks (G9) and bounded waits (G13). A store also issues the fencing tokens
@@ -44,6 +45,8 @@ mod logged_failures;
 pub(crate) mod memory;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
+#[cfg(any(feature = "redis", feature = "zookeeper-tls"))]
+mod pem_file;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 #[cfg(any(feature = "sqlx", feature = "redis"))]

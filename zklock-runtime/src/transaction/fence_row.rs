@@ -134,7 +134,7 @@ pub(super) fn key(path: &str) -> String {
     if path.len() <= LONGEST {
         return path.to_owned();
     }
-    format!("sha256:{}", crate::hex::encode(&Sha256::digest(path.as_bytes())))
+    format!("sha256:{}", hex::encode(Sha256::digest(path.as_bytes())))
 }
 
 pub(crate) const FLOOR: &str = "floor:";

@@ -263,7 +263,7 @@ fn stored(text: &str) -> String {
     if text.len() <= LONGEST && !text.contains('\0') && !text.starts_with(HASHED) {
         return text.to_owned();
     }
-    format!("{HASHED}{}", crate::hex::encode(&Sha256::digest(text.as_bytes())))
+    format!("{HASHED}{}", hex::encode(Sha256::digest(text.as_bytes())))
 }
 
 const HASHED: &str = "sha256:";

@@ -1,9 +1,9 @@
 //! Handles text that people type, for the library and the `zklock` command. This is not a public API.
 //!
-//! `slip` recognizes common typing mistakes, and `percent` decodes escapes. Before a message repeats
-//! any input, `secrets` removes passwords and `length` shortens it. `reader` selects the advice that
-//! the reader of a message can follow. `sqlite_file` finds the file that an SQLite address names, and
-//! `pem` recognizes certificate files that were saved in another form.
+//! `url` splits an address, `slip` recognizes common typing mistakes, and `percent` decodes escapes.
+//! Before a message repeats any input, `secrets` removes passwords and `length` shortens it. `reader`
+//! selects the advice that the reader of a message can follow. `sqlite_file` finds the file that an
+//! SQLite address names, and `pem` recognizes certificate files that were saved in another form.
 
 mod length;
 mod pem;
@@ -13,9 +13,11 @@ mod secrets;
 mod slip;
 #[cfg(feature = "sqlite")]
 mod sqlite_file;
+mod url;
 
 #[cfg(feature = "sqlite")]
 pub use self::sqlite_file::sqlite_file;
+pub(crate) use self::url::UrlParts;
 pub use self::{
     length::{bounded, excerpt},
     pem::{is_pem_content, pem_mistake, without_byte_order_marks},

@@ -477,11 +477,7 @@ impl IntoFuture for LocksBuilder {
 }
 
 fn default_identity() -> String {
-    #[cfg(any(target_os = "linux", target_vendor = "apple"))]
-    let host = Some(rustix::system::uname().nodename().to_string_lossy().into_owned());
-    #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
-    let host = std::env::var("HOSTNAME").or_else(|_| std::env::var("COMPUTERNAME")).ok();
-    format!("{}:{}", host.as_deref().unwrap_or("unknown"), process::id())
+    format!("{}:{}", gethostname::gethostname().display(), process::id())
 }
 
 impl_debug!(LocksBuilder, |builder| url: without_secrets(&builder.url), identity: builder.identity);

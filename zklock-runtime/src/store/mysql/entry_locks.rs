@@ -114,5 +114,5 @@ impl EntryLocks {
 /// lock store's id, because all databases of a server share one namespace.
 pub(super) fn name(ensemble: Ensemble, path: &LockPath, ticket: i64) -> String {
     let hash = Sha256::new().chain_update(ensemble.to_bytes()).chain_update(path.as_str()).finalize();
-    format!("zklock:{:.32}:{ticket}", crate::hex::encode(&hash))
+    format!("zklock:{:.32}:{ticket}", hex::encode(hash))
 }

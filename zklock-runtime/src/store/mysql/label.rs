@@ -110,7 +110,7 @@ pub(super) async fn labels(
 
 /// Returns the value of [`Label::hash`] for `path`.
 pub(super) fn hash(path: &LockPath) -> String {
-    crate::hex::encode(&Sha256::digest(path.as_str()))[..32].to_owned()
+    hex::encode(Sha256::digest(path.as_str()))[..32].to_owned()
 }
 
 /// Truncates `text` to at most `length` bytes. Tabs become spaces, because tabs separate the fields

@@ -7,7 +7,7 @@ use std::{io, path::Path, sync::Arc};
 
 use rustls::{
     ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+    pki_types::ServerName,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::{net::TcpStream, task::spawn_blocking};
@@ -16,8 +16,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use super::address::TlsOptions;
 use crate::{
     error::Error,
-    store::crypto,
-    typed::{is_pem_content, pem_mistake, without_byte_order_marks},
+    store::{crypto, pem_file::PemFile},
 };
 
 pub(super) const NO_SYSTEM_ROOTS: &str = "the system has no trusted certificates";
@@ -67,54 +66,25 @@ fn read_system_roots() -> io::Result<RootCertStore> {
 }
 
 fn read_roots(file: &Path) -> Result<RootCertStore, Error> {
+    let file = PemFile::read("ca", file)?;
     let mut roots = RootCertStore::empty();
-    for certificate in read_certificates("ca", file)? {
-        roots.add(certificate).map_err(|error| unusable("ca", file, error))?;
+    for certificate in file.certificates()? {
+        roots.add(certificate).map_err(|error| file.unusable(error))?;
     }
     Ok(roots)
 }
 
-fn read_client(certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey, Error> {
-    let chain = read_certificates("tls_cert", certificate_file)?;
-    let content = read("tls_key", key_file)?;
-    let key = PrivateKeyDer::from_pem_slice(&content).map_err(|_| {
-        let reason = pem_mistake(&content).unwrap_or("it contains no unencrypted private key in PEM format");
-        unusable("tls_key", key_file, reason)
-    })?;
-    CertifiedKey::from_der(chain, key, &crypto::install_provider()).map_err(|error| match error {
+fn read_client(certificate: &Path, key: &Path) -> Result<CertifiedKey, Error> {
+    let certificate = PemFile::read("tls_cert", certificate)?;
+    let chain = certificate.certificates()?;
+    let key = PemFile::read("tls_key", key)?;
+
+    let provider = crypto::install_provider();
+    CertifiedKey::from_der(chain, key.private_key()?, &provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
-            unusable("tls_key", key_file, "the key and the certificate in `tls_cert` do not belong together")
+            key.unusable("the key and the certificate in `tls_cert` do not belong together")
         }
-        rustls::Error::InvalidCertificate(_) => unusable("tls_cert", certificate_file, error),
-        error => unusable("tls_key", key_file, error),
+        rustls::Error::InvalidCertificate(_) => certificate.unusable(error),
+        error => key.unusable(error),
     })
-}
-
-fn read_certificates(option: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let content = read(option, file)?;
-
-    // The parser's error is dropped because it quotes the file, which may also contain a key.
-    let certificates = CertificateDer::pem_slice_iter(&content).collect::<Result<Vec<_>, _>>();
-    let certificates = certificates.ok().filter(|certificates| !certificates.is_empty());
-    certificates.ok_or_else(|| {
-        let reason =
-            pem_mistake(&content).unwrap_or("it contains no certificate in PEM format, or a damaged one");
-        unusable(option, file, reason)
-    })
-}
-
-fn read(option: &str, file: &Path) -> Result<Vec<u8>, Error> {
-    // The other errors quote `file`, and pasted PEM text may include a private key.
-    if is_pem_content(&file.to_string_lossy()) {
-        let reason = format!("the option `{option}` takes the path of a file, not its content");
-        return Err(Error::config(reason));
-    }
-
-    let content = crate::collect::tls_file(file).map_err(|error| unusable(option, file, error))?;
-    Ok(without_byte_order_marks(&content))
-}
-
-fn unusable(option: &str, file: &Path, reason: impl std::fmt::Display) -> Error {
-    let file = file.display();
-    Error::config(format!("the file {file} in the Redis option `{option}` cannot be used: {reason}"))
 }

@@ -1,6 +1,10 @@
 //! Selects the SQL store that a URL refers to.
 
-use crate::{error::Error, store::queue::Connect, typed::PERCENT_ADVICE};
+use crate::{
+    error::Error,
+    store::queue::Connect,
+    typed::{PERCENT_ADVICE, UrlParts},
+};
 
 /// Returns the store for a database URL, or `None` if the scheme is not that of an enabled
 /// database.
@@ -17,7 +21,7 @@ pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
         _ => return None,
     };
 
-    if scheme != "sqlite" && has_several_hosts(rest) {
+    if scheme != "sqlite" && UrlParts::split(url).is_some_and(has_several_hosts) {
         let reason = "the database address lists several hosts, but zklock connects to only one; write the \
                       primary's host, or a DNS name or a proxy that always leads to the primary";
         return Some(Err(Error::config(reason)));
@@ -38,13 +42,10 @@ pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
     }))
 }
 
-/// Returns `true` if the text after an address's scheme has a list of hosts, as psql allows. sqlx
-/// would take the list for one name.
-fn has_several_hosts(address: &str) -> bool {
-    let (location, query) = address.split_once('?').unwrap_or((address, ""));
-    let hosts = location.split('/').nth(2).and_then(|authority| authority.rsplit('@').next());
+/// Returns `true` if an address has a list of hosts, as psql allows. sqlx would take the list for one name.
+fn has_several_hosts(UrlParts { hosts, query, .. }: UrlParts<'_>) -> bool {
     let in_query =
         query.split('&').filter_map(|pair| pair.strip_prefix("host=").or(pair.strip_prefix("hostaddr=")));
     // The folder of a socket may have a comma in its name.
-    hosts.into_iter().chain(in_query).any(|hosts| hosts.contains(',') && !hosts.starts_with(['/', '%']))
+    in_query.chain([hosts]).any(|hosts| hosts.contains(',') && !hosts.starts_with(['/', '%']))
 }

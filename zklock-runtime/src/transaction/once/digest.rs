@@ -22,7 +22,7 @@ pub(crate) fn digest<T: Serialize + ?Sized>(value: &T) -> Result<String, Error> 
         ))
     })?;
     json.sort_all_objects();
-    Ok(format!("json:{}", crate::hex::encode(&Sha256::digest(json.to_string()))))
+    Ok(format!("json:{}", hex::encode(Sha256::digest(json.to_string()))))
 }
 
 /// Does the same as [`digest`] for an optional value, which is compared by its `Display` text.

@@ -1,6 +1,6 @@
 //! Handles the PostgreSQL and MySQL addresses that sqlx reads differently from other clients.
 
-use crate::api::builder::warnings::warn_once;
+use crate::{api::builder::warnings::warn_once, typed::UrlParts};
 
 /// The parameters that sqlx 0.9 reads from the addresses of both databases.
 const COMMON: &str = "sslmode ssl-mode ssl-ca sslcert ssl-cert sslkey ssl-key statement-cache-capacity";
@@ -16,38 +16,29 @@ pub(super) fn adapt(url: String) -> String {
     address.without_empty_host().unwrap_or(url)
 }
 
-/// An address of the form `scheme://login@hosts/path?query`.
+/// The address of a PostgreSQL or MySQL server.
 struct SqlAddress<'a> {
-    scheme: &'a str,
-    login: &'a str,
-    hosts: &'a str,
-    /// The path, including its slash.
-    path: &'a str,
-    query: &'a str,
+    parts: UrlParts<'a>,
 }
 
 impl<'a> SqlAddress<'a> {
     /// Returns `None` unless `url` is the address of a PostgreSQL or MySQL server.
     fn parse(url: &'a str) -> Option<Self> {
-        let (scheme, rest) = url.split_once("://")?;
-        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let is_server = ["postgres", "postgresql", "mysql", "mariadb"].contains(&scheme);
-        is_server.then_some(Self { scheme, login, hosts, path, query })
+        let parts = UrlParts::split(url)?;
+        ["postgres", "postgresql", "mysql", "mariadb"].contains(&parts.scheme).then_some(Self { parts })
     }
 
     /// Moves the login and the port into the query if the address has no host, as in
     /// `postgres://app@/shop?host=/run/postgresql`. psql accepts that form, but sqlx's URL parser does
     /// not. Returns `None` for all other addresses.
     fn without_empty_host(&self) -> Option<String> {
-        let Self { scheme, login, hosts, path, query } = *self;
+        let UrlParts { scheme, login, hosts, path, query } = self.parts;
         let port = if hosts.is_empty() { "" } else { hosts.strip_prefix(':')? };
         let needs_change = self.is_postgres() && !(login.is_empty() && port.is_empty());
         if !needs_change || self.may_split_password() || !port.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        let (user, password) = self.parts.user_and_password();
         let moved = [("user", user), ("password", password), ("port", port)]
             .into_iter()
             .filter(|(_, value)| !value.is_empty());
@@ -95,17 +86,17 @@ impl<'a> SqlAddress<'a> {
     }
 
     fn parameters(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let parameters = self.query.split('&').filter(|parameter| !parameter.is_empty());
+        let parameters = self.parts.query.split('&').filter(|parameter| !parameter.is_empty());
         parameters.map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")))
     }
 
     /// Returns `true` if an unescaped `/` or `?` in the password may have ended the login early.
     fn may_split_password(&self) -> bool {
-        self.path.contains('@') || self.query.contains('@')
+        self.parts.path.contains('@') || self.parts.query.contains('@')
     }
 
     fn is_postgres(&self) -> bool {
-        self.scheme.starts_with("postgres")
+        self.parts.scheme.starts_with("postgres")
     }
 }
 

@@ -51,21 +51,19 @@ pub(in crate::api::builder) fn check_postgres(url: Option<&str>) {
 /// Returns `true` if `url` has the setting whose default comes from `variable`.
 #[cfg(feature = "postgres")]
 fn overrides(url: &str, variable: &str) -> bool {
-    let (_, rest) = crate::typed::split_scheme(url.split('#').next().unwrap_or_default());
-    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (authority, database) = location.split_once('/').unwrap_or((location, ""));
-    let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-    let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let has = |start: &str| query.split('&').any(|option| option.starts_with(start));
+    let without_fragment = url.split('#').next().unwrap_or_default();
+    let Some(parts) = crate::typed::UrlParts::split(without_fragment) else { return false };
+    let (user, password) = parts.user_and_password();
+    let has = |start: &str| parts.query.split('&').any(|option| option.starts_with(start));
 
     match variable {
         "PGSSLMODE" => has("sslmode=") || has("ssl-mode="),
         "PGPORT" => {
-            has("port=") || host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+            has("port=") || parts.hosts.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
         }
         "PGHOSTADDR" => has("hostaddr="),
-        "PGHOST" => has("host=") || !host.is_empty(),
-        "PGDATABASE" => has("dbname=") || !database.is_empty(),
+        "PGHOST" => has("host=") || !parts.hosts.is_empty(),
+        "PGDATABASE" => has("dbname=") || !parts.name().is_empty(),
         "PGUSER" => has("user=") || !user.is_empty(),
         "PGPASSWORD" => has("password=") || !password.is_empty(),
         _ => false,

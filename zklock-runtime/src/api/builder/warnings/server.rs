@@ -4,21 +4,17 @@
 
 use std::collections::HashMap;
 
-use crate::typed::{Slip, escaped_bytes, is_password_key, unescaped};
+use crate::typed::{Slip, UrlParts, escaped_bytes, is_password_key, unescaped};
 
 /// Describes the first mistake in `url`. The text quotes nothing, because a password with a raw `/`
 /// or `?` extends into the other parts.
 pub(super) fn find_mistake(url: &str) -> Option<String> {
-    let (scheme, rest) = url.split_once("://")?;
-    if scheme != "zk" && rest.contains('#') {
+    let parts @ UrlParts { scheme, hosts, query, .. } = UrlParts::split(url)?;
+    if scheme != "zk" && url.contains('#') {
         return Some("a `#` ends it early; remove a comment, or write the `#` as %23".to_owned());
     }
 
-    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (authority, path) = location.split_once('/').unwrap_or((location, ""));
-    let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
-    let (user, password) = login.split_once(':').unwrap_or((login, ""));
-
+    let (user, password) = parts.user_and_password();
     let is_redis = scheme.starts_with("redis") || scheme.starts_with("valkey");
     if is_redis && password.is_empty() && !matches!(user, "" | "default") {
         return Some(
@@ -27,7 +23,7 @@ pub(super) fn find_mistake(url: &str) -> Option<String> {
         );
     }
 
-    [("its user name", user), ("its host or port", hosts), ("its path", path)]
+    [("its user name", user), ("its host or port", hosts), ("its path", parts.name())]
         .into_iter()
         .find_map(|(part, text)| Some(format!("{part} has {}", Slip::in_name(text)?)))
         .or_else(|| in_password(password))

@@ -1,7 +1,6 @@
 //! Loads the TLS files of an address, and explains a failed handshake.
 
 use std::{
-    fmt::Display,
     io::{self, Read, Write},
     sync::Arc,
 };
@@ -9,7 +8,7 @@ use std::{
 use rustls::{
     AlertDescription as Alert, CertificateError, ClientConfig, ClientConnection, RootCertStore,
     client::WebPkiServerVerifier,
-    pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, pem::PemObject},
+    pki_types::{CertificateRevocationListDer, ServerName, pem::PemObject},
 };
 use zookeeper_client as zk;
 
@@ -18,9 +17,9 @@ use crate::{
     error::Error,
     store::{
         crypto,
+        pem_file::PemFile,
         zookeeper::address::{Address, security::TlsFiles},
     },
-    typed::{is_pem_content, pem_mistake, without_byte_order_marks},
 };
 
 /// The contents of the TLS files.
@@ -56,7 +55,7 @@ impl Tls {
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::config(format!("cannot use the default provider of rustls: {error}")))?;
 
-        let ca = Pem::read("tls_ca", &files.ca)?;
+        let ca = PemFile::read("tls_ca", &files.ca)?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(ca.certificates()?);
         let revoked = CertificateRevocationListDer::pem_slice_iter(ca.text.as_bytes()).flatten();
@@ -70,18 +69,15 @@ impl Tls {
             return Ok(Self { options, config: builder.with_no_client_auth().into(), files });
         };
 
-        let certificate = Pem::read("tls_cert", certificate)?;
-        let key = Pem::read("tls_key", key)?;
+        let certificate = PemFile::read("tls_cert", certificate)?;
+        let key = PemFile::read("tls_key", key)?;
         let chain = certificate.certificates()?;
-        // Do not pass on a parser's error, because it can quote a part of the key.
-        let no_key = || key.unusable("it contains no unencrypted private key in PEM format");
-        let secret = PrivateKeyDer::from_pem_slice(key.text.as_bytes()).map_err(|_| no_key())?;
 
-        let config = builder.with_client_auth_cert(chain, secret).map_err(|error| {
+        let config = builder.with_client_auth_cert(chain, key.private_key()?).map_err(|error| {
             certificate
                 .unusable(format_args!("it is invalid, or does not match the key in tls_key ({error})"))
         })?;
-        let options = options.with_pem_identity(&certificate.text, &key.text).map_err(|_| no_key())?;
+        let options = options.with_pem_identity(&certificate.text, &key.text).map_err(|_| key.lacks_key())?;
 
         Ok(Self { options, config: config.into(), files })
     }
@@ -198,43 +194,4 @@ impl Tls {
 fn server_name(server: &str) -> io::Result<ServerName<'static>> {
     let host = server.rsplit_once(':').map_or(server, |(host, _)| host);
     ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)
-}
-
-/// A PEM file, with the option that names it.
-struct Pem {
-    option: &'static str,
-    path: String,
-    text: String,
-}
-
-impl Pem {
-    fn read(option: &'static str, path: &str) -> Result<Self, Error> {
-        let mut file = Self { option, path: path.to_owned(), text: String::new() };
-        if is_pem_content(path) {
-            // The value is the content of a file, and may be a private key.
-            file.path = "..".into();
-            return Err(file.unusable("the option takes the path of a file, not its content"));
-        }
-        let content = crate::collect::tls_file(path).map_err(|error| file.unusable(error))?;
-        let content = without_byte_order_marks(&content);
-        if let Some(mistake) = pem_mistake(&content) {
-            return Err(file.unusable(mistake));
-        }
-
-        file.text = String::from_utf8_lossy(&content).into_owned();
-        Ok(file)
-    }
-
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
-        let certificates =
-            CertificateDer::pem_slice_iter(self.text.as_bytes()).collect::<Result<Vec<_>, _>>();
-        certificates
-            .ok()
-            .filter(|certificates| !certificates.is_empty())
-            .ok_or_else(|| self.unusable("it contains no certificate in PEM format, or is damaged"))
-    }
-
-    fn unusable(&self, reason: impl Display) -> Error {
-        Error::config(format!("cannot use the {} file {:?}: {reason}", self.option, self.path))
-    }
 }

@@ -109,7 +109,7 @@ impl TransactionLock for MySql {
 fn enter_gates(attempt: &Attempt<'_, MySql>) -> String {
     let name = |target: &Target<'_>| {
         let hash = Sha256::new().chain_update(target.row.ensemble).chain_update(target.path.as_str());
-        format!("'zklock:{:.48}'", crate::hex::encode(&hash.finalize()))
+        format!("'zklock:{:.48}'", hex::encode(hash.finalize()))
     };
     let names: Vec<_> = attempt.targets.iter().map(name).collect();
 

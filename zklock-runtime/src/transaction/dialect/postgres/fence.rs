@@ -114,7 +114,7 @@ impl FenceTable for Postgres {
         );
         let found = raw_sql(AssertSqlSafe(text)).fetch_optional(connection).await?;
         let read = |row: PgRow| {
-            let bytes = |column: usize| row.try_get::<&str, _>(column).map(from_hex);
+            let bytes = |column: usize| row.try_get::<&str, _>(column).and_then(from_hex);
             Ok(Stored { ensemble: bytes(0)?, token: bytes(1)?, attempt: bytes(2)?, writer: bytes(3)? })
         };
         found.map(read).transpose()
@@ -172,7 +172,9 @@ impl FenceTable for Postgres {
     ) -> sqlx::Result<Vec<(String, Option<Vec<u8>>)>> {
         let page = next_page(old.table, Text(after), &is_old(old), "encode(token, 'hex')");
         let rows = raw_sql(AssertSqlSafe(format!("{SWEEP_SETTINGS}; {page}"))).fetch_all(connection).await?;
-        rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get::<Option<_>, _>(1)?.map(from_hex)))).collect()
+        rows.iter()
+            .map(|row| Ok((row.try_get(0)?, row.try_get::<Option<_>, _>(1)?.map(from_hex).transpose()?)))
+            .collect()
     }
 
     async fn delete_rows(
@@ -286,7 +288,7 @@ async fn insert(
 
     if is_in_transaction {
         let floor = Floor::read(connection, first, None).await?.ok_or(sqlx::Error::RowNotFound)?;
-        if floor.token != from_hex(one.try_get(1)?) {
+        if floor.token != from_hex(one.try_get(1)?)? {
             let keys = inserted.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<Vec<_>>>()?;
             floor.apply(connection, &first.table, &keys).await?;
         }
@@ -336,9 +338,7 @@ pub(super) struct Text<'a>(pub(super) &'a str);
 
 impl fmt::Display for Bytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("decode('")?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-        f.write_str("', 'hex')")
+        write!(f, "decode('{}', 'hex')", hex::encode(self.0))
     }
 }
 
@@ -349,7 +349,6 @@ impl fmt::Display for Text<'_> {
 }
 
 /// Decodes the output of PostgreSQL's `encode(.., 'hex')`.
-pub(super) fn from_hex(text: &str) -> Vec<u8> {
-    let byte = |at: usize| text.get(at..at + 2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
-    (0..text.len()).step_by(2).map_while(byte).collect()
+pub(super) fn from_hex(text: &str) -> sqlx::Result<Vec<u8>> {
+    hex::decode(text).map_err(|error| sqlx::Error::Decode(error.into()))
 }

@@ -47,7 +47,7 @@ impl Floor {
         let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
         // The first row is the result of the advisory lock's SELECT.
         let Some(found) = rows.get(1) else { return Ok(None) };
-        Ok(Some(Self { address: found.try_get(0)?, token: from_hex(found.try_get(1)?) }))
+        Ok(Some(Self { address: found.try_get(0)?, token: from_hex(found.try_get(1)?)? }))
     }
 
     /// Gives the floor's token to the rows `keys` of `table`, which this transaction has inserted.

@@ -346,9 +346,7 @@ struct Hex<'a>(&'a [u8]);
 
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(r"E'\\x")?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-        f.write_char('\'')
+        write!(f, r"E'\\x{}'", hex::encode(self.0))
     }
 }
 
@@ -362,7 +360,7 @@ mod tests {
     /// it under the same name.
     #[test]
     fn a_changed_definition_needs_a_new_name() {
-        let hash = crate::hex::encode(&Sha256::digest(DEFINITION.replace("\r\n", "\n")));
+        let hash = hex::encode(Sha256::digest(DEFINITION.replace("\r\n", "\n")));
         assert_eq!((NAME, &hash[..16]), ("zklock_begin_v3", "1807ac980aca1f6c"));
     }
 }

@@ -237,7 +237,7 @@ async fn update(
     // The database's encoding may lack a character that is in the result. Send a non-ASCII
     // result both as UTF-8 and with JSON escapes, and let the server pick the form that it can
     // store. The UTF-8 is sent in hexadecimal, so that the server does not convert it on arrival.
-    let forms = (!answer.is_ascii()).then(|| [hexadecimal(answer), escaped(answer)]);
+    let forms = (!answer.is_ascii()).then(|| [hex::encode(answer), escaped(answer)]);
     let mut parameters = vec![&*once.template, &once.key];
     let value = if let Some(forms) = &forms {
         parameters.extend(forms.iter().map(String::as_str));
@@ -253,11 +253,6 @@ async fn update(
          AND (answer IS NULL OR answer = '{UNFINISHED}') AND {FRESH_PLAN} RETURNING ''::text AS value"
     );
     Ok(tx.query(&text, &parameters).await?.is_some())
-}
-
-fn hexadecimal(text: &str) -> String {
-    let digits = text.bytes().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 /// Returns equivalent JSON that has only ASCII characters. Other characters can occur only inside

@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_changed_definition_needs_a_new_name() {
-        let hash = crate::hex::encode(&Sha256::digest(DEFINITION.replace("\r\n", "\n")));
+        let hash = hex::encode(Sha256::digest(DEFINITION.replace("\r\n", "\n")));
         assert_eq!((NAME, &hash[..16]), ("zklock_until_commit_v1", "ccdbf70332053f51"));
     }
 }

@@ -58,7 +58,7 @@ impl HeldPaths {
 /// Returns the hash under which the setting lists `path`. `store` identifies the lock store.
 pub(crate) fn id(store: &[u8], path: &LockPath) -> String {
     let digest = Sha256::new().chain_update(store).chain_update(path.as_str()).finalize();
-    crate::hex::encode(&digest[..16])
+    hex::encode(&digest[..16])
 }
 
 /// Returns a path's id and entry as the setting stores them, with `%` in place of the token. The
