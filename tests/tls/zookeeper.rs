@@ -94,7 +94,6 @@ async fn mistakes_are_named(zookeeper: &SecuredZooKeeper) {
     ] {
         expect_mistake(&url, cause).await;
     }
-    // The kind is that of release 5800c38.
     let error = expect_mistake(&format!("zk://localhost:{}/shop", zookeeper.port()), "expects TLS").await;
     assert_eq!(error.kind(), "unavailable");
 }

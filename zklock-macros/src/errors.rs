@@ -44,8 +44,8 @@ pub(crate) struct Warning {
     pub(crate) name: &'static str,
     pub(crate) span: Span,
     pub(crate) message: String,
-    /// Whether `deny(warnings)` turns the warning into an error. That must not happen to correct programs
-    /// that an earlier release compiled without the warning.
+    /// Whether `deny(warnings)` turns the warning into an error. It does not for the connections of
+    /// libraries other than sqlx and SeaORM, for which zklock cannot always offer `until_commit`.
     pub(crate) is_deniable: bool,
 }
 

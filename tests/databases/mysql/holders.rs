@@ -89,10 +89,12 @@ async fn a_label_that_a_body_has_committed_is_not_taken_for_the_holder() -> Resu
         Ok((sql(&url, COUNT_LABELS).await? != "0").then_some(()))
     })
     .await?;
-    // Lock the row as an older zklock version does, without a label.
+    // Lock the row without a label.
     let pool = zklock::sqlx::MySqlPool::connect(&url).await?;
-    let mut older = pool.begin().await?;
-    raw_sql("SELECT 1 FROM zklock_path WHERE path = '/jobs/nightly' FOR UPDATE").execute(&mut *older).await?;
+    let mut holder = pool.begin().await?;
+    raw_sql("SELECT 1 FROM zklock_path WHERE path = '/jobs/nightly' FOR UPDATE")
+        .execute(&mut *holder)
+        .await?;
     assert_eq!(other.inspect(PATH).await?[0].identity.as_deref(), Some("a transaction"));
     Ok(())
 }

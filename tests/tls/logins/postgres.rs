@@ -21,7 +21,6 @@ async fn a_rejected_login_is_named() -> Outcome {
     let (server, url) = start().await?;
     let pooler = PgBouncer::start_with_passwords(&server, 5).await?;
 
-    // The kinds are those of the earlier releases.
     for (url, kind) in [(url.clone(), "refused"), (through(&pooler, &server, &url), "unavailable")] {
         let proxy = Proxy::start(&url).await?;
         for (change, undo) in [

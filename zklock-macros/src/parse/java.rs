@@ -50,7 +50,8 @@ pub(crate) fn advice(option: &str) -> Option<&'static str> {
 /// so that they cause no further errors.
 ///
 /// The first attribute takes the `#[tx]` parameter, so no later one can be `transactional`. Other
-/// stacks act as nested calls, and released programs may rely on that.
+/// stacks act as nested calls, and stay valid. A list would store `once` keys under another scope,
+/// so the keys that a stack has stored would run again.
 pub(crate) fn report_stack(below: &mut Vec<Attribute>, errors: &mut Errors) -> bool {
     let Some(stacked) = below.iter().find(|attr| is_lock(attr) && is_transactional(attr)) else {
         return false;

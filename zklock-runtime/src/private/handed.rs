@@ -5,8 +5,7 @@
 //! address of each `&mut` argument with the transaction's connection, and judges other arguments by
 //! the names of their types. If in doubt, it keeps the lock. A `SeaOrmTx` reports its own use.
 //!
-//! This guess errs both ways, and remains only because released programs rely on it. Do not extend it:
-//! the option `until_commit` states the answer.
+//! This guess errs both ways, so do not extend it. The option `until_commit` states the answer.
 
 use std::{any::type_name, future::ready, marker::PhantomData, panic::UnwindSafe};
 

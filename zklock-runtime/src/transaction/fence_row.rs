@@ -22,7 +22,7 @@ pub struct Row {
     pub(crate) floor: String,
     pub(crate) ensemble: [u8; 16],
     /// A second id of the same lock store. A ZooKeeper ensemble can have one id at its root and
-    /// another below a chroot, and releases up to 0.1.3 could switch between them.
+    /// another below a chroot, and stored fence rows can have either.
     pub(crate) alias: Option<[u8; 16]>,
     pub(crate) token: [u8; FencingToken::LENGTH],
     /// The unique id of this acquisition of the lock. A row accepts the same token twice only if
@@ -81,7 +81,7 @@ impl Row {
     }
 
     /// Makes this holder write under its store's second id, if `stored` has that id. A stored row
-    /// must keep its id, because releases up to 0.1.3 accept only one.
+    /// must keep its id, because other processes may know only that one.
     pub(crate) fn use_id_of(&mut self, stored: &Stored) {
         if let Some(alias) = self.alias.as_mut().filter(|alias| stored.ensemble == **alias) {
             std::mem::swap(alias, &mut self.ensemble);

@@ -23,7 +23,7 @@ async fn all_transactional(#[tx] _tx: &mut SqliteConnection) -> Result<(), Error
     Ok(())
 }
 
-// Earlier releases accepted this stack, so it causes no error.
+// This stack acts as two nested calls, so it causes no error.
 #[zk_lock(path = "/a", transactional)]
 #[zk_lock(path = "/b")]
 async fn nested(#[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {

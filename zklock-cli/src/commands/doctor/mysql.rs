@@ -255,12 +255,6 @@ const CHECKS: &[Check] = &[
     },
     Check {
         level: Level::Warning,
-        name: "select-limit",
-        query: "SELECT CONCAT('sql_select_limit is ', @@global.sql_select_limit) FROM DUAL WHERE @@global.sql_select_limit < 1000000",
-        advice: "Older zklock releases can grant a lock twice under this limit. Upgrade all services, or remove the limit.",
-    },
-    Check {
-        level: Level::Warning,
         name: "orphan",
         query: "SELECT DISTINCT CONCAT(path, ' has a queue entry without a session') FROM zklock_line l \
                 WHERE (SELECT COUNT(*) FROM zklock_session WHERE id = l.session) = 0 LIMIT 10",

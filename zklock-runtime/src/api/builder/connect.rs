@@ -324,7 +324,7 @@ impl LocksBuilder {
 const OPTION_IN_CHROOT: &str = "the path of the ZooKeeper address contains text that looks like an \
     option, such as `&tls=true`. That text is part of the chroot and secures nothing; options follow a `?`, \
     as in `?tls_ca=FILE` or `?acl=chroot`. Before you change the path, stop all services that \
-    use it, or old and new processes will not exclude each other";
+    use it, or processes with the two paths will not exclude each other";
 
 fn only_in_memory(option: &str) -> Error {
     Error::config(format!("`{option}` works only with in-memory locks; use `Locks::builder(\"memory:\")`"))

@@ -19,7 +19,7 @@ async fn g01_a_mistyped_address_is_refused_before_anything_is_locked() {
     ] {
         let reason = refusal(url).await;
         assert!(
-            reason.contains("is not a ZooKeeper address") && reason.contains("must be stopped"),
+            reason.contains("is not a ZooKeeper address") && reason.contains("write \"zk://a.invalid"),
             "{reason}"
         );
     }

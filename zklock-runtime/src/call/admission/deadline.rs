@@ -19,8 +19,8 @@ pub(crate) struct Deadline {
     wait_ends: Option<Tick>,
     granted: Tick,
     /// How long the call may wait after its first grant, even if its `wait` is shorter, or `None` for
-    /// no limit. Programs written for earlier releases rely on this extension in `transactional`
-    /// calls. The extension is zero for all other calls.
+    /// no limit. A `transactional` call may wait for its fence rows until its `timeout`, as its body may
+    /// for any other row. The extension is zero for all other calls.
     pub(crate) extension: Option<Duration>,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The macro emits `(&&&&&Same(&value)).compared_text()`. Method resolution tries the traits in the
 //! order of this file, because each is implemented for one reference less than the one before.
-//! `Display` comes first, because earlier releases have stored its text.
+//! `Display` comes first, because stored records have its text.
 
 use std::{fmt::Display, ops::Deref};
 

@@ -3,7 +3,7 @@
 //! The connection options name the **login database**. A pool's `after_connect` hook can switch to
 //! another database with `USE`, or gain privileges with `SET ROLE`.
 //!
-//! Earlier releases and processes that connect by URL do not run that hook, so they can share locks
+//! Processes that connect by URL, such as `zklock run`, do not run that hook, so they can share locks
 //! with this process only in the login database. The store therefore uses the hook in just two
 //! cases: the tables exist only in the hook's database, or a connection without the hook can
 //! neither use nor create them.

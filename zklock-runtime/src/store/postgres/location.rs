@@ -1,10 +1,10 @@
 //! Finds the lock tables, checks the privileges on them, and creates those that are missing.
 //!
 //! An `after_connect` hook can change where the pool's connections look for tables, by setting a
-//! role or a `search_path`. Earlier releases ignore that hook, and old and new processes must share
-//! their locks. The hook is therefore used only if a connection without it finds no usable tables.
-//! New tables are created in the hook's schema only if a connection without the hook may not create
-//! them.
+//! role or a `search_path`. Processes that connect by URL, such as `zklock run`, do not run that hook,
+//! but must share the locks. The hook is therefore used only if a connection without it finds no usable
+//! tables. New tables are created in the hook's schema only if a connection without the hook may not
+//! create them.
 
 use std::time::Duration;
 
@@ -46,8 +46,7 @@ const WARNING_TIMEOUT: Duration = Duration::from_millis(500);
 /// tables. If processes switched to other tables one by one, two of them could hold the same lock.
 #[derive(Debug)]
 pub(super) enum Choice {
-    /// The tables that a connection finds with its default role and search path. Earlier releases
-    /// always use these.
+    /// The tables that a connection finds with its default role and search path.
     Login,
     /// The tables in this quoted schema, accessed with the role that the pool's hook sets.
     Hook { schema: String },
@@ -171,14 +170,13 @@ impl Postgres {
         if let Some(schema) = &connection.inventory.schema {
             if of_login.schema.is_none() {
                 log!(warn: schema, "the pool's `after_connect` hook selects the schema in which the lock \
-                    tables are stored. A process without the hook, or an older version of zklock, would \
+                    tables are stored. A process without the hook, such as `zklock run`, would \
                     create a second set of tables and not share the locks. That leads to unprotected writes; \
                     set the `search_path` in the URL or with `ALTER ROLE`");
             }
         } else {
             // The pool's hook leads to no lock tables, so use the connection's default role and
-            // schema. Earlier releases create the tables there, and would not find them anywhere
-            // else.
+            // schema. A process that connects by URL would not find the tables anywhere else.
             connection.place.clear();
             connection.inventory = of_login;
         }
@@ -292,8 +290,9 @@ impl Postgres {
             && of_pool.schema != *schema
         {
             log!(warn: schema, "the pool's `after_connect` hook hides the lock tables in this schema from \
-                the pool. zklock still uses these tables, because older versions do; add the schema to the \
-                hook's `search_path`, or stop all services and move the tables with `ALTER .. SET SCHEMA`");
+                the pool. zklock still uses these tables, because processes without the hook do; add the \
+                schema to the hook's `search_path`, or stop all services and move the tables with \
+                `ALTER .. SET SCHEMA`");
         }
     }
 }

@@ -332,7 +332,7 @@ impl Server for Postgres {
             return Ok(Wakeup::AnyEntry);
         }
 
-        // Releases up to 0.1.10 send no payload.
+        // Any client may notify the channel, so a payload need not be an entry's id.
         let entries = notifications.iter().map(|notification| notification.payload().parse().ok());
         Ok(entries.collect::<Option<_>>().map_or(Wakeup::AnyEntry, Wakeup::Entries))
     }

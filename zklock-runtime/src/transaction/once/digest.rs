@@ -1,5 +1,5 @@
-//! The text that a record stores for a value of `same` that has no `Display`. Earlier releases have
-//! stored this text, so it must not change.
+//! The text that a record stores for a value of `same` that has no `Display`. Stored records have
+//! this text, so it must not change.
 
 use std::fmt::Display;
 

@@ -38,5 +38,5 @@ pub(super) const BATCH: u64 = 1000;
 pub(super) const CLAIM_TRIES: u32 = 8;
 
 /// Stands in for the result of an `until_commit` call until its body has finished. This is not JSON, so
-/// an earlier release fails to read it instead of reporting a success.
+/// no stored result can be mistaken for it.
 pub(crate) const UNFINISHED: &str = "Unfinished";

@@ -77,8 +77,8 @@ impl<T: Serialize + DeserializeOwned, E> Replay for Result<T, E> {
 /// the same.
 pub(crate) const NOTHING: &str = "null";
 
-/// Precedes the JSON of a stored error. No JSON starts like this, so an earlier release cannot mistake
-/// the error for a success.
+/// Precedes the JSON of a stored error. No JSON starts like this, so a reader cannot mistake the error
+/// for a success.
 const ERROR: &str = "Err:";
 
 /// Returns the text to store for an `Err` that `commit_if` commits, given the JSON of the error.

@@ -11,8 +11,7 @@ use crate::typed::{
 use crate::typed::{has_password_option, split_scheme};
 
 /// The URL schemes for which `normalize` removes surrounding blanks and corrects the case.
-/// ZooKeeper's `zk` is left out for two reasons. Its parser explains such mistakes itself, and
-/// earlier releases treated trailing blanks as part of the chroot.
+/// ZooKeeper's `zk` is left out, because its parser refuses such mistakes and explains them.
 const SCHEMES: [&str; 10] = [
     "memory",
     "postgres",

@@ -1,9 +1,9 @@
 //! Warns about settings that are accepted, but probably select other locks or weaker security than
 //! the user meant.
 //!
-//! Such a setting is neither refused nor corrected, because processes of an earlier release may hold
-//! locks with it (G1). `server` checks the parts of a server's address, `sqlite` checks a database
-//! file, and `environment` checks the variables that the drivers read. No warning quotes a credential.
+//! Such a setting is neither refused nor corrected, because it may be deliberate, and locks and job
+//! records may be stored under it (G1). `server` checks the parts of a server's address, `sqlite` checks a
+//! database file, and `environment` checks the variables that the drivers read. No warning quotes a credential.
 
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
 pub(super) mod environment;

@@ -53,7 +53,7 @@ const BUDGET_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Listeners {
     open: Vec<Listener>,
     /// The predecessors whose locks were free. If such an entry is still there, it has no lock, for example
-    /// because it belongs to an older release.
+    /// because its connection has reached the limit on entry locks.
     released: Vec<Predecessor>,
     waits_in_a_row: u32,
     last_wait: Tick,

@@ -68,7 +68,7 @@ proptest! {
         }
     }
 
-    /// Earlier releases passed an address without options to the `redis` crate as a whole.
+    /// An address without options means the same to zklock as to the `redis` crate.
     #[test]
     fn a_plain_address_keeps_its_meaning(
         url in "(redis|rediss|valkey|valkeys)://([ -\"$-.0->@-~]{0,9}@)?([a-zA-Z.]{1,5}|10\\.0\\.0\\.1|\\[::1\\])(:[0-9]{0,5})?(/{1,2}[0-9]{0,2}/?)?",

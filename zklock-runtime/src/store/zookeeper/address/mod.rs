@@ -23,13 +23,6 @@ pub(crate) struct Address {
     pub(crate) security: Security,
 }
 
-/// The reason why an address is invalid.
-struct Fault {
-    reason: &'static str,
-    /// The chroot that zklock 0.1.0 used for this address, if that release accepted it.
-    taken_for: Option<String>,
-}
-
 impl Address {
     const DEFAULT_PORT: u16 = 2181;
 
@@ -47,26 +40,18 @@ impl Address {
         }
 
         let security = query.map(Security::parse).transpose()?.unwrap_or_default();
-        let Fault { reason, taken_for } = match Self::read(url) {
+        let reason = match Self::read(url) {
             Ok(address) => return Ok(Self { security, ..address }),
-            Err(fault) => fault,
+            Err(reason) => reason,
         };
 
-        let right = Self::corrected(url);
-        let meant = right.as_ref().and_then(|right| Self::read(right).ok());
-        let mut message = match right {
+        let mut message = match Self::corrected(url) {
             Some(right) => format!("{reason}; write {right:?} if that is what you meant"),
             None => format!("{reason}; write zk://host:port,host:port/path"),
         };
 
         if query.is_some() {
             message.push_str(", followed by the options");
-        } else if taken_for.is_some_and(|chroot| meant.is_none_or(|meant| meant.chroot != chroot)) {
-            message.push_str(
-                ". Earlier releases accepted this address but used a different path. If services run with \
-                 this address, all of them must be stopped before you correct it. Otherwise old and new \
-                 processes would not exclude each other",
-            );
         }
 
         Err(message)
@@ -92,35 +77,30 @@ impl Address {
         guess(url).filter(|right| right != url && !has_option(right) && Self::read(right).is_ok())
     }
 
-    fn read(url: &str) -> Result<Self, Fault> {
-        let wrong = |reason| Fault { reason, taken_for: None };
-        let rest = url.strip_prefix(SCHEME).ok_or_else(|| wrong("it does not start with zk://"))?;
+    fn read(url: &str) -> Result<Self, &'static str> {
+        let rest = url.strip_prefix(SCHEME).ok_or("it does not start with zk://")?;
         if rest.contains('@') {
             // Reject credentials here, because they could be meant for either `digest` or SASL.
-            return Err(wrong(library_or_command(
+            return Err(library_or_command(
                 "it contains credentials, which must be set with `auth`, or with sasl_user and sasl_password",
                 "it contains credentials, which must be set with --zookeeper-auth, or with sasl_user and \
                  sasl_password",
-            )));
+            ));
         }
 
         let (servers, chroot) = rest.find('/').map_or((rest, ""), |slash| rest.split_at(slash));
-        let servers = servers.split(',').map(server).collect::<Result<Vec<_>, _>>().map_err(wrong)?;
+        let servers = servers.split(',').map(server).collect::<Result<Vec<_>, _>>()?;
 
         let chroot = chroot.strip_suffix('/').unwrap_or(chroot);
         if chroot.split('/').skip(1).any(|segment| matches!(segment, "" | "." | "..")) {
-            return Err(wrong("its path has an empty or relative segment"));
+            return Err("its path has an empty or relative segment");
         }
         if chroot.chars().any(|c| !is_legal(c)) {
-            return Err(wrong("its path has a character that ZooKeeper does not allow"));
+            return Err("its path has a character that ZooKeeper does not allow");
         }
 
-        // Release 0.1.0 accepted the mistakes checked below, so running services may still use such
-        // an address. Record the chroot that 0.1.0 chose, so that the error can warn if the
-        // correction changes it.
-        let misread = servers.iter().find_map(|server| odd_host(server)).or_else(|| odd_path(chroot));
-        match misread {
-            Some(reason) => Err(Fault { reason, taken_for: Some(chroot.into()) }),
+        match servers.iter().find_map(|server| odd_host(server)).or_else(|| odd_path(chroot)) {
+            Some(reason) => Err(reason),
             None => Ok(Self { servers, chroot: chroot.into(), security: Security::default() }),
         }
     }
@@ -140,7 +120,7 @@ impl Address {
     }
 
     /// Returns whether the chroot contains text such as `&tls=true`. Such an address stays valid,
-    /// because earlier releases accepted it and running services may hold locks under that chroot.
+    /// because that chroot may have stored job records, and no other spelling could reach them.
     pub(crate) fn has_option_in_chroot(&self) -> bool {
         self.chroot.split('&').skip(1).any(resembles_option)
     }
@@ -171,7 +151,7 @@ fn odd_path(chroot: &str) -> Option<&'static str> {
     } else if chroot.split('/').any(has_blank_edges) || chroot.chars().any(|c| c != ' ' && is_blank(c)) {
         Some("its path has leading or trailing whitespace, or an invisible character")
     } else if chroot.ends_with(['"', '\'', '`']) {
-        // Other quotes get only a warning, because earlier releases accepted them.
+        // Other quotes get only a warning, because they can be part of a name.
         Some("its path ends with a quote")
     } else if chroot.contains(['{', '}', '<', '>']) || chroot.contains("/$") {
         Some("its path has a placeholder that was not filled in")
@@ -279,14 +259,11 @@ mod tests {
         ] {
             let message = Address::parse(url).unwrap_err();
             assert!(message.contains(reason), "{url}: {message}");
-            // No earlier release could lock with these addresses, so no service needs to be
-            // stopped.
-            assert!(!message.contains("must be stopped"), "{url}: {message}");
         }
     }
 
-    /// In each pair, release 0.1.0 read the mistyped address as a different chroot than the
-    /// corrected one. Services with the two addresses could therefore hold the same lock at once.
+    /// Read literally, each mistyped address has a different chroot than the corrected one. Services
+    /// with the two addresses could therefore hold the same lock at once.
     #[test]
     fn a_mistyped_chroot_is_refused_with_the_correct_spelling() {
         for (url, right) in [
@@ -307,16 +284,12 @@ mod tests {
         ] {
             let message = Address::parse(url).unwrap_err();
             assert!(message.contains(&format!("write {right:?}")), "{url}: {message}");
-            assert!(message.contains("all of them must be stopped"), "{url}: {message}");
         }
         for url in
             ["zk://h1/a,h2/b", "zk://h1/${SHOP}", "zk://h1/{shop}", "zk://h1/<shop>/x", "zk://h1/$SHOP"]
         {
             let message = Address::parse(url).unwrap_err();
-            assert!(
-                message.contains("must be stopped") && message.contains("write zk://host"),
-                "{url}: {message}"
-            );
+            assert!(message.contains("write zk://host"), "{url}: {message}");
         }
     }
 
@@ -335,7 +308,6 @@ mod tests {
             ("zk://me:12,3@h1/shop", "zk://h1/shop"),
         ] {
             assert_eq!(Address::corrected(url).as_deref(), Some(right), "{url}");
-            assert!(!Address::parse(url).unwrap_err().contains("must be stopped"), "{url}");
         }
         for url in ["redis://h1", "zk://a:1@b:2@c", "zk://h1/a,h2/b", "", "zk://"] {
             assert_eq!(Address::corrected(url), None, "{url}");
@@ -347,7 +319,6 @@ mod tests {
             rng_seed: prop::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::with_cases(512)
         })]
 
-        /// Valid addresses are parsed as in zklock 0.1.0.
         #[test]
         fn a_valid_address_yields_its_servers_and_chroot(
             hosts in vec(("[a-z][a-z0-9_.-]{0,8}", 1_u16..), 1..4),

@@ -170,7 +170,7 @@ mod tests {
             ),
         ] {
             let message = Address::parse(url).unwrap_err();
-            assert!(message.contains(reason) && !message.contains("must be stopped"), "{url}: {message}");
+            assert!(message.contains(reason), "{url}: {message}");
         }
     }
 

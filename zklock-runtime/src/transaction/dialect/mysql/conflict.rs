@@ -103,8 +103,8 @@ fn if_confirmed(codes: &[u16], code: u16) -> String {
         return code.to_string();
     }
 
-    // Only a call with `retry` or on Galera sets this variable. Other calls keep the errors that release 0.1.6
-    // gave them.
+    // Only a call with `retry` or on Galera sets this variable. Other calls accept the conflict only
+    // if it is their only error.
     let is_accepted = if is_only_error(codes) { "TRUE" } else { "@zklock_autocommit IS NOT NULL" };
 
     // A handler in a trigger or procedure can pass the error on, and drop the warning about surviving writes.

@@ -24,7 +24,7 @@ use crate::{store::postgres::Keys, transaction::own::transaction_lock::Attempt};
 /// message, so neither a pooler nor a paused client can prolong them. `AND CHAIN` leaves no moment without a
 /// transaction, at which a cancellation would let a pooler give the locks to another client.
 ///
-/// The new transaction also locks the tables that the first one has read. Waiters of every release
+/// The new transaction also locks the tables that the first one has read. Waiters
 /// recognize the holder of an expired session by its lock on `zklock_session`, and a TRUNCATE of those
 /// tables must wait for the holder. Unlike LOCK, a SELECT also works with privileges on columns only.
 pub(super) async fn begin_again(

@@ -76,7 +76,7 @@ async fn stamp(root: &zk::Client, config: &Config) -> Result<Option<String>, zk:
 
 /// Copies the root's id below the chroot, unless an id exists there or the server refuses.
 ///
-/// The copy is not pinned. Older releases would otherwise put their session markers below it, where
+/// The copy is not pinned. Other processes could otherwise put their session markers below it, where
 /// the sweeps of running services do not look.
 pub(super) async fn create_copy(
     root: &zk::Client,
