@@ -129,8 +129,7 @@ const CHECKS: &[Check] = &[
                 FROM pg_class WHERE oid = to_regclass('zklock_fence') \
                 AND NOT EXISTS (SELECT FROM pg_proc WHERE proname = 'zklock_begin_v3' AND pronamespace = relnamespace)",
         advice: "Transactional calls stay correct, but they are slower without the function. Run the SQL from \
-                 `zklock schema postgres --tables function` in that schema. A running service that has fallen \
-                 back on an older version keeps using it until the service restarts.",
+                 `zklock schema postgres --tables function` in that schema.",
     },
     Check {
         level: Level::Note,

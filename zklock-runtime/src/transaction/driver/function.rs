@@ -4,23 +4,10 @@
 use super::records::Claimed;
 use crate::transaction::{fence_row::Row, once_key::Once};
 
-/// The definition of the function that a database has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Version {
-    /// The function of release 0.1.2, in a database that may not be migrated. It locks only one path
-    /// and cannot wait.
-    First,
-    /// The function of release 0.1.3. It does not report a transaction whose `now()` is earlier than
-    /// that of the previous holder.
-    Second,
-    Current,
-}
-
 /// The fence row that the function writes, and the `once` record that is inserted after it.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has the function"))]
 pub struct Arguments<'a> {
-    pub(crate) version: Version,
     pub(crate) row: &'a Row,
     /// The name of the `zklock_once` table and the key to claim, if the call has `once`.
     pub(crate) once: Option<(&'a str, &'a Once)>,

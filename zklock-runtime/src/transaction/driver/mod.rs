@@ -50,7 +50,7 @@ use uuid::Uuid;
 
 use self::{
     fence_table::FenceTable,
-    function::{Arguments, Called, Version},
+    function::{Arguments, Called},
     records::Records,
     replicas::Replicas,
     row_locks::RowLocks,
@@ -213,14 +213,14 @@ pub trait Driver: sqlx::Database {
     /// Runs the statements in `text`, which create a table and its indexes.
     fn execute_ddl(connection: &mut Self::Connection, text: String) -> impl SqlFuture<()>;
 
-    /// Returns the version of zklock's function that this connection can call in the schema of
-    /// `fence_table`, if any. With `migrate`, a missing function is created if possible.
+    /// Returns whether this connection can call zklock's function in the schema of `fence_table`.
+    /// With `migrate`, a missing function is created if possible.
     fn find_function(
         _connection: &mut Self::Connection,
         _fence_table: &str,
         _migrate: bool,
-    ) -> impl SqlFuture<Option<Version>> {
-        async { Ok(None) }
+    ) -> impl SqlFuture<bool> {
+        async { Ok(false) }
     }
 
     /// Calls zklock's function, as the first statement after a BEGIN with `calls_function`.

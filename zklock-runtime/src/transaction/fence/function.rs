@@ -10,10 +10,7 @@ use crate::{
     background::clock::Tick,
     boxed::outlined,
     transaction::{
-        driver::{
-            Database,
-            function::{Called, Version},
-        },
+        driver::{Database, function::Called},
         fence_row::Row,
         pool::{create_table::NotReady, state::PoolState, tables::Function},
         spec::Isolation,
@@ -24,19 +21,18 @@ use crate::{
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 impl PoolState {
-    /// Returns the version of the function that transactions on the pool can call, if any. If that is
-    /// not known, this looks for the function and creates it if necessary. No transaction may be open
-    /// on `connection`.
-    pub(crate) async fn function<DB: Database>(
+    /// Returns whether transactions on the pool can call the function. If that is not known, this looks
+    /// for the function and creates it if necessary. No transaction may be open on `connection`.
+    pub(crate) async fn has_function<DB: Database>(
         &self,
         connection: &mut DB::Connection,
         row: &Row,
-    ) -> Result<Option<Version>, NotReady> {
+    ) -> Result<bool, NotReady> {
         if !DB::HAS_FUNCTION || self.lacks_function() {
-            return Ok(None);
+            return Ok(false);
         }
-        if let Function::Present { version, .. } = self.tables.function() {
-            return Ok(Some(version));
+        if let Function::Present { .. } = self.tables.function() {
+            return Ok(true);
         }
 
         // The function needs the fence table and its floor row, whose token new rows start with. Do
@@ -45,15 +41,18 @@ impl PoolState {
         self.forget_row(row);
         outlined(self.prepare_row::<DB>(connection, &Row { key: row.floor.clone(), ..row.clone() })).await?;
 
-        let version = match DB::find_function(connection, &row.table, self.common.migrates).await {
-            Ok(version) => version,
-            Err(sqlx::Error::Database(_)) => None,
+        let is_present = match DB::find_function(connection, &row.table, self.common.migrates).await {
+            Ok(is_present) => is_present,
+            Err(sqlx::Error::Database(_)) => false,
             Err(error) => return Err(NotReady::Failed(error)),
         };
 
-        let present = |version| Function::Present { version, has_snapshot: false };
-        self.tables.set_function(version.map_or_else(absent, present));
-        Ok(version)
+        self.tables.set_function(if is_present {
+            Function::Present { has_snapshot: false }
+        } else {
+            absent()
+        });
+        Ok(is_present)
     }
 
     /// Returns whether the function was recently found to be unusable on the pool.
@@ -66,7 +65,7 @@ impl PoolState {
     pub(crate) fn has_snapshot(&self, isolation: Option<Isolation>) -> bool {
         match isolation {
             Some(level) => matches!(level, Isolation::RepeatableRead | Isolation::Serializable),
-            None => matches!(self.tables.function(), Function::Present { has_snapshot: true, .. }),
+            None => matches!(self.tables.function(), Function::Present { has_snapshot: true }),
         }
     }
 
@@ -75,8 +74,8 @@ impl PoolState {
         match called {
             Called::Ran(_) => {}
             Called::HasSnapshot => {
-                if let Function::Present { version, .. } = self.tables.function() {
-                    self.tables.set_function(Function::Present { version, has_snapshot: true });
+                if let Function::Present { .. } = self.tables.function() {
+                    self.tables.set_function(Function::Present { has_snapshot: true });
                 }
             }
             Called::Missing => self.tables.set_function(Function::Unknown),

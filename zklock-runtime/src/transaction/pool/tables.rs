@@ -14,7 +14,7 @@ use crate::{
     boxed::outlined,
     observe::log,
     sync::Mutex,
-    transaction::driver::{Driver, Found, function::Version},
+    transaction::driver::{Driver, Found},
 };
 
 /// The unqualified name of the fence table.
@@ -43,7 +43,6 @@ pub(crate) enum Function {
     /// `has_snapshot` says that the function cannot create fence rows at the pool's default
     /// isolation level.
     Present {
-        version: Version,
         has_snapshot: bool,
     },
     /// The function counts as absent until this time, and as unknown afterwards.

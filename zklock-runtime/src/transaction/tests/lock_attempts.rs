@@ -17,7 +17,7 @@ use crate::{
     store::Expected,
     token::Ensemble,
     transaction::{
-        driver::{Limits, function::Version},
+        driver::Limits,
         fence_row::Row,
         own::transaction_lock::{Attempt, TakeOutcome, Target, TransactionLock},
         pool::tables::TABLE,
@@ -113,7 +113,6 @@ async fn take<DB: TestDatabase + TransactionLock>(
         },
         once: None,
         records: "zklock_once",
-        version: Version::Current,
         process: "tests",
         function: "tests::body",
     };

@@ -21,9 +21,7 @@ use sqlx::{
     raw_sql,
 };
 
-use super::{
-    Identity, ServerInfo, fence::Text, limits::PendingLimits, row_wait, schemas::IS_SPLIT, start_time,
-};
+use super::{Identity, ServerInfo, fence::Text, limits::PendingLimits, row_wait, start_time};
 use crate::{
     background::clock::Tick,
     error::code::{code, pg},
@@ -36,7 +34,7 @@ use crate::{
     transaction::{
         driver::{
             GUARD,
-            function::{Arguments, Called, Version},
+            function::{Arguments, Called},
             records::{Claimed, Records},
         },
         own::transaction_lock::{Attempt, TakeOutcome, Target},
@@ -49,8 +47,6 @@ use crate::{
 pub(crate) const DEFINITION: &str = include_str!("begin.sql").trim_ascii_end();
 
 const NAME: &str = "zklock_begin_v3";
-const SECOND_NAME: &str = "zklock_begin_v2";
-const FIRST_NAME: &str = "zklock_begin_v1";
 
 /// How long an attempt to take transaction locks waits for a fence row that an earlier holder has locked.
 const ROW_WAIT_MILLIS: u32 = 50;
@@ -60,75 +56,60 @@ const ROW_WAIT_MILLIS: u32 = 50;
 const WIRE_EPOCH: i64 = 946_684_800_000_000;
 
 /// Returns the name of the function that belongs to `fence_table`. Both are in the same schema.
-fn name(fence_table: &str, version: Version) -> String {
-    let name = match version {
-        Version::First => FIRST_NAME,
-        Version::Second => SECOND_NAME,
-        Version::Current => NAME,
-    };
-    format!("{}{name}", fence_table.strip_suffix(TABLE).unwrap_or_default())
+fn name(fence_table: &str) -> String {
+    format!("{}{NAME}", fence_table.strip_suffix(TABLE).unwrap_or_default())
 }
 
-/// Returns the newest version of the function of `fence_table` that this role may call. With
-/// `migrate`, the current version is created if it is missing and the role may do so.
+/// Returns whether this role may call the function of `fence_table`. With `migrate`, the function
+/// is created if it is missing and the role may do so.
 pub(super) async fn find(
     connection: &mut PgConnection,
     fence_table: &str,
     migrate: bool,
-) -> sqlx::Result<Option<Version>> {
-    let (version, may_create) = probe(connection, fence_table).await?;
-    if !(migrate && may_create) {
-        return Ok(version);
+) -> sqlx::Result<bool> {
+    let found = probe(connection, fence_table).await?;
+    if !(migrate && found.may_create) {
+        return Ok(found.may_call);
     }
 
     // The statements of one message form one transaction. The advisory lock makes concurrent
     // processes take turns, because they would otherwise conflict in the system catalog.
     let create = format!(
         "SET LOCAL lock_timeout = 500; SELECT pg_advisory_xact_lock(7811041735130238); {}",
-        DEFINITION.replacen(NAME, &name(fence_table, Version::Current), 1)
+        DEFINITION.replacen(NAME, &name(fence_table), 1)
     );
     match raw_sql(AssertSqlSafe(create)).execute(&mut *connection).await {
-        Ok(_) => Ok(Some(Version::Current)),
+        Ok(_) => Ok(true),
         // Another role may have created the function meanwhile, and only its owner may replace it.
         Err(error @ sqlx::Error::Database(_)) => {
             log!(debug: %error, "could not create the function `{NAME}`");
-            Ok(probe(connection, fence_table).await?.0)
+            Ok(probe(connection, fence_table).await?.may_call)
         }
         Err(error) => Err(error),
     }
 }
 
-/// Returns the newest version that this role may call, and whether the current version is missing
-/// and may be created. The first version is not used in a database with several sets of tables,
-/// because it does not always make their transactions wait for each other.
-async fn probe(connection: &mut PgConnection, fence_table: &str) -> sqlx::Result<(Option<Version>, bool)> {
-    let may_call = |name| {
-        format!(
-            "(SELECT bool_or(has_function_privilege(p.oid, 'EXECUTE')) FROM pg_proc p \
-             WHERE proname = '{name}' AND pronamespace = c.relnamespace)"
-        )
-    };
+/// What this role may do with the function.
+#[derive(Default)]
+struct Access {
+    may_call: bool,
+    /// This is `false` if the function already exists.
+    may_create: bool,
+}
 
+async fn probe(connection: &mut PgConnection, fence_table: &str) -> sqlx::Result<Access> {
     let text = format!(
-        "SELECT {}, {}, {} AND NOT ({IS_SPLIT}), has_schema_privilege(c.relnamespace, 'CREATE') \
-         FROM pg_class c WHERE c.oid = to_regclass({})",
-        may_call(NAME),
-        may_call(SECOND_NAME),
-        may_call(FIRST_NAME),
+        "SELECT (SELECT bool_or(has_function_privilege(p.oid, 'EXECUTE')) FROM pg_proc p \
+         WHERE proname = '{NAME}' AND pronamespace = c.relnamespace), \
+         has_schema_privilege(c.relnamespace, 'CREATE') FROM pg_class c WHERE c.oid = to_regclass({})",
         Text(fence_table)
     );
 
     let found = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-    let Some(found) = found.first() else { return Ok((None, false)) };
+    let Some(found) = found.first() else { return Ok(Access::default()) };
 
-    let current: Option<bool> = found.try_get(0)?;
-    let version = match (current, found.try_get(1)?, found.try_get(2)?) {
-        (Some(true), _, _) => Some(Version::Current),
-        (_, Some(true), _) => Some(Version::Second),
-        (_, _, Some(true)) => Some(Version::First),
-        _ => None,
-    };
-    Ok((version, current.is_none() && found.try_get(3)?))
+    let may_call: Option<bool> = found.try_get(0)?;
+    Ok(Access { may_call: may_call == Some(true), may_create: may_call.is_none() && found.try_get(1)? })
 }
 
 /// What the function returned.
@@ -156,7 +137,7 @@ pub(super) async fn call(
     };
 
     let values: Vec<_> = values.iter().map(String::as_str).collect();
-    let ["ready", _, _, isolation, started, database, xid, table, role, ..] = values[..] else {
+    let ["ready", _, _, isolation, started, database, xid, table, role, is_split, ..] = values[..] else {
         return Ok(match values[..] {
             ["refused"] => refused(None),
             ["busy"] => refused(Some(TakeOutcome::Busy)),
@@ -168,8 +149,7 @@ pub(super) async fn call(
     };
 
     identity.record_isolation(isolation);
-    // The first version of the function does not report whether there are several sets of tables.
-    identity.lock_order.lock().record(isolation, values.get(9) == Some(&"true"));
+    identity.lock_order.lock().record(isolation, is_split == "true");
     *identity.origin.lock() = Some(ServerInfo {
         server: parse::<i64>(started)? - WIRE_EPOCH,
         database: database.to_owned(),
@@ -216,7 +196,7 @@ async fn send(
     }
 
     // An early transaction began before that of the previous holder. `start_time` explains why it begins again.
-    if is_early || arguments.version != Version::Current {
+    if is_early {
         let text = message(identity, &limits, arguments, Some(lock), Some(token));
         values = result(&start_time::begin_again(connection, lock, &holder_label(lock), &text).await?)?;
     }
@@ -241,12 +221,11 @@ fn message(
     lock: Option<&Attempt<'_, Postgres>>,
     granted: Option<FencingToken>,
 ) -> String {
-    let Arguments { version, row, .. } = arguments;
+    let row = arguments.row;
     let or_null = |limit: &str| if limit.is_empty() { "NULL".to_owned() } else { Literal(limit).to_string() };
     let [statement, idle] = limits.values.each_ref().map(|limit| or_null(limit));
 
-    // The first version takes single values where the current one takes arrays.
-    let array = |items: String| if version == Version::First { items } else { format!("ARRAY[{items}]") };
+    let array = |items: String| format!("ARRAY[{items}]");
     let each = |lock: &Attempt<'_, Postgres>, item: fn(&Target<'_>) -> String| {
         array(lock.targets.iter().map(item).collect::<Vec<_>>().join(", "))
     };
@@ -261,7 +240,7 @@ fn message(
     let _ = write!(
         text,
         "{}('{}', {statement}, {idle}, {}, {fence_keys}, {}, {}, {}, {}, {}, ",
-        name(&row.table, version),
+        name(&row.table),
         identity.key,
         Literal(&row.table),
         Hex(&row.ensemble),
@@ -287,13 +266,10 @@ fn message(
         None => text.write_str("NULL, NULL, NULL, NULL, NULL"),
     };
 
-    if version != Version::First {
-        let _ = match lock {
-            Some(lock) => write!(text, ", '{}'", lock.wait.as_millis()),
-            None => write!(text, ", '{}'", limits.row_wait.map_or(0, row_wait::millis)),
-        };
-    }
-    text.push_str(") AS result");
+    let _ = match lock {
+        Some(lock) => write!(text, ", '{}') AS result", lock.wait.as_millis()),
+        None => write!(text, ", '{}') AS result", limits.row_wait.map_or(0, row_wait::millis)),
+    };
 
     if lock.is_none() {
         return format!("SELECT {text}; SAVEPOINT {GUARD}");
@@ -320,7 +296,7 @@ fn is_missing(error: &sqlx::Error) -> bool {
     let mentions = |text| error.as_database_error().is_some_and(|error| error.message().contains(text));
     code(error).is_some_and(|code| match &*code {
         pg::UNKNOWN_FUNCTION | pg::UNKNOWN_SCHEMA => true,
-        pg::INSUFFICIENT_PRIVILEGE => mentions("zklock_begin_v"),
+        pg::INSUFFICIENT_PRIVILEGE => mentions(NAME),
         // The function was dropped after the server had resolved its name.
         pg::INTERNAL_ERROR => mentions("cache lookup failed for function"),
         _ => false,

@@ -93,10 +93,7 @@ mod tests {
     use crate::{
         token::Ensemble,
         transaction::{
-            driver::{
-                Driver,
-                function::{Arguments, Version},
-            },
+            driver::{Driver, function::Arguments},
             fence_row::Row,
             pool::tables::TABLE,
         },
@@ -141,13 +138,9 @@ mod tests {
                     );
                     *identity.limits.lock() = unset;
                     let row = &Row::named("/a", Ensemble::MEMORY, TABLE.into());
-                    Postgres::call_function(
-                        &mut connection,
-                        &identity,
-                        Arguments { version: Version::Current, row, once: None },
-                    )
-                    .await
-                    .unwrap();
+                    Postgres::call_function(&mut connection, &identity, Arguments { row, once: None })
+                        .await
+                        .unwrap();
                 } else {
                     let first = query(AssertSqlSafe(format!("SELECT true{}", unset.columns(["$1", "$2"]))));
                     first

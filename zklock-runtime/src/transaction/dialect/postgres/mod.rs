@@ -59,7 +59,7 @@ use crate::{
     transaction::{
         driver::{
             DialectName, Driver, Found, GUARD, Limits, MayRun, drain,
-            function::{Arguments, Called, Version},
+            function::{Arguments, Called},
             is_named, roll_back_all,
             snapshots::Visibility,
             unwind,
@@ -139,7 +139,7 @@ impl Driver for Postgres {
         connection: &mut PgConnection,
         fence_table: &str,
         migrate: bool,
-    ) -> sqlx::Result<Option<Version>> {
+    ) -> sqlx::Result<bool> {
         function::find(connection, fence_table, migrate).await
     }
 

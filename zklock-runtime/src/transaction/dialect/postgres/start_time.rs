@@ -5,8 +5,7 @@
 //! a row that looks older than that of the previous holder.
 //!
 //! zklock's function reports such a transaction, which then begins again while its connection keeps the
-//! locks. One repeat is always enough, because the second BEGIN follows the grant. Older versions of the
-//! function do not compare the times, so their callers always begin again.
+//! locks. One repeat is always enough, because the second BEGIN follows the grant.
 //!
 //! The second BEGIN is later than that of every waiter, so the next holder must begin again too, and so on for
 //! as long as the path is busy. A call with time to spare therefore first gives way: it rolls back, and waits

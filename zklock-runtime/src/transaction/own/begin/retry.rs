@@ -57,12 +57,12 @@ impl<DB: Database> Begin<DB> {
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
             transaction.enter(Phase::Busy);
 
-            let function =
+            let calls_function =
                 self.prepare(transaction, &running, retries.may_call_function(), &mut row_wait).await?;
             time_left.restore(&self.hold)?;
 
             let limits_set = Tick::now();
-            let limits = self.limits(function.is_some(), row_wait, &time_left);
+            let limits = self.limits(calls_function, row_wait, &time_left);
             let began = DB::begin(transaction.connection()?, &running.identity, limits).await;
             if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(DB::is_wait_over) {
                 return Err(NotBegun::Blocked);
@@ -73,7 +73,8 @@ impl<DB: Database> Begin<DB> {
             *self.state.round_trip.lock() = limits_set.elapsed();
 
             let (connection, claim) = transaction.connection_and_claim()?;
-            let statements = Box::pin(self.first_statements(connection, claim, &running, records, function));
+            let statements =
+                Box::pin(self.first_statements(connection, claim, &running, records, calls_function));
             let started = self.allow_for_key(statements).await;
             if let Ok(Started::NoFunction(called)) = started {
                 self.state.record_call(called);

@@ -15,7 +15,7 @@ use crate::{
     transaction::{
         driver::{
             Database,
-            function::{Arguments, Called, Version},
+            function::{Arguments, Called},
             records::Claimed,
         },
         fence::{self, row_wait::RowWait},
@@ -39,7 +39,7 @@ pub(super) enum Started<'a> {
 
 impl<DB: Database> Begin<DB> {
     /// Does the work that must precede BEGIN, which is to create the fence rows that the transaction
-    /// cannot create itself. Returns the version of the database function to call, if any.
+    /// cannot create itself. Returns whether to call the database function.
     /// If this method has found the rows free, it clears `row_wait`.
     pub(super) async fn prepare(
         &self,
@@ -47,9 +47,9 @@ impl<DB: Database> Begin<DB> {
         running: &Running<DB>,
         may_call: bool,
         row_wait: &mut Option<RowWait>,
-    ) -> Result<Option<Version>, NotBegun> {
+    ) -> Result<bool, NotBegun> {
         let Some(row) = &running.row else {
-            return self.prepare_unfenced(transaction, running, row_wait).await.map(|()| None);
+            return self.prepare_unfenced(transaction, running, row_wait).await.map(|()| false);
         };
 
         let connection = transaction.connection()?;
@@ -64,19 +64,16 @@ impl<DB: Database> Begin<DB> {
         }
 
         let not_ready = |error| not_ready::<DB>(&self.hold, error);
-        let function = if may_call {
-            self.state.function::<DB>(connection, row).await.map_err(not_ready)?
-        } else {
-            None
-        };
+        let calls_function =
+            may_call && self.state.has_function::<DB>(connection, row).await.map_err(not_ready)?;
 
         // The function creates the row of the first path, unless the isolation level forbids that.
-        let creates_row = function.is_some() && !self.state.has_snapshot(self.spec.isolation);
-        // `Limits::row_wait` limits the wait without a round trip, but only for the current version
-        // of the function or for the UPDATE of one row. Other cases need the separate check below. On
-        // SQLite, the limit covers BEGIN, which locks all rows.
+        let creates_row = calls_function && !self.state.has_snapshot(self.spec.isolation);
+        // `Limits::row_wait` limits the wait without a round trip, but only for the function or for the
+        // UPDATE of one row. Other cases need the separate check below. On SQLite, the limit covers BEGIN,
+        // which locks all rows.
         let is_covered = self.hold.parts().len() == 1
-            && function == DB::HAS_FUNCTION.then_some(Version::Current)
+            && calls_function == DB::HAS_FUNCTION
             && (creates_row || self.state.knows_row(row));
 
         if let Some(wait) = row_wait.take_if(|wait| !DB::ONE_WRITER && (wait.was_locked || !is_covered)) {
@@ -96,7 +93,7 @@ impl<DB: Database> Begin<DB> {
 
         let rows = running.rows().skip(usize::from(creates_row)).collect();
         self.state.prepare_rows::<DB>(connection, rows).await.map_err(not_ready)?;
-        Ok(function)
+        Ok(calls_function)
     }
 
     /// Advances the fence rows, if the transaction is fenced, and claims the idempotency key, if
@@ -107,24 +104,23 @@ impl<DB: Database> Begin<DB> {
         claim: &mut Option<Claim>,
         running: &'r Running<DB>,
         records: &Arc<str>,
-        function: Option<Version>,
+        calls_function: bool,
     ) -> sqlx::Result<Started<'r>> {
         let identity = &running.identity;
         let mut rows = self.hold.parts().iter().zip(running.rows());
         let first = rows.next();
         let row = first.map(|(_, row)| row);
 
-        let is_advanced = if let Some((row, version)) = row.zip(function) {
+        let is_advanced = if let Some(row) = row.filter(|_| calls_function) {
             let row = &self.state.with_server_table(row);
             let once = self.once.as_deref().map(|once| (&**records, once));
-            let called =
-                match DB::call_function(connection, identity, Arguments { version, row, once }).await? {
-                    // The row was prepared before BEGIN, so it has rejected the token or was deleted since.
-                    Called::HasSnapshot if self.state.has_snapshot(self.spec.isolation) => {
-                        Called::Ran(Claimed::Refused)
-                    }
-                    called => called,
-                };
+            let called = match DB::call_function(connection, identity, Arguments { row, once }).await? {
+                // The row was prepared before BEGIN, so it has rejected the token or was deleted since.
+                Called::HasSnapshot if self.state.has_snapshot(self.spec.isolation) => {
+                    Called::Ran(Claimed::Refused)
+                }
+                called => called,
+            };
 
             match (called, &self.once) {
                 (Called::Ran(claimed), None) => claimed != Claimed::Refused,

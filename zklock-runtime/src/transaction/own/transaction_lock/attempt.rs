@@ -24,10 +24,7 @@ use crate::{
     store::Expected,
     token::FencingToken,
     transaction::{
-        driver::{
-            Database, Limits,
-            function::{Called, Version},
-        },
+        driver::{Database, Limits, function::Called},
         fence_row::Row,
         once_key::Once,
         own::begin::Begun,
@@ -70,8 +67,6 @@ pub(crate) struct Attempt<'a, DB: Database> {
     pub(crate) once: Option<&'a Once>,
     /// The qualified name of the `zklock_once` table.
     pub(crate) records: &'a str,
-    /// The version of zklock's database function, on a database that has one.
-    pub(crate) version: Version,
     /// The process and the function that acquire the locks, which operators and waiters see.
     pub(crate) process: &'a str,
     pub(crate) function: &'static str,
@@ -150,11 +145,11 @@ impl<DB: TransactionLock> Contest<DB> {
         };
         let targets: Vec<_> = reservation.paths.iter().map(target).collect();
 
-        let Some(version) = self.prepare(connection, &targets, expected).await? else {
+        if !self.prepare(connection, &targets, expected).await? {
             // No transaction is open, so return the connection to the pool.
             open.begun = None;
             return Err(Missed::Failed);
-        };
+        }
 
         let attempt = Attempt {
             targets: &targets,
@@ -166,7 +161,6 @@ impl<DB: TransactionLock> Contest<DB> {
             limits: self.limits(),
             once: self.once.as_deref(),
             records: &names.once,
-            version,
             process: reservation.identity(),
             function: options.function,
         };
@@ -205,20 +199,20 @@ impl<DB: TransactionLock> Contest<DB> {
         timeout(time_limit, pool::acquire(&self.pool)).await.ok()?.ok()
     }
 
-    /// Does the work that must precede BEGIN. Returns the version of the database function to call,
-    /// or `None` if the database has no function that can lock `targets`, or would end the transaction early.
+    /// Does the work that must precede BEGIN. Returns `false` if the database lacks the function that
+    /// takes the locks, or would end the transaction early.
     async fn prepare(
         &self,
         connection: &mut DB::Connection,
         targets: &[Target<'_>],
         expected: &Expected,
-    ) -> Result<Option<Version>, Missed> {
+    ) -> Result<bool, Missed> {
         let Self { state, .. } = self;
         let row = &targets[0].row;
 
         let may_idle = state.idle_limit.check::<DB>(connection, needed_idle_time(self.options)).await;
         if !may_idle.map_err(|_| Missed::Failed)? {
-            return Ok(None);
+            return Ok(false);
         }
 
         // Before creating a fence row, confirm that this database still contains the lock store
@@ -233,14 +227,12 @@ impl<DB: TransactionLock> Contest<DB> {
             }
         }
 
-        let version = if DB::HAS_FUNCTION {
-            state.function::<DB>(connection, row).await
+        let is_ready = if DB::HAS_FUNCTION {
+            state.has_function::<DB>(connection, row).await
         } else {
-            state.prepare_floor::<DB>(connection, row).await.map(|()| Some(Version::Current))
+            state.prepare_floor::<DB>(connection, row).await.map(|()| true)
         };
-        let version = version.map_err(|_| Missed::Failed)?;
-        // The first version of the function accepts only one path.
-        Ok(version.filter(|version| *version != Version::First || targets.len() == 1))
+        is_ready.map_err(|_| Missed::Failed)
     }
 
     /// Divides the time left until `self.until` among the paths, because the servers limit each wait
