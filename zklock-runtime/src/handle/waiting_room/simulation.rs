@@ -21,12 +21,14 @@ struct Job {
     calls: u32,
     start: u64,
     repeats: bool,
+    /// Whether an enclosing call holds the path, which therefore stays taken until the job has the row.
+    is_reentrant: bool,
 }
 
 impl Job {
     fn new(caller: Caller, tail: u64, start: u64) -> Self {
         let tail = if matches!(caller, Caller::OwnOnPostgres | Caller::OwnOnInnoDb) { 0 } else { tail };
-        Self { caller, body: 5, tail, calls: 1, start, repeats: true }
+        Self { caller, body: 5, tail, calls: 1, start, repeats: true, is_reentrant: false }
     }
 
     fn once(self) -> Self {
@@ -197,6 +199,12 @@ impl Model {
         let (rooms, elapsed) = (&mut self.processes[worker.process], now - worker.step_began);
         let is_head = self.room.is_held_by(id, now);
         let event = match worker.step {
+            Step::Ask if worker.job.is_reentrant => {
+                if is_row_free && self.path.is_held_by(id, now) {
+                    self.admit(id);
+                }
+                return;
+            }
             Step::Ask if self.path.is_held_by(id, now) => Event::Granted,
             Step::Attempt(_) if is_row_free => return self.admit(id),
             Step::Attempt(wait) if Duration::from_millis(elapsed) >= wait.limit => Event::Blocked,
@@ -286,7 +294,9 @@ impl Model {
     fn admit(&mut self, id: usize) {
         assert!(self.path.is_held_by(id, self.now), "an attempt needs a grant");
         let worker = &mut self.workers[id];
-        worker.visit.take().unwrap().on_admission(&mut self.processes[worker.process], tick(self.now));
+        if let Some(mut visit) = worker.visit.take() {
+            visit.on_admission(&mut self.processes[worker.process], tick(self.now));
+        }
         worker.phase = Phase::Body(self.now + worker.job.body);
         if worker.calls_left < worker.job.calls {
             self.longest_reentry = self.longest_reentry.max(self.now - worker.asked);
@@ -361,6 +371,20 @@ fn g09_no_call_starves() {
                 most <= 4 * 6 + draining && model.served.len() > 6,
                 "seed {seed}, tail {tail}: {most} were ahead"
             );
+        }
+    });
+}
+
+#[test]
+fn g09_the_head_does_not_starve_behind_reentrant_calls() {
+    for_all(|seed, caller| {
+        for tail in [200 + seed, 1300] {
+            let reentrant =
+                |start| Job { is_reentrant: true, ..Job::new(Caller::OpenOnPostgres, tail, start) };
+            let mut model =
+                Model::new(seed, [reentrant(0), reentrant(10), Job::new(caller(2), 0, 20).once()]);
+            let served = &model.run_until(20_000).served;
+            assert!(served.iter().take(12).any(|id| *id == 2), "seed {seed}, tail {tail}: {served:?}");
         }
     });
 }

@@ -5,9 +5,9 @@
 //! such a wait would take the row. There, the head keeps asking for the path, and keeps each grant for a short
 //! time. So does a head on PostgreSQL once another call has overtaken it, and a call that uses no room.
 //!
-//! Calls of release 0.1.3 ignore the room, and keep their grants until they have the row. To win against those,
-//! the head must keep one grant for a whole transaction. That would also delay an owner, so the head first reads
-//! the row's `writer` column, which changes only when a transaction commits.
+//! A reentrant call ignores the room, and its enclosing call keeps the path until it has the row. To win against
+//! such calls, the head must keep one grant for a whole transaction. That would also delay an owner, so the head
+//! first reads the row's `writer` column, which changes only when a transaction commits.
 
 use std::time::Duration;
 
