@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 
 use super::Cause;
+use crate::typed::UrlParts;
 
 /// The words in which the drivers and zklock report that nothing has answered.
 const SILENCE: [&str; 4] = ["timed out", "timeout", "no answer", "no available hosts"];
@@ -18,12 +19,10 @@ pub(super) fn may_be_cause(servers: &str, source: Option<&Cause>) -> bool {
 
 /// `servers` is a URL, or a description that may end with a list of `host:port`.
 fn has_host_name(servers: &str) -> bool {
-    match servers.split_once("://") {
-        Some(("sqlite", _)) => false,
-        Some((_, rest)) => {
-            let authority = rest.split(['/', '?']).next().unwrap_or_default();
-            let list = authority.rsplit('@').next().unwrap_or_default();
-            list.split(',').any(|server| is_name(without_port(server).unwrap_or(server)))
+    match UrlParts::split(servers) {
+        Some(UrlParts { scheme: "sqlite", .. }) => false,
+        Some(UrlParts { hosts, .. }) => {
+            hosts.split(',').any(|server| is_name(without_port(server).unwrap_or(server)))
         }
         None => {
             let list = servers.rsplit(' ').next().unwrap_or_default();
