@@ -14,7 +14,7 @@ mod mariadb {
 
     use anyhow::{Result, bail};
     use zklock::{
-        Error, Locks,
+        Error, Guard, Locks,
         sqlx::{MySqlPool, raw_sql},
     };
     use zklock_fixtures::PATIENCE;
@@ -25,13 +25,14 @@ mod mariadb {
     const PATH: &str = "/account";
     const ROOM: &str = "/account (waiting)";
 
-    /// A holder of release 0.1.3 keeps its grant until it has the fence row, and would deadlock with the waiter.
+    /// The holder keeps the path while its inner call waits for the fence row, and would deadlock with the waiter.
     #[tokio::test]
     async fn g09_a_waiter_leaves_the_fence_row_to_the_holder() -> Result<()> {
         let url = database().await?;
-        wait_behind_holder(&url, "DO 0", async || {
-            let read = format!("SELECT 1 FROM zklock_fence WHERE path = '{PATH}' FOR UPDATE");
-            assert_eq!(sql(&url, &read).await?, "1");
+        wait_behind_holder(&url, "DO 0", async |locks, holder| {
+            let mut tx = MySqlPool::connect(&url).await?.begin().await?;
+            holder.run(locks.mutex(PATH).wait(PATIENCE).until_commit(&mut tx)).await??;
+            tx.commit().await?;
             Ok(())
         })
         .await
@@ -43,7 +44,7 @@ mod mariadb {
         for (first, stock) in [(READ, "7"), ("UPDATE items SET stock = 6", "6")] {
             let url = database().await?;
             sql(&url, "CREATE TABLE items AS SELECT 7 AS stock").await?;
-            wait_behind_holder(&url, first, async || {
+            wait_behind_holder(&url, first, async |_, _| {
                 let read = sql(&url, &format!("SET innodb_lock_wait_timeout = 2; {READ}")).await;
                 assert!(read.is_err_and(|error| error.to_string().contains("ERROR 1205")));
                 Ok(())
@@ -81,7 +82,7 @@ mod mariadb {
     async fn wait_behind_holder(
         url: &str,
         first: &'static str,
-        check: impl AsyncFnOnce() -> Result<()>,
+        check: impl AsyncFnOnce(&Locks, &Guard) -> Result<()>,
     ) -> Result<()> {
         let (pool, ours, theirs) = services(url).await?;
         let (mut owner, mut waiter) = (pool.begin().await?, pool.begin().await?);
@@ -95,10 +96,10 @@ mod mariadb {
         };
         let hold = async {
             await_entries(&theirs, ROOM, 2).await?;
-            let _holder = theirs.mutex(PATH).acquire().await?;
+            let holder = theirs.mutex(PATH).acquire().await?;
             owner.commit().await?;
             await_entries(&theirs, PATH, 2).await?;
-            check().await
+            check(&theirs, &holder).await
         };
         tokio::time::timeout(2 * PATIENCE, async { tokio::try_join!(wait, hold) }).await?.map(drop)
     }

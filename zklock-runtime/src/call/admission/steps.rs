@@ -27,8 +27,8 @@ use crate::{
 const LONGEST_BLOCKED_GRANT: Duration = Duration::from_millis(2500);
 
 /// How long a call on InnoDB keeps its fence row while it waits for a grant. A watch locks the row, and so can
-/// an attempt whose time runs out. A holder of release 0.1.3 keeps its grant until it has that row, so the two
-/// calls would wait for each other.
+/// an attempt whose time runs out. A holder cannot give up the path while a reentrant call inside it waits for
+/// that row, so the holder and this call would wait for each other.
 const UNLOCK_AFTER: Duration = Duration::from_millis(500);
 
 /// The state of one call in the admission loop. Dropping it removes the call's queue entries.
