@@ -25,20 +25,27 @@ async fn blanks_and_an_upper_case_scheme_lead_to_the_same_locks() {
     }
 }
 
-/// Earlier releases kept the line break in the file name, and may still hold locks in that file.
+/// Trimming the address would select another lock file than the one that has the locks.
 #[cfg(unix)]
 #[tokio::test]
-async fn an_existing_lock_file_with_a_line_break_in_its_name_stays_in_use() {
-    log::start();
+async fn g01_the_name_of_an_existing_lock_file_is_not_trimmed() {
     let folder = Folder::create("line-break").unwrap();
-    let file = folder.path().join("old.db");
-    let old = Locks::connect(&format!("sqlite:{}%0A", file.display())).await.unwrap();
-    let _guard = old.mutex("/a").timeout(None).acquire().await.unwrap();
-    let new = Locks::connect(&format!("sqlite:{}\n", file.display())).await.unwrap();
-    assert_eq!(new.inspect("/a").await.unwrap().len(), 1);
-    assert_eq!(log::count(&["old.db", "line break"]), 1);
-    let by_uri = Locks::connect(&format!("sqlite:file:{}\n", file.display())).await.unwrap();
-    assert_eq!(by_uri.inspect("/a").await.unwrap().len(), 1);
+    let file = folder.path().join("shop.db");
+    let holder = Locks::connect(&format!("sqlite:{}%0A", file.display())).await.unwrap();
+    let _guard = holder.mutex("/a").timeout(None).acquire().await.unwrap();
+
+    for scheme in ["sqlite:", "sqlite:file:"] {
+        let typed = format!("{scheme}{}\n", file.display());
+        let advised = typed.replace('\n', "%0A");
+        for error in [
+            Locks::connect(&typed).await.unwrap_err(),
+            Locks::builder(&typed).connect_lazy().unwrap_err(),
+            Locks::builder(&typed).admin().unwrap_err(),
+        ] {
+            assert!(error.kind() == "config" && error.to_string().contains(&advised), "{error}");
+        }
+        assert_eq!(Locks::connect(&advised).await.unwrap().inspect("/a").await.unwrap().len(), 1);
+    }
 }
 
 #[test]

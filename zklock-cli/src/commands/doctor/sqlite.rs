@@ -140,8 +140,8 @@ fn check_files(report: &mut Report, data: &Path, locks: &Path) {
     }
 }
 
-/// Reports each lock file whose database name is that of `data` followed by whitespace. A service
-/// whose address ends with that whitespace keeps using such a file once it exists.
+/// Reports each lock file whose database name is that of `data` followed by whitespace. Such a
+/// file shows that a service has had that whitespace in its address.
 fn check_mistyped_names(report: &mut Report, data: &Path) {
     let (Some(folder), Some(name)) = (data.parent(), data.file_name()) else { return };
     let name = name.to_string_lossy();

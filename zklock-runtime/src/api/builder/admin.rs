@@ -28,6 +28,8 @@ impl LocksBuilder {
     ///
     /// Returns [`Error::Config`] if the URL is invalid or is `memory:`.
     pub fn admin(mut self) -> Result<Admin, Error> {
+        #[cfg(feature = "sqlite")]
+        super::address::check_trailing_blanks(&self.url)?;
         self.url = self.normalized_url();
         if self.url != "memory:" {
             // Validate the URL with the code that `connect` uses, so that both report the same

@@ -47,6 +47,8 @@ impl LocksBuilder {
     /// This method is cancel safe. Dropping the future leaves no session or thread behind.
     pub async fn connect(mut self) -> Result<Locks, Error> {
         self.check_max_calls()?;
+        #[cfg(feature = "sqlite")]
+        address::check_trailing_blanks(&self.url)?;
         self.url = self.normalized_url();
         if self.url == "memory:" {
             return self.open_memory();
@@ -93,6 +95,8 @@ impl LocksBuilder {
     /// Returns [`Error::Config`] if the URL or an option is invalid.
     pub fn connect_lazy(mut self) -> Result<Locks, Error> {
         self.check_max_calls()?;
+        #[cfg(feature = "sqlite")]
+        address::check_trailing_blanks(&self.url)?;
         self.url = self.normalized_url();
         if self.url == "memory:" {
             return self.open_memory();

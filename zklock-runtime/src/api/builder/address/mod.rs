@@ -3,6 +3,11 @@
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod sql;
 
+#[cfg(feature = "sqlite")]
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+#[cfg(feature = "sqlite")]
+use crate::error::Error;
 use crate::typed::{
     Slip, before_positional_fields, is_blank, is_password_key, is_quote, is_windows_path, may_be_base64,
     without_secrets,
@@ -43,23 +48,30 @@ pub(super) fn normalize(url: &str) -> String {
         return url.to_owned();
     }
 
-    #[cfg(feature = "sqlite")]
-    if trimmed != url && is_existing_sqlite_file(url) {
-        crate::observe::log!(warn: "the file name in {url:?} ends with a blank or a line break, so this \
-            process does not share its locks with processes that use {trimmed:?}; stop all processes, and \
-            then correct the address");
-        return url.to_owned();
-    }
-
     let url = format!("{scheme}:{rest}");
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     let url = sql::adapt(url);
     if scheme.starts_with("postgres") { without_ignored_passwords(&url) } else { url }
 }
 
-/// Returns `true` if a SQLite database or lock file exists under the name in `url`, including any
-/// trailing blanks. Earlier releases did not trim those blanks, so their processes may still hold
-/// locks in that file.
+/// Refuses an SQLite address that ends with blanks, if a file with exactly that name exists. [`normalize`]
+/// would select another lock file, which lacks the locks and job records that are stored in this one (G1).
+#[cfg(feature = "sqlite")]
+pub(super) fn check_trailing_blanks(url: &str) -> Result<(), Error> {
+    let trimmed = url.trim_ascii_end();
+    if trimmed == url || !is_existing_sqlite_file(url) {
+        return Ok(());
+    }
+
+    let blanks = utf8_percent_encode(&url[trimmed.len()..], NON_ALPHANUMERIC);
+    Err(Error::config(format!(
+        "the file name in {url:?} ends with a blank or a line break, and a database or a lock file with that \
+         name exists. To keep using it, write \"{trimmed}{blanks}\"; a line break is written as %0A. To use \
+         {trimmed:?}, which has other locks, first stop all processes"
+    )))
+}
+
+/// Returns `true` if an SQLite database or lock file exists under the name in `url`.
 #[cfg(feature = "sqlite")]
 fn is_existing_sqlite_file(url: &str) -> bool {
     let Ok(options) = url.parse::<sqlx::sqlite::SqliteConnectOptions>() else { return false };

@@ -17,8 +17,6 @@ pub(super) fn find_mistake(url: &str) -> Option<String> {
     let (location, query) =
         url.strip_prefix("sqlite:").map(|rest| rest.split_once('?').unwrap_or((rest, "")))?;
     let has_option = |wanted| query.split('&').any(|option| option == wanted);
-    // `normalize` has already reported any blanks that it left at the end of the address.
-    let location = if query.is_empty() { location.trim_ascii_end() } else { location };
     let is_beside_database = |suffix| name.strip_suffix(suffix).is_some_and(|data| Path::new(data).is_file());
 
     if has_option("mode=memory") {
