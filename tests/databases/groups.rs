@@ -119,14 +119,8 @@ async fn a_node_of_galera_is_recognized_without_its_global_variables() -> Result
         with_long_limits(&url).connect_timeout(PATIENCE).pool(MySqlPool::connect(&url).await?).await?;
     assert_eq!(log::count(&["several writers", &proxy.addr().to_string()]), 1);
     assert!(!has_autocommit(&locks).await?);
-
-    // Galera accepts the foreign key that release 0.1.1 needs.
-    assert_eq!(server.sql(&url, COUNT_FOREIGN_KEYS).await?, "1");
     Ok(())
 }
-
-const COUNT_FOREIGN_KEYS: &str =
-    "SELECT COUNT(*) FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = DATABASE()";
 
 /// Returns the URL of the database of `url` on another member.
 fn on_member(url: &str, member: &MySql) -> Result<String> {
@@ -188,8 +182,10 @@ async fn g13_a_switchover_is_an_outage_for_a_table_with_the_foreign_key_on_mysql
     let primary = &group.members[0];
     let url = primary.create_database("shop").await?;
     primary.sql(&url, &format!("{PAYMENTS}; {}", zklock::lock_tables_sql::<sqlx::MySql>())).await?;
+    let add_key =
+        "ALTER TABLE zklock_line ADD FOREIGN KEY (session) REFERENCES zklock_session (id) ON DELETE CASCADE";
+    primary.sql(&url, add_key).await?;
     let locks = with_long_limits(&url).connect_timeout(PATIENCE).await?;
-    assert_eq!(primary.sql(&url, COUNT_FOREIGN_KEYS).await?, "1");
 
     let mut report = MySqlConnection::connect(&url).await?;
     sqlx::raw_sql("START TRANSACTION; SELECT COUNT(*) FROM payments").execute(&mut report).await?;

@@ -9,7 +9,7 @@ use zklock::{
     zk_lock,
 };
 
-use super::{database, eventually, is_transaction_lock, service, sql, user};
+use super::{database, eventually, is_transaction_lock, service, sql};
 
 const PATH: &str = "/jobs/nightly";
 
@@ -58,22 +58,6 @@ async fn inspect_and_busy_name_the_holder() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-async fn a_user_who_may_not_delete_labels_still_gets_transaction_locks() -> Result<()> {
-    let url = database().await?;
-    let other = service(&url, "shop-b").await?;
-    let (name, restricted) = user(&url, "SELECT, INSERT, UPDATE, CREATE").await?;
-    sql(&url, &format!("GRANT DELETE ON zklock_line TO {name}; GRANT DELETE ON zklock_session TO {name}"))
-        .await?;
-    let locks = service(&restricted, "shop-a").await?;
-    for _ in 0..2 {
-        let seen = eventually(async || nightly(&locks, &other, &url).await).await?;
-        assert_eq!(seen.holder, "a transaction");
-    }
-    assert_eq!(sql(&url, COUNT_LABELS).await?, "0");
-    Ok(())
-}
-
 #[zk_lock(path = "/jobs/nightly", locks = locks, timeout = "60s", transactional)]
 async fn commit_and_fail(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<()> {
     raw_sql("COMMIT").execute(tx).await?;
@@ -96,18 +80,5 @@ async fn a_label_that_a_body_has_committed_is_not_taken_for_the_holder() -> Resu
         .execute(&mut *holder)
         .await?;
     assert_eq!(other.inspect(PATH).await?[0].identity.as_deref(), Some("a transaction"));
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_user_who_may_not_delete_sessions_can_acquire_and_release() -> Result<()> {
-    let url = database().await?;
-    let other = service(&url, "shop-b").await?;
-    let (name, restricted) = user(&url, "SELECT, INSERT, UPDATE").await?;
-    sql(&url, &format!("GRANT DELETE ON zklock_line TO {name}")).await?;
-    let locks = service(&restricted, "shop-a").await?;
-    locks.mutex("/a").timeout(None).acquire().await?.release().await?;
-    assert!(other.inspect("/a").await?.is_empty());
-    other.mutex("/a").acquire().await?.release().await?;
     Ok(())
 }

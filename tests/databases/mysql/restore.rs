@@ -23,7 +23,7 @@ fn patient(builder: LocksBuilder) -> LocksBuilder {
 /// Runs `statement` for each table, with `{}` in place of its name.
 async fn for_all_tables(url: &str, statement: &str) -> Result<()> {
     let statements = TABLES.map(|table| statement.replace("{}", &format!("zklock_{table}")));
-    sql(url, &format!("SET foreign_key_checks = 0; {}", statements.join("; "))).await.map(drop)
+    sql(url, &statements.join("; ")).await.map(drop)
 }
 
 #[zk_lock(path = "/orders/{id}", locks = locks, transactional)]
@@ -85,10 +85,9 @@ async fn g02_a_loaded_dump_ends_later_holds_and_does_not_revive_earlier_ones() -
 }
 
 #[tokio::test]
-async fn g08_entries_end_with_their_session_without_the_foreign_key() -> Result<()> {
+async fn g08_entries_end_with_their_session() -> Result<()> {
     let url = database().await?;
     let next = patient(Locks::builder(&url)).await?;
-    sql(&url, "ALTER TABLE zklock_line DROP FOREIGN KEY zklock_line_ibfk_1").await?;
     let network = Proxy::start(&url).await?;
     let dying = patient(Locks::builder(&network.url(&url))).session_timeout(Duration::from_secs(4)).await?;
     let _guard = dying.mutex("/a").acquire().await?;

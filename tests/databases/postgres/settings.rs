@@ -33,26 +33,6 @@ async fn g14_an_encoding_without_a_character_keeps_results_and_affects_no_other_
     Ok(wait_until(PATIENCE, "a transaction lock", is_labelled).await?)
 }
 
-#[tokio::test]
-async fn a_role_that_cannot_release_locks_is_refused() -> Outcome {
-    let (server, url) = database().await?;
-    let role = name_of(&url);
-    Locks::connect(&url).await?.close().await;
-    let grants = format!(
-        "CREATE ROLE {role} LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}; \
-         GRANT USAGE ON zklock_ticket TO {role}; REVOKE DELETE ON zklock_line, zklock_session FROM {role}"
-    );
-    server.sql(&url, &grants).await?;
-    let login = url.replace("postgres@", &format!("{role}@"));
-    let refused = Locks::connect(&login).await.map(drop);
-    assert!(
-        matches!(&refused, Err(Error::Refused { reason, .. }) if reason.ends_with("DELETE on zklock_line")),
-        "{refused:?}"
-    );
-    server.sql(&url, &format!("GRANT DELETE ON zklock_line TO {role}")).await?;
-    Ok(Locks::connect(&login).await?.mutex("/a").acquire().await?.release().await?)
-}
-
 #[zk_lock(path = "/declined", locks = locks, transactional, timeout = "1m")]
 async fn decline(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Outcome {
     anyhow::bail!("declined")

@@ -116,17 +116,16 @@ async fn a_process_writes_back_what_redis_has_forgotten() -> Outcome {
     Ok(())
 }
 
-on!(a_missing_table_is_named_and_affects_only_jobs: postgres, mariadb, sqlite);
-async fn a_missing_table_is_named_and_affects_only_jobs(store: Store) -> Outcome {
+on!(a_missing_table_of_records_is_refused_or_created_at_the_start: postgres, mariadb, sqlite);
+async fn a_missing_table_of_records_is_refused_or_created_at_the_start(store: Store) -> Outcome {
     at(&store.url).await?.close().await;
     store.sql("DROP TABLE zklock_permits").await?;
-    let locks = at(&store.url).migrate(false).await?;
-    let error = runs(yearly(&locks, "/job")).await.unwrap_err();
-    assert!(error.kind() == "config" && error.to_string().contains("`zklock_permits`"), "{error}");
-    if store.url.starts_with("postgres") {
-        assert_eq!(locks.admin().job("/job").await?, None);
-    }
-    Ok(locks.mutex("/job").acquire().await?.release().await?)
+
+    let error = at(&store.url).migrate(false).await.unwrap_err();
+    assert!(error.kind() == "config" && error.to_string().contains("zklock_permits"), "{error}");
+
+    assert!(runs(yearly(&at(&store.url).await?, "/job")).await?);
+    Ok(())
 }
 
 #[tokio::test]

@@ -31,7 +31,8 @@ async fn g07_a_restored_older_session_is_abandoned_and_removed(store: Store) -> 
 async fn disable_cascade(store: &Store) -> Outcome {
     let change = match store.url.split(':').next() {
         Some("sqlite") => "DROP TRIGGER zklock_session_ends",
-        Some("mysql") => "ALTER TABLE zklock_line DROP FOREIGN KEY zklock_line_ibfk_1",
+        // The tables of MySQL have neither.
+        Some("mysql") => return Ok(()),
         _ => "ALTER TABLE zklock_line DROP CONSTRAINT zklock_line_session_fkey",
     };
     store.sql(change).await.map(drop)

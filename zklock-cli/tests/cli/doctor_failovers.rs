@@ -230,17 +230,18 @@ async fn the_advice_for_a_group_drops_the_foreign_key_on_mysql() {
     let primary = &group.members[0];
     let url = primary.create_database("shop").await.unwrap();
     primary.sql(&url, &finish(site.zklock("schema mysql")).await.expect_code(0).stdout).await.unwrap();
-    expect(&findings(&site, &url).await, &["note switchover: zklock_line has a cascading foreign key"]);
+    let add_key =
+        "ALTER TABLE zklock_line ADD FOREIGN KEY (session) REFERENCES zklock_session (id) ON DELETE CASCADE";
+    primary.sql(&url, add_key).await.unwrap();
+    expect(&findings(&site, &url).await, &["warning switchover: zklock_line has a cascading foreign key"]);
 
     let report = finish(site.zklock(&format!("doctor --url {url}"))).await.stdout;
-    assert!(report.contains("0.1.1"), "{report}");
     let statement = report.lines().find(|line| line.trim_start().starts_with("ALTER TABLE")).unwrap();
     primary.sql(&url, statement).await.unwrap();
 
     let found = findings(&site, &url).await;
-    let is_about_group = |line: &String| {
-        ["switchover:", "cascade:", "cluster:", "replication:"].iter().any(|check| line.contains(check))
-    };
+    let is_about_group =
+        |line: &String| ["switchover:", "cluster:", "replication:"].iter().any(|check| line.contains(check));
     assert!(!found.iter().any(is_about_group), "{found:#?}");
 }
 

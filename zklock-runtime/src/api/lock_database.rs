@@ -24,9 +24,6 @@ impl<DB: Database + Home> LockDatabase for DB {}
 ///
 /// `DB` is `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`. With SQLite, the tables belong in the
 /// separate lock file: `shop.db-locks` for the database `shop.db`.
-///
-/// On MySQL with Group Replication, remove the foreign key of `zklock_line` from the text. The group
-/// refuses a table with that key during a switchover.
 pub const fn lock_tables_sql<DB: LockDatabase>() -> &'static str {
     DB::LOCK_TABLES
 }

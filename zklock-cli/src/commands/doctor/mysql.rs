@@ -91,31 +91,21 @@ async fn check_topology(report: &mut Report, connection: &mut MySqlConnection) {
         );
     }
 
-    let foreign_key = if let Topology::Group { .. } = topology { KEY_IN_GROUP } else { MISSING_KEY };
-    sql::run(report, connection, &[foreign_key]).await;
+    if let Topology::Group { .. } = topology {
+        sql::run(report, connection, &[KEY_IN_GROUP]).await;
+    }
 }
 
-/// This is only a note, because a warning would change the exit code for every group that an older release has set up.
+/// zklock does not create this foreign key, but an existing table may have it.
 const KEY_IN_GROUP: Check = Check {
-    level: Level::Note,
+    level: Level::Warning,
     name: "switchover",
     query: "SELECT 'zklock_line has a cascading foreign key, which the group refuses during a switchover', \
             CONCAT('ALTER TABLE zklock_line DROP FOREIGN KEY `', REPLACE(CONSTRAINT_NAME, '`', '``'), '`;') \
             FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = DATABASE() \
             AND TABLE_NAME = 'zklock_line' AND DELETE_RULE = 'CASCADE'",
-    advice: "Every queue then stops, and jobs and leaders lose their locks. First stop every process of zklock 0.1.1, \
-             which is the only release that needs the key. Then run this in the same database:",
-};
-
-const MISSING_KEY: Check = Check {
-    level: Level::Warning,
-    name: "cascade",
-    query: "SELECT 'deleting a session does not delete its queue entries' FROM information_schema.TABLES \
-            WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'zklock_line' AND (NOT @@global.foreign_key_checks \
-            OR NOT EXISTS (SELECT 1 FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = DATABASE() \
-            AND TABLE_NAME = 'zklock_line' AND REFERENCED_TABLE_NAME = 'zklock_session'))",
-    advice: "With older zklock releases, a dead process then keeps its locks. Upgrade all services, or restore the \
-             foreign key of `zklock_line` and turn `foreign_key_checks` on.",
+    advice: "Every queue then stops, and jobs and leaders lose their locks. zklock does not need the key, so run \
+             this in the same database:",
 };
 
 /// Finds missing tables and rights.

@@ -259,17 +259,14 @@ impl MySql {
         probe: Option<&str>,
     ) -> Result<(), Error> {
         let asked = Tick::now();
-        let topology = Topology::read_or_single(connection).await;
-        let tables = tables_for(topology.map_err(|error| self.unavailable(asked, error))?);
-
         let missing = |why: &str| {
-            Error::config(format!("the lock tables are missing{why}; create them once with:\n{tables}"))
+            Error::config(format!("the lock tables are missing{why}; create them once with:\n{TABLES}"))
         };
         if !self.migrate {
             return Err(missing(""));
         }
 
-        let sql = probe.unwrap_or(&tables);
+        let sql = probe.unwrap_or(TABLES);
         // Override the access mode, because the server's default may be read-only.
         let text = format!("{}; SET SESSION TRANSACTION READ WRITE; {sql}", statements::SETTINGS);
         match raw_sql(AssertSqlSafe(text)).execute(connection).await {
@@ -280,19 +277,5 @@ impl MySql {
             Err(error) if Self::is_outage(&error) => Err(self.unavailable(asked, error)),
             Err(error) => Err(Error::backend(None, error)),
         }
-    }
-}
-
-/// Returns the SQL that creates the lock tables on a server of the given `topology`.
-///
-/// While a planned switchover waits for open transactions, Group Replication refuses writes to a table with a
-/// cascading foreign key (error 3098), which would stop every queue. Only release 0.1.1 relies on that key, so a
-/// group goes without it. `tests/databases/groups.rs` shows both behaviours on MySQL 8.4.
-fn tables_for(topology: Topology) -> String {
-    const FOREIGN_KEY: &str = ",\n    FOREIGN KEY (session) REFERENCES zklock_session (id) ON DELETE CASCADE";
-
-    match topology {
-        Topology::Group { .. } => TABLES.replace(FOREIGN_KEY, ""),
-        Topology::Single | Topology::Galera => TABLES.to_owned(),
     }
 }

@@ -19,7 +19,7 @@ pub(super) async fn advice(connection: &mut MySqlConnection, migrate: bool) -> O
     let host = quote(host);
     let database = quote(row.try_get_unchecked(1).ok()?);
 
-    let create = if migrate { ", CREATE, REFERENCES" } else { "" };
+    let create = if migrate { ", CREATE" } else { "" };
     let mut text = "; run this as an administrator:".to_owned();
     for table in TABLES {
         let _ = write!(

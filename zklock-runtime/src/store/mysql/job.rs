@@ -7,10 +7,7 @@ use super::{
     connection::Connection,
     statements::{Hex, begin_with_timeout},
 };
-use crate::{
-    error::{Error, code::my},
-    store::{job::Change, queue::jobs::JobServer, sql::missing_job_table},
-};
+use crate::store::{job::Change, queue::jobs::JobServer};
 
 impl JobServer for MySql {
     async fn exchange(
@@ -35,10 +32,6 @@ impl JobServer for MySql {
             )
         });
         exchange_after(connection, &lock_row, key, change).await
-    }
-
-    fn missing_setup(error: &sqlx::Error) -> Option<Error> {
-        (my::number(error) == Some(my::UNKNOWN_TABLE)).then(missing_job_table)
     }
 }
 

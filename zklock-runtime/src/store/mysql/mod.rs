@@ -75,6 +75,9 @@ use crate::{
 };
 
 /// The SQL that creates the lock tables.
+///
+/// `zklock_line` has no foreign key. While a switchover waits for open transactions, Group Replication refuses
+/// writes to a table with a cascading key (error 3098). `tests/databases/groups.rs` shows that on MySQL 8.4.
 const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 
 /// The MySQL or MariaDB server of the queue engine.

@@ -60,18 +60,17 @@ pub(crate) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)
 /// path look free.
 pub(crate) const SETTINGS: &str = "SET SESSION autocommit = 1, completion_type = 0, \
      sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0, \
-     sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', foreign_key_checks = 1, unique_checks = 1, \
+     sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', unique_checks = 1, \
      character_set_results = utf8mb4";
 
 /// The variables that [`SETTINGS`] changes, and the limit that a sweep adds.
-pub(crate) const SETTING_NAMES: [&str; 10] = [
+pub(crate) const SETTING_NAMES: [&str; 9] = [
     "autocommit",
     "completion_type",
     "sql_select_limit",
     "sql_big_selects",
     "sql_safe_updates",
     "sql_mode",
-    "foreign_key_checks",
     "unique_checks",
     "character_set_results",
     "innodb_lock_wait_timeout",
@@ -100,14 +99,17 @@ pub(super) fn begin_with_timeout(timeout: Duration) -> String {
 
 /// Statements that change nothing, but fail if a required table or privilege is missing. Without
 /// this check, a user who may insert lock requests but not delete them could never release a lock,
-/// and would block its path for everyone.
+/// and would block its path for everyone. REPLACE needs both the INSERT and the DELETE privilege.
 pub(super) const CHECK_TABLES: &str = "\
     INSERT INTO zklock_session (id, beat, lease, identity) SELECT id, beat, lease, identity FROM zklock_session LIMIT 0; \
-    UPDATE zklock_session SET beat = beat LIMIT 0; \
+    UPDATE zklock_session SET beat = beat LIMIT 0; DELETE FROM zklock_session LIMIT 0; \
     INSERT INTO zklock_line (path, ticket, session, place, caller) \
     SELECT path, ticket, session, place, caller FROM zklock_line LIMIT 0; DELETE FROM zklock_line LIMIT 0; \
     INSERT INTO zklock_ticket (bucket, last) SELECT bucket, last FROM zklock_ticket LIMIT 0; \
-    UPDATE zklock_ticket SET last = last LIMIT 0; ";
+    UPDATE zklock_ticket SET last = last LIMIT 0; \
+    REPLACE INTO zklock_path (path) SELECT path FROM zklock_path LIMIT 0; \
+    REPLACE INTO zklock_permits (path, permits) SELECT path, permits FROM zklock_permits LIMIT 0; \
+    UPDATE zklock_permits SET permits = permits LIMIT 0; ";
 
 /// Writes the SQL that starts a new run if the server has restarted or changed. The run is the
 /// high-order part of all fencing tokens. The SQL also selects the lock store's id (its ensemble).
@@ -369,8 +371,7 @@ pub(super) fn survey() -> String {
     )
 }
 
-/// Marks a session as ended, and deletes up to `MAX_REMOVED` of its lock requests. The requests are
-/// deleted explicitly, because the foreign key may be missing or disabled.
+/// Marks a session as ended, and deletes up to `MAX_REMOVED` of its lock requests.
 ///
 /// No new request can slip in. A process adds requests only together with a heartbeat, which must
 /// update the session row that is locked here.

@@ -24,8 +24,7 @@ CREATE TABLE IF NOT EXISTS zklock_line (
     caller varchar(255) CHARACTER SET utf8mb4 NOT NULL,
     since timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6),
     PRIMARY KEY (path, ticket),
-    UNIQUE KEY place (session, place),
-    FOREIGN KEY (session) REFERENCES zklock_session (id) ON DELETE CASCADE
+    UNIQUE KEY place (session, place)
 ) ENGINE = InnoDB;
 CREATE TABLE IF NOT EXISTS zklock_permits (
     path varbinary(512) NOT NULL PRIMARY KEY,

@@ -110,11 +110,7 @@ impl AdminServer for Postgres {
     }
 
     async fn job_record(connection: &mut Connection, key: &str) -> sqlx::Result<Option<i64>> {
-        match job::read_after(connection, BEGIN, key).await {
-            // The table is optional, and no job can have run without it.
-            Err(error) if pg::is(&error, &[pg::UNKNOWN_TABLE]) => Ok(None),
-            read => read.map(|(stored, _)| stored),
-        }
+        job::read_after(connection, BEGIN, key).await.map(|(stored, _)| stored)
     }
 
     async fn job_records(
@@ -128,13 +124,7 @@ impl AdminServer for Postgres {
             Quoted(cursor.unwrap_or(prefix))
         );
 
-        let rows = match connection.run(text).await {
-            // That table is optional. Fail only if the others are missing too, as in a wrong database.
-            Err(error) if pg::is(&error, &[pg::UNKNOWN_TABLE]) => {
-                connection.run(format!("{BEGIN} SELECT FROM zklock_line LIMIT 0; ")).await?
-            }
-            rows => rows?,
-        };
+        let rows = connection.run(text).await?;
         admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))), prefix)
     }
 

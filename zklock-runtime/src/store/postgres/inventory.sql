@@ -1,7 +1,8 @@
 SELECT
     (array_agg(c.relnamespace::regnamespace::text ORDER BY nth) FILTER (WHERE c.oid IS NOT NULL AND nth <= 6))[1] AS schema,
     coalesce(array_agg(name) FILTER (WHERE c.oid IS NULL AND nth <= 6), '{}') AS missing,
-    CASE WHEN bool_or(is_required) THEN
+    bool_or(is_essential) IS NOT TRUE AS may_lock,
+    CASE WHEN bool_or(denied IS NOT NULL AND nth <= 6) THEN
         string_agg('GRANT ' || denied || format(' ON %s.%s TO %I;', c.relnamespace::regnamespace, name, current_user), chr(10) ORDER BY nth)
         || chr(10) || '-- These statements grant this role '
         || string_agg(denied || ' on ' || name, '; ' ORDER BY name = 'zklock_line', nth)
@@ -14,7 +15,6 @@ SELECT
         )
     ) AS without_policy,
     coalesce(has_schema_privilege(current_schema(), 'CREATE'), false) AS may_create,
-    coalesce(has_table_privilege(to_regclass('zklock_session'), 'DELETE'), true) AS may_expire,
     coalesce(
         has_function_privilege(to_regprocedure('pg_notify(text, text)'), 'EXECUTE')
         AND has_function_privilege(to_regprocedure('pg_notification_queue_usage()'), 'EXECUTE'), false
@@ -29,7 +29,8 @@ SELECT
     pg_is_in_recovery() AS is_standby,
     current_setting('default_transaction_read_only') = 'on' AS is_read_only_by_default,
     current_setting('transaction_timeout', true) IS NOT NULL AS has_transaction_timeout
--- A role is refused if it lacks a required privilege. The advice also grants the optional ones.
+-- A role is refused if it lacks a privilege on the six lock tables. The advice also covers the other two tables.
+-- Without the essential privileges, the role could not even acquire and release a mutex.
 FROM (VALUES
     (1, 'zklock_server', '{SELECT, INSERT, UPDATE}'::text[], '{}'::text[]),
     (2, 'zklock_run', '{SELECT, INSERT, DELETE}', '{}'),
@@ -39,11 +40,11 @@ FROM (VALUES
     (6, 'zklock_permits', '{}', '{SELECT, INSERT, UPDATE, DELETE}'),
     (7, 'zklock_fence', '{}', '{SELECT, INSERT, UPDATE, DELETE}'),
     (8, 'zklock_once', '{}', '{SELECT, INSERT, UPDATE, DELETE}')
-) needed(nth, name, required, optional)
+) needed(nth, name, essential, further)
 LEFT JOIN pg_class c ON c.oid = to_regclass(name)
 CROSS JOIN LATERAL (
-    SELECT string_agg(privilege, ', ') AS denied, bool_or(privilege = ANY (required)) AS is_required
-    FROM unnest(required || optional) privilege
+    SELECT string_agg(privilege, ', ') AS denied, bool_or(privilege = ANY (essential)) AS is_essential
+    FROM unnest(essential || further) privilege
     WHERE NOT CASE privilege
         WHEN 'USAGE' THEN has_sequence_privilege(c.oid, 'USAGE, UPDATE')
         WHEN 'DELETE' THEN has_table_privilege(c.oid, 'DELETE')

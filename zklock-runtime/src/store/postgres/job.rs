@@ -7,10 +7,7 @@ use super::{
     connection::Connection,
     statements::{Quoted, begin, limit},
 };
-use crate::{
-    error::{Error, code::pg},
-    store::{job::Change, queue::jobs::JobServer, sql::missing_job_table},
-};
+use crate::store::{job::Change, queue::jobs::JobServer};
 
 impl JobServer for Postgres {
     async fn exchange(
@@ -32,10 +29,6 @@ impl JobServer for Postgres {
             + "SET LOCAL lock_timeout = 1; "
             + &write(key, change);
         read_after(connection, &statements, key).await
-    }
-
-    fn missing_setup(error: &sqlx::Error) -> Option<Error> {
-        pg::is(error, &[pg::UNKNOWN_TABLE]).then(missing_job_table)
     }
 }
 

@@ -74,15 +74,15 @@ pub(super) struct Inventory {
     /// The quoted schema of the lock tables, or `None` if none of them exists.
     schema: Option<String>,
     missing: Vec<String>,
-    /// The SQL that grants every missing privilege, if the role lacks one without which no lock can be
-    /// both acquired and released.
+    /// Whether the role could acquire and release a mutex. Such a role may have stored locks and job records
+    /// in these tables, so it must not move to other tables, even if it lacks further privileges.
+    may_lock: bool,
+    /// The SQL that grants every missing privilege, if the role lacks one on the lock tables.
     grants: Option<String>,
     /// The commands for which row security hides all rows of `zklock_line` from this role.
     without_policy: Option<String>,
     pub(super) may_notify: bool,
     may_create: bool,
-    /// Whether this role may delete sessions.
-    may_expire: bool,
     /// Whether `zklock_server` has its primary key. A missing key suggests that a dump is being
     /// restored, because a restore adds the keys last.
     pub(super) has_index: bool,
@@ -111,11 +111,11 @@ impl Connection {
         self.inventory = Inventory {
             schema: row.try_get("schema")?,
             missing: row.try_get("missing")?,
+            may_lock: row.try_get("may_lock")?,
             grants: row.try_get("grants")?,
             without_policy: row.try_get("without_policy")?,
             may_notify: row.try_get("may_notify")?,
             may_create: row.try_get("may_create")?,
-            may_expire: row.try_get("may_expire")?,
             has_index: row.try_get("has_index")?,
             other_schemas: row.try_get("other_schemas")?,
             cluster_extension: row.try_get("cluster_extension")?,
@@ -151,7 +151,7 @@ impl Postgres {
 
     async fn choose(&self, connection: &mut Connection) -> sqlx::Result<()> {
         boxed(connection.take_inventory()).await?;
-        if connection.inventory.schema.is_some() && connection.inventory.grants.is_none() {
+        if connection.inventory.schema.is_some() && connection.inventory.may_lock {
             return Ok(());
         }
 
@@ -196,16 +196,8 @@ impl Postgres {
         connection: &mut Connection,
         connecting: Connecting,
     ) -> Result<(), Error> {
-        let missing = &connection.inventory.missing;
-        if !missing.is_empty() {
-            // Only semaphores, read-write locks and jobs need `zklock_permits`.
-            let is_required = missing.iter().any(|name| name != "zklock_permits");
-            // A restore never lacks only that table, so even an idle start may add it.
-            let is_idle = connecting.is_idle && (is_required || connecting.purpose != Purpose::Start);
-            match self.create_tables(connection, Connecting { is_idle, ..connecting }).await {
-                Err(error) if is_required => return Err(error),
-                _ => {}
-            }
+        if !connection.inventory.missing.is_empty() {
+            self.create_tables(connection, connecting).await?;
         }
 
         let reason = match (&connection.inventory.grants, &connection.inventory.without_policy) {
@@ -265,7 +257,7 @@ impl Postgres {
 
     /// Logs warnings about a database setup that works, but is probably a mistake.
     pub(super) async fn warn_about_setup(&self, connection: &Connection) {
-        let Inventory { schema, other_schemas, may_expire, .. } = &connection.inventory;
+        let Inventory { schema, other_schemas, .. } = &connection.inventory;
         if let Some(other_schemas) = other_schemas {
             log!(warn: schema, other_schemas, "other schemas of this database have their own lock tables. \
                 Services that use those tables share neither locks nor `once` keys with this process. If \
@@ -278,11 +270,6 @@ impl Postgres {
 
         if connection.inventory.offers_tls && lacks_tls(&self.options.now()) {
             log!(warn: server = self.address(), "{UNENCRYPTED}");
-        }
-
-        if !may_expire {
-            log!(warn: schema, "this role cannot free the locks of dead processes, so those locks may stay \
-                taken; grant the role DELETE on `zklock_session`");
         }
 
         if connection.place.is_empty()

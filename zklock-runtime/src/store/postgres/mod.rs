@@ -343,10 +343,8 @@ impl Server for Postgres {
 
     fn is_outage(error: &sqlx::Error) -> bool {
         // A missing table also counts as an outage, because reconnecting creates the table
-        // or waits for a restore. The exception is `zklock_permits`, which is optional. If it is
-        // missing, only the call that needs it fails.
-        pg::is_outage(error)
-            || pg::is(error, &[pg::UNKNOWN_TABLE]) && !error.to_string().contains("zklock_permits")
+        // or waits for a restore.
+        pg::is_outage(error) || pg::is(error, &[pg::UNKNOWN_TABLE])
     }
 
     fn is_full(error: &sqlx::Error) -> bool {

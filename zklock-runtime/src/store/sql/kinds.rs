@@ -74,7 +74,7 @@ pub(in crate::store) fn disagreement(batch: &Batch, entry: i64, theirs: Option<i
 }
 
 /// Returns the SQL expression for the kind of row `l` in the reply to `queries`. Only semaphores read
-/// `zklock_permits`, because other locks must work without that table.
+/// `zklock_permits`, so that other locks do not pay for the lookup.
 pub(in crate::store) fn kind_ahead(queries: &[PositionQuery]) -> &'static str {
     if queries.iter().any(|query| matches!(query.kind, Kind::Permit(_))) { KIND } else { "l.kind" }
 }

@@ -28,7 +28,6 @@ pub(crate) use self::text::numbers;
 ))]
 pub(crate) use self::tls::prepare_tls;
 pub(super) use super::queue::server;
-use crate::error::Error;
 
 /// The maximum number of queue rows that one transaction deletes when it removes the lock requests
 /// of an ended session.
@@ -45,13 +44,4 @@ impl server::Failure for sqlx::Error {
 pub(super) fn warn_about_writers(server: &str, sign: &str) {
     crate::observe::log!(warn: server, sign, "the server belongs to a cluster that can have several writers. \
         A lock on one node does not block a call on another; connect all services to the same node");
-}
-
-/// Builds the error for a job whose table is missing. Mutexes work without that table, so the error
-/// must not count as an outage, for which a job would wait for a whole period.
-pub(super) fn missing_job_table() -> Error {
-    Error::config(
-        "the table `zklock_permits`, which stores the records of jobs, is missing; create it with \
-         the statement from `zklock::lock_tables_sql`, and grant SELECT, INSERT and UPDATE on it",
-    )
 }

@@ -141,14 +141,12 @@ impl Server for Sqlite {
                 )));
             }
 
-            // `TABLES` creates the trigger last, so the trigger shows that the whole script has run.
-            let trigger = "SELECT count(*) FROM sqlite_master WHERE name = 'zklock_session_ends'";
-            if !self.migrate && connection.count(trigger).await.map_err(failed)? == 0 {
-                return Err(missing(&location));
-            }
             let objects = "SELECT count(*) FROM sqlite_master WHERE name IN \
                            ('zklock_server', 'zklock_session', 'zklock_line', 'zklock_permits', 'zklock_session_ends')";
-            if self.migrate && connection.count(objects).await.map_err(failed)? < 5 {
+            if connection.count(objects).await.map_err(failed)? < 5 {
+                if !self.migrate {
+                    return Err(missing(&location));
+                }
                 connection.create(TABLES).await.map_err(failed)?;
             }
 

@@ -7,13 +7,9 @@ use std::time::UNIX_EPOCH;
 use sqlx::{Row, query};
 
 use super::{Sqlite, address::Location, connection::Connection};
-use crate::{
-    error::Error,
-    store::{
-        job::{Change, millis, parse},
-        queue::jobs::JobServer,
-        sql::missing_job_table,
-    },
+use crate::store::{
+    job::{Change, millis, parse},
+    queue::jobs::JobServer,
 };
 
 /// Unlike a lock, a record must survive a crash of the machine, so the write is synced to disk.
@@ -46,10 +42,6 @@ impl JobServer for Sqlite {
         let row = connection.run(|| query(READ).bind(key.to_owned())).await?.pop();
         let stored = row.map(|row| row.try_get(0).map(parse)).transpose()?;
         Ok((stored, millis(UNIX_EPOCH.elapsed().unwrap_or_default())))
-    }
-
-    fn missing_setup(error: &sqlx::Error) -> Option<Error> {
-        error.as_database_error()?.message().contains("no such table").then(missing_job_table)
     }
 }
 

@@ -34,7 +34,7 @@ use crate::{
         sql::numbers,
     },
     transaction::{
-        driver::{Driver, GUARD},
+        driver::GUARD,
         fence_row::{Row, Stored},
         own::transaction_lock::{Attempt, TakeOutcome, Target, TransactionLock},
     },
@@ -153,23 +153,18 @@ async fn write(
         Hex(label.key().as_bytes()).to_string()
     };
     let labels: Vec<_> = targets.iter().map(label).collect();
-    let mut labelling = insert_labels(&labels, status.try_get_unchecked("may_label")?);
 
     if let Some(once) = once {
         once::bind(connection, once, "").await?;
     }
     let claim = once.map(|once| format!("; {}", once::insert(once, false))).unwrap_or_default();
 
-    let text = format!("SAVEPOINT {GUARD}{updates}{claim}");
-    let mut begun = begin(connection, format!("{labelling}{text}")).await;
-    if !labelling.is_empty() && begun.as_ref().is_err_and(is_label_refused) {
-        labelling.clear();
-        begun = begin(connection, format!("SET @zklock_may_label = 0; {text}")).await;
-    }
-
-    if !labelling.is_empty() {
-        *identity.delete_labels.lock() = delete_labels(&labels, origin.database.as_deref());
-    }
+    let text = format!(
+        "INSERT INTO zklock_path (path) VALUES ({}); SAVEPOINT {GUARD}{updates}{claim}",
+        labels.join("), (")
+    );
+    let begun = begin(connection, text).await;
+    *identity.delete_labels.lock() = delete_labels(&labels, origin.database.as_deref());
 
     match begun {
         // A duplicate key means that the idempotency key already has a record. The transaction is still
@@ -180,28 +175,6 @@ async fn write(
         }
         begun => begun.map(|()| once.is_some()),
     }
-}
-
-/// Returns the statements that insert `labels`, the rows that tell other processes who holds the locks.
-/// The result is empty if the database user may not insert and delete such rows. That user can
-/// still take locks, but is not shown as their holder.
-///
-/// `may_label` is the connection's `@zklock_may_label` variable, which is NULL until the privileges
-/// have been tested.
-fn insert_labels(labels: &[String], may_label: Option<i64>) -> String {
-    let insert = format!("INSERT INTO zklock_path (path) VALUES ({}); ", labels.join("), ("));
-    match may_label {
-        None => {
-            format!("DELETE FROM zklock_path WHERE path = X'' LIMIT 0; {insert}SET @zklock_may_label = 1; ")
-        }
-        Some(0) => String::new(),
-        Some(_) => insert,
-    }
-}
-
-fn is_label_refused(error: &sqlx::Error) -> bool {
-    MySql::is_forbidden(error)
-        && error.as_database_error().is_some_and(|error| error.message().contains("zklock_path"))
 }
 
 /// Returns the statements that delete `labels`. Each names one row, so that none scans the table. The table is
@@ -266,7 +239,7 @@ async fn lock(
         "{start}SET @zklock_free = 0, @zklock_decides = {decide}; COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
          /*M! SET STATEMENT sql_big_selects = 1 FOR */ {IDENTIFY}, run, IF(server = {SERVER}, started, NULL) started, UUID_SHORT() id, {lacks_row} lacks_row, \
-         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) now, CAST(@zklock_may_label AS SIGNED) may_label, \
+         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) now, \
          @zklock_free := @zklock_decides = 1 AND NOT ({lacks_row}) AND {no_entries} is_free \
          FROM zklock_server JOIN zklock_session s ON s.id = {session} {path_rows} \
          WHERE only_row = 1 AND ensemble = {ensemble}; \
