@@ -270,8 +270,9 @@ fn foreign_fence(f: &mut fmt::Formatter<'_>, path: &LockPath, theirs: &str, ours
         f,
         "lock \"{path}\" belongs to another lock store (the table `zklock_fence` records store {theirs}, but \
          this process uses {ours}). Two stores do not exclude each other, so the transaction did not run; \
-         connect to the same store as the other processes. If no process uses the other store any more, as \
-         after tests with `memory:`, run `zklock adopt` or call `Locks::adopt_fence`{CHROOT_ADVICE}"
+         connect to the same store as the other processes, or give a separate service or a test its own \
+         database. If no process uses the other store any more, run `zklock adopt` or call \
+         `Locks::adopt_fence`{CHROOT_ADVICE}"
     )
 }
 

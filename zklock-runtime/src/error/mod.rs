@@ -150,14 +150,14 @@ pub enum Error {
         #[doc(hidden)]
         outcome: Outcome,
     },
-    /// The path's fence row was written under a different lock store
+    /// The fence table or the path's row belongs to a different lock store
     /// ([`Ensemble`](crate::Ensemble)). Fencing tokens from different stores cannot be compared, so
     /// the transaction was refused.
     #[non_exhaustive]
     ForeignFence {
         /// The path that was locked.
         path: LockPath,
-        /// The id of the ensemble that wrote the fence row.
+        /// The id of the ensemble that owns the table or the row.
         theirs: String,
         /// The id of the ensemble that this process is connected to.
         ours: String,
