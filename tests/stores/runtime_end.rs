@@ -108,6 +108,70 @@ fn end_beside_another_runtime(scene: &Scene) -> Outcome {
     scene.end_and_expect_entries(runtime, 0)
 }
 
+/// One round trip for each guard would take a multiple of the limit.
+#[test]
+fn g05_the_guards_of_many_unfinished_tasks_are_released_together() -> Outcome {
+    let scene = Scene::new(World::redis())?;
+    let locks = scene.runtime.block_on(scene.connect())?;
+    let leaves_path_free = |runtime: Runtime| {
+        for _ in 0..200 {
+            let guard = runtime.block_on(locks.read(PATH).acquire())?;
+            runtime.spawn(async move {
+                let _guard = guard;
+                std::future::pending::<()>().await;
+            });
+        }
+
+        scene.proxy.delay(Duration::from_millis(100), Direction::ToServer);
+        drop(runtime);
+        let is_free = scene.runtime.block_on(scene.observer.inspect(PATH))?.is_empty();
+        scene.proxy.delay(Duration::ZERO, Direction::ToServer);
+        Outcome::Ok(is_free)
+    };
+
+    // Separate waits would spoil every attempt, whereas a busy machine spoils only some.
+    for _ in 0..3 {
+        let [current_thread, multi_thread] = runtimes()?;
+        if leaves_path_free(current_thread)? && leaves_path_free(multi_thread)? {
+            return Ok(());
+        }
+    }
+    Err("three runtimes have left locks taken".into())
+}
+
+#[test]
+fn g13_a_new_runtime_does_not_renew_the_limit_of_an_ending_one() -> Outcome {
+    let scene = Scene::new(World::postgres())?;
+    let locks = scene.runtime.block_on(scene.connect())?;
+    let [_, runtime] = runtimes()?;
+    let mut guards = Vec::new();
+    for number in 0..5 {
+        guards.push(runtime.block_on(locks.mutex(format!("/orders/{number}")).acquire())?);
+    }
+
+    scene.proxy.black_hole(Direction::ToServer);
+    let handle = runtime.handle().clone();
+    let start = Instant::now();
+    drop(guards.pop());
+    drop(runtime);
+
+    // Each thread stands for a blocking task that ends late, just after another runtime has begun to use the locks.
+    for guard in guards {
+        let [other, _] = runtimes()?;
+        let call = async { timeout(Duration::ZERO, locks.mutex(PATH).acquire()).await };
+        assert!(other.block_on(call).is_err());
+        let handle = handle.clone();
+        let late = thread::spawn(move || {
+            let _entered = handle.enter();
+            drop(guard);
+        });
+        late.join().map_err(|_| "the thread has panicked")?;
+        other.shutdown_background();
+    }
+    assert!((LIMIT..4 * LIMIT).contains(&start.elapsed()), "the waits took {:?}", start.elapsed());
+    Ok(())
+}
+
 #[test]
 fn g05_a_guard_that_a_blocking_task_drops_late_in_the_shutdown_is_released() -> Outcome {
     const WORK: Duration = Duration::from_millis(1500);

@@ -4,12 +4,12 @@
 //! exit before the background thread has sent the removal, and its lock would stay taken for `session_timeout`.
 //!
 //! Tokio has no hook for the end of a runtime, but it drops all tasks then. Each runtime that uses a `Locks`
-//! therefore gets an idle task, which owns a [`WaitOnDrop`]. Tokio drops its tasks in no particular order, so a
-//! guard or a waiter that it drops after that task waits for its own removal.
-//!
-//! The wait blocks the thread that drops those tasks. That can be a worker of another runtime, if it ends a
-//! `current_thread` runtime with `shutdown_background` or `shutdown_timeout`. A guard that is dropped under
-//! `Handle::enter` of an ended runtime blocks its thread too, because it looks like a guard of that runtime.
+//! therefore gets an idle task, which owns an [`EndOfRuntime`]. Tokio drops its tasks in no particular order, so
+//! neither that task nor a guard can wait when it is dropped: the guards of the later tasks would be released one
+//! by one. [`final_wait`] postpones the wait until all tasks are gone, and [`runtime`] limits its total time.
+
+mod final_wait;
+mod runtime;
 
 use std::{
     collections::HashMap,
@@ -21,7 +21,6 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::Poll,
-    thread,
     time::{Duration, Instant},
 };
 
@@ -31,13 +30,8 @@ use tokio::{
     task::AbortHandle,
 };
 
+use self::runtime::Runtime;
 use crate::{boxed::boxed, store::Store, sync::Mutex};
-
-/// How long the end of one runtime waits in total, for all `Locks` together.
-const LIMIT: Duration = Duration::from_secs(1);
-
-/// Polling spares every release the cost of a notification.
-const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
 /// How long `close` waits for an idle task, whose runtime may not be running.
 const IDLE_TASK_LIMIT: Duration = Duration::from_millis(250);
@@ -103,8 +97,7 @@ impl PendingReleases {
         }
     }
 
-    /// Makes the end of the current runtime wait for the removals that have been requested so far. If that
-    /// runtime is already ending, this method waits for them itself.
+    /// Makes the end of the current runtime wait for the removals that have been requested so far.
     pub(crate) fn finish_before_runtime_ends(self: &Arc<Self>) {
         let Ok(handle) = Handle::try_current() else { return };
         let id = handle.id();
@@ -114,7 +107,7 @@ impl PendingReleases {
             if runtime.has_ended() {
                 let runtime = runtime.clone();
                 drop(runtimes);
-                self.wait(&runtime);
+                final_wait::schedule(self, &runtime);
             }
             return;
         }
@@ -124,16 +117,16 @@ impl PendingReleases {
         }
 
         let runtime = Runtime::with_id(id);
-        runtimes.retain(|other| !other.has_ended());
+        runtimes.retain(|other| other.may_still_wait());
         runtimes.push(runtime.clone());
         // If the runtime is ending, `spawn` drops the task at once, which locks this mutex again.
         drop(runtimes);
 
         let mut session = self.session.subscribe();
-        let wait_on_drop = WaitOnDrop(Some((Arc::downgrade(self), runtime.clone())));
+        let end = EndOfRuntime(Some((Arc::downgrade(self), runtime.clone())));
         let task = handle.spawn(boxed(async move {
             let _ = session.wait_for(|session| *session == Session::Closed).await;
-            wait_on_drop.cancel();
+            end.cancel();
         }));
 
         let mut idle_tasks = self.idle_tasks.lock();
@@ -163,7 +156,7 @@ impl PendingReleases {
     /// Blocks this thread until the removals that are pending now have finished, or until `runtime` has used up
     /// its time.
     fn wait(&self, runtime: &Runtime) {
-        if self.process != process::id() || self.is_stalled.load(Ordering::SeqCst) {
+        if !self.may_wait() {
             return;
         }
 
@@ -184,6 +177,10 @@ impl PendingReleases {
             pending = self.count();
             finished += earlier.saturating_sub(pending);
         }
+    }
+
+    fn may_wait(&self) -> bool {
+        self.process == process::id() && !self.is_stalled.load(Ordering::SeqCst)
     }
 
     fn count(&self) -> usize {
@@ -234,76 +231,22 @@ async fn yield_until(limit: Duration, is_done: impl Fn() -> bool) {
     .await;
 }
 
-/// What all `Locks` know about one of the application's runtimes.
-struct Runtime {
-    id: RuntimeId,
-    has_ended: AtomicBool,
-    waits: Mutex<Waits>,
-}
+/// Notices the end of a runtime, which drops the task that owns this value.
+struct EndOfRuntime(Option<(Weak<PendingReleases>, Arc<Runtime>)>);
 
-/// The time for which at least one thread has waited at the end of a runtime.
-struct Waits {
-    total: Duration,
-    counted_until: Instant,
-}
-
-impl Runtime {
-    fn with_id(id: RuntimeId) -> Arc<Self> {
-        // The list is process-wide, because all `Locks` of a runtime share one limit.
-        static ALL: Mutex<Vec<Weak<Runtime>>> = Mutex::new(Vec::new());
-
-        let mut all = ALL.lock();
-        all.retain(|runtime| runtime.strong_count() > 0);
-        if let Some(known) = all.iter().filter_map(Weak::upgrade).find(|runtime| runtime.id == id) {
-            return known;
-        }
-
-        let waits = Mutex::new(Waits { total: Duration::ZERO, counted_until: Instant::now() });
-        let runtime = Arc::new(Self { id, has_ended: AtomicBool::new(false), waits });
-        all.push(Arc::downgrade(&runtime));
-        runtime
-    }
-
-    fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::SeqCst)
-    }
-
-    /// Sleeps until the next poll, or returns `false` if the waits of this runtime have reached their limit.
-    /// This is real time, which a test cannot pause.
-    fn sleep_within_limit(&self) -> bool {
-        if self.waits.lock().total >= LIMIT {
-            return false;
-        }
-
-        let start = Instant::now();
-        thread::sleep(POLL_INTERVAL);
-
-        // Several workers can wait at once, and that time must count only once.
-        let mut waits = self.waits.lock();
-        let now = Instant::now();
-        let uncounted = now.duration_since(start.max(waits.counted_until));
-        waits.total += uncounted;
-        waits.counted_until = now;
-        true
-    }
-}
-
-/// Waits for the pending releases when the runtime drops the task that owns this value.
-struct WaitOnDrop(Option<(Weak<PendingReleases>, Arc<Runtime>)>);
-
-impl WaitOnDrop {
+impl EndOfRuntime {
     fn cancel(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for WaitOnDrop {
+impl Drop for EndOfRuntime {
     fn drop(&mut self) {
         let Some((releases, runtime)) = &self.0 else { return };
-        runtime.has_ended.store(true, Ordering::SeqCst);
+        runtime.mark_as_ended();
         if let Some(releases) = releases.upgrade() {
             releases.idle_tasks.lock().remove(&runtime.id);
-            releases.wait(runtime);
+            final_wait::schedule(&releases, runtime);
         }
     }
 }
