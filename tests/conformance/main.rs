@@ -196,6 +196,7 @@ macro_rules! cases {
                 g06_the_limit_of_a_list_runs_from_the_last_grant
                 g10_overlapping_lists_never_deadlock
                 g10_a_deadlock_between_a_list_and_single_locks_is_detected
+                g10_a_deadlock_with_a_long_list_is_detected
                 g10_the_paths_of_a_list_can_be_reentered
                 a_list_may_contain_a_path_and_its_child
                 a_list_may_contain_hundreds_of_paths

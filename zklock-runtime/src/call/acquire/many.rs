@@ -1,11 +1,11 @@
 //! Acquires several paths for one call. The paths are locked one at a time in sorted order, so two
 //! such calls cannot deadlock with each other.
 
-use std::{mem, sync::Arc};
+use std::{mem, pin::pin, sync::Arc, time::Duration};
 
 use super::{Attempt, Via, check_timeout, first_attempt, wait};
 use crate::{
-    background::clock::Tick,
+    background::clock::{Clock, Tick},
     call::{
         chain::{self, Frame},
         nested_wait::{self, Wait},
@@ -17,6 +17,12 @@ use crate::{
     path::{LockPath, list::Paths},
     store::{Granting, Request},
 };
+
+/// The number of locks up to which a call watches all of them as soon as it asks for the next path.
+const SHORT_LIST: usize = 32;
+
+/// How long a call with more locks waits for the next path before it watches them.
+const WATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// Acquires the locks on all `paths`. If one of them fails, the others are released.
 pub(crate) async fn acquire_all(
@@ -108,13 +114,13 @@ async fn acquire_in_order(
 
     let mut acquired = Acquired { locks, holds: vec![first] };
     for path in paths.iter().skip(1) {
-        let next = acquire_one(
-            locks,
-            path.clone(),
-            options_for(path),
-            |request| locks.store().acquire(request),
-            asked,
-        );
+        let ask = |request| locks.store().acquire(request);
+        let mut next = pin!(acquire_one(locks, path.clone(), options_for(path), ask, asked));
+        if let Some(hold) = acquired.granted_soon(next.as_mut()).await {
+            acquired.holds.push(hold?);
+            continue;
+        }
+
         let all = Hold::several(&acquired.holds);
 
         // Run the next request as if it were nested inside the locks acquired so far. Deadlock
@@ -152,6 +158,25 @@ pub(crate) struct Acquired<'a> {
 }
 
 impl Acquired<'_> {
+    /// Returns the result of the request `next` of a long list, if it arrives within [`WATCH_DELAY`].
+    ///
+    /// Watching the earlier locks for a loss or a deadlock costs time for each of them, so doing that for every
+    /// path would be quadratic. A free path needs neither check, and `combine` finds a lock that was lost meanwhile.
+    async fn granted_soon<F: Future>(&self, next: F) -> Option<F::Output> {
+        let latest = self.holds.last().filter(|_| self.holds.len() > SHORT_LIST)?;
+        let clock = self.locks.clock();
+        // A `TestClock` may never advance. It belongs to the memory store, which grants a free path at once.
+        let delay = if matches!(clock, Clock::System) { WATCH_DELAY } else { Duration::ZERO };
+
+        // The frame marks the request as part of a running call, which a shutdown must not refuse.
+        let next = Frame::body(self.locks.clone(), latest.clone()).run(next);
+        tokio::select! {
+            biased;
+            output = next => Some(output),
+            () = self.locks.background().sleep_until(clock.now() + delay) => None,
+        }
+    }
+
     /// Combines the locks on the individual paths into one `Hold`, and restarts the `timeout` from
     /// now.
     fn combine(mut self, options: LockOptions) -> Result<Arc<Hold>, LostEarly> {
