@@ -125,7 +125,7 @@ fn a_hundred_thousand_periods_of_at_least_take_little_memory_and_end() {
         |hours| runtime.block_on(async { tokio::time::sleep(Duration::from_hours(hours)).await });
     let taken = measure(|| {
         for user in 0..100_000 {
-            let lock = locks.mutex(format!("/users/{user}")).at_least(Duration::from_hours(2));
+            let lock = locks.mutex(format!("/users/{user}")).wait(None).at_least(Duration::from_hours(2));
             drop(at_once(lock.acquire()).unwrap());
         }
         pass_hours(1);

@@ -123,7 +123,12 @@ pub(crate) fn a_period_outlasts_its_call(world: &World) -> Outcome {
 
     let (locks, rival) = (wait(world.locks())?, wait(world.locks())?);
     job(&locks)?;
-    locks.mutex("/closure").at_least(Duration::from_hours(1)).timeout(None).run_blocking(|_| ())?;
+    locks
+        .mutex("/closure")
+        .wait(None)
+        .at_least(Duration::from_hours(1))
+        .timeout(None)
+        .run_blocking(|_| ())?;
     assert!(is_busy(&rival.mutex("/job")) && is_busy(&rival.mutex("/closure")));
     Ok(())
 }

@@ -13,12 +13,12 @@ use zklock_fixtures::{Outcome, SOON, TryUntilAnswered, World, queued, size, soon
 const LONG: Duration = Duration::from_hours(1);
 const SHORT: Duration = Duration::from_millis(100);
 
-#[zk_lock(path = "/{name}", at_least = "1h", locks = locks)]
+#[zk_lock(path = "/{name}", at_least = "1h", wait = "none", locks = locks)]
 async fn job(locks: Locks, name: &str, body: impl Future<Output = Outcome>) -> Outcome {
     body.await
 }
 
-#[zk_lock(path = "/overrun", at_least = LONG, locks = locks)]
+#[zk_lock(path = "/overrun", at_least = LONG, wait = "none", locks = locks)]
 async fn overrun(locks: &Locks, #[guard] guard: &Guard) -> Result<(), Error> {
     guard.extend(Duration::from_millis(1))?;
     pending().await
@@ -49,7 +49,7 @@ pub(crate) async fn waiters_get_the_lock_one_period_apart(world: World) -> Outco
     for fair in [true, false] {
         let (start, mut calls) = (Instant::now(), JoinSet::new());
         for locks in [&locks, &locks, &other] {
-            let lock = locks.mutex(format!("/{fair}")).fair(fair).at_least(SHORT);
+            let lock = locks.mutex(format!("/{fair}")).fair(fair).wait(None).at_least(SHORT);
             calls.spawn(async move { lock.acquire().await?.release().await });
         }
         soon("all calls", calls.join_all()).await.into_iter().collect::<Result<(), _>>()?;
@@ -61,7 +61,7 @@ pub(crate) async fn waiters_get_the_lock_one_period_apart(world: World) -> Outco
 pub(crate) async fn a_shared_lock_keeps_only_its_share(world: World) -> Outcome {
     let locks = world.locks().await?;
     start_period(locks.read("/read")).await?;
-    drop(locks.write("/downgraded").at_least(LONG).acquire().await?.downgrade().await?);
+    drop(locks.write("/downgraded").wait(None).at_least(LONG).acquire().await?.downgrade().await?);
     for path in ["/read", "/downgraded"] {
         assert!(!is_taken(locks.read(path)).await? && is_taken(locks.write(path)).await?, "{path}");
     }
@@ -114,7 +114,7 @@ pub(crate) async fn closing_or_dropping_the_handle_ends_the_period(world: World)
 pub(crate) async fn a_shutdown_waits_for_bodies_but_not_for_periods(world: World) -> Outcome {
     let locks = world.locks().await?;
     start_period(locks.mutex("/returned")).await?;
-    let running = locks.mutex("/running").at_least(LONG).acquire().await?;
+    let running = locks.mutex("/running").wait(None).at_least(LONG).acquire().await?;
     let waiters = ["/returned", "/running"].map(|path| tokio::spawn(start_period(locks.mutex(path))));
     queued(&locks, "/returned", 2).await?;
     queued(&locks, "/running", 2).await?;
@@ -155,13 +155,13 @@ pub(crate) async fn many_paths_stay_taken_together(world: World) -> Outcome {
 async fn a_detached_lock_can_be_resumed_within_its_period() -> Outcome {
     let world = World::zookeeper().await?;
     let (locks, other) = (world.locks().await?, world.locks().await?);
-    let token = locks.mutex("/a").ttl(LONG).at_least(LONG).acquire().await?.detach().await?;
+    let token = locks.mutex("/a").ttl(LONG).wait(None).at_least(LONG).acquire().await?.detach().await?;
     assert!(soon("resuming", other.resume(&token).acquire()).await?.is_held());
     Ok(())
 }
 
 async fn start_period(lock: Lock) -> Outcome {
-    expect_grant(lock.at_least(LONG)).await
+    expect_grant(lock.wait(None).at_least(LONG)).await
 }
 
 async fn expect_grant(lock: Lock) -> Outcome {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use sqlx::PgPool;
-use zklock::{Error, Locks, TestClock, zk_lock};
+use zklock::{Error, Locks, OncePerJob, TestClock};
 use zklock_fixtures::{Outcome, empty};
 
 use crate::{
@@ -78,12 +78,6 @@ async fn an_instance_that_is_stopping_leaves_the_job_to_the_others() -> Outcome 
     Ok(())
 }
 
-/// The job of the final release.
-#[zk_lock(path = "/jobs/report", once_per = "1h", wait = "10m", timeout = "10m")]
-async fn report(pool: &PgPool) -> Result<()> {
-    write_report(pool).await
-}
-
 struct Job {
     pool: PgPool,
     locks: Locks,
@@ -102,15 +96,19 @@ impl Job {
         Ok(Self { pool, locks, clock })
     }
 
+    /// Returns the job of a release after the recipe. All releases share one `Locks` here, so this job needs the
+    /// name of the recipe's function.
+    fn later_job(&self) -> OncePerJob {
+        let lock = self.locks.mutex("/jobs/report").function("moving::recipes::job_table::report");
+        lock.timeout(HOUR).once_per(HOUR)
+    }
+
     async fn call(&self, release: Release) -> Result<()> {
         match release {
             Old => self.old().await,
             Recipe => self.locks.scope(job_table::every_hour(&self.pool)).await,
-            Final => self.locks.scope(report(&self.pool)).await,
-            OldLockInBody => {
-                let job = self.locks.mutex("/jobs/report").timeout(HOUR).once_per(HOUR);
-                job.run(async |_| self.old().await).await.map(drop)
-            }
+            Final => self.later_job().run(async |_| write_report(&self.pool).await).await.map(drop),
+            OldLockInBody => self.later_job().run(async |_| self.old().await).await.map(drop),
         }
     }
 

@@ -86,7 +86,7 @@ async fn g01_a_joined_call_waits_for_a_lock_that_its_transaction_has_given_up() 
 #[tokio::test]
 async fn g01_a_lock_with_at_least_is_not_passed_on_while_a_transaction_has_it() {
     let world = World::new(Store::Postgres, Library::Sqlx).await;
-    let guard = world.ours.mutex("/a").at_least(Duration::from_millis(1)).acquire().await.unwrap();
+    let guard = world.ours.mutex("/a").wait(None).at_least(Duration::from_millis(1)).acquire().await.unwrap();
     let mut tx = world.begin().await;
     guard.run(Box::pin(lock(&world.ours, "/a", &mut tx))).await.unwrap();
 

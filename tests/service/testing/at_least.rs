@@ -35,7 +35,7 @@ async fn the_lock_is_free_when_both_the_body_and_the_period_have_ended() -> Outc
 #[tokio::test(start_paused = true)]
 async fn the_period_of_a_list_runs_from_its_last_grant() -> Outcome {
     let locks = on(&TestClock::new()).await?;
-    drop(locks.mutex("/b").at_least(HOUR).acquire().await?);
+    drop(locks.mutex("/b").wait(None).at_least(HOUR).acquire().await?);
     drop(locks.all(["/a", "/b"]).wait(None).at_least(2 * HOUR).acquire().await?);
     assert_eq!(time_until_free(&locks, "/a").await?, 2 * HOUR);
     Ok(())
@@ -44,7 +44,7 @@ async fn the_period_of_a_list_runs_from_its_last_grant() -> Outcome {
 #[tokio::test(start_paused = true)]
 async fn a_release_by_force_keeps_the_period() -> Outcome {
     let locks = on(&TestClock::new()).await?;
-    let _forgotten = locks.mutex("/a").timeout(HOUR).at_least(2 * HOUR).acquire().await?;
+    let _forgotten = locks.mutex("/a").timeout(HOUR).wait(None).at_least(2 * HOUR).acquire().await?;
     assert_eq!(time_until_free(&locks, "/a").await?, 2 * HOUR);
     Ok(())
 }
@@ -76,8 +76,8 @@ async fn the_rest_of_the_period_is_neither_holding_time_nor_an_overrun() -> Outc
 async fn advancing_the_clock_ends_all_but_an_endless_period() -> Outcome {
     let clock = TestClock::new();
     let locks = on(&clock).await?;
-    drop(locks.mutex("/hour").at_least(HOUR).acquire().await?);
-    drop(locks.mutex("/endless").at_least(Duration::MAX).acquire().await?);
+    drop(locks.mutex("/hour").wait(None).at_least(HOUR).acquire().await?);
+    drop(locks.mutex("/endless").wait(None).at_least(Duration::MAX).acquire().await?);
     clock.advance(1000 * HOUR);
     soon("the end of the period", time_until_free(&locks, "/hour")).await?;
     assert!(locks.mutex("/endless").try_acquire().await?.is_none());

@@ -4,6 +4,8 @@
 
 mod at_least;
 mod clock;
+mod guards;
+mod job_paths;
 #[path = "mariadb.rs"]
 mod mariadb;
 mod once_per;

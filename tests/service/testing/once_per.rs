@@ -104,8 +104,10 @@ async fn the_gauge_has_the_start_of_the_last_success() -> Outcome {
     sleep(HOUR).await;
     assert!(runs(hourly(&locks)).await?);
     expect("report", 3600);
-    // A skipped call reports the success too, here under the name of the closure's function.
-    assert!(!runs(yearly(&locks, "/job")).await?);
+    assert!(!runs(hourly(&locks)).await?);
+    expect("report", 3600);
+    // A job without a name is reported under the name of the closure's function.
+    assert!(runs(locks.mutex("/unnamed").timeout(HOUR).once_per(HOUR)).await?);
     expect("zklock_fixtures::jobs::runs", 3600);
     sleep(HOUR).await;
     fail(hourly(&locks)).await;

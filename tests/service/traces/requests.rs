@@ -336,7 +336,7 @@ async fn no_lasting_task_keeps_the_request_open() -> Outcome {
         let locks = locks_in_postgres().await?;
         pay(&locks, pause).await?;
         report(&locks).await?;
-        drop(locks.mutex("/period").at_least(Duration::from_hours(1)).acquire().await?);
+        drop(locks.mutex("/period").wait(None).at_least(Duration::from_hours(1)).acquire().await?);
         Outcome::Ok(locks)
     };
     let _locks = Box::pin(request).instrument(info_span!("request")).await?;

@@ -6,7 +6,7 @@ use futures_util::future::{join_all, try_join_all};
 use zklock::{Error, Locks};
 use zklock_fixtures::{
     Outcome, chroot,
-    jobs::{YEAR, runs, yearly},
+    jobs::{NAME, YEAR, runs, yearly},
     with_long_limits,
 };
 use zklock_testkit::{Direction, Proxy};
@@ -43,7 +43,7 @@ async fn a_long_queue_of_requests_ends_only_a_written_wait() -> Outcome {
     let check = async |url: &str, calls: usize| {
         let (proxy, locks) = with_finished_job(url).await?;
         proxy.delay(Duration::from_millis(200), Direction::ToClient);
-        let lock = locks.mutex("/finished").timeout(Duration::from_secs(1));
+        let lock = locks.mutex("/finished").function(NAME).timeout(Duration::from_secs(1));
         let patient = lock.clone().once_per(YEAR);
         let written = lock.wait(Duration::ZERO).once_per(YEAR);
         let jobs = std::iter::repeat_n(patient, calls).chain([written]);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use zklock::{Error, Locks, zk_lock};
 use zklock_fixtures::{Outcome, SOON, TryUntilAnswered, alone, log, patient, until};
 
@@ -18,36 +17,22 @@ async fn job(locks: &Locks, name: &str, period: Option<Duration>) -> Result<(), 
     Ok(())
 }
 
-#[zk_lock(path = "/ported/{name}", locks = locks, at_least = period)]
-async fn ported(locks: &Locks, name: &str, period: Option<Duration>) -> Result<(), Error> {
-    Ok(())
-}
-
 #[tokio::test]
-async fn a_period_without_a_written_wait_warns_once_per_job() -> Outcome {
-    if !alone() {
-        return Ok(());
-    }
-    log::start();
+async fn a_period_without_a_chosen_wait_is_refused() -> Outcome {
     let locks = patient("memory:").await?;
     let impatient = patient("memory:").default_wait(Duration::ZERO).await?;
     for (locks, period) in [(&locks, None), (&locks, Some(Duration::ZERO)), (&impatient, Some(HOUR))] {
-        ported(locks, "quiet", period).await?;
-        drop(locks.mutex("/quiet").at_least(period).acquire().await?);
+        drop(locks.mutex("/harmless").at_least(period).acquire().await?);
     }
     drop(locks.mutex("/tried").at_least(HOUR).try_acquire().await?);
     drop(locks.mutex("/written").at_least(HOUR).wait(HOUR).acquire().await?);
-    let results = join_all([(); 3].map(|()| job(&locks, "report", Some(HOUR)))).await;
-    assert_eq!(results.iter().flatten().count(), 1);
-    assert_eq!(log::count(&["`at_least`"]), 0);
 
-    for name in ["a", "b", "c"] {
-        ported(&locks, name, Some(HOUR)).await?;
-        drop(locks.mutex(format!("/first/{name}")).at_least(HOUR).acquire().await?);
-        drop(locks.all([format!("/second/{name}")]).at_least(HOUR).acquire().await?);
-    }
-    for path in ["/ported/", "/first/", "/second/"] {
-        assert_eq!(log::count(&["WARN", "`at_least`", "wait = \"0s\"", path, file!()]), 1, "{path}");
+    let lock = locks.mutex("/repeated").at_least(HOUR);
+    for result in [lock.clone().acquire().await.map(drop), lock.timeout(None).run_blocking(|_| ())] {
+        assert!(
+            matches!(&result, Err(Error::Config { reason, .. }) if reason.contains("`try_acquire`")),
+            "{result:?}"
+        );
     }
     Ok(())
 }

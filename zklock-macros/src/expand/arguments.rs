@@ -126,6 +126,18 @@ impl Expansion<'_> {
         }
     }
 
+    /// Passes the `until_commit = false` of a plain lock to `enter`, which then allows that lock beside the
+    /// transactions of other functions.
+    pub(super) fn mark_if_not_kept(&self, enter: &TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        let is_plain = plan.job.is_none() && plan.transaction.is_none();
+        if is_plain && matches!(plan.until_commit, Some(UntilCommit::Never)) {
+            quote!(#rt::enter_not_kept(#enter))
+        } else {
+            enter.clone()
+        }
+    }
+
     /// Returns whether the function has a bare `until_commit`, and could be called inside a transaction.
     pub(super) fn waits_for_writers(&self) -> bool {
         let plan = self.plan;

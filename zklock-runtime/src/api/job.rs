@@ -1,6 +1,6 @@
 //! Scheduled jobs without the attribute.
 
-use std::{any::type_name_of_val, time::Duration};
+use std::{any::type_name_of_val, panic::Location, time::Duration};
 
 use super::{blocking::wait, lock::Lock};
 use crate::{
@@ -19,7 +19,8 @@ use crate::{
 ///
 /// zklock schedules nothing, so call the job from a timer on every instance. The lock store keeps a
 /// record of the last run, which outlives the processes. The path identifies that record, so each
-/// job needs its own path. The record is never deleted, so use a bounded set of paths.
+/// job needs its own path. A second body on that path is refused, unless both locks have the same
+/// [`function`](Lock::function). The record is never deleted, so use a bounded set of paths.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -48,6 +49,7 @@ pub struct OncePerJob {
     lock: Lock,
     period: Duration,
     attempts: u32,
+    created_at: &'static Location<'static>,
 }
 
 impl Lock {
@@ -65,8 +67,9 @@ impl Lock {
     /// [`timeout`](Self::timeout), and without `ttl` or `at_least`. [`wait`](Self::wait) defaults to
     /// the period plus one timeout for each attempt, so other callers stand by while the job runs.
     /// `outage_wait` does not shorten this default.
+    #[track_caller]
     pub fn once_per(self, period: Duration) -> OncePerJob {
-        OncePerJob { lock: self, period, attempts: 1 }
+        OncePerJob { lock: self, period, attempts: 1, created_at: Location::caller() }
     }
 }
 
@@ -95,10 +98,11 @@ impl OncePerJob {
     ///
     /// - The error of `body`, if this call ran it.
     /// - [`Error::JobFailed`] if other calls have used up the period's attempts.
-    /// - [`Error::Overrun`] or [`Error::Lost`] if the lock ended, which drops the body.
+    /// - [`Error::Overrun`] or [`Error::Lost`] if the lock ended, which drops the body. If the body has
+    ///   succeeded all the same, its success is stored, but another run may have overlapped it.
     /// - [`Error::Closed`] if [`shutdown`](crate::Locks::shutdown) began before the call got the lock.
     /// - [`Error::Config`] if an option is invalid or the record is damaged. Also if the call is made
-    ///   inside a transaction of zklock, or under a lock on the job's own path.
+    ///   inside a transaction of zklock or under a lock on the job's own path, or if another job has that path.
     /// - The errors of [`Lock::acquire`]. A request for the record gets up to 5 seconds even if `wait`
     ///   is shorter. With the default `wait`, it does not time out while the store is replying to the
     ///   requests ahead of it.
@@ -122,7 +126,7 @@ impl OncePerJob {
     /// Does the same as [`run`](Self::run) for synchronous code, and blocks this thread.
     ///
     /// **zklock cannot stop a thread.** If the lock ends while `body` runs, the next run can overlap
-    /// it. The call then logs a warning, and still stores and returns the body's result. Call
+    /// it. The call then stores the body's outcome, and fails even if the body has succeeded. Call
     /// [`Guard::check`] between the steps of a long body.
     ///
     /// ```
@@ -158,7 +162,9 @@ impl OncePerJob {
         body: &'static str,
         call: Option<JobCall>,
     ) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
-        let request = self.lock.job_request(body.trim_end_matches("::{{closure}}"));
-        job::start(request, self.period, self.attempts, call)
+        let function = body.trim_end_matches("::{{closure}}");
+        let is_unnamed_closure = function != body && !self.lock.has_name();
+        let location = is_unnamed_closure.then_some(self.created_at);
+        job::start(self.lock.job_request(function), location, self.period, self.attempts, call)
     }
 }

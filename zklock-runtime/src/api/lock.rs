@@ -1,10 +1,10 @@
 //! Locking without the attribute: `Lock`, and the methods of `Locks` that create one.
 
-use std::{panic::Location, time::Duration};
+use std::time::Duration;
 
 use crate::{
     call::{
-        acquire::{Acquiring, LockRequest, Period, Via, Written},
+        acquire::{Acquiring, LockRequest, Via, Written},
         chain::note_failure,
     },
     error::Error,
@@ -42,7 +42,7 @@ pub struct Lock {
     pub(super) locks: Locks,
     pub(super) paths: Result<Paths, Error>,
     options: LockOptions,
-    at_least: Option<Period>,
+    at_least: Option<Duration>,
     wait_is_default: bool,
     pub(super) timeout_is_default: bool,
     /// `true` for the lock of a leader, to which `max_calls` does not apply.
@@ -50,8 +50,7 @@ pub struct Lock {
 }
 
 impl Locks {
-    /// Creates a request for an exclusive lock on `path`. By default the lock can be held for at
-    /// most 5 seconds; see [`Lock::timeout`].
+    /// Creates a request for an exclusive lock on `path`.
     ///
     /// If the path is invalid, [`Lock::acquire`] returns [`Error::InvalidPath`]. Build paths that
     /// contain values with [`LockPath::from_segments`], which escapes each value so that it stays
@@ -223,8 +222,12 @@ impl Lock {
                  `at_least`",
             ));
         }
-        let is_unnamed = self.options.function == "mutex";
-        if is_unnamed { self.function(function).request() } else { self.request() }
+        if self.has_name() { self.request() } else { self.function(function).request() }
+    }
+
+    /// Returns whether the user has named this mutex with [`function`](Self::function).
+    pub(super) fn has_name(&self) -> bool {
+        self.options.function != "mutex"
     }
 
     fn request(self) -> Result<LockRequest, Error> {
@@ -235,27 +238,29 @@ impl Lock {
             skips_max_calls: self.skips_max_calls,
         };
         let paths = self.paths?;
-        let request = LockRequest { locks: self.locks, paths, options: self.options, written };
-        if let Some(period) = self.at_least {
-            period.check_wait(&request);
-        }
-        Ok(request)
-    }
 
-    fn period(&self) -> Option<Duration> {
-        self.at_least.map(|period| period.length)
+        let has_period = self.at_least.is_some_and(|period| !period.is_zero());
+        if has_period && self.wait_is_default && self.options.wait != Some(Duration::ZERO) {
+            return Err(Error::config(format!(
+                "lock \"{paths}\" has `at_least` but no `wait`, and a call that waits repeats the work after the \
+                 period; use `try_acquire` or a `wait` of zero to run a job once, or set a longer `wait` if the \
+                 callers should take turns"
+            )));
+        }
+        Ok(LockRequest { locks: self.locks, paths, options: self.options, written })
     }
 
     fn refuse(&mut self, reason: String) {
         self.paths = Err(Error::config(reason));
     }
 
-    /// Sets how long the lock may be held. `None` means no limit, and zero is rejected. The default
-    /// is the [`default_timeout`](crate::LocksBuilder::default_timeout) of the `Locks` (5 seconds
-    /// unless changed).
+    /// Sets how long the lock may be held. `None` means no limit, and zero is rejected. When this time and the
+    /// [`grace`](crate::LocksBuilder::grace) period have passed, zklock releases the lock even if the guard
+    /// still exists.
     ///
-    /// When the timeout and the [`grace`](crate::LocksBuilder::grace) period have passed, zklock
-    /// releases the lock even if the guard still exists.
+    /// By default, a guard keeps its lock until it is dropped. Work that zklock can stop, such as a transaction or
+    /// a future in [`Guard::run`], gets the [`default_timeout`](crate::LocksBuilder::default_timeout) of the
+    /// `Locks` (5 seconds unless changed).
     pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.options.timeout = timeout.into();
         self.timeout_is_default = false;
@@ -280,14 +285,14 @@ impl Lock {
     /// [`Error::Busy`], also in this process. The default is `None`, which like zero means no minimum.
     ///
     /// A call that waits repeats the work after the period, so a scheduled job needs
-    /// [`try_acquire`](Self::try_acquire). zklock logs one warning if no [`wait`](Self::wait) was set.
+    /// [`try_acquire`](Self::try_acquire). A lock without a [`wait`](Self::wait) gets [`Error::Config`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
     /// # use zklock_runtime as zklock;
     /// # let locks = zklock::Locks::memory();
     /// let job = locks.mutex("/jobs/report").at_least(std::time::Duration::from_mins(10));
-    /// job.clone().acquire().await?.release().await?;
+    /// assert!(job.clone().try_acquire().await?.is_some());
     /// assert!(job.try_acquire().await?.is_none());
     /// # Ok::<_, zklock::Error>(()) }).unwrap();
     /// ```
@@ -303,10 +308,8 @@ impl Lock {
     /// - If an enclosing transaction keeps the lock, later calls in that transaction get `Busy` instead
     ///   of re-entering the lock.
     /// - `transaction`, `once` and `until_commit` refuse this option with [`Error::Config`].
-    #[track_caller]
     pub fn at_least(mut self, period: impl Into<Option<Duration>>) -> Self {
-        let written_at = Location::caller();
-        self.at_least = period.into().map(|length| Period { length, written_at });
+        self.at_least = period.into();
         self
     }
 
@@ -320,8 +323,8 @@ impl Lock {
     /// Waits for the lock and returns its guard. If [`wait`](Self::wait) is zero, this makes a
     /// single attempt.
     ///
-    /// The lock is held until the guard is dropped or released, but no longer than
-    /// [`timeout`](Self::timeout) (5 seconds by default).
+    /// The lock is held until the guard is dropped or released, or until a [`timeout`](Self::timeout) that
+    /// you have set.
     ///
     /// Locks are reentrant only inside [`Guard::run`] and annotated functions. Elsewhere, a task
     /// that already has a guard for the path waits for itself.
@@ -359,8 +362,13 @@ impl Lock {
     /// guard.release().await?;
     /// # Ok::<_, zklock::Error>(()) }).unwrap();
     /// ```
-    pub async fn acquire(self) -> Result<Guard, Error> {
-        let period = self.period();
+    pub async fn acquire(mut self) -> Result<Guard, Error> {
+        if self.timeout_is_default {
+            // zklock cannot stop the code that owns a guard, so only `Guard::run` applies the default.
+            self.options.timeout = None;
+        }
+
+        let period = self.at_least;
         let finish = move |result: Result<Guard, Error>| {
             let guard = result.map_err(|error| note_failure(error.with_period(period)))?;
             guard.hold().mark_as_plain_guard();
@@ -395,4 +403,4 @@ impl Lock {
     }
 }
 
-impl_debug!(Lock, |lock| paths: lock.paths, options: lock.options, at_least: lock.period());
+impl_debug!(Lock, |lock| paths: lock.paths, options: lock.options, at_least: lock.at_least);

@@ -5,7 +5,10 @@ use std::{fmt, str::FromStr, time::Duration};
 use uuid::Uuid;
 
 use crate::{
-    call::{acquire, chain::note_failure},
+    call::{
+        acquire::{self, Written},
+        chain::note_failure,
+    },
     error::Error,
     handle::{guard::Guard, locks::Locks},
     kind::Kind,
@@ -116,16 +119,14 @@ impl Locks {
     /// let guard = before.mutex("/imports/7").ttl(std::time::Duration::from_mins(5)).acquire().await?;
     /// let text = guard.detach().await?.to_string();
     /// // In another process, within five minutes:
-    /// let guard = after.resume(&text.parse()?).timeout(None).acquire().await?;
+    /// let guard = after.resume(&text.parse()?).acquire().await?;
     /// guard.release().await?;
     /// # Ok(()) }
     /// ```
     pub fn resume(&self, token: &ResumeToken) -> Resume {
         let kind = Kind::Ttl(token.millis);
-        let defaults = self.defaults();
-        let options =
-            LockOptions { kind, timeout: defaults.timeout, wait: defaults.wait, function: "resume" };
-        Resume { locks: self.clone(), token: token.clone(), options }
+        let options = LockOptions { kind, timeout: None, wait: self.defaults().wait, function: "resume" };
+        Resume { locks: self.clone(), token: token.clone(), options, timeout_is_default: true }
     }
 }
 
@@ -137,14 +138,15 @@ pub struct Resume {
     locks: Locks,
     token: ResumeToken,
     options: LockOptions,
+    timeout_is_default: bool,
 }
 
 impl Resume {
     /// Sets how long the lock may be held after it is resumed, like
-    /// [`Lock::timeout`](crate::Lock::timeout). The default is that of the `Locks` (5 seconds
-    /// unless changed).
+    /// [`Lock::timeout`](crate::Lock::timeout). By default, the guard keeps the lock until it is dropped.
     pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.options.timeout = timeout.into();
+        self.timeout_is_default = false;
         self
     }
 
@@ -175,7 +177,9 @@ impl Resume {
     /// This method is cancel safe. If the future is dropped, the lock stays held and the token
     /// stays valid.
     pub async fn acquire(self) -> Result<Guard, Error> {
-        let guard = acquire::resume(self.locks, self.token.path, self.options, self.token.id).await;
+        let Self { locks, token, options, timeout_is_default } = self;
+        let written = Written { timeout_is_default, ..Written::default() };
+        let guard = acquire::resume(locks, token.path, options, written, token.id).await;
         let guard = guard.map_err(note_failure)?;
         guard.hold().detach_on_release(false);
         guard.hold().mark_as_plain_guard();

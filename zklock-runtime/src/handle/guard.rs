@@ -19,9 +19,9 @@ use crate::{
 /// Dropping the guard releases the lock in the background. Call [`release`](Self::release) to wait
 /// for the release.
 ///
-/// The lock can be lost while the guard exists, because the lock store stops responding, the
-/// holder's entry is deleted externally, or the [`timeout`](crate::Lock::timeout) elapses (5
-/// seconds by default). Use [`run`](Self::run) for work that must stop when the lock is lost, or
+/// A guard keeps its lock until it is dropped, unless you give the lock a [`timeout`](crate::Lock::timeout).
+/// The lock can still be lost, because the lock store stops responding or the holder's entry is deleted
+/// externally. Use [`run`](Self::run) for work that must stop when the lock is lost or the work hangs, or
 /// call [`check`](Self::check) before each step.
 ///
 /// ```
@@ -158,7 +158,7 @@ impl Guard {
     }
 
     /// Moves the lock's deadline to `after` from now. The new deadline can be earlier or later than
-    /// the old one.
+    /// the old one. The lock then has a `timeout` of its own, which also applies outside [`run`](Self::run).
     ///
     /// # Errors
     ///
@@ -197,7 +197,7 @@ impl Guard {
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// # use zklock_runtime as zklock;
     /// # let locks = zklock::Locks::memory();
-    /// let guard = locks.mutex("/consumers/orders").timeout(None).acquire().await?;
+    /// let guard = locks.mutex("/consumers/orders").acquire().await?;
     /// # guard.extend(std::time::Duration::from_millis(1))?;
     /// let reason = guard.lost().await;
     /// eprintln!("this instance must stop consuming: {reason:?}");

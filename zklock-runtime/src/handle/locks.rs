@@ -18,7 +18,7 @@ use crate::{
     hold::{Hold, MinimumPeriods, reaper::Reaper},
     kind::Kind,
     observe::{Health, HeldLock, Observer, Snapshot, Throttle, WaitingLock},
-    path::LockPath,
+    path::{LockPath, jobs::JobPaths},
     store::{QueueEntry, Store, lazy::Lazy},
 };
 #[cfg(feature = "sqlx")]
@@ -69,6 +69,7 @@ pub(crate) struct Inner {
     /// This is `None` if the locks are in memory, where a release takes effect at once.
     pending_releases: Option<Arc<PendingReleases>>,
     pub(super) minimum_periods: MinimumPeriods,
+    job_paths: JobPaths,
     wait_graph: Arc<WaitGraph>,
     background: Arc<Background>,
     defaults: Defaults,
@@ -151,6 +152,7 @@ impl Locks {
             reaper,
             pending_releases: pending_releases.clone(),
             minimum_periods: MinimumPeriods::default(),
+            job_paths: JobPaths::default(),
             wait_graph: WaitGraph::new(store.clone(), pending_releases),
             store,
             lazy,
@@ -363,6 +365,10 @@ impl Locks {
 
     pub(crate) fn pending_releases(&self) -> Option<&Arc<PendingReleases>> {
         self.0.pending_releases.as_ref()
+    }
+
+    pub(crate) fn job_paths(&self) -> &JobPaths {
+        &self.0.job_paths
     }
 
     pub(crate) fn wait_graph(&self) -> &Arc<WaitGraph> {

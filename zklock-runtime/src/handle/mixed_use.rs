@@ -1,132 +1,83 @@
-//! Warns if one function locks a template with `until_commit`, and another one with a plain lock.
+//! Refuses a plain lock on a template that another function locks with `until_commit` (G15).
 //!
 //! Unless the transaction's PostgreSQL database stores the locks, only the fence row is locked between the
 //! return of an `until_commit` call and its commit. A plain lock ignores that row, so it can lose an update.
+//!
+//! zklock does not learn when the application's transaction ends, so a template stays refused for the life of
+//! the `Locks`. That also makes the mistake fail every time, and not only when two calls overlap.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::{Arc, OnceLock};
 
-use crate::{hold::Hold, kind::Kind, observe::log, sync::Mutex};
+use crate::{error::Error, hold::Hold, kind::Kind};
 
-/// What a `Locks` knows about its annotated functions. Only the first call of each function takes a mutex or
-/// allocates.
+/// The functions of one `Locks` that have left a lock to a fence row.
 #[derive(Default)]
 pub(crate) struct MixedUse {
-    /// The start of a linked list, which has at most one entry for each attribute in the program.
+    /// The start of a linked list, which has at most one entry for each attribute in the program. Calls read the
+    /// list without a mutex.
     first: OnceLock<Box<Function>>,
-    /// Makes sure that one of two concurrent first calls sees the other.
-    comparing: Mutex<()>,
 }
 
 struct Function {
     name: &'static str,
     template: &'static str,
-    is_plain: bool,
-    /// Whether the function can overlap with one of the other sort. The first call that shows this decides.
-    is_at_risk: OnceLock<bool>,
-    has_warned: AtomicBool,
     next: OnceLock<Box<Self>>,
 }
 
 impl MixedUse {
-    /// Records that a function asks for a plain lock.
-    pub(crate) fn on_plain_request(&self, function: &'static str, template: &'static str) {
-        self.entry(function, template, true);
-    }
-
-    /// Records that a fenced call has re-entered the lock `outer`. That call waits for open transactions.
-    pub(crate) fn on_fenced_reentry(&self, outer: &Hold) {
-        self.undecided(outer).for_each(|function| _ = function.is_at_risk.set(false));
-    }
-
-    /// Records that the body under the plain lock `hold` has returned.
-    pub(crate) fn on_plain_return(&self, hold: &Arc<Hold>) {
-        // A reader overwrites nothing, and `until_commit` has its own warning about readers.
-        if hold.kind() == Kind::Read {
-            return;
-        }
-        // An enclosing call answers for a lock that is re-entered, or that its transaction keeps.
-        let is_own = || hold.parts().iter().any(|part| !part.is_nested() && part.transaction().is_none());
-        for function in self.undecided(hold) {
-            if is_own() {
-                self.compare(function, hold);
-            }
-        }
-    }
-
-    /// Records that a transaction keeps the plain lock `hold`, whose call has not waited for an open writer.
-    pub(crate) fn on_unchecked_call(&self, hold: &Hold) {
-        if hold.kind() != Kind::Read {
-            self.undecided(hold).for_each(|function| self.compare(function, hold));
-        }
-    }
-
-    /// Records that only the fence rows will keep `hold` until the commit.
+    /// Records that only the fence rows will keep `hold` until the commit. Call this method before the queue
+    /// entries of `hold` are released, so that the next holder finds the record.
     pub(crate) fn on_fence_only(&self, hold: &Arc<Hold>, template: Option<&'static str>) {
-        let is_own = hold.parts().iter().any(|part| !part.is_nested());
-        if !is_own {
-            return;
-        }
-        let Some(template) = template else { return };
+        let Some(template) = template.filter(|_| has_own_grant(hold)) else { return };
 
-        let function = self.entry(hold.function(), template, false);
-        if function.is_at_risk.get().is_none() {
-            self.compare(function, hold);
-        }
-    }
-
-    /// Marks `function` as at risk, and warns about each function of the other sort that shares a template.
-    fn compare(&self, function: &Function, hold: &Hold) {
-        {
-            let _comparing = self.comparing.lock();
-            if function.is_at_risk.set(true).is_err() {
-                return;
-            }
-        }
-
-        let is_rival =
-            |other: &&Function| other.is_plain != function.is_plain && other.is_at_risk.get() == Some(&true);
-        for other in self.functions().filter(is_rival) {
-            let (plain, fenced) = if function.is_plain { (function, other) } else { (other, function) };
-            if shapes(plain.template).any(|shape| shapes(fenced.template).any(|each| each == shape))
-                && !plain.has_warned.swap(true, Ordering::Relaxed)
-            {
-                log!(warn: path = %hold.path(), plain = plain.name, until_commit = fenced.name,
-                    "two functions lock the same template, but the plain lock does not wait for a transaction \
-                    that has `until_commit`, so it can overwrite that transaction's update; use `until_commit = tx` or \
-                    `transactional` in both functions");
-            }
-        }
-    }
-
-    fn entry(&self, name: &'static str, template: &'static str, is_plain: bool) -> &Function {
-        let new = || {
-            let (is_at_risk, has_warned, next) = Default::default();
-            Box::new(Function { name, template, is_plain, is_at_risk, has_warned, next })
-        };
+        let name = hold.function();
+        let new = || Box::new(Function { name, template, next: OnceLock::new() });
         let mut entry = self.first.get_or_init(new);
-        while (entry.is_plain, entry.name, entry.template) != (is_plain, name, template) {
+        while entry.template != template {
             entry = entry.next.get_or_init(new);
         }
-        entry
     }
 
-    /// Returns the plain function of `hold`, unless its risk is known. Methods of one module can share a name.
-    fn undecided(&self, hold: &Hold) -> impl Iterator<Item = &Function> {
-        let name = hold.function();
-        self.functions()
-            .filter(move |each| each.is_at_risk.get().is_none() && each.is_plain && each.name == name)
-    }
-
-    fn functions(&self) -> impl Iterator<Item = &Function> {
-        std::iter::successors(self.first.get(), |function| function.next.get()).map(|function| &**function)
+    /// Fails if the open transaction of another function may still own a path of the plain lock `hold`.
+    pub(crate) fn check(&self, hold: &Arc<Hold>, template: Option<&str>) -> Result<(), Error> {
+        let Some(template) = template else { return Ok(()) };
+        let mut functions = std::iter::successors(self.first.get(), |function| function.next.get());
+        match functions.find(|function| share_a_template(function.template, template)) {
+            Some(fenced) if has_own_grant(hold) => Err(refusal(hold, fenced.name)),
+            _ => Ok(()),
+        }
     }
 }
 
-/// Returns the literal parts of each template in a list, so that the names of placeholders do not matter.
-fn shapes(templates: &str) -> impl Iterator<Item = Vec<&str>> {
-    let list = templates.trim_start_matches('/').split(",/");
-    list.map(|template| template.split(['{', '}']).step_by(2).collect())
+/// Returns `false` if `hold` has only re-entered the locks of enclosing calls, which are checked themselves.
+fn has_own_grant(hold: &Arc<Hold>) -> bool {
+    hold.parts().iter().any(|part| !part.is_nested())
+}
+
+fn refusal(hold: &Hold, fenced: &str) -> Error {
+    let (harm, cure) = if hold.kind() == Kind::Read {
+        ("see the data change under its read lock", "`transactional(unfenced)`")
+    } else {
+        ("overwrite that transaction's update", "`until_commit = tx` or `transactional`")
+    };
+    Error::config(format!(
+        "`{plain}` cannot lock \"{path}\", because `{fenced}` locks the same template with `until_commit`. A plain \
+         lock does not wait for that function's transaction, so `{plain}` could {harm}; give it {cure}, or \
+         `until_commit = false` if it does not use that data itself",
+        plain = hold.function(),
+        path = hold.path(),
+    ))
+}
+
+/// Compares the literal parts of the templates in two lists, so that the names of placeholders do not matter.
+fn share_a_template(ours: &str, theirs: &str) -> bool {
+    templates(ours).any(|our| templates(theirs).any(|their| literals(our).eq(literals(their))))
+}
+
+fn templates(list: &str) -> impl Iterator<Item = &str> {
+    list.trim_start_matches('/').split(",/")
+}
+
+fn literals(template: &str) -> impl Iterator<Item = &str> {
+    template.split(['{', '}']).step_by(2)
 }

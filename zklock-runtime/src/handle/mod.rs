@@ -8,7 +8,7 @@
 //! this process (G10), and its knowledge of each `waiting_room`, in which calls queue for a locked fence
 //! row (G9). `health` and `shutdown` add the methods for readiness probes and for a
 //! graceful shutdown, and `flush` waits for the releases that run in the background. `runtime_end` does
-//! that when the application's runtime ends. `mixed_use` warns about plain locks that do not wait for
+//! that when the application's runtime ends. `mixed_use` refuses plain locks that would not wait for
 //! `until_commit`.
 
 pub(crate) mod deadlock;

@@ -180,7 +180,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_certain_loss_ends_the_period() {
         for (reason, is_free) in [(LostReason::Unconfirmed, false), (LostReason::SessionExpired, true)] {
-            let lock = Locks::memory().mutex("/a").timeout(None).at_least(Duration::MAX);
+            let lock = Locks::memory().mutex("/a").wait(None).at_least(Duration::MAX);
             let guard = lock.clone().acquire().await.unwrap();
             guard.hold().end(reason);
             drop(guard);

@@ -190,10 +190,11 @@ impl Hold {
         }
     }
 
-    /// Returns `true` while a call has the turn to use this kept lock.
+    /// Returns `true` while a call has the turn to use this kept lock. A call that has timed out keeps the turn
+    /// until its body has been dropped.
     pub(crate) fn is_turn_taken(&self) -> bool {
         let turn = self.root().slot.lock().work.as_ref().and_then(|work| work.turn.upgrade());
-        turn.is_some_and(|turn| turn.is_in_use())
+        turn.is_some_and(|turn| turn.is_in_use() || turn.has_body())
     }
 
     /// Returns `true` if a transaction keeps this lock for a call that has not returned yet.

@@ -57,7 +57,7 @@ pub(super) struct Life {
     pub(super) is_given_away: bool,
     /// The body is synchronous, which selects the log message for a late release.
     pub(super) is_blocking: bool,
-    /// The application has received the `Guard`, which also selects that message.
+    /// The application has received the `Guard`, so the default `timeout` applies only during `Guard::run`.
     pub(super) has_plain_guard: bool,
 }
 

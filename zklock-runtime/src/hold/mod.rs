@@ -11,7 +11,7 @@
 //! - [`commit`] prevents the hold from ending while a COMMIT is in flight (G7, G12).
 //! - [`nesting`] covers reentrant calls (G10) and calls that lock a list of paths.
 //! - [`change`] wakes the tasks that wait for the hold to end, and the [`reaper`] ends a hold that
-//!   overruns its `timeout` (G6).
+//!   overruns its `timeout` (G6). [`run_limit`] gives the default `timeout` to a `Guard` during `Guard::run`.
 
 mod at_least;
 mod change;
@@ -24,6 +24,7 @@ mod lease;
 mod life;
 mod nesting;
 pub(crate) mod reaper;
+mod run_limit;
 mod status;
 #[cfg(test)]
 #[cfg(feature = "sqlx")]
@@ -289,7 +290,7 @@ impl Hold {
     }
 
     pub(crate) fn has_body(&self) -> bool {
-        self.bodies.load(Ordering::Relaxed) > 0
+        self.bodies.load(Ordering::SeqCst) > 0
     }
 
     pub(crate) fn mark_as_blocking(&self) {
@@ -320,7 +321,11 @@ impl Hold {
     }
 
     pub(crate) fn body_ends(&self) {
-        self.bodies.fetch_sub(1, Ordering::Relaxed);
+        self.bodies.fetch_sub(1, Ordering::SeqCst);
+        if let State::Ended(_) = self.state() {
+            // Concurrent calls of a transaction may be waiting for this call's turn.
+            self.notify();
+        }
         self.list_parts().iter().for_each(|part| part.body_ends());
     }
 }

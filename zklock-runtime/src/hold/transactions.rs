@@ -15,6 +15,7 @@ use super::{
     kept::{InnerLoss, Keeper},
 };
 use crate::{
+    background::clock::Tick,
     error::{Cause, Error},
     observe::WeakSpan,
 };
@@ -53,6 +54,8 @@ pub(super) struct Work {
     /// The plain guards that have re-entered this lock. Unlike a call, such a guard can outlive the holder that it
     /// has re-entered.
     pub(super) inner_guards: Vec<Weak<Hold>>,
+    /// The deadlines of the `Guard::run` calls in progress, if the guard has no `timeout` of its own.
+    pub(super) run_deadlines: Vec<Tick>,
     pub(super) release_wanted: bool,
     /// The error from removing the lock from the store, if that failed. The field is in this lazily
     /// allocated struct because errors are rare, and it would otherwise enlarge every `Hold`.

@@ -3,8 +3,10 @@
 //! This module defines `LockPath` and the rules for a valid path, which are the same for all stores
 //! (G15). `encoding` fills templates so that different values never produce the same path (G11).
 //! `list` sorts the paths of a call that locks several at once. `room` names the waiting room of a lock.
+//! `jobs` refuses a second job on one path.
 
 mod encoding;
+pub(crate) mod jobs;
 pub(crate) mod list;
 pub(crate) mod room;
 #[cfg(test)]
@@ -277,6 +279,11 @@ const MAX_PATH: usize = 480;
 /// Returns the reason why `path` is invalid, or `None` if it is valid. The rules are those of
 /// ZooKeeper's `PathUtils.validatePath`, plus zklock's own.
 fn find_violation(path: &str) -> Option<String> {
+    // This check comes first, so that a huge path is not scanned.
+    if path.len() > MAX_PATH {
+        return Some(format!("it is {} bytes long, but the limit is {MAX_PATH}", path.len()));
+    }
+
     let Some(inner) = path.strip_prefix('/') else {
         return Some("it does not begin with `/`".to_owned());
     };
@@ -329,9 +336,6 @@ fn find_violation(path: &str) -> Option<String> {
         }
     }
 
-    if path.len() > MAX_PATH {
-        return Some(format!("it is {} bytes long, but the limit is {MAX_PATH}", path.len()));
-    }
     None
 }
 

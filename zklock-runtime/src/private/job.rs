@@ -1,6 +1,6 @@
 //! The steps of a function with `once_per`, and of `zklock run --once-per`.
 
-use std::time::Duration;
+use std::{panic::Location, time::Duration};
 
 use super::{Kind, Locks, Paths, Spec};
 use crate::{
@@ -38,6 +38,7 @@ impl<E> JobResult for Result<(), E> {
 }
 
 /// Waits until an annotated function may run its body. Returns `None` if another call has succeeded.
+#[track_caller]
 pub fn enter_job(
     spec: &Spec,
     locks: Option<&Locks>,
@@ -45,7 +46,8 @@ pub fn enter_job(
     period: Duration,
     attempts: u32,
 ) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
-    job::start(spec.request(Kind::Fair, locks, path.map(Paths::from)), period, attempts, None)
+    let request = spec.request(Kind::Fair, locks, path.map(Paths::from));
+    job::start(request, Some(Location::caller()), period, attempts, None)
 }
 
 /// Does the same as [`enter_job`] for the command, which supervises its child process itself.

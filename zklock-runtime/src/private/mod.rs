@@ -13,7 +13,6 @@ use std::{
     fmt::Display,
     future::poll_fn,
     mem,
-    panic::Location,
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
@@ -86,7 +85,7 @@ pub use crate::{
 use crate::{
     boxed::BoxFuture,
     call::{
-        acquire::{Acquiring, LockRequest, Period, Written},
+        acquire::{Acquiring, LockRequest, Written},
         granted::end,
     },
     error::Error,
@@ -199,15 +198,17 @@ pub fn enter_as<'a>(
     locks: Option<&'a Locks>,
     paths: Result<impl Into<Paths>, Error>,
 ) -> Enter<'a> {
-    Enter(Entering::Unstarted { kind, spec, locks, paths: paths.map(Into::into), is_kept: false })
+    Enter(Entering::Unstarted { kind, spec, locks, paths: paths.map(Into::into), until_commit: None })
 }
 
 /// Marks a call that has not started as one with a bare `until_commit`.
-pub fn enter_kept(mut enter: Enter<'_>) -> Enter<'_> {
-    if let Entering::Unstarted { is_kept, .. } = &mut enter.0 {
-        *is_kept = true;
-    }
-    enter
+pub fn enter_kept(enter: Enter<'_>) -> Enter<'_> {
+    enter.with_until_commit(true)
+}
+
+/// Marks a call that has not started as one with `until_commit = false`.
+pub fn enter_not_kept(enter: Enter<'_>) -> Enter<'_> {
+    enter.with_until_commit(false)
 }
 
 /// A future that acquires the lock for an annotated function.
@@ -223,65 +224,87 @@ enum Entering<'a> {
         spec: &'a Spec,
         locks: Option<&'a Locks>,
         paths: Result<Paths, Error>,
-        is_kept: bool,
+        /// The attribute's `until_commit` option.
+        until_commit: Option<bool>,
     },
-    Waiting(BoxFuture<'static, Result<Guard, Error>>),
-    /// The call may have to ask for its lock again before its body starts.
+    /// The second field has the template if the call must be checked for mixed use.
+    Waiting(BoxFuture<'static, Result<Guard, Error>>, Option<&'static str>),
+    /// The call may have to ask for its lock again before its body starts, or is releasing a refused lock.
     #[cfg(feature = "sqlx")]
-    Repeatable(BoxFuture<'static, Result<Call, Error>>),
+    Boxed(BoxFuture<'static, Result<Call, Error>>),
     Done,
+}
+
+impl Enter<'_> {
+    fn with_until_commit(mut self, value: bool) -> Self {
+        if let Entering::Unstarted { until_commit, .. } = &mut self.0 {
+            *until_commit = Some(value);
+        }
+        self
+    }
+
+    /// Returns `call`, unless it could overlap with the transaction of an `until_commit` call on `template`.
+    ///
+    /// This check follows the grant, because the first such call may have been the previous holder.
+    #[cfg_attr(
+        not(feature = "sqlx"),
+        expect(unused, reason = "there is no `until_commit` without a database")
+    )]
+    fn admit(
+        mut self: Pin<&mut Self>,
+        call: Call,
+        template: Option<&str>,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Call, Error>> {
+        #[cfg(feature = "sqlx")]
+        if let Err(error) = call.guard.locks().mixed_use().check(call.guard.hold(), template)
+            // An enclosing transaction keeps the lock, and `open_writers` checks the call instead.
+            && call.frame.find_transaction(|_, _| Some(())).is_none()
+        {
+            self.0 = Entering::Boxed(Box::pin(async move { Err(end(call, error).await) }));
+            return self.poll(context);
+        }
+        Poll::Ready(Ok(call))
+    }
 }
 
 impl Future for Enter<'_> {
     type Output = Result<Call, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut waits = match mem::replace(&mut self.0, Entering::Done) {
-            Entering::Unstarted {
-                kind,
-                spec,
-                locks,
-                paths,
-                #[cfg(feature = "sqlx")]
-                is_kept,
-                ..
-            } => {
+        let (mut waits, template) = match mem::replace(&mut self.0, Entering::Done) {
+            Entering::Unstarted { kind, spec, locks, paths, until_commit } => {
                 let request = spec.request(kind, locks, paths)?;
-                #[cfg(feature = "sqlx")]
-                if let Some(template) = spec.template {
-                    request.locks.mixed_use().on_plain_request(spec.function, template);
-                }
 
                 #[cfg(feature = "sqlx")]
-                if transactional::borrow::may_wait_for_writers(&request, is_kept) {
-                    self.0 = Entering::Repeatable(Box::pin(transactional::acquire(request, Via::Join)));
+                if transactional::borrow::may_wait_for_writers(&request, until_commit == Some(true)) {
+                    self.0 = Entering::Boxed(Box::pin(transactional::acquire(request, Via::Join)));
                     return self.poll(context);
                 }
 
+                let template = spec.template.filter(|_| until_commit != Some(false));
                 match request.start(Via::Queue) {
-                    Acquiring::Ready(result) => {
-                        return Poll::Ready(result.map(|guard| Call::new(guard, true)));
-                    }
-                    Acquiring::Pending(waits) => waits,
+                    Acquiring::Ready(guard) => return self.admit(Call::new(guard?, true), template, context),
+                    Acquiring::Pending(waits) => (waits, template),
                 }
             }
-            Entering::Waiting(waits) => waits,
+            Entering::Waiting(waits, template) => (waits, template),
             #[cfg(feature = "sqlx")]
-            Entering::Repeatable(mut call) => {
+            Entering::Boxed(mut call) => {
                 let result = call.as_mut().poll(context);
                 if result.is_pending() {
-                    self.0 = Entering::Repeatable(call);
+                    self.0 = Entering::Boxed(call);
                 }
                 return result;
             }
             Entering::Done => panic!("future polled after completion"),
         };
 
-        let result = waits.as_mut().poll(context);
-        if result.is_pending() {
-            self.0 = Entering::Waiting(waits);
-        }
-        result.map(|result| result.map(|guard| Call::new(guard, false)))
+        let Poll::Ready(guard) = waits.as_mut().poll(context) else {
+            self.0 = Entering::Waiting(waits, template);
+            return Poll::Pending;
+        };
+        self.admit(Call::new(guard?, false), template, context)
     }
 }
 
@@ -312,16 +335,9 @@ impl Spec {
     }
 }
 
-/// Adds the warning and the error message of the option `at_least` to a call that has not started.
-#[track_caller]
+/// Adds the error message of the option `at_least` to a call that has not started.
 pub fn enter_with_period(mut enter: Enter<'_>, period: Limit) -> impl Future<Output = Result<Call, Error>> {
     let period = period.or(None);
-    if let (Some(length), Entering::Unstarted { kind, spec, locks, paths, .. }) = (period, &enter.0)
-        && matches!(spec.wait, Limit::Default)
-        && let Ok(request) = spec.request(*kind, *locks, paths.clone())
-    {
-        Period { length, written_at: Location::caller() }.check_wait(&request);
-    }
     poll_fn(move |context| Pin::new(&mut enter).poll(context).map_err(|error| error.with_period(period)))
 }
 
@@ -363,8 +379,6 @@ fn release_if_held(call: Call) -> Result<(), BoxFuture<'static, Error>> {
     if let Err(error) = hold.check().map_err(|reason| hold.error(reason)) {
         return Err(end(call, error));
     }
-    #[cfg(feature = "sqlx")]
-    call.guard.locks().mixed_use().on_plain_return(hold);
     observe::outcome(call.guard.span(), "released");
     Ok(())
 }

@@ -149,6 +149,26 @@ mod tests {
         .await;
     }
 
+    #[tokio::test]
+    async fn g01_a_waiter_enters_a_kept_lock_only_after_an_overrun_body_is_dropped() {
+        in_transaction(async |locks, tx| {
+            join_under(&locks.mutex("/a").acquire().await?, tx).await?;
+            let guard = locks.mutex("/a").acquire().await?;
+            let mut body = pin!(guard.run(std::future::pending::<()>()));
+            let mut waiter = pin!(locks.mutex("/a").acquire());
+            assert!(is_pending(body.as_mut()).await && is_pending(waiter.as_mut()).await);
+
+            guard.extend(std::time::Duration::ZERO)?;
+            guard.lost().await;
+            assert!(is_pending(waiter.as_mut()).await, "the lock has two holders");
+
+            assert!(matches!(body.await, Err(Error::Overrun { .. })));
+            assert_eq!(waiter.await?.fencing_token(), guard.fencing_token());
+            Ok(())
+        })
+        .await;
+    }
+
     async fn in_transaction(body: impl AsyncFnOnce(&Locks, &mut SqliteConnection) -> Result<(), Error>) {
         let folder = zklock_testkit::Folder::create("turns").unwrap();
         let file =

@@ -13,14 +13,6 @@ impl Frame {
         bodies.flat_map(|body| body.hold.parts()).find(|part| part.path() == path).cloned()
     }
 
-    /// Reports a fenced call on `path` to `MixedUse`, for each call of this chain that holds that path.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn note_fenced_call(&self, path: &LockPath) {
-        for body in self.bodies().filter(|body| body.hold.parts().iter().any(|part| part.path() == path)) {
-            body.locks.mixed_use().on_fenced_reentry(&body.hold);
-        }
-    }
-
     /// Returns whether the lock of the innermost call has ended.
     #[cfg(feature = "sqlx")]
     pub(crate) fn has_ended_lock(&self) -> bool {

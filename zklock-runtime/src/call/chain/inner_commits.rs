@@ -58,9 +58,6 @@ impl Frame {
     pub(in crate::call) fn mark_as_transactional(&self) {
         if let Some(body) = self.as_body() {
             body.is_transactional.store(true, Ordering::Relaxed);
-            for part in body.hold.parts().iter().filter(|part| part.is_nested()) {
-                self.note_fenced_call(part.path());
-            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! Runs a body once per period, as a layer over the fair mutex.
 //!
-//! 1. `check` refuses an invalid request.
+//! 1. `check` refuses an invalid request, and `path::jobs` a second job on one path.
 //! 2. `start` reads the job's record without the lock, which is enough for most calls that have
 //!    nothing to do. Otherwise it takes the mutex, reads again, and stores the start of a run.
 //! 3. `run` stores the outcome after the body has returned, and releases the mutex.

@@ -61,7 +61,8 @@ impl JobRun {
         &self.call.guard
     }
 
-    /// Ends the run, and returns the body's result unless the body was stopped.
+    /// Ends the run, and returns the body's result. A success counts only if the lock has lasted until the end of
+    /// the body, because another run may have overlapped it otherwise.
     pub async fn leave<R>(
         self,
         output: Result<R, Interrupted>,
@@ -70,8 +71,10 @@ impl JobRun {
         match output {
             Ok(result) => {
                 let has_succeeded = is_success(&result);
-                self.finish(has_succeeded).await;
-                Ok(result)
+                let verdict = if has_succeeded { self.guard().check() } else { Ok(()) };
+                self.finish_as(has_succeeded, verdict.as_ref().map_or_else(Error::kind, |()| "released"))
+                    .await;
+                verdict.map(|()| result)
             }
             Err(interrupted) => {
                 let error = interrupted.error(self.guard().hold());
@@ -83,14 +86,15 @@ impl JobRun {
     /// Stores the outcome, and then releases the lock. A failure is only logged, because the body's
     /// work is done either way.
     pub fn finish(self, has_succeeded: bool) -> BoxFuture<'static, ()> {
+        self.finish_as(has_succeeded, "released")
+    }
+
+    /// Does the same, and reports `call_outcome` to the span and the observer.
+    fn finish_as(self, has_succeeded: bool, call_outcome: &'static str) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let locks = self.guard().locks().clone();
             let hold = self.guard().hold().clone();
             let CallInfo { function, path, .. } = &self.info;
-            if let Err(reason) = hold.check() {
-                log!(warn: function, %path, %reason, "this job finished after its lock had ended, so another \
-                    run may have overlapped it; increase `timeout` if the job needs more time");
-            }
 
             let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Failed };
             if let Err(error) = self.store(outcome).await {
@@ -104,7 +108,7 @@ impl JobRun {
                 self.guard().span().job_failed();
             }
 
-            observe::outcome(self.guard().span(), "released");
+            observe::outcome(self.guard().span(), call_outcome);
             drop(self);
             locks.wait_for_release(&hold).await;
         })

@@ -2,6 +2,7 @@
 
 use std::{
     future::pending,
+    panic::Location,
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
@@ -25,6 +26,7 @@ use crate::{
     error::{Error, Outcome, Topic},
     handle::guard::Guard,
     observe::{self, CallInfo, Event, log},
+    path::jobs::JobName,
     store::job::{Change, JobOutcome, JobRequest, MIN_REQUEST_TIME, Record, millis, time_of},
 };
 
@@ -34,10 +36,11 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 /// How long a standby waits for the lock before it reads the start that the holder has stored.
 const SECOND_READ_AFTER: Duration = Duration::from_secs(1);
 
-/// Waits until the call may run its body. Returns `None` if another call has succeeded. `continued`
-/// is a call that has begun earlier.
+/// Waits until the call may run its body. Returns `None` if another call has succeeded. `location` tells
+/// jobs with the same name apart, and `continued` is a call that has begun earlier.
 pub(crate) fn start(
     request: Result<LockRequest, Error>,
+    location: Option<&'static Location<'static>>,
     period: Duration,
     attempts: u32,
     continued: Option<JobCall>,
@@ -45,6 +48,7 @@ pub(crate) fn start(
     Box::pin(async move {
         let mut call = Starting::new(request?, period, attempts, continued)?;
         let locks = call.request.locks.clone();
+        locks.job_paths().claim(&call.info.path, JobName { function: call.info.function, location })?;
         locks.notify(&Event::JobChecked { call: &call.info, last_success: None });
 
         let granted = tokio::select! {

@@ -27,6 +27,10 @@ impl Guard {
     /// Runs `future` while the lock is held. If the lock is lost or its `timeout` elapses, `future`
     /// is dropped at its next await point.
     ///
+    /// If the lock has no [`timeout`](crate::Lock::timeout) of its own, each run gets the
+    /// [`default_timeout`](crate::LocksBuilder::default_timeout) of 5 seconds, counted from its first poll.
+    /// A run that exceeds this limit ends the lock.
+    ///
     /// Annotated functions that `future` calls on the same path re-enter this lock instead of
     /// waiting for it. Tasks that `future` spawns are not stopped.
     ///
@@ -59,9 +63,13 @@ impl Guard {
     /// ```
     pub fn run<F: Future>(&self, future: F) -> impl Future<Output = Result<F::Output, Error>> {
         let run = self.supervise(future);
-        let hold = self.hold().clone();
         async move {
-            let output = run.await.map_err(|interrupted| note_failure(interrupted.error(&hold)))?;
+            let hold = self.hold();
+            let limit = hold.limit_run(self.locks().defaults().timeout);
+            let output = run.await.map_err(|interrupted| note_failure(interrupted.error(hold)))?;
+
+            // The limit must not be able to end the lock after the check has passed.
+            drop(limit);
             hold.check().map_err(|reason| note_failure(hold.error(reason)))?;
             Ok(output)
         }

@@ -5,8 +5,8 @@
 //! process has few such connections.
 //!
 //! A full pooler has no second connection, and an import may have no time for thousands of checks. Such programs
-//! must keep working, so they get a warning instead of the check. So does a call in an unfenced transaction, which
-//! may commit beside an open writer.
+//! must keep working, so they get a warning instead of the check. A call in an unfenced transaction gets
+//! no check either, so it is refused wherever a plain lock is.
 
 use std::{sync::Arc, time::Duration};
 
@@ -76,8 +76,7 @@ pub(super) async fn wait_in<DB: Database>(
     }
 
     if outer.row.is_none() {
-        locks.mixed_use().on_unchecked_call(&hold);
-        return Ok(());
+        return locks.mixed_use().check(&hold, admission.template());
     }
 
     // Only a `transactional` call may wait beyond its `wait` (G13).

@@ -68,11 +68,6 @@ pub(crate) fn lock(
         }
         chain::check_reentry(&request.locks, &request.paths)?;
 
-        // This comes first, so that it also covers a call that fails to get its lock.
-        if let Some(frame) = chain::current() {
-            request.paths.iter().for_each(|path| frame.note_fenced_call(path));
-        }
-
         let turn = match tx.shared_id() {
             Some(transaction) => Some(take_turn(&request, transaction).await?),
             None => None,

@@ -348,7 +348,7 @@ impl Locking<'_> {
                     reentered::remember(hold);
                     list(is_local).write(self.tx).await.map_err(|error| self.failed(error))?;
                 }
-                if !is_local {
+                if !(is_local && has_room) {
                     locks.mixed_use().on_fence_only(hold, self.request.written.template);
                 }
                 Ok(None)

@@ -1,0 +1,70 @@
+//! Applies the default `timeout` to each `Guard::run` of a guard that has no `timeout` of its own (G6).
+//!
+//! zklock cannot stop the code that merely owns a guard, so a deadline would only let the next holder run beside
+//! that code. Such a guard therefore has a deadline only while `Guard::run` polls a future that zklock can drop.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use super::Hold;
+use crate::background::clock::Tick;
+
+/// The deadline of one `Guard::run`. Dropping this value lifts the deadline, unless it has already passed.
+pub(crate) struct RunLimit<'a> {
+    hold: &'a Arc<Hold>,
+    deadline: Tick,
+}
+
+impl Hold {
+    /// Ends this hold after `timeout`, unless the returned value is dropped before.
+    ///
+    /// Returns `None` if the hold already has a limit. That is its own `timeout`, or for the guard of an annotated
+    /// function the one that started with the grant.
+    pub(crate) fn limit_run(self: &Arc<Self>, timeout: Option<Duration>) -> Option<RunLimit<'_>> {
+        let life = self.parts()[0].life.load();
+        if !life.has_plain_guard || life.has_written_timeout {
+            return None;
+        }
+
+        let deadline = self.clock().now() + timeout?;
+        for part in self.parts() {
+            part.update_runs(|deadlines| deadlines.push(deadline));
+        }
+        Some(RunLimit { hold: self, deadline })
+    }
+
+    /// Applies `change` to the deadlines of the runs in progress, and gives the hold the earliest of them.
+    fn update_runs(self: &Arc<Self>, change: impl FnOnce(&mut Vec<Tick>)) {
+        {
+            // `overrun` and `extend` lock this same mutex. A hold that has timed out is therefore never revived,
+            // and the deadline that `extend` has chosen is never replaced.
+            let mut slot = self.slot.lock();
+            let deadlines = &mut slot.work().run_deadlines;
+            change(deadlines);
+            if self.life.load().has_written_timeout || self.own_loss().is_some() {
+                return;
+            }
+
+            let earliest = deadlines.iter().copied().min().unwrap_or(Tick::NEVER);
+            self.deadline.store(earliest.as_nanos(), Ordering::Release);
+        }
+
+        if let Some(overseer) = self.overseer() {
+            overseer.moved(self);
+        }
+    }
+}
+
+impl Drop for RunLimit<'_> {
+    fn drop(&mut self) {
+        for part in self.hold.parts() {
+            part.update_runs(|deadlines| {
+                if let Some(index) = deadlines.iter().position(|deadline| *deadline == self.deadline) {
+                    deadlines.swap_remove(index);
+                }
+            });
+        }
+    }
+}
