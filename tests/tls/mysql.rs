@@ -27,7 +27,7 @@ async fn locks_work_and_mistakes_are_named() {
         (url.replace("verify_ca", "verify_identity"), "not valid for name"),
         (url.replace("/ca.pem", "/missing.pem"), "missing.pem\": No such file"),
     ] {
-        assert_eq!(expect_mistake(&url, cause).await.kind(), "unavailable", "{url}");
+        assert_eq!(expect_mistake(&url, cause).await.kind(), "config", "{url}");
     }
     // The error number, and with it the kind, depends on the version of the server.
     let error = builder(&format!("{plain}?ssl-mode=disabled")).await.unwrap_err();

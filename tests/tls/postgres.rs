@@ -32,20 +32,19 @@ async fn mistakes_are_named(postgres: &SecuredPostgres) {
     let (url, foreign) = (postgres.url(), Certificates::create().unwrap());
     let with_foreign = |url: &str, name| url.replace(&postgres.certificates.file(name), &foreign.file(name));
     let plain = Postgres::shared().await.unwrap().url();
-    // The kinds are those of release 5800c38.
     for (url, kind, cause) in [
-        (with_foreign(&url, "ca.pem"), "unavailable", "invalid peer certificate"),
-        (url.replace("localhost", "127.0.0.1"), "unavailable", "not valid for name"),
+        (with_foreign(&url, "ca.pem"), "config", "invalid peer certificate"),
+        (url.replace("localhost", "127.0.0.1"), "config", "not valid for name"),
         (without(&url, &["sslcert", "sslkey"]), "refused", "requires a valid client certificate"),
-        (url.replace("/ca.pem", "/missing.pem"), "unavailable", "missing.pem\": No such file"),
-        (url.replace("/client.key", "/client.pem"), "unavailable", "no keys found"),
+        (url.replace("/ca.pem", "/missing.pem"), "config", "missing.pem\": No such file"),
+        (url.replace("/client.key", "/client.pem"), "config", "no keys found"),
         (
             url.replace(SECURED_PASSWORD, &format!("{SECURED_PASSWORD}x")),
             "refused",
             "password authentication failed",
         ),
         (url.replace("verify-full", "disable"), "refused", "no encryption"),
-        (format!("{plain}?sslmode=require"), "unavailable", "does not support TLS"),
+        (format!("{plain}?sslmode=require"), "config", "does not support TLS"),
     ] {
         assert_eq!(expect_mistake(&url, cause).await.kind(), kind, "{url}");
     }
@@ -56,7 +55,7 @@ async fn mistakes_are_named(postgres: &SecuredPostgres) {
     // The locks are elsewhere, and only the transaction's pool has the wrong authority.
     let pool = PgPool::connect_lazy(&with_foreign(&url, "ca.pem")).unwrap();
     let error = hang(&Locks::builder("memory:").pool(pool).await.unwrap(), DEADLINE).await.unwrap_err();
-    assert!(error.to_string().contains("invalid peer certificate") && !error.is_retryable(), "{error}");
+    assert!(error.to_string().contains("invalid peer certificate") && error.kind() == "config", "{error}");
 }
 
 async fn no_error_quotes_the_key(postgres: &SecuredPostgres) {

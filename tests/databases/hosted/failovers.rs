@@ -67,13 +67,31 @@ async fn pay(locks: &Locks, timeout: Duration, fault: impl Fn(), #[tx] tx: &mut 
     std::future::pending().await
 }
 
+#[zk_lock(path = "/payments", once, locks = locks, timeout = timeout, transactional)]
+async fn pay_until_cut(
+    locks: &Locks,
+    timeout: Duration,
+    proxy: &Proxy,
+    #[tx] _tx: &mut PgConnection,
+) -> Result<()> {
+    proxy.cut();
+    std::future::pending().await
+}
+
 #[tokio::test]
-async fn g14_an_overrun_is_retryable_only_if_the_server_is_gone() -> Result<()> {
+async fn g14_an_overrun_with_a_key_is_retryable_if_its_outcome_is_unknown() -> Result<()> {
     let (old, new) = (Postgres::start().await?, Postgres::shared().await?);
     let name = Proxy::start(old.url()).await?;
     let locks = in_memory(&PgPool::connect(&name.url(&old.url())).await?).await?;
     let error = error_after_begin(async |timeout| pay(&locks, timeout, || {}).await).await;
-    assert!(matches!(error, Error::Overrun { .. }) && !error.is_retryable(), "{error}");
+    assert!(matches!(error, Error::Overrun { .. }), "{error}");
+    assert_eq!(error.is_retryable(), error.may_have_committed(), "{error}");
+    assert!(error.to_string().contains("through the pool"), "{error}");
+
+    // The server ends the transaction of a paused process in the same way, so no rollback can be confirmed.
+    let error = error_after_begin(async |timeout| pay_until_cut(&locks, timeout, &name).await).await;
+    assert!(matches!(error, Error::Overrun { rolled_back: false, .. }) && error.is_retryable(), "{error}");
+
     let fail_over = || {
         old.pause().unwrap();
         name.redirect(&new.url());

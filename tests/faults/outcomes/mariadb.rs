@@ -7,11 +7,11 @@ use zklock::{
     zk_lock,
 };
 use zklock_fixtures::{Outcome, Problem, soon, until};
-use zklock_testkit::{MariaDb, Request};
+use zklock_testkit::{Direction, MariaDb, Request};
 
 use self::{
     every_message::Urls,
-    shop::{Shop, TABLES, assert_spares_the_body, lock_error, number, run, stored},
+    shop::{Shop, TABLES, assert_spares_the_body, lock_error, no_hook, number, run, stored},
 };
 use super::Fault;
 
@@ -77,6 +77,31 @@ async fn g12_a_killed_commit_is_reported_as_not_committed() -> Outcome {
             assert_spares_the_body(&error);
             assert_eq!(stored(&url, "a").await?, 0);
         }
+    }
+    Ok(())
+}
+
+/// A replica can have received a commit that the primary's recovery removes, so the primary's rollback proves nothing.
+#[tokio::test]
+async fn g12_a_restarted_server_with_a_binary_log_proves_no_rollback() -> Outcome {
+    for (option, kind) in [("--log-bin=log", "commit unknown"), ("--skip-log-bin", "not committed")] {
+        let server = MariaDb::builder().fsync(true).option(option).start().await?;
+        let url = create(&server).await?;
+        let shop = Shop::open("memory:", &url).await?;
+        shop.visit("a").await?;
+
+        let commit = shop.proxy.hold_request(Request::Commit, 1);
+        let crash = async {
+            commit.fired().await?;
+            shop.proxy.black_hole(Direction::Both);
+            server.restart().await?;
+            shop.proxy.let_through();
+            shop.proxy.cut();
+            Outcome::Ok(())
+        };
+        let (paid, crashed) = tokio::join!(shop.pay("a", no_hook()), crash);
+        crashed?;
+        assert_eq!(lock_error(paid).kind(), kind);
     }
     Ok(())
 }

@@ -249,7 +249,7 @@ async fn a_redirect_without_a_host_name_is_reported_as_a_wrong_setting() -> Outc
     let nodes = [1, 0, 2].map(|step| format!("127.0.0.1:{}", cluster.nodes[(owner + step) % 3].port()));
     for listed in 1..=3 {
         let url = format!("redis+cluster://{}", nodes[..listed].join(","));
-        expect_error(&url, "mistake", "cluster-announce-hostname").await?;
+        expect_error(&url, "config", "cluster-announce-hostname").await?;
     }
     Ok(())
 }

@@ -69,8 +69,8 @@ async fn a_server_of_another_protocol_is_not_retryable() -> Outcome {
         }
     };
     let connect = async {
-        expect_error(&format!("redis://{address}"), "mistake", "the Redis protocol").await?;
-        expect_error(&format!("rediss://{address}"), "mistake", "does not speak TLS").await
+        expect_error(&format!("redis://{address}"), "config", "the Redis protocol").await?;
+        expect_error(&format!("rediss://{address}"), "config", "does not speak TLS").await
     };
     tokio::select! {
         failed = serve => failed,

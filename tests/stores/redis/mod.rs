@@ -47,12 +47,11 @@ async fn expect_error(url: &str, kind: &str, cause: &str) -> Outcome {
 }
 
 /// Checks that `result` is an error of this `kind`, with a message that names `cause` but no
-/// password. All passwords in these tests contain `secret`. The kind `mistake` stands for an
-/// `Error::Unavailable` that is not retryable.
+/// password. All passwords in these tests contain `secret`.
 fn check_error(url: &str, result: Result<(), zklock::Error>, kind: &str, cause: &str) -> Outcome {
     let error = result.err().ok_or_else(|| format!("{url} was accepted"))?;
     let text = format!("{error} {error:?}");
-    assert_eq!(error.kind(), kind.replace("mistake", "unavailable"), "{url}: {text}");
+    assert_eq!(error.kind(), kind, "{url}: {text}");
     assert_eq!(error.is_retryable(), kind == "unavailable", "{url}: {text}");
     assert!(error.to_string().contains(cause) && !text.contains("secret"), "{url}: {text}");
     Ok(())

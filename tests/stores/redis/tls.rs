@@ -46,15 +46,15 @@ async fn connects_to_a_server_and_a_sentinel_that_require_certificates_and_passw
     for url in [&direct, &watched] {
         lock_once(url).await?;
         for (right, wrong, kind, cause) in [
-            (&*ca, &*other.file("ca.pem"), "mistake", "invalid peer certificate"),
+            (&*ca, &*other.file("ca.pem"), "config", "invalid peer certificate"),
             (&*ca, &*key, "config", "no certificate"),
             (&*ca, "-----BEGIN%20PRIVATE%20KEY-----secret", "config", "takes the path of a file"),
             (&*ca, "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tsecret", "config", "takes the path of a file"),
             ("ca.pem", "missing.pem", "config", "missing.pem"),
-            ("&tls_name=localhost", "", "mistake", "`tls_name`"),
-            ("=localhost", "=example.com", "mistake", "not valid for name"),
-            (&*client(&ours), "", "mistake", "`tls_cert`"),
-            (&*client(&ours), &*client(&other), "mistake", "rejected the client certificate"),
+            ("&tls_name=localhost", "", "config", "`tls_name`"),
+            ("=localhost", "=example.com", "config", "not valid for name"),
+            (&*client(&ours), "", "config", "`tls_cert`"),
+            (&*client(&ours), &*client(&other), "config", "rejected the client certificate"),
             ("client.key", "server.key", "config", "do not belong together"),
             ("client.key", "client.pem", "config", "no unencrypted private key"),
             ("data-secret", "wrong-secret", "refused", "WRONGPASS"),
@@ -133,7 +133,7 @@ async fn child_with_system_certificates() -> Outcome {
     let (old, new) = (Certificates::create()?, Certificates::create()?);
     let (server, url) = start(&old, &["--tls-auth-clients", "no"]).await?;
     lock_once(&format!("{url}?ca={}", old.file("ca.pem"))).await?;
-    expect_error(&url, "mistake", "the system has no trusted certificates").await?;
+    expect_error(&url, "config", "the system has no trusted certificates").await?;
 
     fs::copy(old.file("ca.pem"), &roots)?;
     let locks = patient(&url).await?;
@@ -155,7 +155,7 @@ async fn a_cluster_keeps_the_server_name_through_redirects_and_a_failover() -> O
     // Without `tls_name`, the primary can be reached only under its listed name.
     lock_once(&format!("rediss+cluster://{}?{options}", hosts.join(","))).await?;
     let url = format!("rediss+cluster://{}?{options}", hosts[1]);
-    expect_error(&url, "mistake", "`tls_name`").await?;
+    expect_error(&url, "config", "`tls_name`").await?;
 
     let locks = at(&format!("{url}&tls_name=localhost")).await?;
     let guard = locks.mutex("/job").acquire().await?;

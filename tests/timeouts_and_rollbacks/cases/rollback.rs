@@ -74,8 +74,9 @@ async fn g12_an_ignored_database_error_causes_no_false_commit() -> Outcome {
     match soon("a call", swallow(&shop)).await {
         // MariaDB and SQLite roll back only the failed statement, so the commit succeeds.
         Ok(()) => assert_eq!(shop.writer(1).await?, Some(5)),
-        Err(Problem::Lock(Error::NotCommitted { .. } | Error::TransactionEnded { .. })) => {
+        Err(Problem::Lock(error @ (Error::NotCommitted { .. } | Error::TransactionEnded { .. }))) => {
             assert_eq!(shop.writer(1).await?, None);
+            assert!(!error.is_retryable() && error.http_status() == 500, "{error}");
         }
         Err(problem) => return Err(problem.into()),
     }

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use sea_orm::{DbErr, RuntimeErr};
+use sea_orm::{DbErr, RuntimeErr, TransactionError};
 use zklock::{
     Error, Locks, is_retryable,
     sqlx::{self, Connection as _},
@@ -19,6 +19,10 @@ async fn a_conflict_is_retryable_unless_an_error_of_zklock_forbids_it() -> anyho
     assert!(is_retryable(&fail(NO_WAIT).await));
     assert!(is_retryable(&*anyhow::Error::from(fail(NO_WAIT).await).context("while paying")));
     assert!(is_retryable(&DbErr::Exec(RuntimeErr::SqlxError(fail(NO_WAIT).await.into()))));
+    let conflict = DbErr::Exec(RuntimeErr::SqlxError(fail(NO_WAIT).await.into()));
+    assert!(is_retryable(&TransactionError::<DbErr>::Connection(conflict.clone())));
+    assert!(is_retryable(&TransactionError::Transaction(conflict.clone())));
+    assert!(is_retryable(&TransactionError::Transaction(anyhow::Error::from(conflict))));
     // Like thiserror's `transparent`, an `Arc` forwards `source` and hides the type of its error.
     assert!(is_retryable(&Arc::new(fail(NO_WAIT).await)));
     assert!(!is_retryable(&fail("SELECT missing FROM orders").await));
@@ -29,6 +33,11 @@ async fn a_conflict_is_retryable_unless_an_error_of_zklock_forbids_it() -> anyho
         assert_eq!(is_retryable(&error), expected);
         assert_eq!(is_retryable(&Arc::new(error.clone())), expected);
         assert_eq!(is_retryable(&DbErr::from(error.clone())), expected);
+        let in_closure = TransactionError::Transaction(DbErr::from(error.clone()));
+        assert_eq!(
+            (is_retryable(&in_closure), zklock::may_have_committed(&in_closure)),
+            (expected, !expected)
+        );
         assert_eq!(is_retryable(&*anyhow::Error::from(error).context("while paying")), expected);
     }
     Ok(())

@@ -44,7 +44,7 @@ async fn a_later_error_is_retryable_only_if_nothing_was_committed() -> Result<()
         let joined = locks.mutex("/orders").transaction_on(&mut pool.begin().await?, body).await;
         let given = check_out_until_commit(locks, is_charged, &mut *pool.begin().await?).await;
         for error in [own, joined, given].map(Result::unwrap_err) {
-            assert!(error.is_retryable(), "the method describes only the inner call: {error}");
+            assert_eq!(error.is_retryable(), !is_charged, "{error}");
             assert_eq!(is_retryable(&error), !is_charged, "{error}");
             assert_eq!(error.into_response().headers().contains_key("retry-after"), !is_charged);
         }
@@ -82,9 +82,11 @@ enum Inner {
     Token,
     ClosedPool,
     UnreachableStore,
+    InvalidPath,
+    Closed,
 }
 
-const INNER_CALLS: [Inner; 9] = [
+const INNER_CALLS: [Inner; 11] = [
     Inner::Plain,
     Inner::Guard,
     Inner::Blocking,
@@ -94,6 +96,8 @@ const INNER_CALLS: [Inner; 9] = [
     Inner::Token,
     Inner::ClosedPool,
     Inner::UnreachableStore,
+    Inner::InvalidPath,
+    Inner::Closed,
 ];
 
 /// The forms of the call around the failed one.
@@ -229,6 +233,12 @@ impl Shop {
             Inner::UntilCommit => self.reserve_until_commit(tx).await,
             Inner::Token => stock.until_commit(tx).await.map(drop),
             Inner::ClosedPool => self.reserve_elsewhere().await,
+            Inner::InvalidPath => self.locks.mutex("stock").acquire().await.map(drop),
+            Inner::Closed => {
+                let closed = Locks::memory();
+                closed.close().await;
+                closed.mutex("/stock").acquire().await.map(drop)
+            }
             Inner::UnreachableStore => {
                 self.unreachable.mutex("/stock").wait(Duration::from_millis(1)).acquire().await.map(drop)
             }
@@ -266,6 +276,7 @@ async fn g12_an_inner_error_invites_no_repeat_of_a_call_that_fails_after_a_commi
             let scene = format!("{outer:?}, {inner:?}, {plan:?}: {message}");
 
             assert!(!is_retryable(&error) && may_have_committed(&error), "{scene}");
+            assert!(!error.is_retryable() && error.may_have_committed(), "{scene}");
             assert!(message.contains("check the data") && !message.contains("try again"), "{scene}");
             assert!(!error.into_response().headers().contains_key("retry-after"), "{scene}");
         }
@@ -281,7 +292,8 @@ async fn an_inner_error_stays_as_it_is_unless_the_outer_call_fails_after_a_commi
             let error = Box::pin(shop.check_out(outer, inner, plan)).await?;
             let scene = format!("{outer:?}, {inner:?}, {plan:?}: {error}");
 
-            assert_eq!(is_retryable(&error), !matches!(inner, Inner::ClosedPool), "{scene}");
+            let is_permanent = matches!(inner, Inner::ClosedPool | Inner::InvalidPath | Inner::Closed);
+            assert_eq!(is_retryable(&error), !is_permanent, "{scene}");
             assert!(!may_have_committed(&error) && !error.to_string().contains("check the data"), "{scene}");
         }
     }

@@ -31,10 +31,9 @@ pub(super) enum Reply {
     ReadOnly,
     /// The lock tables exist but are empty, and the next call fills them.
     Empty,
-    /// The settings of the connection are wrong, so retrying cannot help.
+    /// The settings were wrong at the last attempt. zklock keeps reconnecting, because a certificate may be
+    /// written or renewed meanwhile.
     Mistake,
-    /// The settings were wrong at the last attempt, but zklock keeps reconnecting.
-    MistakeWhileReconnecting,
     /// The process has connected, and is watching the heartbeats of sessions that look dead.
     #[cfg(any(feature = "sqlx", feature = "redis"))]
     Watching,
@@ -54,6 +53,19 @@ impl Cause {
     #[cfg(feature = "sqlx")]
     pub(crate) fn message_of(error: &sqlx::Error) -> String {
         describe(without_pem(error).as_ref().unwrap_or(error))
+    }
+
+    /// Returns the message of `error` with advice, if `error` shows a mistake in the TLS settings.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn tls_mistake(error: &sqlx::Error) -> Option<String> {
+        let advice = match error {
+            sqlx::Error::Tls(_) if !sqlx_core::net::tls::available() => "enable zklock's feature `sqlx-tls`",
+            _ if is_tls_mistake(error) => {
+                "check the TLS mode, the CA file, the host name and the client certificate"
+            }
+            _ => return None,
+        };
+        Some(format!("{}; {advice}", Self::message_of(error)))
     }
 
     /// Returns the wrapped error, which can be downcast to its concrete type.
@@ -76,14 +88,6 @@ impl Cause {
     #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only some stores report it"))]
     pub(crate) fn read_only(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { reply: Some(Reply::ReadOnly), ..Self::new(error) }
-    }
-
-    /// Wraps the description of a mistake in the settings of a connection. An `Error::Unavailable`
-    /// with this source is not retryable. The error is not a `Config`, because earlier releases
-    /// reported these mistakes as `Unavailable`, and programs may match on that variant.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only some stores report it"))]
-    pub(crate) fn mistake(description: String) -> Self {
-        Self { reply: Some(Reply::Mistake), ..Self::new(description) }
     }
 
     /// Wraps the failure of a COMMIT that has not taken effect.
@@ -109,20 +113,6 @@ impl Cause {
             return pg::is_unencodable(error);
         }
         self.is_unencodable
-    }
-
-    /// Returns the cause for a call that has waited while zklock keeps reconnecting. That call can
-    /// be retried even after a `mistake`, because a certificate may be written or renewed meanwhile.
-    pub(crate) fn while_reconnecting(mut self) -> Self {
-        if self.is_mistake() {
-            self.reply = Some(Reply::MistakeWhileReconnecting);
-        }
-        self
-    }
-
-    /// Returns whether the settings are wrong and zklock is not retrying in the background.
-    pub(super) fn is_mistake(&self) -> bool {
-        self.reply == Some(Reply::Mistake)
     }
 
     /// Like `answered`, for lock tables that are empty until the next call fills them.
@@ -172,7 +162,7 @@ impl Cause {
             Error::Unavailable { source, .. } => source.as_ref()?.reply(),
             Error::Backend { source, .. } => source.reply().or(Some(Reply::Other)),
             Error::Refused { .. } => Some(Reply::Other),
-            Error::Config { .. } => Some(Reply::MistakeWhileReconnecting),
+            Error::Config { .. } => Some(Reply::Mistake),
             _ => None,
         }
     }

@@ -3,7 +3,7 @@
 #[cfg(feature = "sqlx")]
 use super::FailedAttempt;
 use super::{
-    Cause, Error, Topic,
+    Error, Topic,
     outcome::{Ending, Repeat},
 };
 use crate::path::LockPath;
@@ -18,17 +18,16 @@ impl Error {
     /// own transaction, or the body may have written to a non-transactional table.
     ///
     /// [`NotCommitted`](Self::NotCommitted) is not retryable if a deferred constraint or trigger
-    /// rejected the data, or if a privilege is missing.
+    /// rejected the data, if the body ignored the error of a statement, or if a privilege is missing.
     /// [`TransactionEnded`](Self::TransactionEnded) is retryable only if a nested call ran into a deadlock
     /// or an outdated snapshot. Begin the outer transaction again in that case.
     /// [`Overrun`](Self::Overrun) is not retryable, because the same call would probably exceed
-    /// its `timeout` again, unless the call has `once` and its database was replaced or stopped responding.
+    /// its `timeout` again, unless the call has `once` and only a repeat can settle its outcome.
     /// [`Database`](Self::Database) is not retryable if the pool has been
     /// closed, if the database rejected the credentials, if a privilege is missing, or if the
-    /// transaction that the call was given is read-only or has ended without a conflict. If the TLS
-    /// settings are wrong, neither `Database` nor an [`Unavailable`](Self::Unavailable) from
-    /// `connect` is retryable. While zklock reconnects in the background, the `Unavailable` of a
-    /// call is retryable regardless of its cause.
+    /// transaction that the call was given is read-only or has ended without a conflict. While zklock
+    /// reconnects in the background, a call gets [`Unavailable`](Self::Unavailable), which is retryable
+    /// regardless of its cause.
     ///
     /// The result describes only the database. The body may have run before [`Lost`](Self::Lost) or
     /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone.
@@ -55,15 +54,18 @@ impl Error {
         let has_key = facts.repeat == Some(Repeat::SafeWithKey);
         match self {
             _ if facts.repeat == Some(Repeat::Futile) => false,
-            Self::Busy { .. } | Self::Fenced { .. } | Self::Deadlock { .. } | Self::Overloaded { .. } => true,
+            Self::Busy { .. }
+            | Self::Fenced { .. }
+            | Self::Deadlock { .. }
+            | Self::Overloaded { .. }
+            | Self::Unavailable { .. } => true,
             Self::Lost { rolled_back, .. } => *rolled_back || has_key,
-            Self::NotCommitted { rolled_back, source, .. } => {
-                (*rolled_back || has_key) && !source.is_permanent() && !source.is_violation()
+            Self::NotCommitted { rolled_back: true, source, .. } => {
+                !source.is_permanent() && !source.is_violation()
             }
-            Self::Unavailable { source, .. } => !source.as_ref().is_some_and(Cause::is_mistake),
             Self::Database { .. } if facts.ending == Some(Ending::BeforeJoin) => facts.is_conflict,
             Self::Database { source, .. } => !source.is_permanent(),
-            Self::CommitUnknown { .. } | Self::Overrun { .. } => has_key,
+            Self::NotCommitted { .. } | Self::CommitUnknown { .. } | Self::Overrun { .. } => has_key,
             Self::TransactionEnded { .. } => facts.is_conflict,
             Self::ForeignFence { .. }
             | Self::InvalidPath { .. }

@@ -102,6 +102,12 @@ impl Error {
         Self::Config { reason: reason.into(), outcome: Outcome::PLAIN }
     }
 
+    /// Builds the error for a mistake in the settings of a connection, such as those of TLS.
+    #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "zookeeper"))]
+    pub(crate) fn cannot_connect(server: &str, mistake: impl std::fmt::Display) -> Self {
+        Self::config(format!("cannot connect to {server}: {mistake}"))
+    }
+
     pub(crate) fn backend(
         path: Option<LockPath>,
         source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -109,7 +115,13 @@ impl Error {
         Self::Backend { path, source: Cause::new(source), outcome: Outcome::PLAIN }
     }
 
+    /// Builds the error for a database that has failed before the body. The result is `Config` if the TLS settings
+    /// of the application's pool are wrong.
     pub(crate) fn database(path: LockPath, source: Cause) -> Self {
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        if let Some(mistake) = source.inner().downcast_ref().and_then(Cause::tls_mistake) {
+            return Self::cannot_connect("the database", mistake);
+        }
         Self::Database { path, source, outcome: Outcome::PLAIN }
     }
 }

@@ -16,10 +16,6 @@ use crate::{
     typed::{bounded, excerpt, library_or_command, shown, shown_argument},
 };
 
-/// The advice for a connection that requires TLS, if sqlx was built without it.
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) const TLS_ADVICE: &str = "enable zklock's feature `sqlx-tls`";
-
 const GUESS_ADVICE: &str = ". zklock kept the lock of an inner function until the outer commit, because an \
     argument could contain the connection; if that function never uses it, write `until_commit = false`";
 
@@ -38,14 +34,6 @@ const CHROOT_ADVICE: &str = if cfg!(feature = "zookeeper") {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.describe(f)?;
-
-        #[cfg(any(feature = "postgres", feature = "mysql"))]
-        if let Self::Database { source, .. } = self
-            && matches!(source.inner().downcast_ref(), Some(sqlx::Error::Tls(_)))
-            && !sqlx_core::net::tls::available()
-        {
-            write!(f, "; {TLS_ADVICE}")?;
-        }
 
         if let Self::Database { source, .. } = self
             && let Some(fault) = source.client_fault()
@@ -67,18 +55,7 @@ impl Error {
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Busy { path, waited, holder, .. } => busy(f, self, path, *waited, holder.as_deref()),
-            Self::Overrun { path, held, .. } if self.is_retryable_alone() => write!(
-                f,
-                "lock \"{path}\" exceeded its `timeout` after {held:.1?}, and the database has been replaced \
-                 or has stopped responding; {}",
-                self.advice()
-            ),
-            Self::Overrun { path, held, rolled_back, .. } => write!(
-                f,
-                "lock \"{path}\" exceeded its `timeout` after {held:.1?}{}; unless the call was waiting for a \
-                 slow or unreachable server, do less work under the lock, or increase `timeout`",
-                consequence(*rolled_back)
-            ),
+            Self::Overrun { path, held, rolled_back, .. } => overrun(f, self, path, *held, *rolled_back),
             Self::Lost { path, reason, rolled_back, .. } => lost(f, self, path, *reason, *rolled_back),
             Self::Fenced { path, .. } => write!(
                 f,
@@ -229,6 +206,34 @@ fn consequence(rolled_back: bool) -> &'static str {
     } else {
         ", and work done under the lock may have taken effect"
     }
+}
+
+fn overrun(
+    f: &mut fmt::Formatter<'_>,
+    error: &Error,
+    path: &LockPath,
+    held: Duration,
+    rolled_back: bool,
+) -> fmt::Result {
+    write!(f, "lock \"{path}\" exceeded its `timeout` after {held:.1?}")?;
+    if error.is_retryable_alone() {
+        write!(f, ", and the database has not confirmed the rollback; {}", error.advice())?;
+    } else {
+        write!(
+            f,
+            "{}; unless the call was waiting for a slow or unreachable server, do less work under the lock, or \
+             increase `timeout`",
+            consequence(rolled_back)
+        )?;
+    }
+
+    if error.is_about(Topic::Transaction) {
+        f.write_str(
+            ". Check that the body sends its statements through its transaction: a statement that it sends through \
+             the pool waits for the transaction's row locks, and is not rolled back",
+        )?;
+    }
+    Ok(())
 }
 
 fn lost(
@@ -405,13 +410,7 @@ fn unavailable(
             Reply::ReadOnly => {
                 "connect to the primary server, which accepts writes, or wait for a failover to finish"
             }
-            Reply::Mistake | Reply::MistakeWhileReconnecting => {
-                // The source can be the complete error of the last attempt, which names the server itself.
-                if source.to_string().starts_with("cannot connect to ") {
-                    return write!(f, "{source}");
-                }
-                return write!(f, "cannot connect to {servers}: {source}");
-            }
+            Reply::Mistake => return write!(f, "{source}; zklock keeps trying to connect"),
             #[cfg(any(feature = "sqlx", feature = "redis"))]
             Reply::Watching => {
                 return write!(

@@ -50,6 +50,9 @@ pub(crate) enum Topic {
     Period,
     /// `Lost`: the call of a job may have stored its start, although the body has not run.
     UsedAttempt,
+    /// `Overrun`: the body had a transaction, whose row locks may have blocked the body's statements on the pool.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no transaction"))]
+    Transaction,
     /// `WrongKind`: a fair and an unfair lock have met.
     Fairness,
     /// `Config`: a list of paths is empty or too long.
@@ -171,14 +174,14 @@ impl Error {
     /// Records that the failed call has an idempotency key (`once`), and that nothing suggests a
     /// partial commit. The call may then be repeated although its outcome is unknown.
     pub(crate) fn repeatable(mut self) -> Self {
-        if matches!(
-            self,
+        match self {
             Self::CommitUnknown { .. }
-                | Self::NotCommitted { .. }
-                | Self::Lost { rolled_back: false, .. }
-                | Self::Overrun { rolled_back: false, .. }
-        ) {
-            self.facts_mut().repeat.get_or_insert(Repeat::SafeWithKey);
+            | Self::NotCommitted { rolled_back: false, .. }
+            | Self::Lost { rolled_back: false, .. }
+            | Self::Overrun { rolled_back: false, .. } => self.facts_mut().repeat = Some(Repeat::SafeWithKey),
+            // The outcome is known, so the key only changes the advice.
+            Self::NotCommitted { .. } => _ = self.facts_mut().repeat.get_or_insert(Repeat::SafeWithKey),
+            _ => {}
         }
         self
     }

@@ -103,6 +103,10 @@ fn inspect<'a>(
     if let Some(sea_orm::RuntimeErr::SqlxError(error)) = error.downcast_ref() {
         return (None, Some(&**error));
     }
+    #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
+    if let Some(inner) = super::sea_orm::inside_transaction_error(error) {
+        return (None, Some(inner));
+    }
     LAST_VISITED.set(None);
     let source = error.source();
     (LAST_VISITED.take(), source)

@@ -1,5 +1,7 @@
-//! Carries an [`Error`] inside SeaORM's `DbErr`.
+//! Carries an [`Error`] inside SeaORM's `DbErr`, and finds the errors that SeaORM's own types hide.
 
+#[cfg(feature = "sqlx")]
+use std::error::Error as StdError;
 use std::sync::Arc;
 
 use sea_orm::DbErr;
@@ -36,4 +38,28 @@ impl Error {
             _ => None,
         }
     }
+}
+
+/// Returns the error inside a `TransactionError`, which has no `source` in SeaORM 2.0.4. A downcast must name the
+/// error type of the closure, so this function tries the usual ones.
+#[cfg(feature = "sqlx")]
+pub(super) fn inside_transaction_error<'a>(
+    error: &'a (dyn StdError + 'static),
+) -> Option<&'a (dyn StdError + 'static)> {
+    inside::<DbErr>(error, |inner| inner)
+        .or_else(|| inside::<Error>(error, |inner| inner))
+        .or_else(|| inside::<sqlx::Error>(error, |inner| inner))
+        .or_else(|| inside::<anyhow::Error>(error, |inner| &**inner))
+        .or_else(|| inside::<Box<dyn StdError + Send + Sync>>(error, |inner| &**inner))
+}
+
+#[cfg(feature = "sqlx")]
+fn inside<'a, E: std::fmt::Display + std::fmt::Debug + 'static>(
+    error: &'a (dyn StdError + 'static),
+    as_std_error: fn(&E) -> &(dyn StdError + 'static),
+) -> Option<&'a (dyn StdError + 'static)> {
+    Some(match error.downcast_ref()? {
+        sea_orm::TransactionError::<E>::Connection(inner) => inner,
+        sea_orm::TransactionError::Transaction(inner) => as_std_error(inner),
+    })
 }

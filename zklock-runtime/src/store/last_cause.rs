@@ -16,6 +16,6 @@ impl LastCause {
     }
 
     pub(crate) fn get(&self) -> Option<Cause> {
-        self.0.lock().clone().map(Cause::while_reconnecting)
+        self.0.lock().clone()
     }
 }

@@ -196,7 +196,7 @@ impl Shared {
             _ if progress.is_closed => Err(Error::closed()),
             (Some(store), _) => Ok(&**store),
             (None, Some(Error::Unavailable { servers, source, .. })) => {
-                Err(Error::unavailable(servers, waited, source.map(Cause::while_reconnecting)))
+                Err(Error::unavailable(servers, waited, source))
             }
             (None, error) => {
                 Err(Error::unavailable(self.settings.address.clone(), waited, error.map(Cause::new)))

@@ -18,7 +18,10 @@ pub(super) type Source = Box<dyn std::error::Error + Send + Sync>;
 /// Builds the error for a transaction that zklock has not committed. Unless the rollback is already
 /// proven, the error must pass through [`after_rollback`].
 pub(crate) fn not_committed(hold: &Hold, source: impl Into<Source>) -> Error {
-    Error::not_committed(hold.path().clone(), Cause::new(source))
+    let source = source.into();
+    let is_bodys_fault = source.downcast_ref().is_some_and(IgnoredFailure::is_bodys_fault);
+    let error = Error::not_committed(hold.path().clone(), Cause::new(source));
+    if is_bodys_fault { error.permanent() } else { error }
 }
 
 /// Makes `error` claim a rollback only if `is_undone` says that all writes are known to be undone.
@@ -59,6 +62,16 @@ pub(crate) fn not_stored(hold: &Hold, error: sqlx::Error) -> Error {
 pub(crate) enum IgnoredFailure {
     Error(sqlx::Error),
     Depth,
+}
+
+impl IgnoredFailure {
+    /// Returns whether the body's own code has caused this failure, which it would do again in a repeat.
+    fn is_bodys_fault(&self) -> bool {
+        match self {
+            Self::Error(error) => is_after_failure(error),
+            Self::Depth => true,
+        }
+    }
 }
 
 impl fmt::Display for IgnoredFailure {

@@ -22,7 +22,7 @@ use crate::{
         },
         granted::Call,
     },
-    error::{Cause, Error},
+    error::{Cause, Error, Topic},
     handle::guard::Guard,
     hold::{Certainty, Hold},
     observe::{self, log},
@@ -131,7 +131,7 @@ async fn roll_back<DB: Database>(
         }
         Report::Error(error) => {
             let error = transaction::after_rollback(hold, error, is_undone);
-            let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
+            let is_repeatable = is_repeatable(has_key, running.as_deref());
             fail(call, error, is_repeatable)
         }
     }
@@ -228,13 +228,16 @@ fn all_paths(call: &Call) -> String {
 
 /// Returns whether the call's idempotency key covers all that its transaction may have committed.
 /// `running` is `None` for a joined call, whose outcome the outer transaction decides.
-fn is_repeatable<DB: Database>(has_key: bool, running: Option<&Running<DB>>, error: &Error) -> bool {
-    has_key && running.is_some_and(|running| running.may_repeat(error))
+fn is_repeatable<DB: Database>(has_key: bool, running: Option<&Running<DB>>) -> bool {
+    has_key && running.is_some_and(Running::may_repeat)
 }
 
 /// Returns the step that releases the lock of a failed call. If nested calls may have committed
 /// transactions of their own, the error claims no rollback and allows no repeat.
 fn fail(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
+    let is_own_overrun = matches!(error, Error::Overrun { .. }) && !error.is_about(Topic::Guess);
+    let error = if is_own_overrun { error.about(Topic::Transaction) } else { error };
+
     let error = if call.frame.may_have_committed() {
         let error = transaction::after_rollback(call.guard.hold(), error, false);
         // An error such as `Fenced` has no field that could admit the commit.
@@ -301,7 +304,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     {
         open.inside.undone();
     }
-    let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
+    let is_repeatable = is_repeatable(has_key, running.as_deref());
     fail(call, error, is_repeatable)
 }
 

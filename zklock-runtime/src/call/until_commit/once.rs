@@ -338,6 +338,8 @@ impl ClaimedKey {
             Some(code) if PERMANENT.contains(&code) => {
                 refused(format!("the result of `once` cannot be stored: {error}"))
             }
+            // The body has ignored the error of a statement, which it would do again in a repeat.
+            Some(pg::IN_FAILED_TRANSACTION) => not_committed(Cause::new(error)).permanent(),
             _ => not_committed(Cause::new(error)),
         };
         let on_sqlx = |error| match error {

@@ -127,9 +127,7 @@ impl MySql {
         outlined(self.options.quiet().connect()).await.map_err(|error| match my::number(&error) {
             _ if my::is_login_rejected(&error) => self.refused(&error),
             // The server requires TLS.
-            Some(my::TLS_REQUIRED) => {
-                Error::unavailable(self.address(), asked.elapsed(), Cause::mistake(error.to_string()))
-            }
+            Some(my::TLS_REQUIRED) => Error::cannot_connect(&self.address(), error),
             // sqlx was built without a feature that this login requires, or cannot parse a key.
             _ if matches!(error, sqlx::Error::Configuration(_)) => {
                 Error::config(format!("cannot connect to {}: {}", self.address(), Cause::message_of(&error)))

@@ -426,7 +426,7 @@ impl State {
 
     pub(super) fn unavailable(&self, server: &str, waited: Duration) -> Error {
         let source = match &self.last_error {
-            Some(Error::Unavailable { source, .. }) => source.clone().map(Cause::while_reconnecting),
+            Some(Error::Unavailable { source, .. }) => source.clone(),
             last_error => last_error.clone().map(Cause::new),
         };
         Error::unavailable(server.to_owned(), waited, source)

@@ -99,12 +99,15 @@ impl Address {
             let is_select = is_single && text.contains("unknown command 'SELECT'");
             self.unfit(located(&format!("{text}{}", if is_select { NO_DATABASES } else { "" })))
         } else if error.kind() == ErrorKind::Parse {
-            self.unavailable(Cause::mistake(located(
-                "the server does not speak the Redis protocol; check the port, and write `rediss` if it \
+            Error::cannot_connect(
+                &self.to_string(),
+                located(
+                    "the server does not speak the Redis protocol; check the port, and write `rediss` if it \
                  expects TLS",
-            )))
+                ),
+            )
         } else if let Some(advice) = advice(server, text) {
-            self.unavailable(Cause::mistake(located(&format!("{text}; {advice}"))))
+            Error::cannot_connect(&self.to_string(), located(&format!("{text}; {advice}")))
         } else if is_single {
             self.unavailable(Cause::new(error))
         } else if error.code().is_some() {
@@ -153,10 +156,7 @@ fn advice(server: &ConnectionAddr, text: &str) -> Option<&'static str> {
 
 /// Returns whether an error of [`Address::not_connected`] lasts until a setting is corrected.
 pub(super) fn is_permanent(error: &Error) -> bool {
-    match error {
-        Error::Unavailable { .. } => !error.is_retryable(),
-        _ => matches!(error, Error::Config { .. } | Error::Refused { .. }),
-    }
+    matches!(error, Error::Config { .. } | Error::Refused { .. })
 }
 
 /// Returns whether the server had replied before an error of [`Address::not_connected`] occurred.

@@ -3,14 +3,14 @@
 //! zklock opens all of its own connections with a copy of the pool's options, so they are secured
 //! like the pool's connections.
 
-use std::{any::Any, io, time::Duration};
+use std::{any::Any, io};
 
 use sqlx::ConnectOptions;
 
 use super::options::Options;
 use crate::{
     collect::tls_file,
-    error::{Cause, Error, is_tls_mistake, message::TLS_ADVICE},
+    error::{Cause, Error, is_tls_mistake},
     typed::{is_pem_content, pem_mistake},
 };
 
@@ -57,23 +57,21 @@ pub(crate) const UNENCRYPTED: &str = "the database offers TLS, but zklock's own 
     `sqlx-tls`, or add `sslmode=disable` to the address";
 
 impl<DB: sqlx::Database> Options<DB> {
-    /// Returns an error that is not retryable if connecting to `server` failed with `error` because
+    /// Returns `Error::Config` if connecting to `server` failed with `error` because
     /// of these options.
     pub(in crate::store) fn mistake(&self, server: &str, error: &sqlx::Error) -> Option<Error> {
-        let cause = match error {
+        let mistake = match error {
             sqlx::Error::Configuration(_) => Cause::message_of(error),
-            sqlx::Error::Tls(_) if !sqlx_core::net::tls::available() => format!("{error}; {TLS_ADVICE}"),
-            _ if is_tls_mistake(error) => {
-                let error = Cause::message_of(error);
-                let advice = malformed_tls_file(&*self.now()).unwrap_or_else(|| {
-                    "check the TLS mode, the CA file, the host name and the client certificate".to_owned()
-                });
-                format!("{error}; {advice}")
-            }
+            _ if is_tls_mistake(error) => match malformed_tls_file(&*self.now()) {
+                Some(advice) if sqlx_core::net::tls::available() => {
+                    format!("{}; {advice}", Cause::message_of(error))
+                }
+                _ => Cause::tls_mistake(error)?,
+            },
             sqlx::Error::Io(error) => unreadable_file(&*self.now(), error)?,
-            _ => return None,
+            _ => Cause::tls_mistake(error)?,
         };
-        Some(Error::unavailable(server.to_owned(), Duration::ZERO, Cause::mistake(cause)))
+        Some(Error::cannot_connect(server, mistake))
     }
 }
 

@@ -209,7 +209,7 @@ async fn open(config: &Arc<Config>, io: &Io, last: &mut Option<Error>) -> Result
         // The deadline may pass during the probe, so keep an error before it begins.
         last.get_or_insert_with(|| error.clone());
         match outlined(probe::explain(config, started, error)).await {
-            error @ Error::Unavailable { .. } if error.is_retryable() => {
+            error @ Error::Unavailable { .. } => {
                 config.record_failure(&error);
                 *last = Some(error);
             }

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::{
     background::thread::Background,
-    error::{Cause, Error, code::is_outage},
+    error::Cause,
     hold::{Hold, Stop},
     observe::{SharedSpan, log},
     path::LockPath,
@@ -79,8 +79,6 @@ struct End {
     may_be_partial: bool,
     /// Set if the rollback has found that the transaction had already ended.
     early: Option<EarlyEnd>,
-    /// An abort has found that the server was replaced or does not respond.
-    is_server_gone: bool,
 }
 
 impl<DB: Database> Running<DB> {
@@ -221,11 +219,9 @@ impl<DB: Database> Running<DB> {
         self.end.lock().early
     }
 
-    /// Returns whether a call with an idempotency key may be repeated after it has failed with `error`.
-    /// An overrun would happen again, unless the call was waiting for a server that is gone.
-    pub(crate) fn may_repeat(&self, error: &Error) -> bool {
-        let end = self.end.lock();
-        !end.may_be_partial && (end.is_server_gone || !matches!(error, Error::Overrun { .. }))
+    /// Returns whether a call with an idempotency key may be repeated although its outcome is unknown.
+    pub(crate) fn may_repeat(&self) -> bool {
+        !self.end.lock().may_be_partial
     }
 
     /// Keeps the connection from returning to the pool.
@@ -286,13 +282,6 @@ impl<DB: Database> Running<DB> {
                     let stop = DB::stop(&options, &running.identity, running.row.as_ref());
                     let stopped =
                         tokio::time::timeout(running.patience().with_login(STOP_TIMEOUT), stop).await;
-
-                    let is_gone = match &stopped {
-                        Ok(Ok(is_found)) => !is_found,
-                        Ok(Err(error @ sqlx::Error::Database(_))) => is_outage(error),
-                        Ok(Err(_)) | Err(_) => true,
-                    };
-                    running.end.lock().is_server_gone |= is_gone && !DB::IN_PROCESS;
 
                     match stopped {
                         Ok(Ok(true)) => Ok(()),

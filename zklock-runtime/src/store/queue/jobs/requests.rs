@@ -8,7 +8,7 @@ use crate::{
     background::clock::Tick,
     backoff::Backoff,
     boxed::BoxFuture,
-    error::{Cause, Error},
+    error::Error,
     store::{
         job::{JobReply, JobRequest},
         queue::{QueueStore, shared::JobAttempt},
@@ -68,8 +68,7 @@ impl QueueStore {
                 () = expiry => None,
             };
             result.unwrap_or_else(|| {
-                let source = last_cause.map(Cause::while_reconnecting);
-                Err(Error::unavailable(shared.server.clone(), asked.elapsed(), source))
+                Err(Error::unavailable(shared.server.clone(), asked.elapsed(), last_cause))
             })
         })
     }

@@ -69,7 +69,7 @@ pub(super) fn missing_host(address: &Address, server: &ConnectionAddr) -> Option
     let reason = "the cluster redirects to a node without a host name; set `cluster-announce-hostname` on \
                   every node, or set `cluster-preferred-endpoint-type` to `ip`";
     matches!(server, ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } if host == "?")
-        .then(|| address.unavailable(Cause::mistake(reason.to_owned())))
+        .then(|| Error::cannot_connect(&address.to_string(), reason))
 }
 
 /// Runs a write that changes nothing. A read would not do, because a primary that is cut off still

@@ -92,9 +92,12 @@ async fn explain_outage(config: &Config, started: Tick, error: Error) -> Error {
         transport.ask_within(limit, &server, "srvr").await.err()
     };
     let Ok(probed) = on_each_server(&config.address, probe).await else { return error };
-    let reasons: Option<Vec<_>> = probed.into_iter().map(|(_, reason)| reason).collect();
-    let Some(reasons) = reasons.map(|reasons| reasons.join("; ")) else { return error };
-    let cause = if reasons.contains(NO_QUORUM) { Cause::answered(reasons) } else { Cause::new(reasons) };
+    let failures: Option<Vec<_>> = probed.into_iter().map(|(_, failure)| failure).collect();
+    let Some(failures) = failures else { return error };
+
+    let lacks_quorum = failures.iter().any(|failure| failure.lacks_quorum);
+    let reasons = failures.into_iter().map(|failure| failure.reason).collect::<Vec<_>>().join("; ");
+    let cause = if lacks_quorum { Cause::answered(reasons) } else { Cause::new(reasons) };
     Error::unavailable(config.address.servers(), Duration::ZERO, cause)
 }
 
@@ -112,7 +115,7 @@ impl Config {
             {
                 return Err(mistake.to_string());
             }
-            answer
+            answer.map_err(|failure| failure.reason)
         })
         .await
     }
@@ -137,15 +140,21 @@ where
     Ok(servers.into_iter().zip(results).collect())
 }
 
+/// Why a server cannot serve clients.
+struct Failure {
+    reason: String,
+    lacks_quorum: bool,
+}
+
 impl Transport {
     /// Returns the answer to a four-letter command, or the reason why `server` cannot serve clients.
-    async fn ask_within(&self, limit: Duration, server: &str, command: &str) -> Result<String, String> {
+    async fn ask_within(&self, limit: Duration, server: &str, command: &str) -> Result<String, Failure> {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof};
 
         let answer = timeout(limit, self.ask(server, command)).await.unwrap_or_else(|_| Err(TimedOut.into()));
         let reason = match answer.map(|answer| String::from_utf8_lossy(&answer).into_owned()) {
             Ok(answer) if answer.contains("not currently serving") || answer.contains("Mode: read-only") => {
-                NO_QUORUM
+                return Err(Failure { reason: format!("{server}: {NO_QUORUM}"), lacks_quorum: true });
             }
             Ok(answer) if !answer.is_empty() => return Ok(answer),
             Err(error) if !matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {
@@ -153,7 +162,7 @@ impl Transport {
             }
             Ok(_) | Err(_) => CLOSED_AT_ONCE,
         };
-        Err(format!("{server}: {reason}"))
+        Err(Failure { reason: format!("{server}: {reason}"), lacks_quorum: false })
     }
 
     async fn ask(&self, server: &str, command: &str) -> io::Result<Vec<u8>> {
@@ -199,6 +208,5 @@ async fn expects_tls(server: &str) -> Option<Error> {
 
     let advice =
         "the port expects TLS; add the option tls_ca=FILE to the address, or use the server's plain port";
-    rejects_plain_text
-        .then(|| Error::unavailable(server.to_owned(), Duration::ZERO, Cause::mistake(advice.to_owned())))
+    rejects_plain_text.then(|| Error::cannot_connect(server, advice))
 }

@@ -105,7 +105,8 @@ impl Abort for MySql {
     /// - The fence row shows the rollback on the original server, also after a restart, and that server
     ///   has no non-transactional tables. That server must also say that its commits go through no group.
     ///   A node of Galera or a member of Group Replication can roll back a commit that the others have received
-    ///   and still apply, if it is cut off from them or they stall.
+    ///   and still apply, if it is cut off from them or they stall. After a restart, the server must also have no
+    ///   binary log, because its recovery can remove a commit that a replica has already received.
     async fn resolve(
         options: &Options<Self>,
         identity: &Identity,
@@ -145,12 +146,33 @@ impl Abort for MySql {
             outcome = None;
         } else if outcome == Some(CommitOutcome::NotCommitted) {
             let topology = Topology::read(&mut connection).await?;
-            outcome = outcome.filter(|_| topology == Topology::Single);
+            if topology != Topology::Single {
+                outcome = None;
+            } else if reached == Reach::Rows
+                && may_have_lost_replicated_commit(&mut connection, &origin).await?
+            {
+                outcome = Some(CommitOutcome::Unknown);
+            }
         }
 
         let _ = connection.close().await;
         Ok(outcome.filter(|&outcome| outcome == CommitOutcome::Committed || reached != Reach::Nothing))
     }
+}
+
+/// Returns whether the server has a binary log, and may have restarted since the transaction began.
+async fn may_have_lost_replicated_commit(
+    connection: &mut MySqlConnection,
+    origin: &ServerInfo,
+) -> sqlx::Result<bool> {
+    let has_log: bool =
+        raw_sql("SELECT @@log_bin = 1").fetch_one(&mut *connection).await?.try_get_unchecked(0)?;
+    if !has_log {
+        return Ok(false);
+    }
+
+    let own = ServerInfo::read(&raw_sql(IDENTIFY).fetch_one(&mut *connection).await?, Tick::now())?;
+    may_have_restarted(connection, origin, &own).await
 }
 
 /// What the server's process list shows for a connection.
@@ -232,8 +254,17 @@ async fn reach(connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::R
         return Ok(Reach::Rows);
     }
 
+    Ok(if may_have_restarted(connection, origin, &own).await? { Reach::Rows } else { Reach::Connection })
+}
+
+/// Compares what the server has said to the transaction (`origin`) and to `connection` (`own`).
+async fn may_have_restarted(
+    connection: &mut MySqlConnection,
+    origin: &ServerInfo,
+    own: &ServerInfo,
+) -> sqlx::Result<bool> {
     if own.started() == origin.started() && own.short_id > origin.short_id {
-        return Ok(Reach::Connection);
+        return Ok(false);
     }
 
     // Find out whether the server has restarted since the transaction began. `UUID_SHORT()`
@@ -244,8 +275,7 @@ async fn reach(connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::R
 
     // The server has not restarted if it has been up since the transaction's first query. Require
     // one extra second, because `Uptime` can be up to one second too high.
-    let is_same = Duration::from_secs(seconds) >= origin.since.elapsed() + Duration::from_secs(1);
-    Ok(if is_same { Reach::Connection } else { Reach::Rows })
+    Ok(Duration::from_secs(seconds) < origin.since.elapsed() + Duration::from_secs(1))
 }
 
 /// How far the server has got with ending a killed connection.
