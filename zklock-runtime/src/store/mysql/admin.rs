@@ -2,9 +2,8 @@
 //!
 //! A lock that a transaction has taken itself is a row lock in `zklock_path`. This module finds
 //! such locks by checking which rows a `SKIP LOCKED` read leaves out. The holder's
-//! [label](super::label) row supplies its name and its connection id. A holder that runs an older
-//! zklock version has no label. It is identified by the transaction id that it has written to the
-//! `writer` column of its fence row.
+//! [label](super::label) row supplies its name and its connection id. A holder without a label
+//! is identified by the transaction id that it has written to the `writer` column of its fence row.
 
 use std::{
     collections::{BTreeSet, HashMap},

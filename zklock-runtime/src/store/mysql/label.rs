@@ -72,8 +72,7 @@ impl Label {
 }
 
 /// Returns who holds the given `paths` inside an open transaction, or all such holders if `paths`
-/// is empty. A holder that runs an older zklock version inserts no label row, and is missing from
-/// the result.
+/// is empty. A holder that has not inserted its label row yet is missing from the result.
 ///
 /// No transaction may be open on `connection`. Only the SELECT privilege is required.
 pub(super) async fn labels(

@@ -17,7 +17,7 @@ use crate::{background::clock::Tick, observe::log};
 /// last one says whether the lock is the transaction lock that the holder's label describes.
 ///
 /// The holder's identity comes from its row in `zklock_session`. If that row is gone, the shortened
-/// identity in its `application_name` is used. An older zklock version does not set
+/// identity in its `application_name` is used. A body can replace the label in
 /// `application_name`. For such a holder, the identity is the application's own name or the
 /// backend's pid, and `function` is NULL.
 pub(super) const HOLDERS: &str = include_str!("holders.sql").trim_ascii_end();
