@@ -66,6 +66,8 @@ enum Situation {
 enum Fault {
     Interruption,
     Cut,
+    /// The application drops the call while the reply is on its way.
+    Drop,
 }
 
 /// A debit of the entry `id`, an inner call whose `nth` request meets a conflict, and a credit of the entry `-id`.
@@ -161,6 +163,7 @@ impl Bank {
         };
 
         insert(tx, id).await?;
+        let mut held_reply = None;
         if self.prepared().is_none() {
             if situation == Situation::OldSnapshot {
                 outdate_snapshot(&self.locks, &self.direct, tx).await?;
@@ -171,19 +174,37 @@ impl Bank {
                     prepared.request = self.proxy.interrupt(Request::Any, nth, 0);
                 }
                 Some((Fault::Cut, nth)) => prepared.request = self.proxy.drop_request(Request::Any, nth),
+                Some((Fault::Drop, nth)) => {
+                    prepared.request = self.proxy.hold_reply(Request::Any, nth);
+                    held_reply = Some(prepared.request.clone());
+                }
                 None => {}
             }
             *self.prepared() = Some(prepared);
         }
 
-        let result = inner.call(order, tx).await;
+        let call = inner.call(order, tx);
+        let result = match &held_reply {
+            Some(reply) => tokio::select! {
+                result = call => result,
+                fired = reply.fired() => Ok(fired.map(|()| reply.release())?),
+            },
+            None => call.await,
+        };
         self.proxy.heal()?;
 
         if outer == Outer::WithRetry {
             result?;
         }
 
-        let credit = insert(tx, -id).await;
+        let mut credit = insert(tx, -id).await;
+        // The first attempt may only have received an error that the dropped call has left unread. That is all the
+        // protection if the call was waiting for sqlx's rollback of a nested `Transaction`.
+        for _ in 0..3 {
+            if held_reply.is_some() && inner != Inner::JoinedOnce && credit.is_err() {
+                credit = insert(tx, -id).await;
+            }
+        }
         if outer != Outer::CarelessOnce {
             credit?;
         }
@@ -379,13 +400,15 @@ async fn g14_a_key_is_not_used_up_by_an_ignored_deadlock() -> Result<()> {
     Ok(())
 }
 
-/// Lets `fault` meet each request that follows a deadlock at each request of a call with a savepoint.
-async fn check_recovery(fault: Fault, outers: &[Outer]) -> Result<()> {
+const WITH_KEY: [Inner; 2] = [Inner::JoinedOnce, Inner::UntilCommitOnce];
+
+/// Lets `fault` meet each request that follows a deadlock at each request of the `inners`.
+async fn check_recovery(fault: Fault, outers: &[Outer], inners: [Inner; 2]) -> Result<()> {
     let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
     let mut id = 0;
     let mut wrong = Vec::new();
     for &outer in outers {
-        for inner in [Inner::JoinedOnce, Inner::UntilCommitOnce] {
+        for inner in inners {
             'call: for nth in 1.. {
                 for later in nth + 1.. {
                     id += 1;
@@ -416,12 +439,18 @@ async fn check_recovery(fault: Fault, outers: &[Outer]) -> Result<()> {
 
 #[tokio::test]
 async fn g12_an_interrupted_recovery_commits_all_or_nothing() -> Result<()> {
-    check_recovery(Fault::Interruption, &[Outer::Application, Outer::Careless]).await
+    check_recovery(Fault::Interruption, &[Outer::Application, Outer::Careless], WITH_KEY).await
 }
 
 #[tokio::test]
 async fn g12_a_disconnected_recovery_commits_all_or_nothing() -> Result<()> {
-    check_recovery(Fault::Cut, &[Outer::Application]).await
+    check_recovery(Fault::Cut, &[Outer::Application], WITH_KEY).await
+}
+
+#[tokio::test]
+async fn g12_a_dropped_recovery_refuses_all_later_writes() -> Result<()> {
+    check_recovery(Fault::Drop, &[Outer::Application], WITH_KEY).await?;
+    check_recovery(Fault::Drop, &[Outer::Application], [Inner::Joined, Inner::UntilCommit]).await
 }
 
 /// Without `innodb_rollback_on_timeout`, the same error undoes only its statement.
@@ -467,35 +496,6 @@ async fn g12_an_unread_error_after_a_commit_is_not_called_a_rollback() -> Result
         assert!(may_have_committed(&*error) && !is_retryable(&*error), "{inner:?}: {error}");
 
         assert!(!tx.commit().await.is_err_and(|error| is_retryable(&error)), "{inner:?}");
-        assert_eq!(copies(&bank.direct, id).await?, 1);
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_caller_can_record_that_a_procedure_has_rolled_back_and_declined() -> Result<()> {
-    #[zk_lock(path = "/charges", once = "{id}", locks = locks, until_commit = tx)]
-    async fn charge(locks: &Locks, id: i64, has_savepoint: bool, tx: &mut Connection) -> Result<()> {
-        if has_savepoint {
-            let mut savepoint = sqlx::Connection::begin(tx).await?;
-            sqlx::raw_sql("CALL decline()").execute(&mut *savepoint).await?;
-        } else {
-            sqlx::raw_sql("CALL decline()").execute(tx).await?;
-        }
-        Ok(())
-    }
-
-    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
-    let procedure = "CREATE PROCEDURE decline() BEGIN ROLLBACK; SIGNAL SQLSTATE '45000'; END";
-    sqlx::raw_sql(procedure).execute(&bank.direct).await?;
-
-    for (has_savepoint, id) in [(false, 1), (true, 2)] {
-        let mut tx = bank.direct.begin().await?;
-        let error = Box::pin(charge(&bank.locks, id, has_savepoint, &mut tx)).await.unwrap_err();
-        assert!(error.is::<sqlx::Error>(), "{error}");
-
-        insert(&mut tx, id).await?;
-        tx.commit().await?;
         assert_eq!(copies(&bank.direct, id).await?, 1);
     }
     Ok(())

@@ -24,6 +24,7 @@ mod demotions;
 mod distant;
 mod early_commit;
 mod empty_strings;
+mod ended_transactions;
 mod failed_checks;
 mod galera;
 mod galera_keys;

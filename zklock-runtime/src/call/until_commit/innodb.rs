@@ -2,7 +2,7 @@
 //!
 //! The tables in `transaction::joined::conflict` say what follows.
 
-use std::{error::Error as StdError, pin::pin};
+use std::error::Error as StdError;
 
 use sqlx::{MySql, MySqlConnection};
 
@@ -11,10 +11,10 @@ use crate::{
     call::granted::Call,
     error::{Error, code::is_interruption},
     transaction::{
-        Conflict, TABLE, interrupted,
+        Conflict, SqlError, TABLE, interrupted,
         joined::{
             conflict::{Fate, Stage},
-            recovery::{FailedCall, roll_back_after_unread_error},
+            recovery::{FailedCall, probe_after_unread_error, roll_back_after_unread_error},
         },
         limits::{RESTORE_TIMEOUT, until_after},
         own::savepoint::SavepointState,
@@ -29,12 +29,35 @@ pub(super) async fn after_statement(
     error: &(dyn StdError + Send + Sync + 'static),
 ) -> Fate {
     let failed = failed_call(call, stage);
-    let mut recover = pin!(failed.after_statement::<MySql>(connection, error));
-    let fate = match until_after(call.guard.hold(), RESTORE_TIMEOUT, &mut recover).await {
-        Some(fate) => Some(fate),
-        None => call.read_or_kill(recover).await,
-    };
+    let fate = finish_or_kill(call, failed.after_statement::<MySql>(connection, error)).await;
     with_inner_commits(call, fate.unwrap_or_else(|| failed.without_reply(error)))
+}
+
+/// Returns the fate of the transaction after the call's rollback has failed with `error`. That rollback would have
+/// shown whether an earlier error has ended the transaction, so this asks the server even after an interruption.
+pub(super) async fn after_cleanup(
+    call: &Call,
+    connection: &mut MySqlConnection,
+    stage: Stage,
+    error: &SqlError,
+) -> Fate {
+    let failed = failed_call(call, stage);
+    let fate = finish_or_kill(call, failed.ask_server::<MySql>(connection, error)).await;
+    with_inner_commits(call, fate.unwrap_or_else(|| failed.without_reply(error)))
+}
+
+/// Rolls back to `savepoint`, with a message that replaces the transaction if that has ended.
+pub(super) async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> Result<(), SqlError> {
+    probe_after_unread_error::<MySql>(connection, savepoint).await.map_err(SqlError::from_sqlx)
+}
+
+/// Awaits `step` until a while after the call's lock has ended, and then kills the connection if it is stuck.
+pub(super) async fn finish_or_kill<T>(call: &Call, step: impl Future<Output = T>) -> Option<T> {
+    let mut step = Box::pin(step);
+    match until_after(call.guard.hold(), RESTORE_TIMEOUT, &mut step).await {
+        Some(value) => Some(value),
+        None => call.read_or_kill(step).await,
+    }
 }
 
 /// Rolls back to `savepoint` after the body has returned an error of its own. Fails if the transaction has ended
@@ -53,10 +76,8 @@ pub(super) async fn roll_back_after_body(
     let reported = unread.as_ref().is_some_and(is_interruption).then_some(Conflict::Unconfirmed);
     let (fate, _) = failed_call(call, Stage::Body).after_lost_savepoint::<MySql>(connection, reported).await;
     match unread {
-        Some(error) if fate.refuses_writes() => {
-            Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), error)))
-        }
-        _ => Ok(fate),
+        Some(error) => Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), error))),
+        None => Ok(fate),
     }
 }
 

@@ -78,7 +78,7 @@ pub(crate) async fn claim<R>(
             let Some(Err(cleanup)) = roll_back_claim(call, tx, &savepoint).await else { return Err(error) };
 
             // The rollback may have consumed the error that was meant for the caller's next statement.
-            let fate = find_fate(call, tx, Stage::Start, &cleanup).await;
+            let fate = fate_after_cleanup(call, tx, Stage::Start, &cleanup).await;
             return Err(if error.has_unknown_outcome() { error } else { fate.explain(error) });
         }
     };
@@ -242,6 +242,23 @@ fn find_fate<'a>(
     })
 }
 
+/// Does the same as [`find_fate`] after the call's rollback has failed with `error`.
+#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only InnoDB has such conflicts"))]
+fn fate_after_cleanup<'a>(
+    call: &'a Call,
+    tx: &'a mut dyn DynTransaction,
+    stage: Stage,
+    error: &'a SqlError,
+) -> BoxFuture<'a, Fate> {
+    Box::pin(async move {
+        #[cfg(feature = "mysql")]
+        if let Backend::MySql(connection) = tx.connection() {
+            return innodb::after_cleanup(call, connection, stage, error).await;
+        }
+        Fate::Survived
+    })
+}
+
 /// Awaits `step` for at most `limit`. A blocking call has no Tokio runtime, so this uses zklock's own timers.
 async fn within<T>(call: &Call, limit: Duration, step: impl Future<Output = T>) -> Option<T> {
     let background = call.guard.locks().background();
@@ -278,13 +295,13 @@ impl ClaimedKey {
             return fate.explain(as_conflict(error));
         }
 
-        let returned = within(call, ROLLBACK_TIME, self.savepoint.return_to(tx)).await;
+        let returned = self.return_in_time(call, tx).await;
         let is_undone = matches!(returned, Some(Ok(())));
         let cleanup =
             if is_undone { within(call, ROLLBACK_TIME, self.savepoint.release(tx)).await } else { returned };
 
         if let Some(Err(cleanup)) = cleanup {
-            let fate = find_fate(call, tx, Stage::Finish, &cleanup).await;
+            let fate = fate_after_cleanup(call, tx, Stage::Finish, &cleanup).await;
             if fate.is_retryable() || is_undone && (fate.refuses_writes() || may_have_aborted(&cleanup)) {
                 return fate.explain(interrupted(hold, cleanup));
             }
@@ -293,6 +310,19 @@ impl ClaimedKey {
         // On MySQL, a rollback spares the tables that have no transactions.
         let is_undone = is_undone && !self.is_mysql && !call.frame.may_have_committed();
         if is_undone { error.with_rolled_back(true) } else { error.with_possible_commits() }
+    }
+
+    /// Rolls back to the savepoint. Returns `None` if the server does not reply in time.
+    async fn return_in_time(&self, call: &Call, tx: &mut dyn DynTransaction) -> Option<Result<(), SqlError>> {
+        #[cfg(feature = "mysql")]
+        if let Backend::MySql(connection) = tx.connection() {
+            let mut step = Box::pin(innodb::return_to(connection, &self.savepoint.0));
+            return match within(call, ROLLBACK_TIME, &mut step).await {
+                Some(returned) => Some(returned),
+                None => call.read_or_kill(step).await,
+            };
+        }
+        within(call, ROLLBACK_TIME, self.savepoint.return_to(tx)).await
     }
 
     /// Undoes the claim and the writes of a body that has returned its own error, and returns the outcome for the
@@ -306,17 +336,16 @@ impl ClaimedKey {
 
         #[cfg(feature = "mysql")]
         if let Backend::MySql(connection) = tx.connection() {
-            let undo = Box::pin(innodb::roll_back_after_body(call, connection, &self.savepoint.0));
-            match until_after(hold, RESTORE_TIMEOUT, undo).await.transpose()? {
-                Some(Fate::Survived) => {}
+            let undo = innodb::roll_back_after_body(call, connection, &self.savepoint.0);
+            match innodb::finish_or_kill(call, undo).await.transpose()? {
+                Some(Fate::Survived) | None => {}
                 Some(Fate::RolledBack) => return Ok("deadlock"),
                 Some(_) => return Ok("unknown"),
-                None => innodb::kill_if_stuck(call, connection).await,
             }
         }
 
         let Err(error) = self.savepoint.roll_back(tx).await else { return Ok("rolled back") };
-        let fate = find_fate(call, tx, Stage::Finish, &error).await;
+        let fate = fate_after_cleanup(call, tx, Stage::Finish, &error).await;
         if fate.refuses_writes() || may_have_aborted(&error) {
             return Err(fate.explain(interrupted(hold, error)));
         }

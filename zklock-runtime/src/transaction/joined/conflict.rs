@@ -1,7 +1,8 @@
 //! Decides what an inner call reports if InnoDB may have rolled back its caller's whole transaction (G12).
 //!
-//! InnoDB does that after a deadlock, after error 1020, and after error 1205 with `innodb_rollback_on_timeout`.
-//! Galera can do it at any request. The connection's later statements would then commit one by one. This file does
+//! InnoDB does that after a deadlock and several other errors, such as 1020, 1206, and 1205 with
+//! `innodb_rollback_on_timeout`. Galera can do it at any request. The connection's later statements would then commit
+//! one by one, so they are refused whatever has ended the transaction. The error only explains the end. This file does
 //! no I/O: `recovery` collects the [`Facts`], and acts on the [`Fate`].
 //!
 //! The first matching row of this table applies. Only the first column says whether the transaction has survived.
@@ -11,7 +12,6 @@
 //! | still open | anything | | `Survived` |
 //! | gone | the start | the conflict is confirmed | `RolledBack` |
 //! | gone | the start | the conflict is unconfirmed or hidden, and all tables are transactional | `ProbablyRolledBack` |
-//! | gone | the body | there is no conflict, or it is hidden | `EndedByBody` |
 //! | gone | the body | the conflict is confirmed, and the body has not committed | `RolledBack` |
 //! | gone | the finish | the same as in the previous row, and all tables are transactional | `RolledBack` |
 //! | gone | anything | | `Lost` |
@@ -19,7 +19,7 @@
 //! - *The start* is zklock's statements up to the claim of a `once` key, including the waits for fence rows. *The
 //!   body* has failed if it returns an error. *The finish* is all of zklock's later statements, such as those that
 //!   store a result or release a savepoint.
-//! - There is a *conflict* if the connection's last statement has failed with one of the three errors above.
+//! - There is a *conflict* if the connection's last statement has failed with a deadlock, or with error 1020 or 1205.
 //! - The conflict is *confirmed* if the server lists nothing else for that statement. Under an outer `retry` or on
 //!   Galera, other notes and warnings are accepted too. It is never confirmed after a write to a non-transactional
 //!   table, of which the server warns. A conflict that is not confirmed is *unconfirmed*.
@@ -34,11 +34,9 @@
 //! | `RolledBack` | `TransactionEnded`, retryable | fail with error 1792 | see below | repeats |
 //! | `ProbablyRolledBack` | `TransactionEnded`, retryable | fail with error 1792 | fails with error 1305 | stops |
 //! | `Lost` | `TransactionEnded`, final | fail with error 1792 | fails with error 1305 | stops |
-//! | `EndedByBody` | | commit one by one | fails with error 1305 | stops |
 //!
 //! - If the body has failed, the caller gets the body's own error with every fate.
 //! - With `Lost`, a call with `once` and a call that has read stale data can give a final `NotCommitted` instead.
-//! - If the body's `#[tx]` parameter is a `Transaction`, a hidden conflict also makes later writes fail.
 //! - After `RolledBack`, the next statement fails with a retryable error if a joined call runs in a transaction that
 //!   the application began. Otherwise that statement reaches the server. [`AfterConflict`] explains why.
 //! - Once a call with `until_commit` and `once` has its lock, it never makes the next statement fail, regardless of
@@ -79,7 +77,6 @@ impl Facts {
             Stage::Start if self.conflict.is_some() && self.has_only_transactional_tables => {
                 Fate::ProbablyRolledBack
             }
-            Stage::Body if matches!(self.conflict, None | Some(Conflict::Hidden)) => Fate::EndedByBody,
             Stage::Body if is_confirmed && self.is_uncommitted => Fate::RolledBack,
             Stage::Finish if is_confirmed && self.is_uncommitted && self.has_only_transactional_tables => {
                 Fate::RolledBack
@@ -116,18 +113,14 @@ pub(crate) enum Fate {
     /// for example, adds a warning to a conflict if the transaction has created a temporary table. A stored program
     /// could have written to a table that the role cannot see, so zklock does not repeat the transaction by itself.
     ProbablyRolledBack,
-    /// The transaction has ended, and some of its writes may remain.
+    /// The transaction has ended, and some of its writes may remain. The body may have run COMMIT, ROLLBACK or DDL.
     Lost,
-    /// The body has run COMMIT, ROLLBACK or DDL, and has then failed, or a conflict that looks the same is hidden. Later
-    /// writes are not refused, because a caller may want to record that a stored procedure has rolled back and
-    /// declined its request.
-    EndedByBody,
 }
 
 impl Fate {
     /// Returns whether a read-only transaction takes the place of the caller's.
     pub(crate) fn refuses_writes(self) -> bool {
-        matches!(self, Self::RolledBack | Self::ProbablyRolledBack | Self::Lost)
+        self != Self::Survived
     }
 
     /// Returns whether the caller may run its transaction again.
@@ -179,7 +172,7 @@ pub(crate) enum AfterConflict {
 mod tests {
     use super::{
         Conflict::{Deadlock, Hidden, RowChanged, Unconfirmed},
-        Fate::{EndedByBody, Lost, ProbablyRolledBack, RolledBack, Survived},
+        Fate::{Lost, ProbablyRolledBack, RolledBack, Survived},
         Stage::{Body, Finish, Start},
         *,
     };
@@ -193,8 +186,8 @@ mod tests {
             (Start, Some(Hidden), false, true, ProbablyRolledBack),
             (Start, None, true, true, Lost),
             (Start, Some(Unconfirmed), true, false, Lost),
-            (Body, Some(Hidden), true, true, EndedByBody),
-            (Body, None, true, true, EndedByBody),
+            (Body, Some(Hidden), true, true, Lost),
+            (Body, None, true, true, Lost),
             (Body, Some(RowChanged), true, false, RolledBack),
             (Body, Some(Deadlock), false, true, Lost),
             (Body, Some(Unconfirmed), true, true, Lost),

@@ -204,10 +204,20 @@ impl<DB: Database> Joined<'_, DB> {
                 state = probe_nested::<DB>(&mut self.connection).await;
             }
 
+            if DB::ENDS_ON_CONFLICT && state == SavepointState::Unknown {
+                // The server refuses this replacement while the caller's transaction is open.
+                DB::replace_transaction(&mut self.connection, Conflict::Unconfirmed, None).await?;
+            }
+
             if state == SavepointState::Intact && self.stale_since.take().is_some() {
                 DB::stop_watching(&mut self.connection).await?;
             }
             if is_undone && levels == 1 {
+                // A rollback leaves its savepoint open, and SQLite visits every open savepoint at each later write.
+                if DB::IN_PROCESS {
+                    DB::release(&mut self.connection, &savepoint).await?;
+                    self.open = false;
+                }
                 DB::pop_savepoint(&mut self.connection, &savepoint).await?;
             }
             Ok::<_, sqlx::Error>(())
@@ -221,13 +231,14 @@ impl<DB: Database> Joined<'_, DB> {
         (is_undone, state)
     }
 
-    /// Returns whether the pending replies have ended within `limit`, and kills a connection that is stuck.
+    /// Returns whether the pending replies have ended. After `limit`, this waits only for the check that kills a
+    /// connection which is stuck.
     async fn read_replies(&mut self, limit: Duration) -> bool {
         let mut replies = boxed(drain::<DB>(&mut self.connection));
         let have_ended = limits::run_despite_stalls(limit, &mut replies).await;
 
         if !have_ended && let Some(kill_switch) = &self.kill_switch {
-            boxed(kill_switch.read_or_kill(replies)).await;
+            return boxed(kill_switch.read_or_kill(replies)).await.is_some();
         }
         have_ended
     }

@@ -13,14 +13,11 @@ use sqlx::{Connection as _, Pool};
 use tokio::{runtime::Handle, time::timeout};
 use uuid::Uuid;
 
+use super::recovery::drain_and_replace;
 use crate::{
     error::{Cause, code::is_interruption},
     observe::{SharedSpan, log},
-    transaction::{
-        driver::{Database, drain},
-        patience::Patience,
-        pool::state::PoolState,
-    },
+    transaction::{driver::Database, patience::Patience, pool::state::PoolState},
 };
 
 /// How long a reply that the server has sent may take to arrive, which allows for several lost packets.
@@ -47,7 +44,7 @@ impl<DB: Database> KillSwitch<DB> {
 
     /// Kills `connection` if it waits for a reply although its server is idle. A slow statement is left alone.
     pub(crate) async fn kill_if_stuck(&self, connection: &mut DB::Connection) {
-        self.read_or_kill(drain::<DB>(connection)).await;
+        self.read_or_kill(drain_and_replace::<DB>(connection)).await;
     }
 
     /// Does the same as [`kill_if_stuck`](Self::kill_if_stuck) while `step` waits for replies on the connection.

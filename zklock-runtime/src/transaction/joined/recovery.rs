@@ -4,11 +4,16 @@
 //! records the conflict for the enclosing calls (G12). That record is needed because the server explains a conflict
 //! only in the connection's last error, which the next failed statement overwrites.
 //!
+//! The caller can drop a recovery at any await, and then go on with its next write. A step that reads an error must
+//! therefore send its next message at once, and that message must either replace an ended transaction or fail. sqlx
+//! returns an unread error in place of the next statement's result. On MariaDB, the first probe already replaces.
+//!
 //! On Galera, a conflict can answer any statement, even a SAVEPOINT. No step may therefore drop the error of its
 //! statement. It must either fail its call, or use [`pass_to_next_statement`].
 
 use std::{error::Error as StdError, sync::Arc};
 
+use sqlx::Connection as _;
 use sqlx_core::transaction::TransactionManager;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -57,11 +62,8 @@ impl FailedCall<'_> {
         let conflict = DB::last_conflict(connection).await.unwrap_or(Some(Conflict::Unconfirmed));
 
         // The proofs come second, so that later writes are refused even if a proof fails or takes too long.
-        let facts = self.without_proof(conflict.or(reported));
-        if facts.decide().refuses_writes() {
-            let _ = DB::replace_transaction(connection, Conflict::Unconfirmed, None).await;
-        }
-        self.prove_and_record::<DB>(connection, facts).await
+        let _ = DB::replace_transaction(connection, Conflict::Unconfirmed, None).await;
+        self.prove_and_record::<DB>(connection, self.without_proof(conflict.or(reported))).await
     }
 
     /// Does the same after `error` has answered a statement of zklock, where no savepoint shows the transaction's state.
@@ -70,9 +72,19 @@ impl FailedCall<'_> {
         connection: &mut DB::Connection,
         error: &(dyn StdError + Send + Sync + 'static),
     ) -> Fate {
-        if !may_have_ended_transaction::<DB>(error)
-            || DB::TransactionManager::get_transaction_depth(connection) == 0
-        {
+        if !may_have_ended_transaction::<DB>(error) {
+            return Fate::Survived;
+        }
+        self.ask_server::<DB>(connection, error).await
+    }
+
+    /// Does the same as [`after_statement`](Self::after_statement), even if `error` cannot have ended the transaction.
+    pub(crate) async fn ask_server<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        error: &(dyn StdError + Send + Sync + 'static),
+    ) -> Fate {
+        if DB::TransactionManager::get_transaction_depth(connection) == 0 {
             return Fate::Survived;
         }
         let conflict = read_conflict::<DB>(connection).await.unwrap_or(None);
@@ -208,6 +220,20 @@ pub(crate) async fn pass_to_next_statement<DB: Database>(
     fate
 }
 
+/// Reads the replies that a call has abandoned. If one of them is an error, this replaces a transaction that has
+/// ended, because the application no longer gets that error.
+pub(super) async fn drain_and_replace<DB: Database>(connection: &mut DB::Connection) {
+    let mut may_have_ended = false;
+    while let Err(error @ sqlx::Error::Database(_)) = connection.flush().await {
+        may_have_ended |= may_have_ended_transaction::<DB>(&error);
+    }
+
+    if may_have_ended {
+        // The server refuses this replacement while the caller's transaction is open.
+        let _ = DB::replace_transaction(connection, Conflict::Unconfirmed, None).await;
+    }
+}
+
 /// Rolls back to `savepoint`. If that is gone, this records the connection's last conflict in a replacement. Call
 /// this before any statement that would overwrite that conflict, and leave the decision to the call's own rollback.
 pub(crate) async fn roll_back_and_record<DB: Database>(
@@ -238,6 +264,21 @@ pub(crate) async fn roll_back_after_unread_error<DB: Database>(
             let state = probe_savepoint_with_retries::<DB>(connection, savepoint).await;
             (state, Some(error).filter(|error| !DB::is_no_savepoint(error, "")))
         }
+    }
+}
+
+/// Rolls back to `savepoint`. The first attempt may get the error of a statement that the body has abandoned. If that
+/// is a conflict, this returns it, because the error of a second attempt would hide it from the server's list.
+#[cfg(feature = "mysql")]
+pub(crate) async fn probe_after_unread_error<DB: Database>(
+    connection: &mut DB::Connection,
+    savepoint: &str,
+) -> sqlx::Result<()> {
+    match DB::probe(connection, savepoint).await {
+        Err(error) if error.as_database_error().is_some() && !my::is_conflict_in(&error) => {
+            DB::probe(connection, savepoint).await
+        }
+        reply => reply,
     }
 }
 

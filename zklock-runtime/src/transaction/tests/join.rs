@@ -221,8 +221,8 @@ async fn a_drop_while_the_parameter_closes_keeps_the_outer_transaction<DB: TestD
     }
 }
 
-/// On PostgreSQL, a leftover savepoint could be mistaken for one of sqlx's later savepoints, which
-/// reuse its name.
+/// A leftover savepoint could be mistaken for one of sqlx's later savepoints, which reuse its name. On SQLite, it
+/// would also slow down every later write. MySQL keeps only the latest savepoint of each name.
 async fn a_joined_rollback_leaves_no_savepoint<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (outer_hold, _) = lab.hold("/outer");
@@ -232,7 +232,7 @@ async fn a_joined_rollback_leaves_no_savepoint<DB: TestDatabase>() {
     DB::insert(connection(&mut tx), 1).await.unwrap();
     assert!(soon(tx.rollback()).await);
     let back = DB::run(connection(&mut outer), "ROLLBACK TO SAVEPOINT _sqlx_savepoint_1").await;
-    assert_eq!(back.is_err(), DB::NAME == "PostgreSQL", "{back:?}");
+    assert_eq!(back.is_ok(), DB::NAME == "MySQL", "{back:?}");
 }
 
 /// A late error about a missing deeper savepoint must not make this call's transaction look as if

@@ -3,7 +3,10 @@
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
-use super::{echo, message::send};
+use super::{
+    echo,
+    message::{Reply, send},
+};
 use crate::{
     error::code::{is_interruption, my},
     transaction::{
@@ -23,9 +26,14 @@ const SAVE_LAST_ERROR: &str = "GET DIAGNOSTICS @zklock_conditions = NUMBER; \
 const NO_SIGNAL: &str = "(SELECT SUM(VARIABLE_VALUE) = 0 FROM information_schema.SESSION_STATUS \
                          WHERE VARIABLE_NAME IN ('COM_SIGNAL', 'COM_RESIGNAL'))";
 
-/// A savepoint that exists only in the read-only transaction of [`replace_transaction`]. It therefore proves
-/// that the connection has written nothing since, and that `@zklock_conflict` is current.
+/// A savepoint that exists only in the read-only replacement of a transaction. It therefore proves that the
+/// connection has written nothing since, and that `@zklock_conflict` is current.
 const AFTER_CONFLICT: &str = "zklock_conflict";
+
+/// The statements that begin a replacement. At READ COMMITTED, a later read of the fence row is current and takes no
+/// lock. The server refuses the first statement inside a transaction, which the second one would commit.
+const BEGIN_READ_ONLY: [&str; 2] =
+    ["SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "START TRANSACTION READ ONLY"];
 
 /// The number that stands for an unconfirmed conflict, whether or not the server has listed this warning.
 const UNCONFIRMED: u16 = my::INCOMPLETE_ROLLBACK;
@@ -42,14 +50,17 @@ const CODES: [(Conflict, u16); 4] = [
 /// The guard savepoint first moves to the end of the transaction, so that nothing is undone yet. InnoDB can take
 /// minutes for that, and an abort meanwhile would lose the reply. The warning about non-transactional tables
 /// still appears, because it describes the whole transaction.
+///
+/// With any other savepoint, the caller may go on after the probe, or may drop it. On MariaDB, the same message
+/// therefore replaces a transaction that has ended, so the server refuses writes even if nobody reads the reply.
 pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
     let rollback = format!("ROLLBACK TO SAVEPOINT {savepoint}");
-    let skip_undo = if savepoint == GUARD {
-        format!("RELEASE SAVEPOINT {GUARD}; SAVEPOINT {GUARD}; ")
+    let prepare = if savepoint == GUARD {
+        format!("RELEASE SAVEPOINT {GUARD}; SAVEPOINT {GUARD}")
     } else {
-        String::new()
+        replace_if_ended()
     };
-    let text = format!("SHOW WARNINGS LIMIT 65535; {SAVE_LAST_ERROR}; {skip_undo}{rollback}");
+    let text = format!("SHOW WARNINGS LIMIT 65535; {SAVE_LAST_ERROR}; {prepare}; {rollback}");
 
     let mut replies = Vec::new();
     let result = send(connection, &text, &mut replies).await;
@@ -69,6 +80,19 @@ pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> 
     // An unexpected number of replies may mean that they belong to an earlier, dropped query.
     let statements = text.split(';').count();
     if replies.len() == statements { Ok(()) } else { echo::check(connection).await }
+}
+
+/// Returns statements that begin a replacement without a recorded conflict, unless a transaction is open.
+///
+/// They do nothing on MySQL, which has neither `@@in_transaction` nor conditional statements outside stored programs.
+fn replace_if_ended() -> String {
+    let [set_level, start] = BEGIN_READ_ONLY;
+    let statements =
+        [set_level, start, "SET @zklock_conflict = NULL", &format!("SAVEPOINT {AFTER_CONFLICT}")];
+    let if_ended = statements.map(|statement| {
+        format!("/*M! EXECUTE IMMEDIATE IF(@zklock_ended, '{statement}', 'DO 0') */ /*!50708 DO 0 */")
+    });
+    format!("SET @zklock_ended = /*M! NOT @@in_transaction OR */ FALSE; {}", if_ended.join("; "))
 }
 
 /// Finds a conflict that [`SAVE_LAST_ERROR`] alone does not confirm, among the `codes` of the last statement's
@@ -113,32 +137,44 @@ fn if_confirmed(codes: &[u16], code: u16) -> String {
     format!("IF({is_accepted} /*M! AND ({is_direct} OR {NO_SIGNAL}) */, {code}, {UNCONFIRMED})")
 }
 
+/// Returns the conflict that [`probe`] has saved, or else the one that an earlier replacement records.
+///
+/// This is one message, which fails unless a replacement is open. If the caller is dropped meanwhile, the unread error
+/// therefore fails the application's next statement.
 pub(super) async fn last(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
     // A full list may lack the warning that writes to a non-transactional table have survived, so a call with
     // `retry` does not accept it. MariaDB can list an error twice.
     let saved = "IF(@zklock_conditions < @@max_error_count OR @zklock_autocommit IS NULL, \
                  COALESCE(@zklock_listed, \
                  IF(@zklock_conditions IN (1, 2) AND @zklock_last = @zklock_first, @zklock_first, NULL)), NULL)";
-    let saved = select(connection, "", saved).await?;
-    if saved.is_some_and(Conflict::is_confirmed) {
+    let text = format!(
+        "SELECT /* zklock */ CAST({saved} AS UNSIGNED), CAST(@zklock_conflict AS UNSIGNED) LIMIT 1; \
+         ROLLBACK TO SAVEPOINT {AFTER_CONFLICT}"
+    );
+
+    let mut replies = Vec::new();
+    let is_replaced = match send(connection, &text, &mut replies).await {
+        Ok(()) => true,
+        Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => false,
+        Err(error) => return Err(error),
+    };
+
+    let saved = conflict_in(&replies, 0)?;
+    if !is_replaced || saved.is_some_and(Conflict::is_confirmed) {
         return Ok(saved);
     }
-    match select(connection, &format!("ROLLBACK TO SAVEPOINT {AFTER_CONFLICT}; "), "@zklock_conflict").await {
-        Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => Ok(saved),
-        earlier => earlier,
-    }
+    Ok(conflict_in(&replies, 1)?.or(saved))
 }
 
-/// Runs the statements in `first`, and returns the conflict whose error number the expression `code` gives.
-async fn select(connection: &mut MySqlConnection, first: &str, code: &str) -> sqlx::Result<Option<Conflict>> {
-    let text = format!("{first}SELECT /* zklock */ CAST({code} AS UNSIGNED) LIMIT 1");
-    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-    let found: Option<u16> = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked(0)?;
+/// Returns the conflict whose error number is in `column` of the first reply.
+fn conflict_in(replies: &[Reply], column: usize) -> sqlx::Result<Option<Conflict>> {
+    let row = replies.first().and_then(|reply| reply.rows.first()).ok_or(sqlx::Error::RowNotFound)?;
+    let found: Option<u16> = row.try_get_unchecked(column)?;
     Ok(CODES.iter().find(|(_, code)| Some(*code) == found).map(|(conflict, _)| *conflict))
 }
 
 /// Begins the read-only transaction. This repeats an interrupted attempt, because the caller's later writes would
-/// otherwise commit one by one.
+/// otherwise commit one by one. Each `KILL QUERY` causes a repeat, but a time limit could interrupt every attempt.
 pub(super) async fn replace_transaction(
     connection: &mut MySqlConnection,
     conflict: Conflict,
@@ -147,6 +183,7 @@ pub(super) async fn replace_transaction(
     let mut repeats = 0..3;
     loop {
         match begin_replacement(connection, conflict, savepoint).await {
+            Err(error) if my::number(&error) == Some(my::INTERRUPTED) => {}
             Err(error) if is_interruption(&error) && repeats.next().is_some() => {}
             replaced => return replaced,
         }
@@ -165,16 +202,16 @@ async fn begin_replacement(
 
     let code = CODES.iter().find(|(other, _)| *other == conflict).map_or(0, |(_, code)| *code);
     let savepoint = savepoint.map(|name| format!("; SAVEPOINT {name}")).unwrap_or_default();
-    // At READ COMMITTED, a later read of the fence row is current and takes no lock.
-    let begin = format!(
-        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION READ ONLY; \
-         SET @zklock_conflict = {code}; SAVEPOINT {AFTER_CONFLICT}{savepoint}"
-    );
+    let begin = BEGIN_READ_ONLY.join("; ");
+    let begin = format!("{begin}; SET @zklock_conflict = {code}; SAVEPOINT {AFTER_CONFLICT}{savepoint}");
 
     // Without a confirmed conflict, an open transaction may have writes of the application. This function
     // then rolls back only an earlier replacement, and SET TRANSACTION fails in any other transaction.
-    let check =
-        if conflict.is_confirmed() { String::new() } else { format!("RELEASE SAVEPOINT {AFTER_CONFLICT}; ") };
+    let check = if conflict.is_confirmed() {
+        String::new()
+    } else {
+        format!("{}; RELEASE SAVEPOINT {AFTER_CONFLICT}; ", replace_if_ended())
+    };
     let text = format!("{check}ROLLBACK AND NO CHAIN NO RELEASE; {begin}");
     match raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await {
         Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => {
