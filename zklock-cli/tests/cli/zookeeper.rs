@@ -71,7 +71,7 @@ async fn missing_permissions_are_reported() {
 async fn doctor_fails_if_no_acl_permits_a_lock() {
     let (server, mut site) = (ZooKeeper::shared().await.unwrap(), Site::new(Store::Sqlite).await);
     let chroot = server.chroot("acl").await.unwrap();
-    site.url = chroot.url();
+    site.url = format!("{}?acl=open", chroot.url());
     let orders = format!("{}/orders", chroot.path());
     server.create_node(&orders, b"").await.unwrap();
     server.set_permissions(chroot.path(), "ra").await.unwrap();
@@ -97,7 +97,7 @@ async fn doctor_fails_for_an_empty_chroot_that_it_may_not_use() {
 async fn doctor_accepts_a_chroot_that_it_may_not_list() {
     let (server, mut site) = (ZooKeeper::shared().await.unwrap(), Site::new(Store::Sqlite).await);
     let chroot = server.chroot("unlisted").await.unwrap();
-    site.url = chroot.url();
+    site.url = format!("{}?acl=open", chroot.url());
     finish(site.run("", "true")).await.expect_code(0);
     server.create_node(&format!("{}/orders", chroot.path()), b"").await.unwrap();
     server.set_permissions(chroot.path(), "a").await.unwrap();

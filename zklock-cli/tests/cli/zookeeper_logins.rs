@@ -70,7 +70,7 @@ impl Tenant {
 
 #[tokio::test]
 async fn a_service_the_command_and_curator_share_a_lock_and_a_stranger_is_refused() {
-    let mut tenant = Tenant::new(&[SHOP, CRON, "java:secret"], "?acl=chroot").await;
+    let mut tenant = Tenant::new(&[SHOP, CRON, "java:secret"], "").await;
     let service = tenant.service(SHOP).await.unwrap();
     let mut curator = Curator::start(&tenant.chroot, "/job", Some("java:secret")).await.unwrap();
     let queued = async |length| {
@@ -91,7 +91,7 @@ async fn a_service_the_command_and_curator_share_a_lock_and_a_stranger_is_refuse
     for entry in service.inspect("/job").await.unwrap() {
         assert!(tenant.is_protected(&format!("/job/{}", entry.name)).await);
     }
-    for options in ["", "?acl=chroot"] {
+    for options in ["?acl=chroot", ""] {
         tenant.set_options(options);
         finish(tenant.site.run("", "touch ran")).await.expect_code(125).expect_message("refused");
     }
@@ -111,13 +111,41 @@ async fn a_service_the_command_and_curator_share_a_lock_and_a_stranger_is_refuse
 }
 
 #[tokio::test]
+async fn the_record_of_a_job_is_as_protected_as_the_chroot() {
+    let tenant = Tenant::new(&[SHOP, CRON], "").await;
+    assert_eq!(tenant.zklock(SHOP, JOB).await.expect_code(0).stdout.trim(), "ran");
+
+    assert!(tenant.is_protected("/jobs/report/_c_job").await);
+    assert_eq!(tenant.zklock(CRON, JOB).await.expect_code(0).stdout, "");
+}
+
+#[tokio::test]
+async fn an_acl_that_cannot_be_inherited_is_refused_and_each_cure_works() {
+    for (acl, obstacle) in [("auth::cdrw", "ADMIN"), ("auth::crwa", "DELETE"), ("auth::cdra", "WRITE")] {
+        let mut tenant = Tenant::new(&[SHOP], "").await;
+        // The service locks below this node, so it needs no DELETE on the chroot.
+        let jobs = format!("addauth digest {SHOP}\ncreate {}/jobs", tenant.chroot.path());
+        tenant.server.shell(&jobs).await.unwrap();
+        tenant.set_acl(&[SHOP], "", acl).await;
+
+        for cure in ["acl=open", "acl=creator"] {
+            tenant.set_options("");
+            let refused = tenant.zklock(SHOP, JOB).await.expect_code(125);
+            refused.expect_message(obstacle).expect_message(cure);
+
+            tenant.set_options(&format!("?{cure}"));
+            tenant.zklock(SHOP, JOB).await.expect_code(0);
+        }
+    }
+}
+
+#[tokio::test]
 async fn open_nodes_are_reported_until_they_are_protected() {
-    let mut tenant = Tenant::new(&[SHOP], "").await;
-    let first = tenant.zklock(SHOP, JOB).await.expect_code(0);
-    assert_eq!(first.stderr.matches("acl=chroot").count(), 1, "{first:?}");
+    let mut tenant = Tenant::new(&[SHOP], "?acl=open").await;
+    tenant.zklock(SHOP, JOB).await.expect_code(0);
     assert!(tenant.doctor(SHOP).await.contains("creates open nodes"));
 
-    tenant.set_options("?acl=chroot");
+    tenant.set_options("");
     assert!(tenant.doctor(SHOP).await.contains("any client can change"));
 
     tenant.set_acl(&[SHOP], "-R", "auth::cdrwa").await;
@@ -197,7 +225,7 @@ async fn many_locks_can_be_taken_at_once_with_a_long_acl() {
 #[tokio::test]
 async fn a_digest_password_is_rotated_while_a_lock_is_held() {
     const NEW: &str = "shop:new";
-    let tenant = Tenant::new(&[SHOP], "?acl=chroot").await;
+    let tenant = Tenant::new(&[SHOP], "").await;
     tenant.zklock(SHOP, JOB).await.expect_code(0);
 
     tenant.set_acl(&[SHOP, NEW], "", "auth::cdrwa").await;

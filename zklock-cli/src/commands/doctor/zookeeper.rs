@@ -83,8 +83,8 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
 /// Reports the nodes whose ACL differs from that of the chroot. These findings are only notes, because
 /// locks work and the difference may be intended.
 pub(super) async fn check_acls(report: &mut Report, store: &Store) {
-    const ADVICE: &str = "Unless that is intended, add the option acl=chroot to the address of every service \
-                          and command, and then run `setAcl -R` on the chroot in zkCli.sh. That needs \
+    const ADVICE: &str = "Unless that is intended, restart every service and command without acl=open or \
+                          acl=creator, and then run `setAcl -R` on the chroot in zkCli.sh. That needs \
                           a login that these nodes still admit, so after a change of password, log in with both.";
 
     let Ok(builder) = store.builder() else { return };

@@ -34,14 +34,19 @@ pub(crate) struct Config {
 /// The access control list of the nodes that a `Locks` creates on ZooKeeper.
 ///
 /// Services that share a lock must be able to delete each other's directories. They must therefore
-/// use the same setting, and with [`Creator`](Self::Creator) also the same credentials. For different
-/// logins, add the option `acl=chroot` to the address, which gives new nodes the ACL of the chroot.
-/// That option and `acl=creator` take precedence over this setting.
+/// use the same setting, and with [`Creator`](Self::Creator) also the same credentials. The option
+/// `acl` of the address takes precedence over this setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Acl {
-    /// Every client has full access. This is ZooKeeper's own default.
+    /// New nodes get the ACL of a protected chroot. Below an open or missing chroot, they are open.
+    ///
+    /// A chroot is protected unless every client has the WRITE, DELETE or ADMIN permission on it.
+    /// Connecting fails with [`Error::Refused`] if this login cannot read that ACL in full, or could
+    /// not create, write and delete nodes under it.
     #[default]
+    Inherit,
+    /// Every client has full access, even below a protected chroot.
     Open,
     /// Only clients that share an identity with this one have access. Its identities are the
     /// credentials given to [`LocksBuilder::auth`](crate::LocksBuilder::auth), its SASL user, and

@@ -2,7 +2,7 @@
 
 use zookeeper_client as zk;
 
-use super::{is_open, masked_user};
+use super::{AclOption, is_open, masked_user, option};
 use crate::{
     error::Error,
     store::zookeeper::{
@@ -50,9 +50,8 @@ pub(crate) async fn differences(root: &zk::Client, config: &Config) -> Result<Ve
     }
 
     let mut differences = Vec::new();
-    if is_protected && config.address.security.acl.is_none() {
-        differences
-            .push("the chroot is protected, but this address creates open nodes by default".to_owned());
+    if is_protected && option(config) == Some(AclOption::Open) {
+        differences.push("the chroot is protected, but this address creates open nodes".to_owned());
     }
 
     for (nodes, kind) in [

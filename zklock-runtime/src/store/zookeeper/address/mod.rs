@@ -119,8 +119,7 @@ impl Address {
         if self.chroot.is_empty() { "/" } else { &self.chroot }
     }
 
-    /// Returns whether the chroot contains text such as `&tls=true`. Such an address stays valid,
-    /// because that chroot may have stored job records, and no other spelling could reach them.
+    /// Returns whether the chroot contains text such as `&tls=true`, which was meant to secure the connection.
     pub(crate) fn has_option_in_chroot(&self) -> bool {
         self.chroot.split('&').skip(1).any(resembles_option)
     }

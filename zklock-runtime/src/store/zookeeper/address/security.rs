@@ -20,6 +20,7 @@ pub(crate) struct Security {
 pub(crate) enum AclOption {
     Chroot,
     Creator,
+    Open,
 }
 
 /// The paths of the PEM files for TLS.
@@ -77,7 +78,8 @@ impl Security {
             None => None,
             Some("chroot") => Some(AclOption::Chroot),
             Some("creator") => Some(AclOption::Creator),
-            Some(_) => return Err("its option acl must be `chroot` or `creator`".into()),
+            Some("open") => Some(AclOption::Open),
+            Some(_) => return Err("its option acl must be `chroot`, `creator` or `open`".into()),
         };
 
         Ok(Self {
@@ -145,8 +147,8 @@ mod tests {
     fn a_wrong_option_is_explained() {
         for (url, reason) in [
             ("zk://a/x?tls=true", "the options are tls_ca,"),
-            ("zk://a/x?acl=open", "`chroot` or `creator`"),
-            ("zk://a?acl=chroot/x", "`chroot` or `creator`"),
+            ("zk://a/x?acl=world", "`creator` or `open`"),
+            ("zk://a?acl=chroot/x", "`creator` or `open`"),
             ("zk://a/x?ACL=chroot", "unknown option"),
             ("zk://a/x?acl=chroot&acl=creator", "appears twice"),
             ("zk://a/x?tls_ca=a?acl=chroot", "contains another option"),
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chroot_that_resembles_an_option_is_kept_and_noticed() {
+    fn a_chroot_that_resembles_an_option_is_noticed() {
         for (chroot, is_noticed) in [
             ("/shop&tls=true", true),
             ("/shop&a=b&SSL=1", true),
@@ -210,7 +212,9 @@ mod tests {
             location in "zk://[a-z]{1,3}(:[1-9]{1,4})?(,[a-z]{1,3}){0,2}(/[a-z]{1,4}){0,2}",
             values in prop::array::uniform5("\\PC{1,8}"),
             order in Just([0, 1, 2, 3, 4, 5]).prop_shuffle(),
-            (word, acl) in select(&[("chroot", AclOption::Chroot), ("creator", AclOption::Creator)][..]),
+            (word, acl) in select(
+                &[("chroot", AclOption::Chroot), ("creator", AclOption::Creator), ("open", AclOption::Open)][..]
+            ),
         ) {
             let value = |index: usize| values.get(index).map_or(word, String::as_str);
             let options = order.map(|index: usize| format!("{}={}", NAMES[index], escaped(value(index))));

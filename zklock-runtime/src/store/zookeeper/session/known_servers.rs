@@ -1,6 +1,6 @@
 //! Remembers the IP addresses of the servers, and which have passed the ensemble check.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::Arc;
 
 use super::resolver::Resolver;
 use crate::{sync::Mutex, token::Ensemble};
@@ -9,8 +9,6 @@ use crate::{sync::Mutex, token::Ensemble};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     pub(crate) resolver: Resolver,
-    /// A session has compared its ACL with that of the chroot.
-    pub(crate) has_checked_acl: Arc<AtomicBool>,
     /// The servers that are known to belong to one ensemble.
     checked: Arc<Mutex<(Option<Ensemble>, Vec<String>)>>,
 }

@@ -145,7 +145,6 @@ impl Session {
 
         let acl = NodeAcl::choose(&root, config).await?;
         let client = enter_chroot(config, &acl, client).await?;
-        acl.warn_if_open(&root, config).await;
 
         let sent = Tick::now();
         client.sync("/").await.map_err(|error| config.unavailable(Some(error)))?;

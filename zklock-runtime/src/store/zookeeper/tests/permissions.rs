@@ -221,10 +221,10 @@ async fn a_chroot_without_permissions_is_refused_at_once() {
     ours.acl = Acl::Creator;
     let peer = Peer::with(ours).await.unwrap();
     let hold = peer.lock("/a").await;
-    let stranger = Peer::connect(&format!("{}/mine", chroot.url()), "b").await;
+    let stranger = Peer::connect(&format!("{}/mine?acl=open", chroot.url()), "b").await;
     assert_refused(&stranger.acquire(fair("/a", SOON)).await.unwrap_err(), "CREATE", "/mine");
     release(hold).await;
-    let mut wrong = config(&format!("{}/mine", chroot.url()), "a");
+    let mut wrong = config(&format!("{}/mine?acl=open", chroot.url()), "a");
     wrong.auth.push(("digest".into(), b"admin:wrong".to_vec()));
     let stranger = Peer::with(wrong).await.unwrap();
     assert_refused(&stranger.acquire(fair("/a", SOON)).await.unwrap_err(), "CREATE", "/mine");
@@ -236,7 +236,7 @@ async fn locks_work_in_an_unreadable_chroot() {
     let (server, chroot) = chroot("blindchroot").await;
     let admin = admin(server, &chroot).await;
     make(&admin, "/mine", P::CREATE | P::DELETE | P::WRITE).await;
-    let peer = Peer::connect(&format!("{}/mine", chroot.url()), "a").await;
+    let peer = Peer::connect(&format!("{}/mine?acl=open", chroot.url()), "a").await;
     for path in ["/a", "/b/c"] {
         release(peer.lock(path).await).await;
         release(peer.lock_unfair(path).await).await;
@@ -277,7 +277,10 @@ async fn the_ensemble_id_is_stored_in_the_chroot_if_the_root_is_read_only() {
     release(hold).await;
     assert_eq!(b.lock("/x").await.token().ensemble(), id);
     // If the id can be stored in neither place, the connect fails at once.
-    let error = within(SOON, Peer::with(config(&format!("{}/none", server.url()), "a"))).await.err().unwrap();
+    let error = within(SOON, Peer::with(config(&format!("{}/none?acl=open", server.url()), "a")))
+        .await
+        .err()
+        .unwrap();
     assert!(matches!(error, Error::Refused { .. }), "{error}");
     assert!(error.to_string().contains("CREATE") && error.to_string().contains("/none"), "{error}");
 }

@@ -172,7 +172,7 @@ pub(super) fn config(url: &str, identity: &str) -> Config {
         session_timeout: STEADY,
         identity: identity.into(),
         auth: Vec::new(),
-        acl: Acl::Open,
+        acl: Acl::default(),
         share: Limit::default(),
         outage_wait: None,
         known: Known::default(),
