@@ -110,7 +110,7 @@ fn check_files(report: &mut Report, data: &Path, locks: &Path) {
     if let Some((mount, file_system)) = mount_of(data) {
         if mount == data {
             let message = format!("{} is mounted without its folder", data.display());
-            report.add(Level::Warning, "second-tables", message, SHARE_THE_FOLDER);
+            report.add(Level::Error, "second-tables", message, SHARE_THE_FOLDER);
         }
         if ["nfs", "cifs", "smb", "9p", "fuse.sshfs"].iter().any(|network| file_system.starts_with(network)) {
             report.add(

@@ -18,22 +18,34 @@ use crate::{error::Error, observe::log};
 /// opens the database through a hard link, for example, would get its own lock file. The two
 /// processes would then not exclude each other.
 ///
-/// Fails if such a process is running. If the setup merely allows one, this only logs a warning,
-/// because the setup is harmless while a single process or container uses the database.
+/// A mount of the data file alone always fails, because the processes of other containers are invisible, and the
+/// lock file with its job records would end with this container. A hard link fails only if such a process is
+/// running, because backup tools create harmless ones.
 pub(super) fn check(locks: &Path) -> Result<(), Error> {
-    const FIX: &str = "all processes must open the database under the same name in a shared folder; in \
-                       a container, mount the folder instead of the file";
+    const FIX: &str = "all processes must open the database under the same name in a shared folder";
+
     let Some(data) = data_file(locks) else { return Ok(()) };
-    let Some(hazard) = hazard(&data) else { return Ok(()) };
+    if is_mounted_alone(&data) {
+        return Err(Error::config(format!(
+            "the database {} is mounted without its folder, so each container would have its own locks and job \
+             records; mount the folder instead of the file",
+            data.display()
+        )));
+    }
+    if !has_hard_links(&data) {
+        return Ok(());
+    }
+
     if let Some(other) = other_lock_file(&data, locks) {
         return Err(Error::config(format!(
-            "the database {} {hazard}, and a running process keeps its locks in {} instead of {}; {FIX}",
+            "the database {} has several hard links, and a running process keeps its locks in {} instead of {}; \
+             {FIX}",
             data.display(),
             other.display(),
             locks.display()
         )));
     }
-    log!(warn: "the database {} {hazard}, so another process may use it with separate locks; {FIX}",
+    log!(warn: "the database {} has several hard links, so another process may use it with separate locks; {FIX}",
         data.display());
     Ok(())
 }
@@ -43,16 +55,20 @@ fn data_file(locks: &Path) -> Option<PathBuf> {
     Some(locks.with_file_name(locks.file_name()?.to_str()?.strip_suffix(SUFFIX)?))
 }
 
-/// Describes how the data file could be reached from another folder. `data` is a canonical path.
-fn hazard(data: &Path) -> Option<&'static str> {
-    #[cfg(unix)]
-    if std::os::unix::fs::MetadataExt::nlink(&fs::metadata(data).ok()?) > 1 {
-        return Some("has several hard links");
-    }
-    // Only Linux has this file.
-    let mounts = fs::read("/proc/self/mountinfo").ok()?;
-    is_mount_point(&String::from_utf8_lossy(&mounts), data.to_str()?)
-        .then_some("is mounted without its folder")
+#[cfg(unix)]
+fn has_hard_links(data: &Path) -> bool {
+    fs::metadata(data).is_ok_and(|file| std::os::unix::fs::MetadataExt::nlink(&file) > 1)
+}
+
+#[cfg(not(unix))]
+fn has_hard_links(_: &Path) -> bool {
+    false
+}
+
+/// Returns whether the file with the canonical path `data` is a mount point. Only Linux shows that.
+fn is_mounted_alone(data: &Path) -> bool {
+    let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return false };
+    data.to_str().is_some_and(|data| is_mount_point(&String::from_utf8_lossy(&mounts), data))
 }
 
 /// Returns whether `path` is a mount point according to `mounts`, the text of
