@@ -210,7 +210,8 @@ const CHECKS: &[Check] = &[
     Check {
         level: Level::Error,
         name: "replica",
-        query: "SELECT 'the server is read-only' FROM DUAL WHERE @@global.read_only",
+        // `read_only` is a word on MariaDB 12, and a number elsewhere.
+        query: "SELECT 'the server is read-only' FROM DUAL WHERE CONCAT(@@global.read_only) NOT IN ('0', 'OFF')",
         advice: "Use the address of the primary. A replica cannot grant locks or show transaction locks.",
     },
     Check {
