@@ -48,9 +48,9 @@ async fn a_candidate_outlasts_a_missing_permission() {
 
 /// `admin` parses the address, but does not connect.
 #[tokio::test]
-async fn a_chroot_that_resembles_an_option_is_accepted_with_a_warning() {
-    drop(builder("zk://zookeeper.invalid/shop&tls=true").admin().unwrap());
-    assert!(log::count(&["That text is part of the chroot"]) > 0);
+async fn a_chroot_that_resembles_an_option_is_refused() {
+    let error = builder("zk://zookeeper.invalid/shop&tls=true").admin().unwrap_err();
+    assert!(error.kind() == "config" && error.to_string().contains("part of the chroot"), "{error}");
 }
 
 async fn services_exclude_each_other(zookeeper: &SecuredZooKeeper) {

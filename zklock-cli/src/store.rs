@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use zklock::{
-    __private::{malformed_tls_file, typed::is_blank},
+    __private::{check_database_address, malformed_tls_file, typed::is_blank},
     Cause, Error, Locks, LocksBuilder,
     sqlx::{self, mysql::MySqlConnectOptions, postgres::PgConnectOptions},
 };
@@ -36,7 +36,7 @@ pub(crate) struct Store {
     connect_timeout: Duration,
     /// Credentials for the digest scheme of ZooKeeper
     ///
-    /// New nodes are open to every client, unless the address has the option acl=chroot or acl=creator.
+    /// New nodes get the ACL of a protected chroot, unless the address has the option acl=creator or acl=open.
     #[arg(
         long,
         global = true,
@@ -139,14 +139,17 @@ impl Database {
 
     /// Parses the address of the database that has the fence table.
     pub(crate) fn of_fence_table(url: &str) -> Result<Self, Failure> {
-        Self::at(url).ok_or_else(|| {
+        let database = Self::at(url).ok_or_else(|| {
             let mistake =
                 Locks::builder(url).admin().err().map(|error| format!(" ({error})")).unwrap_or_default();
             Failure::usage(format!(
                 "the fence table is in your service's SQL database; pass its postgres, mysql or sqlite \
                  address with --database{mistake}"
             ))
-        })
+        })?;
+
+        check_database_address(&database.url).map_err(|error| Failure::usage(error.to_string()))?;
+        Ok(database)
     }
 
     /// Describes a failure to use this database. If the library finds a mistake in the address, its

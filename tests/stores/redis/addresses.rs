@@ -11,7 +11,7 @@ use super::{COMMANDS, expect_error, patient};
 
 #[tokio::test]
 async fn prefixes_separate_locks_and_each_needs_only_its_own_rights() -> Outcome {
-    let server = Redis::start(&[]).await?;
+    let server = Redis::start(&["--appendonly", "yes"]).await?;
     let (mut guards, mut stores) = (Vec::new(), Vec::new());
     for prefix in ["", "shop", "shop2", "shop:eu", "zklock", "zklock:places"] {
         let (keys, option) = match prefix {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zklock::{Error, Guard};
-use zklock_fixtures::{Outcome, log, soon};
+use zklock_fixtures::{Outcome, soon};
 use zklock_testkit::{Direction, Proxy, Redis, RedisSentinel, wait_until};
 
 use super::{FAILOVER, at, expect_error, load::Load, lock_once, patient};
@@ -148,14 +148,21 @@ async fn sentinels_agree_if_one_uses_a_host_name_and_another_an_ip_address() -> 
 }
 
 #[tokio::test]
-async fn an_incomplete_list_of_sentinels_is_logged_once() -> Outcome {
-    log::start();
+async fn g01_a_list_of_sentinels_that_could_miss_a_failover_is_refused() -> Outcome {
     let servers = RedisSentinel::start().await?;
-    let url = servers.new_store()?;
-    lock_once(&url).await?;
-    assert_eq!(log::count(&["the address lists"]), 0);
-    let incomplete = url.replace(&format!("127.0.0.1:{},", servers.sentinels[0].port()), "");
-    lock_once(&incomplete).await?;
-    assert_eq!(log::count(&["the address lists 2 of 3 sentinels"]), 1);
-    Ok(())
+    let without =
+        |url: &str, index: usize| url.replace(&format!("127.0.0.1:{},", servers.sentinels[index].port()), "");
+    let two = without(&servers.new_store()?, 0);
+    lock_once(&two).await?;
+
+    let one = without(&two, 1);
+    let error = patient(&one).await.err().ok_or("one of three sentinels was accepted")?;
+    assert!(error.kind() == "config" && error.to_string().contains("only 1 of 3 sentinels"), "{error}");
+    patient(&one).admin()?.show("/job").await?;
+
+    // The other sentinels are retired, and the operator follows the advice.
+    servers.sentinels[0].kill()?;
+    servers.sentinels[1].kill()?;
+    servers.sentinels[2].command("SENTINEL RESET *")?;
+    lock_once(&one).await
 }

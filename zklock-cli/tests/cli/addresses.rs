@@ -4,7 +4,7 @@ use zklock_testkit::Postgres;
 
 use crate::support::{Site, Store, finish};
 
-on_stores!([postgres = Postgres, mariadb = MariaDb]: an_ignored_parameter_gets_one_warning);
+on_stores!([postgres = Postgres, mariadb = MariaDb]: an_ignored_parameter_is_refused_by_every_command);
 
 #[tokio::test]
 async fn an_address_with_a_user_but_no_host_reaches_the_unix_socket() {
@@ -43,19 +43,25 @@ async fn an_address_with_several_hosts_is_explained() {
     }
 }
 
-async fn an_ignored_parameter_gets_one_warning(store: Store) {
-    let mut site = Site::new(store).await;
-    site.url += if site.url.contains('?') { "&" } else { "?" };
-    site.url += "schema=shop&ssl_mode=require&sslpassword=hunter2";
-    for args in ["run /job -- true", "doctor"] {
-        let warnings = finish(site.zklock(args)).await.stderr;
-        for name in ["schema", "ssl_mode", "sslpassword"] {
-            assert_eq!(
-                warnings.matches(&format!("`{name}` of the database address is ignored")).count(),
-                1,
-                "{warnings}"
-            );
+async fn an_ignored_parameter_is_refused_by_every_command(store: Store) {
+    let site = Site::new(store).await;
+    let separator = if site.url.contains('?') { '&' } else { '?' };
+    let commands = [
+        "run /job --url {} -- touch ran",
+        "ls --url {}",
+        "doctor --url {}",
+        "doctor --database {}",
+        "adopt --yes --database {}",
+    ];
+
+    for (name, value) in [("ssl", "true"), ("schema", "shop"), ("sslpassword", "hunter2")] {
+        let url = format!("{}{separator}{name}={value}", site.url);
+        for args in commands {
+            let failed = finish(site.zklock(&args.replace("{}", &url))).await;
+            assert_ne!(failed.code, Some(0));
+            assert!(failed.stderr.contains(&format!("`{name}` would be ignored")), "{failed:?}");
+            assert!(!failed.stderr.contains("hunter2"), "{failed:?}");
         }
-        assert!(!warnings.contains("hunter2"), "{warnings}");
     }
+    assert!(!site.file("ran").exists());
 }

@@ -22,6 +22,12 @@ pub fn normalize_address(url: &str) -> String {
     crate::Locks::builder(url).normalized_url()
 }
 
+/// Refuses a result of [`normalize_address`] if sqlx would ignore one of its settings.
+#[cfg(feature = "sqlx")]
+pub fn check_database_address(url: &str) -> Result<(), crate::Error> {
+    crate::api::builder::check_ignored_settings(url)
+}
+
 /// Makes `Error::Busy` explain the period of `zklock run --at-least`, which the command keeps itself.
 pub fn explain_period(error: Error, period: Option<Duration>) -> Error {
     error.with_period(period)

@@ -52,7 +52,6 @@ impl LocksBuilder {
                 &self.url,
                 self.server.session_timeout,
                 self.server.connect_timeout,
-                Arc::default(),
                 self.server.last_cause.clone(),
             );
             return Ok(Some(store.map_err(Error::config)?.admin()));

@@ -179,6 +179,8 @@ impl LocksBuilder {
             return self.queue_attempt(database());
         }
         #[cfg(feature = "sqlx")]
+        check_ignored_settings(&self.url)?;
+        #[cfg(feature = "sqlx")]
         if let Some(database) = sql::at_address(&self.url) {
             return self.database_attempt(database);
         }
@@ -217,7 +219,7 @@ impl LocksBuilder {
         })?;
 
         if address.has_option_in_chroot() {
-            warnings::warn_once(OPTION_IN_CHROOT);
+            return Err(Error::config(OPTION_IN_CHROOT));
         }
         warnings::check_zookeeper(&self.url, &server.auth);
 
@@ -291,10 +293,8 @@ impl LocksBuilder {
     fn redis_attempt(&self) -> Result<Attempt, Error> {
         let ServerOptions { session_timeout, connect_timeout, .. } = self.server;
         let lease = checked_session_timeout(session_timeout)?;
-        let has_warned = self.has_warned_of_sentinels.clone();
 
-        let store =
-            redis::at_address(&self.url, lease, connect_timeout, has_warned, self.server.last_cause.clone());
+        let store = redis::at_address(&self.url, lease, connect_timeout, self.server.last_cause.clone());
         let store = store.map_err(|reason| {
             let url = without_secrets(&self.url);
             Error::config(format!(
@@ -323,7 +323,31 @@ impl LocksBuilder {
     }
 }
 
-/// This warning does not quote the chroot, which may contain a password.
+/// Refuses the normalized address of a database if sqlx would ignore one of its settings. The check must precede
+/// sqlx's parser, which logs the value of an unknown parameter.
+#[cfg(feature = "sqlx")]
+#[cfg_attr(
+    not(any(feature = "postgres", feature = "mysql")),
+    expect(
+        unused_variables,
+        clippy::unnecessary_wraps,
+        reason = "sqlx itself refuses unknown parameters for SQLite"
+    )
+)]
+pub(crate) fn check_ignored_settings(url: &str) -> Result<(), Error> {
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    if let Some(reason) = address::ignored_parameter(url) {
+        let reason = address::misplaced_password(url).unwrap_or(&reason);
+        return Err(Error::config(format!("cannot connect to {:?}: {reason}", without_secrets(url))));
+    }
+    #[cfg(feature = "postgres")]
+    if let Some(reason) = warnings::environment::invalid_ssl_mode(url) {
+        return Err(Error::config(reason));
+    }
+    Ok(())
+}
+
+/// This message does not quote the chroot, which may contain a password.
 #[cfg(feature = "zookeeper")]
 const OPTION_IN_CHROOT: &str = "the path of the ZooKeeper address contains text that looks like an \
     option, such as `&tls=true`. That text is part of the chroot and secures nothing; options follow a `?`, \

@@ -15,6 +15,8 @@ mod warnings;
 use std::{pin::Pin, process, sync::Arc, time::Duration};
 
 #[cfg(feature = "sqlx")]
+pub(crate) use self::connect::check_ignored_settings;
+#[cfg(feature = "sqlx")]
 use crate::api::lock_database::LockDatabase;
 #[cfg(feature = "sqlx")]
 use crate::store::queue::Connect;
@@ -72,9 +74,6 @@ pub struct LocksBuilder {
     server: ServerOptions,
     #[cfg(any(feature = "sqlx", feature = "redis"))]
     migrate: bool,
-    /// Whether an attempt to connect has logged that the list of sentinels is incomplete.
-    #[cfg(feature = "redis")]
-    has_warned_of_sentinels: Arc<std::sync::atomic::AtomicBool>,
     #[cfg(feature = "sqlx")]
     databases: crate::transaction::Databases,
 }
@@ -130,7 +129,7 @@ impl Locks {
     /// server, and is used literally, without percent escapes. The only query options are those for
     /// secured servers: `tls_ca`, `tls_cert` and `tls_key` name PEM files and need the feature
     /// `zookeeper-tls`, and `sasl_user` and `sasl_password` need the feature `zookeeper-sasl`.
-    /// `acl=chroot` gives new nodes the ACL of the chroot, and `acl=creator` admits only their creator.
+    /// `acl` is `chroot`, `creator` or `open`, and says who may use new nodes.
     ///
     /// # Examples
     ///
@@ -158,8 +157,6 @@ impl Locks {
             server: ServerOptions::default(),
             #[cfg(any(feature = "sqlx", feature = "redis"))]
             migrate: true,
-            #[cfg(feature = "redis")]
-            has_warned_of_sentinels: Arc::default(),
             #[cfg(feature = "sqlx")]
             databases: crate::transaction::Databases::default(),
         }
@@ -425,8 +422,8 @@ impl LocksBuilder {
         self
     }
 
-    /// Sets the access control list of the ZooKeeper nodes that zklock creates. By default, any
-    /// client can use them. The option `acl` of the address takes precedence.
+    /// Sets the access control list of the ZooKeeper nodes that zklock creates. By default, they get
+    /// that of a protected chroot. The option `acl` of the address takes precedence.
     #[cfg(feature = "zookeeper")]
     pub fn acl(mut self, acl: Acl) -> Self {
         self.server.acl = acl;

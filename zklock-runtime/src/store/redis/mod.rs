@@ -28,7 +28,7 @@ mod tls;
 
 use std::{
     collections::HashSet,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -68,16 +68,14 @@ const ENSEMBLE: Uuid = Uuid::from_bytes(*b"zklock: redis v1");
 /// low as one second.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Returns the store for a Redis URL, or the reason why the URL is invalid. All attempts of one `Locks`
-/// to connect pass the same `has_warned`, so that an incomplete list of sentinels is logged only once.
+/// Returns the store for a Redis URL, or the reason why the URL is invalid.
 pub(crate) fn at_address(
     url: &str,
     lease: Duration,
     connect_timeout: Duration,
-    has_warned: Arc<AtomicBool>,
     last_cause: LastCause,
 ) -> Result<Connect, String> {
-    let address = Arc::new(Address { has_warned, ..address::parse(url)? });
+    let address = Arc::new(address::parse(url)?);
     let connect_until = Tick::now() + connect_timeout;
     Ok(Connect::to(move |_| Redis { address, lease, connect_until, last_cause }))
 }
@@ -110,6 +108,10 @@ impl Server for Redis {
         let mut connection = Connection::open(&self.address, self.lease).await?;
         let info = connection.info().await.map_err(|error| connection.not_connected(error))?;
         self.check(&info)?;
+        // A running process goes on, because sentinels also count the peers that have been retired.
+        if connecting.purpose == Purpose::Start {
+            self.check_sentinels()?;
+        }
         connection.load_script().await.map_err(|error| connection.not_connected(error))?;
         self.wait_for_old_leases(&mut connection, &info, connecting.purpose == Purpose::Start).await?;
         Ok((connection, Ensemble::new(ENSEMBLE)))
@@ -313,6 +315,23 @@ impl Redis {
             return Ok(());
         };
         Err(self.address.unfit(reason))
+    }
+
+    /// Rejects a list of sentinels that could miss a failover (G1). A failover needs a majority of all
+    /// sentinels, so every majority of the listed ones must share a sentinel with it.
+    fn check_sentinels(&self) -> Result<(), Error> {
+        let majority = |count: usize| count / 2 + 1;
+        let listed = self.address.listed().len();
+        let known = self.address.known_sentinels.load(Ordering::Relaxed);
+        if majority(listed) + majority(known) > known {
+            return Ok(());
+        }
+
+        Err(self.address.unfit(format_args!(
+            "the address lists only {listed} of {known} sentinels, so a lock could have two holders after a \
+             failover; list each sentinel under its own name. If the others have been retired, run \
+             `SENTINEL RESET *` on one sentinel after another"
+        )))
     }
 
     /// Waits until the server can safely grant locks. A server that was restarted, promoted or

@@ -36,8 +36,7 @@ impl RedisProbe {
     /// Connects to the server that stores the locks of `url`.
     pub async fn connect(url: &str) -> Result<(Self, MultiplexedConnection), Error> {
         let address = address::parse(url).map_err(Error::config)?;
-        // `zklock doctor` reports an incomplete list of sentinels itself.
-        let address = Arc::new(Address { has_warned: Arc::new(true.into()), ..address });
+        let address = Arc::new(address);
         let (node, quorum) = admin::open(&address, SESSION_TIMEOUT).await?;
         let master = match &address.topology {
             Topology::Sentinel { master, .. } => Some(master.clone()),

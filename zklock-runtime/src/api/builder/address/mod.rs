@@ -6,11 +6,12 @@ mod sql;
 #[cfg(feature = "sqlite")]
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(super) use self::sql::ignored_parameter;
 #[cfg(feature = "sqlite")]
 use crate::error::Error;
 use crate::typed::{
-    Slip, before_positional_fields, is_blank, is_password_key, is_quote, is_windows_path, may_be_base64,
-    without_secrets,
+    Slip, before_positional_fields, is_blank, is_quote, is_windows_path, may_be_base64, without_secrets,
 };
 #[cfg(feature = "sqlx")]
 use crate::typed::{has_password_option, split_scheme};
@@ -51,7 +52,7 @@ pub(super) fn normalize(url: &str) -> String {
     let url = format!("{scheme}:{rest}");
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     let url = sql::adapt(url);
-    if scheme.starts_with("postgres") { without_ignored_passwords(&url) } else { url }
+    url
 }
 
 /// Refuses an SQLite address that ends with blanks, if a file with exactly that name exists. [`normalize`]
@@ -81,20 +82,6 @@ fn is_existing_sqlite_file(url: &str) -> bool {
     url.starts_with("sqlite:")
         && !url.contains('?')
         && (file.exists() || std::path::Path::new(&locks).exists())
-}
-
-/// Removes query options such as `sslpassword` and `Password`. The PostgreSQL driver ignores them,
-/// and logs their values in a warning.
-fn without_ignored_passwords(url: &str) -> String {
-    let Some((base, query)) = url.split_once('?') else { return url.to_owned() };
-    let is_ignored = |option: &str| {
-        option.split_once('=').is_some_and(|(key, _)| {
-            key != "password"
-                && key.chars().all(|c| c.is_ascii_alphabetic() || c == '_')
-                && is_password_key(key)
-        })
-    };
-    format!("{base}?{}", query.split('&').filter(|option| !is_ignored(option)).collect::<Vec<_>>().join("&"))
 }
 
 /// Checks whether a database driver would mistake part of the password in `url` for a host, a

@@ -1,6 +1,6 @@
 //! Handles the PostgreSQL and MySQL addresses that sqlx reads differently from other clients.
 
-use crate::{api::builder::warnings::warn_once, typed::UrlParts};
+use crate::typed::{UrlParts, is_password_key, unescaped};
 
 /// The parameters that sqlx 0.9 reads from the addresses of both databases.
 const COMMON: &str = "sslmode ssl-mode ssl-ca sslcert ssl-cert sslkey ssl-key statement-cache-capacity";
@@ -8,12 +8,46 @@ const POSTGRES: &str =
     "sslrootcert ssl-root-cert host hostaddr port dbname user password application_name options";
 const MYSQL: &str = "sslca charset collation tls-sni-servername socket timezone time-zone";
 
-/// Warns about the parameters in `url` that sqlx ignores, and returns `url` in a form that sqlx
-/// accepts. Addresses of other stores stay as they are.
+/// Returns `url` in a form that sqlx accepts. Addresses of other stores stay as they are.
 pub(super) fn adapt(url: String) -> String {
-    let Some(address) = SqlAddress::parse(&url) else { return url };
-    address.warn_about_ignored_parameters();
-    address.without_empty_host().unwrap_or(url)
+    SqlAddress::parse(&url).and_then(|address| address.without_empty_host()).unwrap_or(url)
+}
+
+/// Describes the first parameter in `url` that sqlx would ignore, and says how to correct it. zklock corrects
+/// nothing itself, because the correction could select other locks.
+pub(in crate::api::builder) fn ignored_parameter(url: &str) -> Option<String> {
+    let (used, fragment) = url.split_once('#').unwrap_or((url, ""));
+    let address = SqlAddress::parse(used)?;
+    if fragment.contains('=') {
+        return Some(
+            "a `#` ends it before a parameter; remove that text, or write the `#` as %23".to_owned(),
+        );
+    }
+
+    let mut may_be_secret = SqlAddress::parse(url)?.may_split_password();
+    for ((name, value), number) in address.parameters().zip(1_usize..) {
+        if !address.is_known(name) {
+            let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));
+            return Some(if is_plain && !may_be_secret {
+                format!("its parameter `{name}` would be ignored; {}", address.advice(name))
+            } else {
+                format!(
+                    "its parameter number {number} would be ignored; correct or remove it, or write an `&` in a \
+                     password as %26"
+                )
+            });
+        }
+
+        let mut appended = value.split('?').skip(1).filter_map(|text| text.split_once('='));
+        if appended.any(|(name, _)| address.is_known(name)) {
+            return Some(format!(
+                "the text after its second `?` would be part of its parameter number {number}; separate \
+                 parameters with `&`, or write the `?` as %3F"
+            ));
+        }
+        may_be_secret |= is_password_key(name);
+    }
+    None
 }
 
 /// The address of a PostgreSQL or MySQL server.
@@ -50,39 +84,31 @@ impl<'a> SqlAddress<'a> {
         Some(format!("{scheme}://{path}?{}", query.join("&")))
     }
 
-    /// Warns about each parameter that sqlx ignores. Each name is reported once per process.
-    fn warn_about_ignored_parameters(&self) {
-        for name in self.ignored_parameters() {
-            let advice = match name {
-                "schema" | "search_path" | "currentSchema" if self.is_postgres() => {
-                    "to select a schema, write `options=-c%20search_path=SCHEMA`, and stop all processes first if \
-                     that moves the lock tables"
-                }
-                _ if ["ssl", "tls"].iter().any(|tls| name.to_ascii_lowercase().contains(tls)) => {
-                    "it does not secure the connection; TLS is set with `sslmode`, `ssl-ca`, `sslcert` and `sslkey`"
-                }
-                _ => "correct its spelling, or remove it",
-            };
-            warn_once(&format!("the parameter `{name}` of the database address is ignored; {advice}"));
-        }
+    /// Returns whether sqlx reads the parameter `name`, which may have percent escapes.
+    fn is_known(&self, name: &str) -> bool {
+        let name = unescaped(name).unwrap_or_default();
+        let is_setting = self.is_postgres() && name.starts_with("options[") && name.ends_with(']');
+        let own = if self.is_postgres() { POSTGRES } else { MYSQL };
+        is_setting || COMMON.split(' ').chain(own.split(' ')).any(|known| known == name)
     }
 
-    /// Returns the names of the parameters that sqlx ignores. A name that could be part of a password
-    /// is replaced with `..`.
-    fn ignored_parameters(&self) -> Vec<&'a str> {
-        let known = || COMMON.split(' ').chain(if self.is_postgres() { POSTGRES } else { MYSQL }.split(' '));
-        let mut ignored = Vec::new();
-        let mut may_be_secret = self.may_split_password();
-
-        for (name, _) in self.parameters() {
-            let is_setting = self.is_postgres() && name.starts_with("options[");
-            if !is_setting && known().all(|known| known != name) {
-                let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));
-                ignored.push(if is_plain && !may_be_secret { name } else { ".." });
+    /// Says what to write instead of the unknown parameter `name`.
+    fn advice(&self, name: &str) -> &'static str {
+        let is_about_tls = ["ssl", "tls"].iter().any(|word| name.to_ascii_lowercase().contains(word));
+        match name {
+            "schema" | "search_path" | "currentSchema" if self.is_postgres() => {
+                "remove it to keep the present locks. To select a schema, stop all processes, and write \
+                 `options=-c%20search_path=SCHEMA`"
             }
-            may_be_secret |= super::is_password_key(name);
+            "target_session_attrs" => "remove it, and name only the primary instead of several hosts",
+            _ if is_about_tls && self.is_postgres() => {
+                "remove it, and set TLS with `sslmode=verify-full`, `sslrootcert`, `sslcert` and `sslkey`"
+            }
+            _ if is_about_tls => {
+                "remove it, and set TLS with `ssl-mode=verify_identity`, `ssl-ca`, `ssl-cert` and `ssl-key`"
+            }
+            _ => "remove it, or correct its spelling",
         }
-        ignored
     }
 
     fn parameters(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -106,15 +132,33 @@ mod tests {
 
     use super::*;
 
-    fn ignored(url: &str) -> Vec<&str> {
-        SqlAddress::parse(url).unwrap().ignored_parameters()
+    #[test]
+    fn an_ignored_parameter_is_named() {
+        for (url, text) in [
+            ("postgres://db/shop?sslmode=require&schema=a", "`schema` would be ignored"),
+            ("postgres://db/shop?sslMode=require", "`sslmode=verify-full`"),
+            ("postgres://db/shop?options[a=b", "number 1 would be ignored"),
+            ("postgres://db/shop?password=a&b", "number 2 would be ignored"),
+            ("postgres://db/shop#live?sslmode=require", "`#`"),
+            ("postgres://db/shop?application_name=a?sslmode=require", "second `?`"),
+            ("mysql://db/shop?useSSL=true", "`ssl-mode=verify_identity`"),
+            ("mariadb://db/shop?socket=/a&host=b", "`host` would be ignored"),
+        ] {
+            assert!(ignored_parameter(url).is_some_and(|reason| reason.contains(text)), "{url}");
+        }
     }
 
     #[test]
-    fn ignored_parameters_are_named() {
-        let url = "postgres://db/shop?schema=a&sslmode=require&ssl_mode=require&options[a]=b&";
-        assert_eq!(ignored(url), ["schema", "ssl_mode"]);
-        assert_eq!(ignored("mysql://db/shop?useSSL=true&socket=/a&host=b"), ["useSSL", "host"]);
+    fn parameters_that_sqlx_reads_are_accepted() {
+        for url in [
+            "postgres://db/shop?",
+            "postgres://db/shop?sslmode=require&options[a]=b&options%5Bc%5D=d&",
+            "postgres://db/shop?options=-c%20a=b&password=what?a=b # live",
+            "mysql://db/shop?ssl-mode=REQUIRED&socket=/a",
+            "redis://cache?prefix=shop",
+        ] {
+            assert_eq!(ignored_parameter(url), None, "{url}");
+        }
     }
 
     /// sqlx does not publish its list of parameters. An address that sets a parameter must give other
@@ -156,7 +200,7 @@ mod tests {
             password in "(Z|[@:/?#=&,]){0,6}Z",
         ) {
             let url = super::super::normalize(&form.replace("{}", &password));
-            let shown = format!("{:?} {}", ignored(&url), super::super::without_secrets(&url));
+            let shown = format!("{:?} {}", ignored_parameter(&url), super::super::without_secrets(&url));
             prop_assert!(!shown.contains('Z'), "{} is shown as {}", url, shown);
         }
     }

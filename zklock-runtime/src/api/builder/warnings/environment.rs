@@ -15,7 +15,7 @@ pub(in crate::api::builder) fn check_postgres(url: Option<&str>) {
         None => env::var_os(name).is_some_and(|value| !value.is_empty()),
     };
 
-    if applies("PGSSLMODE") {
+    if applies("PGSSLMODE") && url.and_then(invalid_ssl_mode).is_none() {
         check_parsed::<sqlx::postgres::PgSslMode>(
             "PGSSLMODE",
             "the connection may be unencrypted; write disable, allow, prefer, require, verify-ca or verify-full",
@@ -46,6 +46,23 @@ pub(in crate::api::builder) fn check_postgres(url: Option<&str>) {
     if applies("PGPASSWORD") {
         check("PGPASSWORD", Slip::in_secret);
     }
+}
+
+/// Returns the reason to refuse `url`, if it would take its TLS mode from a `PGSSLMODE` that sqlx ignores.
+#[cfg(feature = "postgres")]
+pub(in crate::api::builder) fn invalid_ssl_mode(url: &str) -> Option<String> {
+    if !url.starts_with("postgres") || overrides(url, "PGSSLMODE") {
+        return None;
+    }
+
+    let value = read("PGSSLMODE").filter(|value| !value.is_empty())?;
+    value.parse::<sqlx::postgres::PgSslMode>().is_err().then(|| {
+        let mistake = Slip::in_name(&value).map_or("an invalid value".to_owned(), |slip| slip.to_string());
+        format!(
+            "the variable PGSSLMODE has {mistake}, so the connection could be unencrypted; write disable, allow, \
+             prefer, require, verify-ca or verify-full"
+        )
+    })
 }
 
 /// Returns `true` if `url` has the setting whose default comes from `variable`.

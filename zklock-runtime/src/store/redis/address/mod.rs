@@ -2,11 +2,7 @@
 //!
 //! An error text never quotes the URL, because a mistyped URL can have a password in any position.
 
-use std::{
-    fmt,
-    path::PathBuf,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::{fmt, path::PathBuf, sync::atomic::AtomicUsize};
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
@@ -21,8 +17,8 @@ pub(super) struct Address {
     /// The text with which the name of every key and channel starts, such as `zklock:`.
     pub(super) namespace: String,
     pub(super) tls: TlsOptions,
-    /// Whether the owner of this address has been warned that the list of sentinels is incomplete.
-    pub(super) has_warned: Arc<AtomicBool>,
+    /// The highest number of sentinels that one of the listed sentinels has reported.
+    pub(super) known_sentinels: AtomicUsize,
 }
 
 /// The options for TLS, which apply to every server.
@@ -153,7 +149,13 @@ pub(super) fn parse(url: &str) -> Result<Address, String> {
     }
 
     let namespace = namespace(options.prefix.as_deref(), form)?;
-    Ok(Address { topology, login, namespace, tls: tls_options(options)?, has_warned: Arc::default() })
+    Ok(Address {
+        topology,
+        login,
+        namespace,
+        tls: tls_options(options)?,
+        known_sentinels: AtomicUsize::new(0),
+    })
 }
 
 /// Parses the options, and rejects any that would have no effect. If a misspelled `prefix` were

@@ -6,7 +6,6 @@ use redis::{ConnectionAddr, RedisResult, Value, cmd, from_redis_value};
 
 use crate::{
     error::Error,
-    observe::log,
     store::redis::{
         address::{Address, named_by},
         node::Node,
@@ -43,18 +42,12 @@ pub(super) async fn ask(
 /// Asks a sentinel for the configuration epoch of `master`. The reply has an address too, but the
 /// sentinel that leads a failover updates that address only when the failover has ended.
 ///
-/// Logs a warning, once per `Locks`, if the sentinel knows of more sentinels than `address` lists. An
-/// incomplete list is not an error, because a sentinel also counts the peers that have been retired.
+/// Also records in `address` how many sentinels this one knows.
 async fn read_epoch(address: &Address, sentinel: &mut Node, master: &str) -> RedisResult<u64> {
     let mut state: HashMap<String, Value> =
         cmd("SENTINEL").arg(("MASTER", master)).query_async(&mut sentinel.commands).await?;
     let others = state.remove("num-other-sentinels").and_then(|value| from_redis_value::<usize>(value).ok());
 
-    let listed = address.listed().len();
-    let known = others.unwrap_or(0).saturating_add(1);
-    if known > listed && !address.has_warned.swap(true, Ordering::Relaxed) {
-        log!(warn: "the address lists {listed} of {known} sentinels; list all of them, or a lock can have \
-            two holders after a failover");
-    }
+    address.known_sentinels.fetch_max(others.unwrap_or(0).saturating_add(1), Ordering::Relaxed);
     Ok(from_redis_value(state.remove("config-epoch").unwrap_or(Value::Nil))?)
 }
