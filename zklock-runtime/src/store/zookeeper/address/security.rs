@@ -98,8 +98,8 @@ pub(super) fn is_about_security(query: &str) -> bool {
 }
 
 /// Returns whether `text` contains one of the options, such as `tls_ca=`, in any case. After an `&`,
-/// a misspelled option such as `sasl_pass=` counts too. `acl=` does not count, because earlier
-/// releases accepted that text in a chroot and in a password.
+/// a misspelled option such as `sasl_pass=` counts too. `acl=` does not count, because that
+/// text is valid in a chroot and in a password.
 pub(super) fn has_option(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let is_misspelled =
