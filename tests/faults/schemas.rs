@@ -114,8 +114,8 @@ async fn g14_a_body_that_changes_the_search_path_runs_once_per_key() -> Outcome 
 async fn g02_the_first_call_with_once_does_not_move_the_fence() -> Outcome {
     let server = Postgres::shared().await?;
     let url = server.create_database("tenants").await?;
-    let stray = zklock::fence_table_sql::<sqlx::Postgres>().replace("zklock_fence", "tenant.zklock_fence");
-    server.sql(&url, &format!("CREATE SCHEMA tenant; {stray}")).await?;
+    let fence = zklock::fence_table_sql::<sqlx::Postgres>();
+    server.sql(&url, &format!("{fence}; CREATE SCHEMA tenant; SET search_path = tenant; {fence}")).await?;
     let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
     let locks = builder(&url).pool(pool).await?;
     soon("a call", order(&locks, 1, "SET search_path = tenant")).await?;

@@ -2,6 +2,5 @@
 
 mod bodies;
 mod production;
-mod public_grants;
 mod sqlx_test;
 mod tenants;

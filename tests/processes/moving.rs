@@ -43,16 +43,11 @@ async fn g01_old_and_new_processes_count_exactly_beside_one_that_takes_both_lock
         tables(&shop).await?;
         let start = |release| start(release, &url, &storage.database);
         let old = start("old")?;
-        let both = start(if has_chroot { "both" } else { "both unfenced" })?;
+        let both = start("both")?;
         let mut counted = stop(old)?;
-        if !has_chroot {
-            shop.locks.adopt_fence(&shop.pool, None).await?;
-        }
+        shop.locks.adopt_fence(&shop.pool, None).await?;
         let new = start("new")?;
         counted += stop(both)?;
-        if has_chroot {
-            shop.locks.adopt_fence(&shop.pool, None).await?;
-        }
         counted += stop(new)?;
         has_moved(&shop, &url, &storage.database, counted).await?;
     }
@@ -111,7 +106,6 @@ pub(crate) async fn child() -> Outcome {
         match release.as_str() {
             "old" => add(&old, 1).await?,
             "both" => add_under_both(&old, &new).await?,
-            "both unfenced" => add_under_both_unfenced(&old, &new).await?,
             _ => add(&new, 1).await?,
         }
         counted += 1;
@@ -129,25 +123,8 @@ async fn add(locks: &Locks, id: i64, #[tx] tx: &mut PgConnection) -> Result<(), 
     increment(tx).await
 }
 
-#[zk_lock(path = "/moved/1", timeout = "60s", locks = old, transactional)]
-async fn add_under_both(old: &Locks, new: &Locks, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
-    #[zk_lock(path = "/moved/1", timeout = "60s", locks = new, transactional(pool = outer))]
-    async fn inner(
-        new: &Locks,
-        outer: &mut PgConnection,
-        #[tx] tx: &mut PgConnection,
-    ) -> Result<(), Problem> {
-        increment(tx).await
-    }
-    inner(new, tx).await
-}
-
 #[zk_lock(path = "/moved/1", timeout = "60s", locks = old, transactional(unfenced))]
-async fn add_under_both_unfenced(
-    old: &Locks,
-    new: &Locks,
-    #[tx] tx: &mut PgConnection,
-) -> Result<(), Problem> {
+async fn add_under_both(old: &Locks, new: &Locks, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
     #[zk_lock(path = "/moved/1", timeout = "60s", locks = new, transactional(pool = outer, unfenced))]
     async fn inner(
         new: &Locks,

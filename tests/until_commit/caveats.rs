@@ -56,7 +56,9 @@ async fn a_lock_that_cannot_exclude_plain_guards_is_reported() -> Result<()> {
     locks.write("/guards/write").until_commit(&mut pool.begin().await?).await?;
     locks.mutex("/guards/elsewhere").until_commit(&mut postgres().await?.begin().await?).await?;
     assert_warnings("guards", &[]);
-    raw_sql("CREATE SCHEMA tenant").execute(&pool).await?;
+    let fence = zklock::fence_table_sql::<zklock::sqlx::Postgres>();
+    let tenant = format!("CREATE SCHEMA tenant; SET LOCAL search_path = tenant; {fence}");
+    raw_sql(zklock::sqlx::AssertSqlSafe(tenant)).execute(&pool).await?;
     let memory = Locks::builder("memory:").default_timeout(LONG).await?;
     for name in ["b", "c"] {
         list(name, 17).until_commit(&mut pool.begin().await?).await?;
@@ -66,7 +68,7 @@ async fn a_lock_that_cannot_exclude_plain_guards_is_reported() -> Result<()> {
         tenant.mutex(format!("/hidden-{name}/b")).until_commit(&mut tx).await?;
         assert_warnings(&format!("hidden-{name}"), &["`search_path`"]);
         tx.rollback().await?;
-        memory.write(format!("/guards/{name}")).until_commit(&mut pool.begin().await?).await?;
+        memory.write(format!("/guards/{name}")).until_commit(&mut postgres().await?.begin().await?).await?;
     }
     assert_warnings("guards", &["more than 16 paths", "admits readers"]);
     Ok(())

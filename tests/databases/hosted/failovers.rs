@@ -18,7 +18,9 @@ async fn connections_to_a_standby_leave_the_pool() -> Result<()> {
     let primary = Postgres::start().await?;
     let name = Proxy::start(primary.url()).await?;
     let pool = PgPool::connect(&name.url(&primary.url())).await?;
-    let (stored, other) = (connect(&pool).await?, in_memory(&pool).await?);
+    let stored = connect(&pool).await?;
+    let other =
+        zklock_fixtures::with_long_limits(&primary.url()).pool(pool.clone()).transaction_locks(false).await?;
     touch(&stored, 0, PATIENCE).await?;
     touch(&other, 1, PATIENCE).await?;
     let standby = Postgres::builder().standby_of(&primary.url()).start().await?;

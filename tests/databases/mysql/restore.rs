@@ -113,8 +113,8 @@ async fn calls_work_after_all_tables_were_emptied_or_dropped() -> Result<()> {
         for_all_tables(&url, statement).await?;
         pay_with_retries(&locks, id).await?;
         pay_with_retries(&locks, 0).await?;
-        let foreign =
-            "SELECT COUNT(*) FROM zklock_fence WHERE ensemble NOT IN (SELECT ensemble FROM zklock_server)";
+        let foreign = "SELECT COUNT(*) FROM zklock_fence \
+                       WHERE IF(path = 'floor:owner', writer, ensemble) NOT IN (SELECT ensemble FROM zklock_server)";
         assert_eq!(sql(&url, foreign).await?, "0", "{statement}");
     }
     Ok(())

@@ -105,22 +105,15 @@ mod mariadb {
     }
 
     #[tokio::test]
-    async fn g02_a_row_that_another_store_has_written_or_adopted_stays() -> Result<()> {
+    async fn g02_a_row_that_another_store_has_adopted_stays() -> Result<()> {
         let (url, pool, service) = open(5, "DO 0").await?;
         let other = patient("memory:").pool(pool.clone()).await?;
         assert!(is_created_ahead(&url, &service, "/adopted", &mut *pool.begin().await?).await?);
         other.adopt_fence(&pool, Some(&LockPath::new("/adopted")?)).await?;
-        assert!(is_created_ahead(&url, &other, "/kept", &mut *pool.begin().await?).await?);
-        other.adopt_fence(&pool, Some(&LockPath::new("/kept")?)).await?;
-        let mut tx = pool.begin().await?;
-        assert!(is_created_ahead(&url, &other, "/written", &mut tx).await?);
-        tx.commit().await?;
-        for path in ["/adopted", "/kept", "/written"] {
-            let own = service.mutex(path).transaction(nothing).await;
-            let joined = service.mutex(path).until_commit(&mut pool.begin().await?).await.map(drop);
-            for result in [own, joined] {
-                assert!(matches!(result, Err(Error::ForeignFence { .. })), "{path}: {result:?}");
-            }
+        let own = service.mutex("/adopted").transaction(nothing).await;
+        let joined = service.mutex("/adopted").until_commit(&mut pool.begin().await?).await.map(drop);
+        for result in [own, joined] {
+            assert!(matches!(result, Err(Error::ForeignFence { .. })), "{result:?}");
         }
         // After a move of all locks, the old store must not even delete an unused row.
         other.adopt_fence(&pool, None).await?;

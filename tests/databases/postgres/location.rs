@@ -84,7 +84,7 @@ async fn g01_a_running_service_keeps_its_tables_when_a_second_set_appears() -> O
     let options = PgPoolOptions::new().max_lifetime(Duration::from_secs(1));
     let hooked =
         Locks::database(hooked_pool(options, &network.url(&url), "SET search_path = app").await?).await?;
-    Locks::connect(&url).await?.close().await;
+    server.sql(&url, zklock::lock_tables_sql::<sqlx::Postgres>()).await?;
     assert_eq!(server.sql(&url, SCHEMAS).await?, "app public");
     let connects = network.count("zklock_server FOR UPDATE");
     wait_until(PATIENCE, "renewals of the connection", async || connects.seen() >= 3).await?;
@@ -100,20 +100,21 @@ async fn a_second_set_of_tables_is_logged() -> Outcome {
     let warnings = || log::lines_with(&["have their own lock tables", schema]).len();
     Locks::connect(&format!("{url}?options=-csearch_path%3D{schema}")).await?.close().await;
     assert_eq!(warnings(), 0);
+    server.sql(&url, zklock::lock_tables_sql::<sqlx::Postgres>()).await?;
     Locks::connect(&url).await?.close().await;
     assert_eq!(warnings(), 1);
     Ok(())
 }
 
 #[tokio::test]
-async fn tables_that_only_a_hook_finds_are_logged() -> Outcome {
-    log::start();
+async fn g01_tables_that_only_a_hook_finds_get_no_second_set() -> Outcome {
     let (server, url) = database().await?;
     let schema = name_of(&url);
     server.sql(&url, &format!("CREATE SCHEMA {schema}")).await?;
     Locks::connect(&format!("{url}?options=-csearch_path%3D{schema}")).await?.close().await;
     with_hook(&url, &format!("SET search_path = {schema}")).await?.close().await;
-    assert!(!log::lines_with(&["hook selects the schema", schema]).is_empty());
+    assert!(matches!(Locks::connect(&url).await, Err(zklock::Error::Config { .. })));
+    assert_eq!(server.sql(&url, SCHEMAS).await?, schema);
     Ok(())
 }
 
@@ -174,8 +175,10 @@ async fn g01_roles_with_their_own_schemas_lose_no_update() -> Outcome {
     let mut services = Vec::new();
     for role in ["a", "b"].map(|suffix| format!("{}_{suffix}", name_of(&url))) {
         server.sql(&url, &format!("CREATE ROLE {role} LOGIN; CREATE SCHEMA AUTHORIZATION {role}")).await?;
-        let pool = PgPool::connect(&url.replace("postgres@", &format!("{role}@"))).await?;
-        services.push(Locks::database(pool).await?);
+        let login = url.replace("postgres@", &format!("{role}@"));
+        server.sql(&login, zklock::lock_tables_sql::<sqlx::Postgres>()).await?;
+        server.sql(&login, zklock::fence_table_sql::<sqlx::Postgres>()).await?;
+        services.push(Locks::database(PgPool::connect(&login).await?).await?);
     }
     let mut calls = JoinSet::new();
     for locks in services.iter().cycle().take(60) {

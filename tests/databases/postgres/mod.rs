@@ -4,6 +4,7 @@
 mod function;
 mod holders;
 mod location;
+mod new_tables;
 mod outage;
 mod paused;
 mod restore;

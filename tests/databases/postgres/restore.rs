@@ -118,7 +118,8 @@ async fn a_queued_call_creates_no_fence_row_after_the_tables_were_emptied() -> O
     let (_, emptied) = tokio::join!(touch_queued(&locks, 2), empty);
     emptied?;
     let foreign = "SELECT count(*) FROM zklock_fence \
-                   WHERE ensemble NOT IN (SELECT uuid_send(ensemble) FROM zklock_server)";
+                   WHERE CASE path WHEN 'floor:owner' THEN writer ELSE ensemble END \
+                   NOT IN (SELECT uuid_send(ensemble) FROM zklock_server)";
     assert_eq!(server.sql(&url, foreign).await?, "0");
     succeeds(async || touch_queued(&locks, 2).await).await
 }
@@ -192,7 +193,7 @@ async fn new_paths_work_after_the_tables_were_emptied_or_dropped() -> Outcome {
     let (server, url) = database().await?;
     let locks = Locks::database(PgPool::connect(&url).await?).await?;
     let changes = [
-        "DELETE FROM zklock_server",
+        "DELETE FROM zklock_fence; DELETE FROM zklock_server",
         "TRUNCATE zklock_fence, zklock_server, zklock_run, zklock_session, zklock_line",
         "DROP SCHEMA public CASCADE; CREATE SCHEMA public",
     ];

@@ -26,9 +26,7 @@ impl Shop {
         let text = format!(
             "CREATE ROLE API LOGIN; CREATE ROLE WORKER LOGIN; ALTER ROLE API SET search_path = billing, public; \
              CREATE SCHEMA billing AUTHORIZATION API; GRANT CREATE ON SCHEMA public TO PUBLIC; \
-             CREATE TABLE ledger (number int); GRANT ALL ON ledger TO PUBLIC; \
-             ALTER DEFAULT PRIVILEGES FOR ROLE API, WORKER GRANT ALL ON TABLES TO PUBLIC; \
-             ALTER DEFAULT PRIVILEGES FOR ROLE API, WORKER GRANT ALL ON SEQUENCES TO PUBLIC; {setup}"
+             CREATE TABLE ledger (number int); GRANT ALL ON ledger TO PUBLIC; {setup}"
         );
         let text = text.replace("API", &format!("{name}_api")).replace("WORKER", &format!("{name}_worker"));
         server.sql(&url, &text.replace("SHOP", name)).await?;
@@ -42,6 +40,18 @@ impl Shop {
 
     async fn start(&self, role: &str) -> Outcome<Locks> {
         Ok(Locks::database(self.pool(role).await?).await?)
+    }
+
+    /// Creates all tables in `schema`, and lets both roles use them.
+    async fn migrate(&self, schema: &str) -> Outcome {
+        let text = format!(
+            "SET search_path = {schema}; {} {}; {}; GRANT ALL ON ALL TABLES IN SCHEMA {schema} TO PUBLIC; \
+             GRANT ALL ON ALL SEQUENCES IN SCHEMA {schema} TO PUBLIC",
+            zklock::lock_tables_sql::<sqlx::Postgres>(),
+            zklock::fence_table_sql::<sqlx::Postgres>(),
+            zklock::once_table_sql::<sqlx::Postgres>(),
+        );
+        self.sql(&text).await.map(drop)
     }
 
     async fn sql(&self, text: &str) -> Outcome<String> {
@@ -69,8 +79,9 @@ async fn pay_all(locks: &Locks, count: usize, #[tx] tx: &mut PgConnection) -> Ou
 
 async fn two_sets_of_tables_lose_no_update(setup: &str) -> Outcome {
     let shop = Shop::create(setup).await?;
+    shop.migrate("billing").await?;
+    shop.migrate("public").await?;
     let services = [shop.start("api").await?, shop.start("worker").await?];
-    // This creates a fence table in `public`, which is on the search path of `api` too.
     pay(&services[1], 100).await?;
     let mut calls = JoinSet::new();
     for (key, locks) in services.iter().cycle().take(30).cloned().enumerate() {
@@ -108,7 +119,10 @@ async fn g01_two_sets_of_tables_lose_no_update_without_the_function() -> Outcome
 async fn g14_services_that_share_the_lock_tables_share_their_keys() -> Outcome {
     for setup in ["", "REVOKE CREATE ON SCHEMA public FROM PUBLIC; GRANT CREATE ON SCHEMA public TO WORKER"] {
         let shop = Shop::create(setup).await?;
-        let (worker, api) = (shop.start("worker").await?, shop.start("api").await?);
+        let worker = shop.start("worker").await?;
+        shop.sql("GRANT ALL ON ALL TABLES IN SCHEMA public TO PUBLIC; GRANT ALL ON zklock_ticket TO PUBLIC")
+            .await?;
+        let api = shop.start("api").await?;
         assert_eq!([pay(&api, 7).await?, pay(&worker, 7).await?], [1, 1], "{setup}");
         assert_eq!(shop.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'billing'").await?, "0");
     }
@@ -124,6 +138,7 @@ async fn g14_tables_of_an_earlier_release_take_precedence_and_are_logged() -> Ou
          SET ROLE API; SET search_path = SHOP; {tables}"
     );
     let shop = Shop::create(&setup).await?;
+    shop.migrate("public").await?;
     let (worker, api) = (shop.start("worker").await?, shop.start("api").await?);
     pay(&api, 7).await?;
     let schema = name_of(&shop.url);
@@ -135,7 +150,8 @@ async fn g14_tables_of_an_earlier_release_take_precedence_and_are_logged() -> Ou
 
 #[tokio::test]
 async fn g14_tenants_with_a_schema_each_have_their_own_keys() -> Outcome {
-    let setup = "CREATE SCHEMA other AUTHORIZATION WORKER; ALTER ROLE WORKER SET search_path = other, public; \
+    let setup = "CREATE SCHEMA other AUTHORIZATION WORKER; ALTER ROLE WORKER SET search_path = other; \
+                 CREATE TABLE other.ledger (number int); GRANT ALL ON other.ledger TO WORKER; \
                  SET ROLE API; CREATE TABLE billing.ledger AS SELECT 1 AS number";
     let shop = Shop::create(setup).await?;
     let (one, other) = (shop.start("api").await?, shop.start("worker").await?);
@@ -160,6 +176,8 @@ async fn nightly(locks: Locks, #[tx] tx: &mut PgConnection) -> Outcome {
 #[tokio::test]
 async fn tenants_with_a_lock_store_each_do_not_wait_for_each_other() -> Outcome {
     let shop = Shop::create("").await?;
+    let fence = zklock::fence_table_sql::<sqlx::Postgres>();
+    shop.sql(&format!("{fence}; SET search_path = billing; {fence}; GRANT ALL ON zklock_fence, public.zklock_fence TO PUBLIC")).await?;
     let folder = tempfile::tempdir()?;
     let mut tenants = Vec::new();
     for role in ["api", "worker"] {

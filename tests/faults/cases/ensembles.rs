@@ -47,6 +47,9 @@ async fn g02_after_a_wipe_nothing_is_written_until_the_rows_are_adopted() -> Out
     assert_eq!(soon("an answer", other.locks.adopt_fence(&other.pool, Some(&elsewhere))).await?, 0);
     assert_foreign(soon("a refusal", other.write(2, Then::Return)).await);
     assert_eq!(soon("the adoption", other.locks.adopt_fence(&other.pool, Some(&path))).await?, 1);
+    // The table itself still belongs to the wiped store.
+    assert_foreign(soon("a refusal", other.write(2, Then::Return)).await);
+    assert_eq!(soon("the adoption", other.locks.adopt_fence(&other.pool, None)).await?, 0);
     soon("a call", other.write(3, Then::Return)).await?;
     soon("a call", shop.write(4, Then::Return)).await?;
     assert!(!shop.is_written(2).await?);

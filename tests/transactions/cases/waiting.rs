@@ -67,6 +67,7 @@ async fn g10_a_transaction_locks_a_path_again_while_another_call_waits() -> Outc
 async fn g10_a_transaction_locks_a_path_again_on_zookeeper() -> Outcome {
     let (site, chroot) = (Site::open(4).await?, chroot().await?);
     let locks = Locks::builder(&chroot.url()).pool(site.pool.clone()).await?;
+    locks.adopt_fence(&site.pool, None).await?;
     lock_twice_while_another_call_waits(&site, &locks).await
 }
 

@@ -104,6 +104,27 @@ async fn missing_rights_on_the_fence_and_once_tables_are_reported(store: Store) 
     assert!(!findings(&site, &url).await.iter().any(|line| line.contains("table-rights")));
 }
 
+#[tokio::test]
+async fn the_roles_that_can_use_the_tables_are_named() {
+    let store = Store::Postgres;
+    let site = Site::new(store).await;
+    sql(store, &site, &finish(site.zklock("schema")).await.expect_code(0).stdout).await;
+    assert!(!findings(&site, &site.url).await.iter().any(|line| line.contains("table-access")));
+
+    sql(store, &site, "GRANT SELECT ON zklock_once TO PUBLIC; GRANT SELECT ON zklock_line TO pg_monitor")
+        .await;
+    let expected = [
+        "warning table-access: every role can use public.zklock_once",
+        "note table-access: besides their owner, these roles can use zklock's tables: pg_monitor",
+    ];
+    expect(&findings(&site, &site.url).await, &expected);
+
+    let report = finish(site.zklock("doctor")).await.stdout;
+    let revoke: String = report.lines().filter(|line| line.trim_start().starts_with("REVOKE")).collect();
+    sql(store, &site, &revoke).await;
+    assert!(!findings(&site, &site.url).await.iter().any(|line| line.contains("every role")));
+}
+
 async fn a_locked_table_is_named(store: Store) {
     let site = Site::new(store).await;
     sql(store, &site, &finish(site.zklock("schema")).await.expect_code(0).stdout).await;

@@ -62,12 +62,12 @@ database_tests!(sqlite, Sqlite, Sqlite, SqliteConnection);
 
 on_every_store!(doctor_finds_foreign_fence_rows_and_adopt_takes_them_over);
 
-/// Moves the locks from memory to `store`. If the store is an SQL database, the fence table is in
+/// Moves the locks from a file of SQLite to `store`. If the store is an SQL database, the fence table is in
 /// that database. Otherwise, the table is in PostgreSQL.
 async fn doctor_finds_foreign_fence_rows_and_adopt_takes_them_over(store: Store) {
     let mut site = Site::new(store).await;
     if store == Store::ZooKeeper {
-        // A chroot is part of the key of a fence row, so the two stores would not share any rows.
+        // A chroot is part of the key of a fence row, so `--path` would not find the old store's row.
         site.url = ZooKeeper::shared().await.unwrap().url();
     }
     let (database, option) = match store {
@@ -92,7 +92,8 @@ async fn doctor_finds_foreign_fence_rows_and_adopt_takes_them_over(store: Store)
         Store::Sqlite => write_to_sqlite(locks, id).await,
         _ => write_to_postgres(locks, id).await,
     };
-    let (old, new) = (connect("memory:").await, connect(&site.url).await);
+    let elsewhere = Site::new(Store::Sqlite).await;
+    let (old, new) = (connect(&elsewhere.url).await, connect(&site.url).await);
     for id in 1..=3 {
         write(&old, id).await.unwrap();
     }
@@ -115,7 +116,6 @@ async fn doctor_finds_foreign_fence_rows_and_adopt_takes_them_over(store: Store)
     let mut terminal = Terminal::start(&site, &format!(r#""$ZKLOCK" adopt --path /orders/1 {option}"#));
     terminal.press("y\n");
     terminal.expect("1 row adopted").await;
-    write(&new, 1).await.unwrap();
     assert!(matches!(write(&new, 2).await, Err(Error::ForeignFence { .. })));
 
     let adopted = finish(site.zklock(&format!("adopt --yes --json {option}"))).await.expect_code(0);

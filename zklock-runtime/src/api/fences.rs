@@ -57,9 +57,9 @@ impl Locks {
         deleted.map_err(failed)
     }
 
-    /// Transfers fence rows that were written under other ensembles to this one, and returns the
-    /// number of transferred rows. Transactions on these paths then no longer fail with
-    /// [`Error::ForeignFence`]. With `Some(path)`, only that path's row is transferred.
+    /// Transfers the fence table and the rows of other ensembles to this one, and returns the number
+    /// of transferred rows. Transactions then no longer fail with [`Error::ForeignFence`]. With
+    /// `Some(path)`, only that path's row is transferred, which helps only the table's owner.
     ///
     /// Use this method only when no process uses the other ensembles any more, for example after
     /// the lock store's data was wiped, or after the locks moved to another store or away from
@@ -104,7 +104,9 @@ impl Locks {
     ) -> Result<u64, Error> {
         let ensemble = self.store().ensemble(Tick::now() + WAIT).await?;
         let key = path.map(|path| self.store().fence_key(path));
-        transaction::adopt(pool, ensemble, key.as_deref()).await.map_err(failed)
+        let adopted = transaction::adopt(pool, ensemble, key.as_deref()).await;
+        self.databases().pool_states().of(pool).owners.forget(transaction::OWN_TABLE);
+        adopted.map_err(failed)
     }
 }
 

@@ -37,6 +37,7 @@ pub(crate) mod pg {
     pub(crate) const UNKNOWN_PREPARED_STATEMENT: &str = "26000";
     #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_SAVEPOINT: &str = "3B001";
+    pub(crate) const DUPLICATE_TABLE: &str = "42P07";
     pub(crate) const UNKNOWN_SCHEMA: &str = "3F000";
     #[cfg(feature = "postgres")]
     pub(crate) const SERIALIZATION_FAILURE: &str = "40001";

@@ -33,9 +33,18 @@ impl Locks {
             Health::Closed
         } else if self.is_stopping() {
             Health::ShuttingDown
+        } else if self.is_refused_by_fence() {
+            Health::ForeignFence
         } else {
             self.store().health()
         }
+    }
+
+    fn is_refused_by_fence(&self) -> bool {
+        #[cfg(feature = "sqlx")]
+        return self.databases().pool_states().is_store_refused();
+        #[cfg(not(feature = "sqlx"))]
+        false
     }
 
     /// Notifies the observer if the health has changed since the last report.
@@ -53,7 +62,7 @@ impl Locks {
 
         self.report_health();
         if self.store().health().is_ready() && self.store().lease().is_none() {
-            // The memory store has no session, so its state cannot change.
+            // The memory store has no session that could change its state.
             return;
         }
 

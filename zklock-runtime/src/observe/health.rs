@@ -16,6 +16,10 @@ pub enum Health {
     /// The connection to the lock store has failed, heartbeats are no longer acknowledged, or the store
     /// keeps rejecting new lock requests. zklock keeps trying.
     Disconnected,
+    /// The database's fence table belongs to another lock store, and a call has failed with
+    /// [`Error::ForeignFence`](crate::Error::ForeignFence). The state ends soon after the table has been adopted
+    /// for this store. If zklock has no pool for that database, it ends only with the next call.
+    ForeignFence,
     /// [`shutdown`](crate::Locks::shutdown) has been called, and running calls are finishing.
     ShuttingDown,
     /// The `Locks` has been closed.
@@ -35,6 +39,7 @@ impl fmt::Display for Health {
             Self::Connecting => "connecting",
             Self::Ready => "ready",
             Self::Disconnected => "disconnected",
+            Self::ForeignFence => "foreign fence",
             Self::ShuttingDown => "shutting down",
             Self::Closed => "closed",
         })

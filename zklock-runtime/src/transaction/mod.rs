@@ -68,6 +68,7 @@ pub(crate) use self::{
     },
     pool::{
         databases::Databases,
+        owners::OWN_TABLE,
         state::pool_id,
         test_transaction::{OuterConnection, WeakTestTransaction},
     },

@@ -55,6 +55,36 @@ async fn g02_the_fence_rows_of_the_previous_release_are_taken_over() -> Outcome 
     is_adopted::<old::OnMariaDb, new::OnMariaDb>(&url, &mariadb().await?).await
 }
 
+#[tokio::test]
+async fn g02_the_owner_of_a_fence_table_survives_the_maintenance_of_the_previous_release() -> Outcome {
+    async fn check<Old: Service, New: Service>(locks: &str, database: &str) -> Outcome {
+        let old = counter::<Old>(locks, database).await?;
+        soon("a count by the old version", old.count(FairLockAndFence, "one")).await?;
+
+        // The rows of the old version refuse another store before any process has named the owner.
+        let stranger = New::open(database, database, 1).await?;
+        assert_eq!(stranger.count(FairLockAndFence, "one").await.unwrap_err().kind, "foreign fence");
+        let new = New::open(locks, database, 1).await?;
+        soon("a count by the new version", new.count(FairLockAndFence, "one")).await?;
+
+        // `clean_fence` deletes by the same statements as the sweep.
+        assert_eq!((old.adopt_fence().await?, old.clean_fence().await?), (0, 1));
+        assert_eq!(new.number("SELECT count(*) FROM zklock_fence WHERE path = 'floor:owner'").await?, 1);
+        assert_eq!(stranger.count(FairLockAndFence, "one").await.unwrap_err().kind, "foreign fence");
+
+        soon("a count by the old version", old.count(FairLockAndFence, "one")).await?;
+        assert_eq!(new.number("SELECT value FROM counter").await?, 3);
+        tokio::join!(old.close(), new.close(), stranger.close());
+        Ok(())
+    }
+
+    let locks = &format!("{}/owner", ZooKeeper::shared().await?.url());
+    let folder = Folder::create("released")?;
+    check::<old::OnPostgres, new::OnPostgres>(locks, &postgres().await?).await?;
+    check::<old::OnMariaDb, new::OnMariaDb>(locks, &mariadb().await?).await?;
+    check::<old::OnSqlite, new::OnSqlite>(locks, &sqlite(&folder)).await
+}
+
 async fn is_taken_over<Old: Service, New: Service>(locks: &str, database: &str) -> Outcome {
     let last_token = store_rows::<Old>(locks, database).await?;
     continue_from_rows::<New>(locks, database, last_token).await
@@ -80,7 +110,7 @@ async fn store_rows<Old: Service>(locks: &str, database: &str) -> Outcome<(Strin
 async fn continue_from_rows<New: Service>(locks: &str, database: &str, before: (String, String)) -> Outcome {
     const ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE '/%' OR path LIKE 'sha256:%'";
     const DIGESTS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'sha256:%'";
-    const FLOORS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'floor:%'";
+    const FLOORS: &str = "SELECT count(*) FROM zklock_fence WHERE path LIKE 'floor:%' AND path <> 'floor:owner'";
 
     let new = New::open(locks, database, 1).await?;
     assert_eq!((new.number(ROWS).await?, new.number(FLOORS).await?), (2, 1), "the old rows are missing");
@@ -104,7 +134,7 @@ async fn continue_from_rows<New: Service>(locks: &str, database: &str, before: (
     Ok(())
 }
 
-/// The old version locked in memory. The new version locks in `locks` and adopts the fence rows,
+/// The old version locked in memory. The new version locks in `locks` and takes the fence rows over,
 /// after which the fence must refuse the old version.
 async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str) -> Outcome {
     let old = counter::<Old>("memory:", database).await?;
@@ -112,8 +142,6 @@ async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str) -> 
         soon("a count by the old version", old.count(FairLockAndFence, name)).await?;
     }
     let new = New::open(locks, database, 1).await?;
-    assert_eq!(new.count(FairLockAndFence, "one").await.unwrap_err().kind, "foreign fence");
-    assert_eq!(new.adopt_fence().await?, 2);
     soon("a count by the new version", new.count(FairLockAndFence, "one")).await?;
     assert_eq!(old.count(FairLockAndFence, "another").await.unwrap_err().kind, "foreign fence");
     // The fence also refuses the old version on a path that had no row.

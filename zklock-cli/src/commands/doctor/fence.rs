@@ -1,4 +1,4 @@
-//! Finds the fence rows that belong to another lock store, or are ahead of a restored one.
+//! Finds a fence table or rows that belong to another lock store, or rows that are ahead of a restored one.
 
 use std::error::Error;
 
@@ -14,13 +14,13 @@ use super::{
 };
 use crate::store::{Database, Dialect, Store};
 
-const ADOPT_THEM: &str = "Transactions on those paths fail with `ForeignFence`. If the locks have moved to this \
+const ADOPT_THEM: &str = "Transactions fail with `ForeignFence`. If the locks have moved to this \
                           store for good, stop every process that uses the old store, and run `zklock adopt` with \
                           the same options as this command. If they have not moved, read \"Restoring and moving\" \
                           in the manual.";
 
 /// An adoption through one chroot would shut out the chroots that have another id.
-const ADOPT_ON_ZOOKEEPER: &str = "Transactions on those paths fail with `ForeignFence`. If the locks have moved to \
+const ADOPT_ON_ZOOKEEPER: &str = "Transactions fail with `ForeignFence`. If the locks have moved to \
     this ensemble for good, stop every process that uses the old store, and run `zklock adopt` with the same \
     options as this command. If several chroots use this database, first stop their services and delete the copy \
     of `_c_zklock_ensemble` in each chroot. \"Restoring and moving\" in the manual has the commands.";
@@ -34,8 +34,8 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
     let Some(searched) = database.or(own.as_ref()) else { return };
     super::privileges::check(report, searched).await;
 
-    let counts = match count_rows_by_store(searched).await {
-        Ok(counts) => counts,
+    let Contents { owner, counts } = match read_table(searched).await {
+        Ok(contents) => contents,
         // A service without transactions has no fence table.
         Err(error) if is_missing_table(&error) && database.is_none() => return,
         Err(error) if database.is_none() => return report.skipped("foreign-fence", Cause::new(error)),
@@ -57,32 +57,43 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
         report.add(Level::Note, "ensemble-id", "the chroot's id differs from the root's", advice);
     }
 
-    let (ours, foreign): (Vec<_>, Vec<_>) =
-        counts.iter().partition(|row| ids.iter().any(|id| row[0].eq_ignore_ascii_case(id)));
+    let is_ours = |id: &String| ids.iter().any(|ours| id.eq_ignore_ascii_case(ours));
+    let (ours, foreign): (Vec<_>, Vec<_>) = counts.iter().partition(|row| is_ours(&row[0]));
     if let Some(url) = store.url().ok().filter(|url| super::is_zookeeper(url))
         && let Some(token) = ours.iter().map(|row| &row[2]).max()
     {
         super::zookeeper::check_restore(report, url, token).await;
     }
 
-    match foreign.iter().filter_map(|row| row[1].parse::<u64>().ok()).sum::<u64>() {
-        0 => report.add(Level::Ok, "foreign-fence", "no fence row belongs to another lock store", ""),
-        rows => {
-            let message = format!("fence rows that belong to another lock store: {rows}");
-            let is_zookeeper = store.url().is_ok_and(super::is_zookeeper);
-            let advice = if is_zookeeper { ADOPT_ON_ZOOKEEPER } else { ADOPT_THEM };
-            report.add(Level::Warning, "foreign-fence", message, advice);
+    // The first store that claims the table takes over the rows of `memory:`, whose id is all zeros.
+    let refusing =
+        foreign.iter().filter(|row| !owner.is_empty() || row[0].bytes().any(|digit| digit != b'0'));
+    let message = match refusing.filter_map(|row| row[1].parse::<u64>().ok()).sum::<u64>() {
+        0 if owner.is_empty() || owner.iter().any(is_ours) => {
+            return report.add(Level::Ok, "foreign-fence", "no fence row belongs to another lock store", "");
         }
-    }
+        0 => "the fence table belongs to another lock store".to_owned(),
+        rows => format!("fence rows that belong to another lock store: {rows}"),
+    };
+    let is_zookeeper = store.url().is_ok_and(super::is_zookeeper);
+    let advice = if is_zookeeper { ADOPT_ON_ZOOKEEPER } else { ADOPT_THEM };
+    report.add(Level::Warning, "foreign-fence", message, advice);
 }
 
-/// Returns the id of each lock store in the fence table, with its number of rows and its highest
-/// token. The id and the token are in hexadecimal.
-async fn count_rows_by_store(database: &Database) -> sqlx::Result<Vec<Vec<String>>> {
-    async fn count(
+/// What a fence table says about its lock stores. Ids and tokens are in hexadecimal.
+struct Contents {
+    /// The ids of the store that owns the table, if any. ZooKeeper can have two.
+    owner: Vec<String>,
+    /// The id of each store, with its number of rows and its highest token.
+    counts: Vec<Vec<String>>,
+}
+
+async fn read_table(database: &Database) -> sqlx::Result<Contents> {
+    async fn read(
         mut connection: impl Connection + Query,
-        [id, token]: [&str; 2],
-    ) -> sqlx::Result<Vec<Vec<String>>> {
+        hex: fn(&str) -> String,
+    ) -> sqlx::Result<Contents> {
+        let [id, token, writer, attempt] = ["ensemble", "token", "writer", "attempt"].map(hex);
         // A token of only ones marks a store whose rows were adopted, and comes from no holder. An
         // unused row fails no call, because the next holder deletes it.
         let query = format!(
@@ -90,21 +101,22 @@ async fn count_rows_by_store(database: &Database) -> sqlx::Result<Vec<Vec<String
              MAX(CASE WHEN LOWER({token}) LIKE 'ffff%' THEN '' ELSE {token} END) \
              FROM zklock_fence GROUP BY 1 LIMIT 1000"
         );
-        let rows = connection.rows(&query).await;
+        let counts = connection.rows(&query).await;
+        let owner = format!("SELECT {writer}, {attempt} FROM zklock_fence WHERE path = 'floor:owner'");
+        let owner = connection.rows(&owner).await;
         let _ = connection.close().await;
-        rows
+        Ok(Contents { counts: counts?, owner: owner?.concat() })
     }
 
     let url = &database.url;
     match database.dialect {
         Dialect::Postgres => {
-            count(PgConnection::connect(url).await?, ["encode(ensemble, 'hex')", "encode(token, 'hex')"])
-                .await
+            read(PgConnection::connect(url).await?, |column| format!("encode({column}, 'hex')")).await
         }
-        Dialect::Mysql => count(mysql::connect(url).await?, ["HEX(ensemble)", "HEX(token)"]).await,
+        Dialect::Mysql => read(mysql::connect(url).await?, |column| format!("HEX({column})")).await,
         Dialect::Sqlite => {
             let options = url.parse::<SqliteConnectOptions>()?.read_only(true).create_if_missing(false);
-            count(options.connect().await?, ["hex(ensemble)", "hex(token)"]).await
+            read(options.connect().await?, |column| format!("hex({column})")).await
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Checks the privileges on the tables that transactions write: `zklock_fence` and `zklock_once`.
+//! Checks the privileges on the tables that transactions write: `zklock_fence` and `zklock_once`. On
+//! PostgreSQL, this also shows who else can use any table of zklock.
 
 use zklock::sqlx::{self, Connection, PgConnection};
 
@@ -10,6 +11,7 @@ use super::{
 use crate::store::{Database, Dialect};
 
 const CHECK: &str = "table-rights";
+const ACCESS_CHECK: &str = "table-access";
 
 /// Each table, with the option of the attribute that needs it.
 const TABLES: [(&str, &str); 2] = [("zklock_fence", "transactional"), ("zklock_once", "once")];
@@ -38,7 +40,39 @@ async fn check_postgres(report: &mut Report, url: &str) -> sqlx::Result<()> {
             report_lack(report, table, option, rights, grant);
         }
     }
+    report_other_roles(report, &mut connection).await?;
     connection.close().await
+}
+
+/// Names the roles other than the owner that can use zklock's tables, which default privileges may have granted.
+async fn report_other_roles(report: &mut Report, connection: &mut PgConnection) -> sqlx::Result<()> {
+    let query = "SELECT coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC') AS role, string_agg(name, ', ' ORDER BY name) \
+                 FROM (SELECT DISTINCT grantee, format('%s.%I', relnamespace::regnamespace, relname) AS name \
+                 FROM pg_class, aclexplode(relacl) \
+                 WHERE relname ~ '^zklock_' AND pg_table_is_visible(oid) AND grantee <> relowner) granted \
+                 GROUP BY grantee ORDER BY role";
+
+    let mut roles = Vec::new();
+    for row in connection.rows(query).await? {
+        let [role, tables] = &row[..] else { continue };
+        if role == "PUBLIC" {
+            let advice = format!(
+                "Any login may be able to read stored results or delete locks. Grant the tables to the roles of your \
+                 services, and then run this as their owner:\nREVOKE ALL ON {tables} FROM PUBLIC;"
+            );
+            report.add(Level::Warning, ACCESS_CHECK, format_args!("every role can use {tables}"), &advice);
+        } else {
+            roles.push(role.clone());
+        }
+    }
+
+    if !roles.is_empty() {
+        let message =
+            format!("besides their owner, these roles can use zklock's tables: {}", roles.join(", "));
+        let advice = "Only services and operators need that access. Revoke it from the role of a public API.";
+        report.add(Level::Note, ACCESS_CHECK, message, advice);
+    }
+    Ok(())
 }
 
 async fn check_mysql(report: &mut Report, url: &str) -> sqlx::Result<()> {

@@ -3,18 +3,22 @@
 //! Normally the first call that needs one of these tables creates it. Its role may not be allowed to
 //! create tables beside the lock tables, and would then use a schema that other roles do not search.
 
-use super::{connection::Connection, statements};
+use super::{connection::Connection, new_tables::owner_only, statements};
 
-pub(crate) const FENCE_TABLE: &str = r#"CREATE TABLE IF NOT EXISTS zklock_fence (
+pub(crate) const FENCE_TABLE: &str = owner_only!(
+    r#"CREATE TABLE IF NOT EXISTS zklock_fence (
     path text COLLATE "C" PRIMARY KEY,
     ensemble bytea NOT NULL,
     token bytea NOT NULL,
     attempt bytea NOT NULL,
     writer bytea NOT NULL,
     updated_at timestamptz NOT NULL DEFAULT now()
-) WITH (fillfactor = 50)"#;
+) WITH (fillfactor = 50);
+"#
+);
 
-pub(crate) const ONCE_TABLE: &str = r#"CREATE TABLE IF NOT EXISTS zklock_once (
+pub(crate) const ONCE_TABLE: &str = owner_only!(
+    r#"CREATE TABLE IF NOT EXISTS zklock_once (
     template text COLLATE "C" NOT NULL,
     once_key text COLLATE "C" NOT NULL,
     function_name text NOT NULL,
@@ -25,7 +29,9 @@ pub(crate) const ONCE_TABLE: &str = r#"CREATE TABLE IF NOT EXISTS zklock_once (
     expires_at timestamptz,
     PRIMARY KEY (template, once_key)
 );
-CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WHERE expires_at IS NOT NULL"#;
+CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WHERE expires_at IS NOT NULL;
+"#
+);
 
 /// Selects a row if another service seems to have a schema of its own, and the database has no other
 /// tables of zklock. A new table could hide an existing one on some search path.

@@ -15,6 +15,8 @@ SELECT
         )
     ) AS without_policy,
     coalesce(has_schema_privilege(current_schema(), 'CREATE'), false) AS may_create,
+    quote_ident(current_schema()) AS first_schema,
+    current_setting('search_path') AS search_path,
     coalesce(
         has_function_privilege(to_regprocedure('pg_notify(text, text)'), 'EXECUTE')
         AND has_function_privilege(to_regprocedure('pg_notification_queue_usage()'), 'EXECUTE'), false
@@ -22,7 +24,7 @@ SELECT
     EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass('zklock_server')) AS has_index,
     (SELECT string_agg(relnamespace::regnamespace::text, ', ') FROM (
         SELECT relnamespace FROM pg_class
-        WHERE relname = 'zklock_server' AND oid <> to_regclass('zklock_server') LIMIT 10
+        WHERE relname = 'zklock_server' AND relpersistence <> 't' AND oid IS DISTINCT FROM to_regclass('zklock_server') LIMIT 10
     ) other) AS other_schemas,
     (SELECT min(extname::text) FROM pg_extension WHERE extname IN ('bdr', 'pgactive', 'spock')) AS cluster_extension,
     current_setting('ssl', true) IS NOT DISTINCT FROM 'on' AS offers_tls,
@@ -34,7 +36,7 @@ SELECT
 FROM (VALUES
     (1, 'zklock_server', '{SELECT, INSERT, UPDATE}'::text[], '{}'::text[]),
     (2, 'zklock_run', '{SELECT, INSERT, DELETE}', '{}'),
-    (3, 'zklock_session', '{SELECT, INSERT, UPDATE}', '{DELETE}'),
+    (3, 'zklock_session', '{SELECT, INSERT, UPDATE, DELETE}', '{}'),
     (4, 'zklock_line', '{SELECT, INSERT, UPDATE, DELETE}', '{}'),
     (5, 'zklock_ticket', '{USAGE}', '{}'),
     (6, 'zklock_permits', '{}', '{SELECT, INSERT, UPDATE, DELETE}'),

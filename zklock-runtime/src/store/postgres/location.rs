@@ -11,7 +11,12 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, Connection as _, Row, postgres::PgRow, raw_sql};
 use tokio::time::timeout;
 
-use super::{Postgres, TABLES, connection::Connection, statements};
+use super::{
+    Postgres, TABLES,
+    connection::Connection,
+    new_tables::{check_single, is_fixed_to, refusal},
+    statements,
+};
 use crate::{
     boxed::boxed,
     error::{
@@ -33,11 +38,12 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY; SET LOCAL 
 
 const INVENTORY: &str = include_str!("inventory.sql").trim_ascii_end();
 
-/// Selects the two fields of [`Place`].
+/// Selects the fields of [`Place`].
 const PLACE: &str = "SELECT format('SET LOCAL ROLE %I; SET LOCAL search_path = %s; ', current_user, coalesce(\
      (SELECT string_agg(quote_ident(name), ', ' ORDER BY nth) FROM unnest(current_schemas(false)) \
      WITH ORDINALITY path(name, nth)), quote_literal(''))), \
-     (SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('zklock_server')); ";
+     (SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('zklock_server')), \
+     current_setting('search_path'); ";
 
 /// The time limit for a connection that is opened only to decide whether to log a warning.
 const WARNING_TIMEOUT: Duration = Duration::from_millis(500);
@@ -58,12 +64,14 @@ struct Place {
     settings: String,
     /// The schema in which the connection finds `zklock_server`.
     schema: Option<String>,
+    /// The setting as it was written, whereas `settings` names only the schemas that exist.
+    search_path: String,
 }
 
 impl Place {
     fn read(rows: &[PgRow]) -> sqlx::Result<Self> {
         let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
-        Ok(Self { settings: row.try_get(0)?, schema: row.try_get(1)? })
+        Ok(Self { settings: row.try_get(0)?, schema: row.try_get(1)?, search_path: row.try_get(2)? })
     }
 }
 
@@ -83,6 +91,9 @@ pub(super) struct Inventory {
     without_policy: Option<String>,
     pub(super) may_notify: bool,
     may_create: bool,
+    /// The quoted schema in which new tables would be created.
+    first_schema: Option<String>,
+    search_path: String,
     /// Whether `zklock_server` has its primary key. A missing key suggests that a dump is being
     /// restored, because a restore adds the keys last.
     pub(super) has_index: bool,
@@ -94,6 +105,23 @@ pub(super) struct Inventory {
     offers_tls: bool,
     pub(super) is_read_only_by_default: bool,
     pub(super) has_transaction_timeout: bool,
+}
+
+impl Inventory {
+    /// Returns whether the search path is fixed to the schema of new tables, which allows a second set of them.
+    fn is_fixed(&self) -> bool {
+        self.first_schema.as_ref().is_some_and(|schema| is_fixed_to(&self.search_path, schema))
+    }
+
+    /// Returns the error for creating the lock tables, if they would be a second set.
+    fn second_set(&self) -> Option<Error> {
+        if self.schema.is_some() || self.is_fixed() {
+            return None;
+        }
+        let reason =
+            refusal("zklock_server", "locks", self.first_schema.as_ref()?, self.other_schemas.as_ref()?);
+        Some(Error::config(reason))
+    }
 }
 
 impl Connection {
@@ -116,6 +144,8 @@ impl Connection {
             without_policy: row.try_get("without_policy")?,
             may_notify: row.try_get("may_notify")?,
             may_create: row.try_get("may_create")?,
+            first_schema: row.try_get("first_schema")?,
+            search_path: row.try_get("search_path")?,
             has_index: row.try_get("has_index")?,
             other_schemas: row.try_get("other_schemas")?,
             cluster_extension: row.try_get("cluster_extension")?,
@@ -157,24 +187,16 @@ impl Postgres {
 
         let Some(of_pool) = boxed(self.place_of_pool()).await? else { return Ok(()) };
         if of_pool.settings == Place::read(&connection.run(format!("{BEGIN}{PLACE}")).await?)?.settings {
+            connection.inventory.search_path = of_pool.search_path;
             return Ok(());
         }
 
         let of_login = std::mem::take(&mut connection.inventory);
         connection.place = of_pool.settings;
         boxed(connection.take_inventory()).await?;
-        if !of_login.may_create {
-            return Ok(());
-        }
+        connection.inventory.search_path = of_pool.search_path;
 
-        if let Some(schema) = &connection.inventory.schema {
-            if of_login.schema.is_none() {
-                log!(warn: schema, "the pool's `after_connect` hook selects the schema in which the lock \
-                    tables are stored. A process without the hook, such as `zklock run`, would \
-                    create a second set of tables and not share the locks. That leads to unprotected writes; \
-                    set the `search_path` in the URL or with `ALTER ROLE`");
-            }
-        } else {
+        if connection.inventory.schema.is_none() && of_login.may_create && of_login.second_set().is_none() {
             // The pool's hook leads to no lock tables, so use the connection's default role and
             // schema. A process that connects by URL would not find the tables anywhere else.
             connection.place.clear();
@@ -226,6 +248,9 @@ impl Postgres {
         if !self.migrate {
             return Err(missing(""));
         }
+        if let Some(error) = connection.inventory.second_set() {
+            return Err(error);
+        }
         if connecting.is_idle {
             let cause = match connecting.purpose {
                 Purpose::Start if *may_create => Cause::empty_tables(),
@@ -238,6 +263,9 @@ impl Postgres {
         let mut text = statements::begin();
         statements::create(&mut text, schema.as_deref(), TABLES);
         let is_first = schema.is_none();
+        if is_first && !connection.inventory.is_fixed() {
+            text = format!("{text}{}; ", check_single("zklock_server"));
+        }
         let created = async {
             connection.run(text).await?;
             if is_first {
@@ -246,7 +274,16 @@ impl Postgres {
             boxed(connection.take_inventory()).await
         };
 
-        created.await.map_err(|error| match code(&error).as_deref() {
+        let created = created.await;
+        // Another role may have created its own tables at the same time.
+        if created.as_ref().is_err_and(|error| pg::is(error, &[pg::DUPLICATE_TABLE]))
+            && boxed(connection.take_inventory()).await.is_ok()
+            && let Some(error) = connection.inventory.second_set()
+        {
+            return Err(error);
+        }
+
+        created.map_err(|error| match code(&error).as_deref() {
             Some(pg::INSUFFICIENT_PRIVILEGE | pg::UNKNOWN_SCHEMA) => {
                 missing(&format!(" and this role may not create them ({})", Cause::message_of(&error)))
             }
@@ -258,7 +295,9 @@ impl Postgres {
     /// Logs warnings about a database setup that works, but is probably a mistake.
     pub(super) async fn warn_about_setup(&self, connection: &Connection) {
         let Inventory { schema, other_schemas, .. } = &connection.inventory;
-        if let Some(other_schemas) = other_schemas {
+        if let Some(other_schemas) = other_schemas
+            && !connection.inventory.is_fixed()
+        {
             log!(warn: schema, other_schemas, "other schemas of this database have their own lock tables. \
                 Services that use those tables share neither locks nor `once` keys with this process. If \
                 both write the same data, stop all processes, and give all roles the same `search_path`");

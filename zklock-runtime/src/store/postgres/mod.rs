@@ -28,6 +28,7 @@ mod connection;
 mod holder;
 mod job;
 mod location;
+pub(crate) mod new_tables;
 mod prepared;
 pub(crate) mod signal;
 pub(crate) mod statements;
@@ -67,7 +68,7 @@ use crate::{
 };
 
 /// The SQL that creates the lock tables.
-const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
+const TABLES: &str = concat!(new_tables::owner_only!(include_str!("tables.sql")), ";");
 
 /// The PostgreSQL server of the queue engine.
 ///

@@ -258,7 +258,7 @@ pub(super) fn inspect(path: &LockPath) -> String {
 
 /// Formats text as an escape string literal, which has the same meaning under every
 /// `standard_conforming_strings` setting.
-pub(super) struct Quoted<'a>(pub(super) &'a str);
+pub(crate) struct Quoted<'a>(pub(crate) &'a str);
 
 impl std::fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -237,15 +237,17 @@ fn copy_access(data: &fs::Metadata, file: &Path) -> io::Result<()> {
 }
 
 /// Reads the fence table in the application's database. Returns the lock store id (ensemble) of the
-/// most recently used row, and the run (the first four bytes) of that store's highest token.
+/// table's owner, or else of the most recently used row, and the run (the first four bytes) of that store's highest token.
 /// Returns `None` if there is no such row or the table cannot be read.
 pub(super) async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
     let options = data.clone().read_only(true).create_if_missing(false);
     let mut connection = outlined(options.connect()).await.ok()?;
 
     let row = query(
-        "SELECT ensemble, (SELECT max(token) FROM zklock_fence a WHERE a.ensemble = f.ensemble) \
-         FROM zklock_fence f WHERE substr(path, 1, $1) <> $2 AND token <> $3 ORDER BY updated_at DESC LIMIT 1",
+        "SELECT id, (SELECT coalesce(max(token), x'') FROM zklock_fence WHERE ensemble = id AND token <> $3) \
+         FROM (SELECT coalesce((SELECT writer FROM zklock_fence WHERE path = $2 || 'owner'), \
+         (SELECT ensemble FROM zklock_fence WHERE substr(path, 1, $1) <> $2 AND token <> $3 \
+         ORDER BY updated_at DESC LIMIT 1)) AS id) WHERE id IS NOT NULL",
     )
     .bind(i64::try_from(FLOOR_PREFIX.len()).ok()?)
     .bind(FLOOR_PREFIX)

@@ -39,6 +39,7 @@ pub(super) mod records;
 pub(super) mod replicas;
 pub(super) mod row_locks;
 pub(super) mod snapshots;
+pub(super) mod statements;
 #[cfg(test)]
 mod tests;
 
@@ -55,6 +56,7 @@ use self::{
     replicas::Replicas,
     row_locks::RowLocks,
     snapshots::{Snapshots, Visibility},
+    statements::Statement,
 };
 use super::{fence_row::Row, pool::state::PoolState, spec::Isolation};
 
@@ -212,6 +214,18 @@ pub trait Driver: sqlx::Database {
 
     /// Runs the statements in `text`, which create a table and its indexes.
     fn execute_ddl(connection: &mut Self::Connection, text: String) -> impl SqlFuture<()>;
+
+    /// Runs `statement` on the primary, and returns the value that it has read, if any.
+    fn run_statement(
+        connection: &mut Self::Connection,
+        statement: Statement,
+    ) -> impl SqlFuture<Option<String>>;
+
+    /// Returns a [`Statement::Read`] whose value is the same on two connections only if they use the same fence
+    /// `table`. SQLite has none, because a second connection could not write beside an open transaction.
+    fn location_query(_table: &str) -> Option<String> {
+        None
+    }
 
     /// Returns whether this connection can call zklock's function in the schema of `fence_table`.
     /// With `migrate`, a missing function is created if possible.

@@ -3,17 +3,18 @@
 
 use sqlx::Pool;
 
+use super::owner::Claimant;
 use crate::{
     token::Ensemble,
     transaction::{
-        driver::Database,
+        driver::{Database, statements::OnSqlx},
         fence_row::{self, CLOSED},
         pool::{maintenance::Borrowed, tables::TABLE},
     },
 };
 
-/// Assigns fence rows that were written under other lock stores to the store `ensemble`. With a
-/// `fence_key`, only that row is assigned. Returns the number of adopted rows.
+/// Assigns the fence table, and the rows that were written under other lock stores, to the store
+/// `ensemble`. With a `fence_key`, only that row is assigned, and the table keeps its owner. Returns the number of adopted rows.
 ///
 /// Each store has a floor row, whose token its new rows start with. Adopting all rows also gives the
 /// floor rows of the other stores the `CLOSED` token, so that every row that those stores create
@@ -26,6 +27,12 @@ pub(crate) async fn adopt<DB: Database>(
 ) -> sqlx::Result<u64> {
     let mut borrowed = Borrowed::<DB>::of(pool).await?;
     let connection = &mut borrowed.connection;
+    if fence_key.is_none() {
+        let owner =
+            Claimant { table: TABLE.into(), ensemble, alias: None, server_table: None, may_write: true };
+        owner.replace_owner(&mut OnSqlx::<DB>(connection)).await?;
+    }
+
     let floor = fence_row::floor(ensemble);
     let ensemble = ensemble.to_bytes();
     let key = fence_key.map(fence_row::key);

@@ -36,8 +36,7 @@ impl PoolState {
 
         rows.retain(|row| !self.knows_row(row));
         let new: Vec<_> = rows.iter().map(|&row| self.with_server_table(row)).collect();
-        let within = CreateIn::NoTransaction { migrate: self.common.migrates };
-        create_all::<DB>(connection, &Vec::from_iter(&new), within).await?;
+        create_all::<DB>(connection, self, &Vec::from_iter(&new)).await?;
 
         for row in rows {
             self.remember_row(row);
@@ -46,30 +45,29 @@ impl PoolState {
     }
 }
 
-/// Does the same as [`create`] for each of `rows`.
+/// Does the same as [`create`] for each of `rows`, outside any transaction.
 async fn create_all<DB: Database>(
     connection: &mut DB::Connection,
+    state: &PoolState,
     rows: &[&Row],
-    within: CreateIn,
 ) -> Result<(), NotReady> {
     let Some((first, others)) = rows.split_first() else { return Ok(()) };
 
     // Create the first row on its own. That also creates the fence table and its floor row (the
     // minimum token for new rows) if they are missing, which the bulk statement does not do.
-    create::<DB>(connection, first, within).await?;
+    create::<DB>(connection, state, first, CreateIn::NoTransaction).await?;
     if others.len() > SHORT_LIST {
         match create_in_bulk::<DB>(connection, others).await {
             Ok(()) => return Ok(()),
             // Another process is creating some of the same rows, or the connection may not read
             // `zklock_server`. Fall back to the loop below, because `create` handles both cases.
-            Err(error)
-                if (DB::is_conflict(&error) || DB::is_forbidden(&error)) && within != CreateIn::Outer => {}
+            Err(error) if DB::is_conflict(&error) || DB::is_forbidden(&error) => {}
             Err(error) => return Err(NotReady::Failed(error)),
         }
     }
 
     for row in others {
-        create::<DB>(connection, row, within).await?;
+        create::<DB>(connection, state, row, CreateIn::NoTransaction).await?;
     }
     Ok(())
 }

@@ -14,8 +14,8 @@
 //! all deleted rows. Every new row starts with that token, so deleting the row of a path does not
 //! let a stale holder of the path commit.
 //!
-//! `sweep` deletes old rows and raises the floor to their tokens. `adopt` moves rows to another
-//! ensemble, `list` handles many rows at once, and `unused` removes the rows that another ensemble
+//! `owner` gives the whole table to one ensemble, and `adopt` moves it to another one. `sweep` deletes
+//! old rows and raises the floor to their tokens, `list` handles many rows at once, and `unused` removes the rows that another ensemble
 //! has created but never written. `row_wait` and `row_check` wait for a row that an earlier
 //! transaction still has locked, and `function` decides whether a PostgreSQL function advances the
 //! row.
@@ -23,6 +23,7 @@
 mod adopt;
 mod function;
 pub(super) mod list;
+pub(super) mod owner;
 pub(crate) mod row_check;
 pub(super) mod row_wait;
 mod sweep;
@@ -41,7 +42,7 @@ use super::{
     driver::{Database, Found},
     fence_row::Row,
     pool::{
-        create_table::{Created, NotReady, Table, create_table},
+        create_table::{Created, NotReady, Table},
         state::PoolState,
         tables::TABLE,
     },
@@ -61,7 +62,7 @@ impl PoolState {
             return Ok(());
         }
         let row = self.with_server_table(row);
-        create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: self.common.migrates }).await?;
+        create::<DB>(connection, self, &row, CreateIn::NoTransaction).await?;
         self.common.rows.lock().insert(hash);
         Ok(())
     }
@@ -80,7 +81,10 @@ impl PoolState {
         let Ok(mut connection) = outlined(pool.connect_options().connect()).await else { return };
         let is_there = match DB::read_row(&mut connection, TABLE, "").await {
             Err(error) if DB::is_missing_table(&error) => {
-                matches!(create_table::<DB>(&mut connection, Table::Fence, TABLE).await, Ok(Created::Yes))
+                matches!(
+                    self.create_table::<DB>(&mut connection, Table::Fence, TABLE).await,
+                    Ok(Created::Yes)
+                )
             }
             looked => looked.is_ok(),
         };
@@ -143,8 +147,8 @@ impl PoolState {
 /// Whether a fence row is created inside a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CreateIn {
-    /// Outside any transaction. `migrate` says whether a missing table is created too.
-    NoTransaction { migrate: bool },
+    /// Outside any transaction. A missing table is created too, unless that is turned off.
+    NoTransaction,
     /// Inside the caller's transaction. A missing table is not created, because on MySQL `CREATE
     /// TABLE` would commit that transaction. A statement that fails is not retried, because the
     /// error may have aborted the transaction.
@@ -155,6 +159,7 @@ pub(crate) enum CreateIn {
 /// row, which supplies the initial token of new rows.
 pub(crate) async fn create<DB: Database>(
     connection: &mut DB::Connection,
+    state: &PoolState,
     row: &Row,
     within: CreateIn,
 ) -> Result<(), NotReady> {
@@ -170,10 +175,10 @@ pub(crate) async fn create<DB: Database>(
             Ok(true) => return Ok(()),
             Ok(false) => sqlx::Error::RowNotFound,
             Err(error) if DB::is_missing_table(&error) => {
-                if within != (CreateIn::NoTransaction { migrate: true }) {
+                if within == CreateIn::Outer || !state.common.migrates {
                     return Err(NotReady::NoTable(Table::Fence, None));
                 }
-                match create_table::<DB>(connection, Table::Fence, &row.table).await? {
+                match state.create_table::<DB>(connection, Table::Fence, &row.table).await? {
                     Created::Yes => error,
                     Created::Unknown(error) => error,
                 }
@@ -227,6 +232,7 @@ async fn attempt<DB: Database>(
     // The insert may have done nothing because the floor row, which supplies the initial token, is
     // missing. Create only the floor row now, and let the caller retry. A concurrent cleanup of old
     // rows must be able to see the floor row in order to raise its token.
+    owner::claim_for_floor::<DB>(connection, row).await?;
     let is_new = DB::create_floor(connection, &row.table, &row.floor, &row.ensemble).await?;
     // The insert did nothing, so either the floor row was missing or the fence row already exists.
     // If the floor row was there, report success. The reads above can miss an existing row when a

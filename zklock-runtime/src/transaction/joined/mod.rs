@@ -1,7 +1,8 @@
 //! Runs a call in a savepoint of the caller's transaction.
 //!
 //! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
-//! `unfenced` only reads them. `end` releases the savepoint or rolls back to it, and `kill_switch` ends a
+//! `unfenced` only reads them. `owner` first checks that the lock store may write to the table.
+//! `end` releases the savepoint or rolls back to it, and `kill_switch` ends a
 //! connection that would hang.
 //! `recovery` finds out whether the outer transaction has survived a failure, and `conflict` decides what follows.
 //! `sql_transaction` adapts the transactions of other libraries for `until_commit`. `look_up` finds the stored result
@@ -11,6 +12,7 @@ pub(crate) mod conflict;
 mod end;
 pub(crate) mod kill_switch;
 pub(super) mod look_up;
+mod owner;
 pub(crate) mod recovery;
 pub(super) mod sql_transaction;
 mod start;
@@ -41,7 +43,7 @@ use super::{
     own::begin::{not_ready, refused},
     patience::Patience,
     pool::{
-        create_table::{Created, NotReady, Table, create_table},
+        create_table::{Created, NotReady, Table},
         state::{PoolState, PoolStates},
         test_transaction::OuterConnection,
     },
@@ -82,6 +84,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     state: Arc<PoolState>,
     /// `false` if the role is known to lack the INSERT privilege on the fence table.
     may_insert: bool,
+    /// Whether zklock has begun the outer transaction on `pool`, so that it uses the pool's own tables.
+    is_on_pool: bool,
     after_conflict: conflict::AfterConflict,
     /// Tells an outer transaction of zklock that this call has begun to watch for stale reads.
     has_watched: Option<Arc<AtomicBool>>,
@@ -273,17 +277,19 @@ impl<'a, DB: Database> Joined<'a, DB> {
 
             let stored = fence::unused::read_or_delete::<DB>(&mut self.connection, &row).await;
             let stored = stored.map_err(|error| self.to_error(error))?;
-            refused(hold, &row, stored.as_ref(), tries > 2)?;
+            refused(hold, &row, stored.as_ref(), tries > 2)
+                .inspect_err(|_| self.state.owners.forget_accepted())?;
 
             if let Some(stored) = &stored {
                 row.use_id_of(stored);
             } else {
                 // Create the missing row inside the outer transaction, because no other connection
                 // is available.
-                let ready = fence::create::<DB>(&mut self.connection, &row, CreateIn::Outer).await;
+                let ready =
+                    fence::create::<DB>(&mut self.connection, &self.state, &row, CreateIn::Outer).await;
                 ready.map_err(|error| match error {
                     NotReady::Failed(error) => self.to_error(error),
-                    error @ NotReady::NoTable(..) => not_ready::<DB>(hold, error),
+                    error => not_ready::<DB>(hold, error),
                 })?;
             }
         }
@@ -309,7 +315,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// transactions that need the table wait until the outer one ends. Returns `false` if only the caller's
     /// next statement can show whether the table exists.
     async fn create_table(&mut self, table: Table, name: &str) -> Result<bool, Error> {
-        match create_table::<DB>(&mut self.connection, table, name).await {
+        match self.state.create_table::<DB>(&mut self.connection, table, name).await {
             Ok(Created::Yes) => Ok(true),
             Ok(Created::Unknown(_)) => self.return_to_savepoint().await.map(|()| false),
             Err(error) => Err(not_ready::<DB>(&self.hold, error)),

@@ -90,6 +90,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             kill_switch: None,
             server_table: None,
             may_insert: true,
+            is_on_pool: matches!(outer_owner, OuterOwner::Ours(_)),
             after_conflict,
             has_watched: None,
             state: states.of_joined(pool.as_ref()),
@@ -168,6 +169,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
     /// Returns whether all of the call's fence rows are expected to exist now.
     async fn create_rows(&mut self) -> Result<bool, Error> {
+        self.joined.claim_table(&self.names.fence).await?;
+
         let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
         let rows = self.all_rows();
         let Joined { connection, state, hold, .. } = &mut self.joined;
@@ -414,6 +417,11 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
     async fn advance_and_claim(&mut self) -> Result<(), Error> {
         let hold = &self.joined.hold.clone();
+        // Where gaps are locked, `create_rows` has already claimed the table.
+        if !DB::LOCKS_GAPS && !self.spec.unfenced {
+            while_held(hold, self.joined.claim_table(&self.names.fence)).await??;
+        }
+
         if DB::LOCKS_GAPS && !self.spec.unfenced && self.checked < hold.parts().len() {
             // Create the missing rows first, because the search for a missing row would lock a gap
             // and block other paths.

@@ -1,30 +1,70 @@
 //! Creates a missing `zklock_fence` or `zklock_once` table on a connection of sqlx.
 
-use super::tables::{ONCE_TABLE, TABLE};
-use crate::transaction::driver::{Database, DialectName};
+use super::{
+    state::PoolState,
+    tables::{ONCE_TABLE, TABLE},
+};
+use crate::transaction::driver::Database;
+#[cfg(feature = "postgres")]
+use crate::transaction::driver::{DialectName, statements::OnSqlx};
 
-/// Creates `table` under `name`, which may include a schema, unless the table exists.
-///
-/// The caller decides whether automatic creation is allowed. In a transaction, the caller must also roll
-/// back to a savepoint after any outcome but [`Created::Yes`].
-pub(crate) async fn create_table<DB: Database>(
+impl PoolState {
+    /// Creates `table` under `name`, which may include a schema, unless the table exists.
+    ///
+    /// The caller decides whether automatic creation is allowed. In a transaction, the caller must also roll
+    /// back to a savepoint after any outcome but [`Created::Yes`].
+    #[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has schemas"))]
+    pub(crate) async fn create_table<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        table: Table,
+        name: &str,
+    ) -> Result<Created, NotReady> {
+        #[cfg(feature = "postgres")]
+        if DB::DIALECT_NAME == DialectName::Postgres {
+            let schema = match name.strip_suffix(table.name()).and_then(|rest| rest.strip_suffix('.')) {
+                Some(schema) => Some(schema.to_owned()),
+                None => DB::find_tables(connection, None)
+                    .await
+                    .map_err(NotReady::Failed)?
+                    .and_then(|found| found.new),
+            };
+            if let Some(schema) = schema {
+                let mut statements = OnSqlx::<DB>(connection);
+                let guarded =
+                    self.guarded_definition(&mut statements, table, &schema, table.definition::<DB>());
+                let text = guarded.await.map_err(NotReady::Failed)?.map_err(NotReady::SecondTable)?;
+
+                // The pattern matches the table in `CREATE TABLE` and `CREATE INDEX`, but not the name of the index.
+                let text =
+                    text.replace(&format!(" {} (", table.name()), &format!(" {schema}.{} (", table.name()));
+                // `CREATE INDEX` waits for every open writer even if the index exists, and blocks all later writers.
+                // The table and its index are committed together, so a second creator must fail at the table.
+                let text = match table {
+                    Table::Once => text.replacen("TABLE IF NOT EXISTS", "TABLE", 1),
+                    Table::Fence => text,
+                };
+                return run::<DB>(connection, table, text).await;
+            }
+        }
+
+        create_unqualified::<DB>(connection, table).await
+    }
+}
+
+/// Does the same as [`PoolState::create_table`] on a database without schemas.
+pub(crate) async fn create_unqualified<DB: Database>(
     connection: &mut DB::Connection,
     table: Table,
-    name: &str,
 ) -> Result<Created, NotReady> {
-    let (unqualified, definition) = match table {
-        Table::Fence => (TABLE, DB::FENCE_TABLE),
-        Table::Once => (ONCE_TABLE, DB::ONCE_TABLE),
-    };
+    run::<DB>(connection, table, table.definition::<DB>().to_owned()).await
+}
 
-    // The pattern matches the table in `CREATE TABLE` and `CREATE INDEX`, but not the name of the index.
-    let mut text = definition.replace(&format!(" {unqualified} ("), &format!(" {name} ("));
-    // On PostgreSQL, `CREATE INDEX` waits for every open writer even if the index exists, and blocks all later
-    // writers. The table and its index are committed together, so a second creator must fail at the table.
-    if matches!(table, Table::Once) && DB::DIALECT_NAME == DialectName::Postgres {
-        text = text.replace("CREATE TABLE IF NOT EXISTS", "CREATE TABLE");
-    }
-
+async fn run<DB: Database>(
+    connection: &mut DB::Connection,
+    table: Table,
+    text: String,
+) -> Result<Created, NotReady> {
     match DB::execute_ddl(connection, text).await {
         Ok(()) => Ok(Created::Yes),
         Err(error) if DB::is_forbidden(&error) => Err(NotReady::NoTable(table, Some(error))),
@@ -37,6 +77,22 @@ pub(crate) async fn create_table<DB: Database>(
 pub(crate) enum Table {
     Fence,
     Once,
+}
+
+impl Table {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Fence => TABLE,
+            Self::Once => ONCE_TABLE,
+        }
+    }
+
+    pub(crate) fn definition<DB: Database>(self) -> &'static str {
+        match self {
+            Self::Fence => DB::FENCE_TABLE,
+            Self::Once => DB::ONCE_TABLE,
+        }
+    }
 }
 
 pub(crate) enum Created {
@@ -52,5 +108,8 @@ pub(crate) enum NotReady {
     /// The table is missing. Either automatic creation is off (`None`), or the database refused it
     /// with this error.
     NoTable(Table, Option<sqlx::Error>),
+    /// The table is missing, and another schema has one of that name. The text explains the cures.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL has schemas"))]
+    SecondTable(String),
     Failed(sqlx::Error),
 }

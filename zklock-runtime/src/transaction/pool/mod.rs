@@ -2,7 +2,8 @@
 //!
 //! `databases` has the pools and the `test_transaction`s that are installed in a `Locks`. `state`
 //! has what the `Locks` has learned about each pool, such as where its `tables` are, whether it
-//! reaches the `lock_tables`, and which fence rows exist (`known_rows`).
+//! reaches the `lock_tables`, which fence rows exist (`known_rows`), and whether the lock store may write
+//! them (`owners`). `create_table` creates a missing table, unless it would be a `second_table`.
 //!
 //! `acquire` takes the connection for a call's own transaction. `second_connection` and
 //! `maintenance` borrow connections for zklock's other statements. A `request` to the pool can be
@@ -19,9 +20,12 @@ mod known_rows;
 mod lock_tables;
 pub(super) mod maintenance;
 mod overload;
+pub(super) mod owners;
 mod request;
 pub(super) mod run_to_completion;
 pub(crate) mod second_connection;
+#[cfg(feature = "postgres")]
+mod second_table;
 pub(super) mod state;
 pub(super) mod tables;
 pub(super) mod test_transaction;

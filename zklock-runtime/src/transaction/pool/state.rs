@@ -15,7 +15,8 @@ use std::{
 use sqlx::{Database, Pool, pool::CloseEvent};
 
 use super::{
-    Shortage, known_rows::KnownRows, lock_tables::LockTables, tables::Tables, writer_queue::WriterQueue,
+    Shortage, known_rows::KnownRows, lock_tables::LockTables, owners::Owners, tables::Tables,
+    writer_queue::WriterQueue,
 };
 use crate::{background::clock::Tick, sync::Mutex};
 
@@ -37,6 +38,9 @@ pub struct PoolState {
     pub(crate) hasher: RandomState,
     pub(crate) tables: Tables,
     pub(crate) lock_tables: LockTables,
+    pub(crate) owners: Owners,
+    #[cfg(feature = "postgres")]
+    pub(super) template: Option<super::second_table::PoolTemplate>,
     /// Whether a call has claimed a `once` key, which shows that `zklock_once` existed.
     pub(crate) had_once_table: AtomicBool,
     /// Whether a call has asked if the `search_path` of the login leads to `zklock_once`.
@@ -101,7 +105,12 @@ impl PoolStates {
             return state.clone();
         }
         by_pool.retain(|_, (_, end)| !has_fired(end));
-        let state = Arc::new(PoolState { common: self.without_pool.common.clone(), ..PoolState::default() });
+        let state = Arc::new(PoolState {
+            common: self.without_pool.common.clone(),
+            #[cfg(feature = "postgres")]
+            template: super::second_table::PoolTemplate::of(pool),
+            ..PoolState::default()
+        });
         by_pool.insert(pool_id(pool), (state.clone(), pool.close_event()));
         state
     }
@@ -121,6 +130,15 @@ impl PoolStates {
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn set_store(&self, database: TypeId) {
         self.without_pool.common.store.get_or_init(|| database);
+    }
+
+    /// Returns whether a fence table has refused the lock store, and none has accepted it. The table of one tenant
+    /// must not make the service unready for all others.
+    pub(crate) fn is_store_refused(&self) -> bool {
+        let by_pool = self.by_pool.lock();
+        let states = by_pool.values().map(|(state, _)| state).chain([&self.without_pool]);
+        let mut checked = states.filter_map(|state| state.owners.has_any_accepted()).peekable();
+        checked.peek().is_some() && !checked.any(|has_accepted| has_accepted)
     }
 
     /// Empties the cache of fence rows, after rows have been deleted that may have been used recently.

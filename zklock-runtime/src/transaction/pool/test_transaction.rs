@@ -9,10 +9,7 @@ use std::{
 use sqlx::{Pool, Transaction};
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
 
-use super::{
-    create_table::{Created, NotReady, Table, create_table},
-    tables::ONCE_TABLE,
-};
+use super::create_table::{Created, NotReady, Table, create_unqualified};
 use crate::{
     boxed::outlined,
     error::{Error, LostReason},
@@ -53,7 +50,7 @@ impl<DB: Database> TestTransaction<DB> {
     pub async fn begin(pool: &Pool<DB>) -> sqlx::Result<Self> {
         if !DB::TRANSACTIONAL_DDL
             && let Ok(Created::Unknown(error)) | Err(NotReady::Failed(error)) =
-                create_table::<DB>(&mut *outlined(pool.acquire()).await?, Table::Once, ONCE_TABLE).await
+                create_unqualified::<DB>(&mut *outlined(pool.acquire()).await?, Table::Once).await
         {
             return Err(error);
         }

@@ -112,19 +112,18 @@ fn ensemble(name: u8) -> Ensemble {
 
 async fn a_row_of_another_ensemble_is_foreign_until_adopted<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
-    pass(&lab, "/a").await;
     let under = |ensemble| lab.granted("/a", Some(Duration::from_secs(100)), ensemble, Lease::unlimited()).0;
+    soon(lab.begin(&under(ensemble(6))).await.unwrap().commit()).await.unwrap();
     let hold = under(ensemble(7));
     let error = lab.begin(&hold).await.unwrap_err();
     let Error::ForeignFence { theirs, ours, .. } = &error else { panic!("{error}") };
-    assert_eq!(theirs, "memory");
+    assert_eq!(theirs, "06060606-0606-0606-0606-060606060606");
     assert_eq!(ours, "07070707-0707-0707-0707-070707070707");
     assert_eq!(soon(adopt(&lab.pool, ensemble(7), None)).await.unwrap(), 1);
     let tx = lab.begin(&hold).await.unwrap();
     soon(tx.commit()).await.unwrap();
     // After the adoption, the first ensemble is the one that is rejected.
-    let (hold, _) = lab.hold("/a");
-    let error = lab.begin(&hold).await.unwrap_err();
+    let error = lab.begin(&under(ensemble(6))).await.unwrap_err();
     assert!(matches!(error, Error::ForeignFence { .. }), "{error}");
     lab.assert_clean(1000).await;
 }

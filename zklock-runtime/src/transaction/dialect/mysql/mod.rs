@@ -13,7 +13,7 @@
 use std::{fmt::Write, future::poll_fn, sync::Arc, time::Duration};
 
 use sqlx::{
-    AssertSqlSafe, Either, MySql, MySqlConnection, Row as _, SqlSafeStr,
+    AssertSqlSafe, Connection as _, Either, MySql, MySqlConnection, Row as _, SqlSafeStr,
     mysql::{MySqlConnectOptions, MySqlRow, MySqlTransactionManager},
     raw_sql,
 };
@@ -32,7 +32,10 @@ use crate::{
     store::mysql::{Hex, Topology},
     sync::Mutex,
     transaction::{
-        driver::{Conflict, DialectName, Driver, GUARD, Limits, MayRun, is_named, snapshots::Visibility},
+        driver::{
+            Conflict, DialectName, Driver, GUARD, Limits, MayRun, is_named, snapshots::Visibility,
+            statements::Statement,
+        },
         fence_row::Row,
         pool::state::PoolState,
     },
@@ -114,6 +117,30 @@ impl Driver for MySql {
 
     async fn execute_ddl(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
+    async fn run_statement(
+        connection: &mut MySqlConnection,
+        statement: Statement,
+    ) -> sqlx::Result<Option<String>> {
+        let text = match statement {
+            // With `autocommit = 0`, every statement begins a transaction.
+            Statement::Read(text) | Statement::Write(text) if !connection.is_in_transaction() => {
+                format!("{text}; {}", new_rows::COMMIT)
+            }
+            Statement::Read(text) => {
+                format!("{}{NO_SNAPSHOT_CHECK}{text} LOCK IN SHARE MODE", message::MARKER)
+            }
+            Statement::Write(text) => format!("{NO_SNAPSHOT_CHECK}{text}"),
+        };
+
+        let replies = message::replies(connection, text).await?;
+        let Some(row) = replies.first().and_then(|reply| reply.rows.first()) else { return Ok(None) };
+        Ok(Some(String::from_utf8_lossy(row.try_get_unchecked(0)?).into_owned()))
+    }
+
+    fn location_query(_: &str) -> Option<String> {
+        Some(format!("SELECT {LOCATION} AS value LIMIT 1"))
     }
 
     fn identity(_: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {

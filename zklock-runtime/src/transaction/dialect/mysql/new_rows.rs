@@ -26,7 +26,7 @@ use super::{
 };
 use crate::transaction::{
     driver::{fence_table::FenceTable, row_locks::Creation},
-    fence::{list::ROWS_PER_MESSAGE, unused},
+    fence::{list::ROWS_PER_MESSAGE, owner::claim_for_floor, unused},
     fence_row::{CLOSED, Row},
     limits::ROW_CHECK_WAIT,
     pool::{
@@ -160,6 +160,7 @@ async fn commit_missing(
             return Err(store_is_gone());
         }
         if !found.contains(floor.as_bytes()) {
+            claim_for_floor::<MySql>(connection, &rows[0]).await?;
             MySql::create_floor(connection, table, floor, ensemble).await?;
         }
 
@@ -279,6 +280,7 @@ async fn lock_floor(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result
         if is_store_gone(connection, server_table.as_deref(), ensemble).await? {
             return Err(store_is_gone());
         }
+        claim_for_floor::<MySql>(connection, row).await?;
         MySql::create_floor(connection, table, floor, ensemble).await?;
         found = reply(connection, read).await?.rows;
     }

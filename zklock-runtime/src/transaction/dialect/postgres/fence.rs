@@ -10,7 +10,7 @@ use sqlx::{
 };
 
 use super::{
-    Identity,
+    Identity, ON_PRIMARY,
     floor::Floor,
     schemas::{IS_SPLIT, keys_of},
 };
@@ -101,14 +101,14 @@ impl FenceTable for Postgres {
     }
 
     async fn has_ensemble(connection: &mut PgConnection, table: &str, ensemble: &[u8]) -> sqlx::Result<bool> {
-        let rows =
-            raw_sql(AssertSqlSafe(format!("SELECT WHERE {}", stores(table, ensemble)))).fetch_all(connection);
+        let rows = raw_sql(AssertSqlSafe(format!("{ON_PRIMARY}SELECT WHERE {}", stores(table, ensemble))))
+            .fetch_all(connection);
         Ok(!rows.await?.is_empty())
     }
 
     async fn read_row(connection: &mut PgConnection, table: &str, key: &str) -> sqlx::Result<Option<Stored>> {
         let text = format!(
-            "SELECT encode(ensemble, 'hex'), encode(token, 'hex'), encode(attempt, 'hex'), encode(writer, 'hex') \
+            "{ON_PRIMARY}SELECT encode(ensemble, 'hex'), encode(token, 'hex'), encode(attempt, 'hex'), encode(writer, 'hex') \
              FROM {table} WHERE path = {}",
             Text(key),
         );

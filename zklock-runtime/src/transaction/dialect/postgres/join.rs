@@ -18,7 +18,9 @@ use super::{
     plans::FRESH_PLAN,
     schemas::{IS_SPLIT, lock_key},
 };
-use crate::transaction::{driver::fence_table::FenceTable, fence_row::Row, pool::second_connection};
+use crate::transaction::{
+    driver::fence_table::FenceTable, fence::owner::claim_for_floor, fence_row::Row, pool::second_connection,
+};
 
 /// Writes the holder's token to its fence row. Returns `false` if the row is missing or rejects the
 /// token. `pool` probably leads to the same database, and the lock times out after `remaining`.
@@ -144,13 +146,16 @@ async fn locate_floor(
 /// If the token is too low, the new row gets the floor's token, from which the caller learns the cause.
 async fn search_for_floor(connection: &mut PgConnection, row: &Row, hints: &Hints) -> sqlx::Result<bool> {
     let Row { table, key, floor, ensemble, server_table, .. } = row;
-    if Postgres::create_floor(connection, table, floor, ensemble).await?
-        && let Some(server_table) = server_table
-        && !Postgres::has_ensemble(connection, server_table, ensemble).await?
-    {
-        let why = "the lock tables were emptied or replaced after the lock was granted";
-        return Err(sqlx::Error::Io(std::io::Error::other(why)));
+    if Postgres::create_floor(connection, table, floor, ensemble).await? {
+        if let Some(server_table) = server_table
+            && !Postgres::has_ensemble(connection, server_table, ensemble).await?
+        {
+            let why = "the lock tables were emptied or replaced after the lock was granted";
+            return Err(sqlx::Error::Io(std::io::Error::other(why)));
+        }
+        claim_for_floor::<Postgres>(connection, row).await?;
     }
+
     let floor = Floor::read(connection, row, None).await?.ok_or(sqlx::Error::RowNotFound)?;
     *hints.floor_address.lock() = Some(floor.address.clone());
     if floor.token[..] < row.token[..] {

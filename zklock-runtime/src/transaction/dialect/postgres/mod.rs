@@ -62,6 +62,7 @@ use crate::{
             function::{Arguments, Called},
             is_named, roll_back_all,
             snapshots::Visibility,
+            statements::Statement,
             unwind,
         },
         fence_row::Row,
@@ -174,6 +175,23 @@ impl Driver for Postgres {
 
     async fn execute_ddl(connection: &mut PgConnection, text: String) -> sqlx::Result<()> {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
+    async fn run_statement(
+        connection: &mut PgConnection,
+        statement: Statement,
+    ) -> sqlx::Result<Option<String>> {
+        let (Statement::Read(text) | Statement::Write(text)) = statement;
+        let rows = raw_sql(AssertSqlSafe(format!("{ON_PRIMARY}{text}"))).fetch_all(connection).await?;
+        rows.first().map(|row| row.try_get(0)).transpose()
+    }
+
+    fn location_query(table: &str) -> Option<String> {
+        Some(format!(
+            "SELECT concat_ws(' ', date_part('epoch', pg_postmaster_start_time())::numeric, current_database(), \
+             to_regclass({})::oid) AS value",
+            fence::Text(table)
+        ))
     }
 
     fn identity(writer: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {
@@ -444,6 +462,10 @@ impl Driver for Postgres {
         pg::is(error, &[pg::INSUFFICIENT_PRIVILEGE, pg::UNKNOWN_SCHEMA])
     }
 }
+
+/// The prefix that keeps Pgpool-II from sending a SELECT to a standby, which may lack a new table or row.
+/// `tests/databases/postgres/new_tables.rs` tests this.
+const ON_PRIMARY: &str = "/*NO LOAD BALANCE*/ ";
 
 /// Makes the server end a running statement soon after its client has gone.
 ///

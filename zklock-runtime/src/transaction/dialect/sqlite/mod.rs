@@ -46,7 +46,10 @@ use crate::{
     error::code::{code, sqlite},
     sync::Mutex,
     transaction::{
-        driver::{DialectName, Driver, GUARD, Limits, MayRun, Options, is_named, snapshots::Snapshots},
+        driver::{
+            DialectName, Driver, GUARD, Limits, MayRun, Options, is_named, snapshots::Snapshots,
+            statements::Statement,
+        },
         fence_row::Row,
         pool::state::PoolState,
     },
@@ -84,6 +87,14 @@ impl Driver for Sqlite {
 
     async fn execute_ddl(connection: &mut SqliteConnection, text: String) -> sqlx::Result<()> {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
+    async fn run_statement(
+        connection: &mut SqliteConnection,
+        statement: Statement,
+    ) -> sqlx::Result<Option<String>> {
+        let (Statement::Read(text) | Statement::Write(text)) = statement;
+        Ok(query_scalar(AssertSqlSafe(text)).persistent(false).fetch_all(connection).await?.pop())
     }
 
     fn identity(_: Uuid, may_run: MayRun, _: &Arc<PoolState>) -> Identity {
@@ -316,7 +327,7 @@ mod tests {
     use crate::transaction::{
         driver::fence_table::FenceTable,
         pool::{
-            create_table::{Table, create_table},
+            create_table::{Table, create_unqualified},
             tables::TABLE,
         },
     };
@@ -378,7 +389,7 @@ mod tests {
             .connect("sqlite::memory:")
             .await
             .unwrap();
-        create_table::<Sqlite>(&mut pool.acquire().await.unwrap(), Table::Fence, TABLE).await.unwrap();
+        create_unqualified::<Sqlite>(&mut pool.acquire().await.unwrap(), Table::Fence).await.unwrap();
         let ensemble = crate::token::Ensemble::MEMORY;
         crate::transaction::fence::clean_up(&pool, ensemble, Duration::ZERO).await.unwrap();
         crate::transaction::fence::adopt(&pool, ensemble, None).await.unwrap();

@@ -6,6 +6,7 @@ use crate::{
     transaction::{
         driver::Database,
         errors::failed,
+        fence::owner::ForeignTable,
         fence_row::{CLOSED, Row, Stored},
         pool::create_table::{NotReady, Table},
     },
@@ -51,12 +52,9 @@ pub(crate) fn refused(
                 outcome: Outcome::PLAIN,
             })
         }
-        Some(stored) if stored.token == CLOSED => Err(Error::ForeignFence {
-            path,
-            theirs: "(the ensemble that adopted all fence rows)".to_owned(),
-            ours: hold.token().ensemble().to_string(),
-            outcome: Outcome::PLAIN,
-        }),
+        Some(stored) if stored.token == CLOSED => {
+            Err(ForeignTable { theirs: None, ours: hold.token().ensemble() }.to_error(&path))
+        }
         Some(stored) if row.may_follow(stored) && !is_last_try => Ok(()),
         Some(_) => Err(Error::fenced(path)),
     }
@@ -85,6 +83,12 @@ pub(crate) fn not_ready<DB: Database>(hold: &Hold, error: NotReady) -> Error {
                 hold.path()
             ))
         }
-        NotReady::Failed(error) => failed(hold, error),
+        NotReady::SecondTable(reason) => {
+            Error::config(format!("the call under lock \"{}\" did not start: {reason}", hold.path()))
+        }
+        NotReady::Failed(error) => match ForeignTable::inside(&error) {
+            Some(foreign) => foreign.to_error(hold.path()),
+            None => failed(hold, error),
+        },
     }
 }

@@ -29,7 +29,7 @@ use crate::{
             running::Running,
             transaction::{OwnTransaction, Phase},
         },
-        pool::create_table::{NotReady, Table, create_table},
+        pool::create_table::{NotReady, Table},
     },
 };
 
@@ -191,7 +191,8 @@ impl<DB: Database> Begin<DB> {
             let checked = DB::check_row_security(transaction.connection()?, &row.table).await;
             checked.map_err(|error| failed(&self.hold, error))?;
         }
-        refused(hold, row, stored.as_ref(), is_last_try)?;
+        refused(hold, row, stored.as_ref(), is_last_try)
+            .inspect_err(|_| self.state.owners.forget_accepted())?;
 
         if stored.as_ref().is_some_and(|stored| row.has_alias_of(stored)) {
             // The row has the lock store's second id (`Row::alias`). Read the ids of all paths at
@@ -227,7 +228,7 @@ impl<DB: Database> Begin<DB> {
         table: &str,
     ) -> Result<(), Error> {
         let created = if self.state.common.migrates {
-            create_table::<DB>(transaction.connection()?, Table::Once, table).await
+            self.state.create_table::<DB>(transaction.connection()?, Table::Once, table).await
         } else {
             Err(NotReady::NoTable(Table::Once, None))
         };

@@ -64,6 +64,8 @@ impl<DB: Database> Begin<DB> {
         }
 
         let not_ready = |error| not_ready::<DB>(&self.hold, error);
+        self.state.claim_table(connection, &self.pool, row).await.map_err(not_ready)?;
+
         let calls_function =
             may_call && self.state.has_function::<DB>(connection, row).await.map_err(not_ready)?;
 

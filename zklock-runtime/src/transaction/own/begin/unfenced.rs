@@ -11,7 +11,7 @@ use crate::transaction::{
         transaction::{OwnTransaction, Phase},
     },
     pool::{
-        create_table::{NotReady, Table, create_table},
+        create_table::{NotReady, Table, create_unqualified},
         tables::TABLE,
     },
 };
@@ -57,8 +57,7 @@ impl<DB: Database> Begin<DB> {
             // A privileged account could even write to a replica.
             DB::identify(connection, &running.identity).await?;
             if !DB::is_read_only(&running.identity)
-                && let Err(NotReady::Failed(error)) =
-                    create_table::<DB>(connection, Table::Fence, TABLE).await
+                && let Err(NotReady::Failed(error)) = create_unqualified::<DB>(connection, Table::Fence).await
             {
                 return Err(error);
             }

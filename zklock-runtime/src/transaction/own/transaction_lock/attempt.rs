@@ -227,6 +227,8 @@ impl<DB: TransactionLock> Contest<DB> {
             }
         }
 
+        state.claim_table(connection, &self.pool, row).await.map_err(|_| Missed::Failed)?;
+
         let is_ready = if DB::HAS_FUNCTION {
             state.has_function::<DB>(connection, row).await
         } else {

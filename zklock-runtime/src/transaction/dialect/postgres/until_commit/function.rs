@@ -11,7 +11,7 @@ use super::{
     unexpected_reply,
 };
 use crate::{
-    error::{self, Error, code::pg},
+    error::{Error, code::pg},
     options::LockOptions,
     path::LockPath,
     store::{
@@ -20,6 +20,7 @@ use crate::{
     },
     token::{Ensemble, FencingToken},
     transaction::{
+        fence::owner::ForeignTable,
         fence_row,
         joined::sql_transaction::{DynTransaction, SqlError},
     },
@@ -177,18 +178,13 @@ impl Arguments<'_> {
     fn refusal(&self, path: LockPath, store: &str, token: &str) -> Option<Error> {
         let store = Ensemble::new(store.parse().ok()?);
         let theirs = if store != self.ensemble && Some(store) != self.alias {
-            store.to_string()
+            Some(store)
         } else if parse_token(store, token)?.to_bytes() == fence_row::CLOSED {
-            "(the ensemble that adopted all fence rows)".to_owned()
+            None
         } else {
             return Some(Error::fenced(path));
         };
-        Some(Error::ForeignFence {
-            path,
-            theirs,
-            ours: self.ensemble.to_string(),
-            outcome: error::Outcome::PLAIN,
-        })
+        Some(ForeignTable { theirs, ours: self.ensemble }.to_error(&path))
     }
 }
 

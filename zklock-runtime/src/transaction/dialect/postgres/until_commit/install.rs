@@ -1,22 +1,22 @@
 //! Creates the function and the tables that `until_commit` needs.
 
+use sqlx::Postgres;
 use uuid::Uuid;
 
 use super::{
     Survey,
     function::{DEFINITION, NAME},
-    outside, unexpected_reply,
+    outside,
+    owner::{OnTransaction, forget_tables},
+    unexpected_reply,
 };
 use crate::{
-    store::postgres::companions,
     token::Ensemble,
     transaction::{
         dialect::postgres::schemas::find_tables_sql,
+        driver::statements::{Statement::Read, Statements as _},
         joined::sql_transaction::{DynTransaction, SqlError},
-        pool::{
-            databases::Databases,
-            tables::{ONCE_TABLE, TABLE},
-        },
+        pool::{create_table::Table, databases::Databases},
     },
 };
 
@@ -41,9 +41,16 @@ pub(crate) async fn install(
         return Ok(InstallOutcome::Refused("automatic table creation is turned off".to_owned()));
     }
 
+    let mut objects = match missing_tables(tx, databases, survey, needs_once).await? {
+        Ok(tables) => tables,
+        Err(reason) => return Ok(InstallOutcome::Refused(reason)),
+    };
+    objects.push((NAME, DEFINITION.to_owned()));
+    forget_tables(databases);
+
     let separately = outside::within_time_limit(async {
         let mut own = outside::begin(databases, survey).await?;
-        let installed = create(&mut *own, ensemble, needs_once).await.ok()?;
+        let installed = create(&mut *own, ensemble, &objects).await.ok()?;
         own.commit().await.ok().map(|()| installed)
     });
     if let Some(InstallOutcome::Busy) = separately.await {
@@ -55,17 +62,40 @@ pub(crate) async fn install(
     tx.query("RELEASE SAVEPOINT zklock_install", &[]).await?;
 
     // If the objects exist by now, this only makes the caller's backend notice them.
-    create(tx, ensemble, needs_once).await
+    create(tx, ensemble, &objects).await
+}
+
+/// Returns the name and the definition of each table that the call needs and lacks, or the reason why one of them
+/// must not be created.
+async fn missing_tables(
+    tx: &mut dyn DynTransaction,
+    databases: &Databases,
+    survey: &Survey,
+    needs_once: bool,
+) -> Result<Result<Vec<(&'static str, String)>, String>, SqlError> {
+    let state = databases.pool_states().of_joined(databases.pool::<Postgres>().as_ref());
+    let mut tx = OnTransaction(tx);
+    let query = format!("SELECT new AS value FROM ({}) tables WHERE new IS NOT NULL", find_tables_sql(None));
+    // Without a schema the function is missing too, and `install.sql` reports that it cannot be created.
+    let Some(schema) = tx.run(Read(query)).await? else { return Ok(Ok(Vec::new())) };
+
+    let fence = (!survey.has_fence_table).then_some(Table::Fence);
+    let once = (needs_once && !survey.has_once_table).then_some(Table::Once);
+    let mut tables = Vec::new();
+    for table in fence.into_iter().chain(once) {
+        match state.guarded_definition(&mut tx, table, &schema, table.definition::<Postgres>()).await? {
+            Ok(definition) => tables.push((table.name(), definition)),
+            Err(reason) => return Ok(Err(reason)),
+        }
+    }
+    Ok(Ok(tables))
 }
 
 async fn create(
     tx: &mut dyn DynTransaction,
     ensemble: Ensemble,
-    needs_once: bool,
+    objects: &[(&str, String)],
 ) -> Result<InstallOutcome, SqlError> {
-    let mut objects = vec![[TABLE, companions::FENCE_TABLE], [NAME, DEFINITION]];
-    objects.extend(needs_once.then_some([ONCE_TABLE, companions::ONCE_TABLE]));
-
     let pass_arguments = format!(
         "SELECT left(set_config('zklock.install', json_build_object('schema', found.new, \
          'objects', $1::text::json, 'store', $2::text)::text, true), 0) AS value FROM ({}) found",

@@ -2,7 +2,8 @@
 //!
 //! `function` takes the locks and advances the fence rows (G2). The function lists the paths in a
 //! setting of the transaction (`held`). `install` creates the function and the tables, and `once`
-//! claims idempotency keys (G14). The work that should not be part of the caller's transaction uses
+//! claims idempotency keys (G14). `owner` checks that the lock store may write to the fence table.
+//! The work that should not be part of the caller's transaction uses
 //! `outside`. `watch` makes a waiter wait at its fence rows, so that the server can detect a
 //! deadlock, and `facts` decides which warnings to log.
 
@@ -12,6 +13,7 @@ pub(crate) mod held;
 pub(crate) mod install;
 pub(crate) mod once;
 pub(crate) mod outside;
+pub(crate) mod owner;
 pub(crate) mod watch;
 
 use std::sync::{
@@ -120,6 +122,7 @@ impl Context {
 pub(crate) struct Survey {
     /// Whether the function and the needed tables are on the search path.
     pub(crate) is_installed: bool,
+    has_fence_table: bool,
     has_once_table: bool,
     pub(crate) held: held::HeldPaths,
     /// Of the paths that the transaction has locked, the one that sorts last.

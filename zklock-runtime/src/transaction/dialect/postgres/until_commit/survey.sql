@@ -1,6 +1,7 @@
 SELECT json_build_object(
     'is_installed', to_regproc('zklock_until_commit_v1') IS NOT NULL AND to_regclass('zklock_fence') IS NOT NULL
         AND (NOT $1::text::boolean OR to_regclass('zklock_once') IS NOT NULL),
+    'has_fence_table', to_regclass('zklock_fence') IS NOT NULL,
     'has_once_table', to_regclass('zklock_once') IS NOT NULL,
     'held', concat(current_setting('zklock.held', true)),
     'highest', concat(current_setting('zklock.highest', true)),

@@ -1,0 +1,46 @@
+//! Runs the rare statements that set up zklock's tables, on a connection of sqlx or of another library.
+
+use super::{DialectName, Driver};
+
+/// One statement without parameters.
+#[derive(Debug)]
+pub enum Statement {
+    /// A SELECT that yields at most one row, with one text column that is named `value` and is never NULL. On
+    /// MySQL it takes no snapshot for an open transaction, provided that it has no subquery.
+    Read(String),
+    /// A statement that yields no row. It is committed at once, unless a transaction is open.
+    Write(String),
+}
+
+/// A connection that can run a [`Statement`].
+pub(crate) trait Statements: Send {
+    type Error: Send;
+    const DIALECT: DialectName;
+
+    /// Returns the value that `statement` has read, if any.
+    fn run(
+        &mut self,
+        statement: Statement,
+    ) -> impl Future<Output = Result<Option<String>, Self::Error>> + Send;
+
+    /// Converts the error of another connection.
+    #[cfg(feature = "postgres")]
+    fn wrap(error: sqlx::Error) -> Self::Error;
+}
+
+/// A connection of sqlx.
+pub(crate) struct OnSqlx<'c, DB: Driver>(pub(crate) &'c mut DB::Connection);
+
+impl<DB: Driver> Statements for OnSqlx<'_, DB> {
+    type Error = sqlx::Error;
+    const DIALECT: DialectName = DB::DIALECT_NAME;
+
+    async fn run(&mut self, statement: Statement) -> sqlx::Result<Option<String>> {
+        DB::run_statement(self.0, statement).await
+    }
+
+    #[cfg(feature = "postgres")]
+    fn wrap(error: sqlx::Error) -> sqlx::Error {
+        error
+    }
+}
