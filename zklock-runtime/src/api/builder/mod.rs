@@ -195,6 +195,9 @@ impl Locks {
 impl LocksBuilder {
     /// Sets how long a lock may be held if the call specifies no `timeout`. `None` means no limit.
     /// The default is 5 seconds.
+    ///
+    /// A [`Guard`](crate::Guard) gets this limit only for each [`run`](crate::Guard::run), because zklock cannot
+    /// stop other code.
     pub fn default_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.defaults.timeout = timeout.into();
         #[cfg(feature = "sqlx")]
