@@ -204,12 +204,12 @@ fn boxed() {
     );
 }
 
-/// The input triggers both warnings and has a `timeout` that is evaluated at run time.
+/// The input triggers a warning and has a `timeout` that is evaluated at run time.
 #[test]
 fn warned() {
     golden(
         "warned",
-        &quote!(path = "/seats/:seat", timeout = config.limit),
+        &quote!(path = "/seats/{seat}", timeout = config.limit),
         &quote! {
             async fn book(config: &Config, seat: u64, outer: &mut PgConnection) -> Result<(), AppError> {
                 mark(seat, outer).await

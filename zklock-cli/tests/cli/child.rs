@@ -67,7 +67,7 @@ async fn the_timeout_sends_sigterm_first() {
 async fn at_least_releases_the_lock_when_its_time_has_passed() {
     let site = Site::new(Store::Sqlite).await;
     let started = std::time::Instant::now();
-    finish(site.run("--at-least 1s", "exit 5")).await.expect_code(5);
+    finish(site.run("--wait 1m --at-least 1s", "exit 5")).await.expect_code(5);
     assert!(started.elapsed().as_secs() >= 1);
 }
 

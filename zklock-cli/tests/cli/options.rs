@@ -36,6 +36,7 @@ async fn mistakes_in_the_command_line_are_explained() {
         ("run /job --wait 5y -- true", "y is not a unit"),
         ("run /job --wait= -- true", "such as 30s"),
         ("run /job --at-least 99999999999999999999999d -- true", "longest"),
+        ("run /job --at-least 30s -- true", "needs -n or --wait"),
         ("run /job --timeout 0s -- true", "longer than zero"),
         ("run /job -n --wait 1s -- true", "cannot be used with"),
         ("run /job --permits 0 -- true", "1..=10000"),

@@ -192,7 +192,7 @@ async fn a_disconnected_holder_kills_its_command_before_the_next_holder_starts(s
 
 async fn at_least_keeps_the_lock_after_the_command_until_a_signal_arrives(store: Store) {
     let site = Site::new(store).await;
-    let mut holder = Running::start(site.run("--at-least 1h", "echo $$; exit 5"));
+    let mut holder = Running::start(site.run("--wait 1m --at-least 1h", "echo $$; exit 5"));
     wait_until_reaped(&holder.line().await).await;
     try_once(&site, "", "true").await.expect_code(75);
 

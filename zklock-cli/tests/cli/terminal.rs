@@ -128,7 +128,7 @@ async fn ctrl_c_stops_the_calling_script_and_releases_the_lock() {
         r#"-- sh -c 'trap "exit 130" INT; sleep 600 & echo ready; wait'"#,
         "--linger 1h -- sh -c 'sleep 600 & echo ready; exec sleep 600'",
         // After a prompt, the terminal sends SIGINT only to the job.
-        &format!("--at-least 1h -- {prompt}"),
+        &format!("--wait 1m --at-least 1h -- {prompt}"),
         &format!("-- \"$ZKLOCK\" run /inner -- {prompt}"),
     ] {
         let mut terminal = start_script(&site, args);
@@ -152,7 +152,7 @@ async fn ctrl_c_stops_the_calling_script_during_the_wait_for_the_lock() {
 #[tokio::test]
 async fn ctrl_c_stops_the_calling_script_after_the_command_has_exited() {
     let site = Site::new(Store::Sqlite).await;
-    for args in ["--at-least 1h -- sh -c 'echo $$.'", "--linger 1h -- sh -c 'sleep 600 & echo $$.'"] {
+    for args in ["--wait 1m --at-least 1h -- sh -c 'echo $$.'", "--linger 1h -- sh -c 'sleep 600 & echo $$.'"] {
         let mut terminal = start_script(&site, args);
         wait_until_reaped(terminal.expect(".").await.trim_end_matches('.')).await;
         expect_ctrl_c_to_stop_the_script(terminal).await;

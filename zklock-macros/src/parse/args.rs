@@ -21,6 +21,8 @@ pub(crate) struct Args {
     /// Whether the user wrote a `timeout`, even one that failed to parse.
     pub(crate) timeout_seen: bool,
     pub(crate) wait: Limit,
+    /// Whether the user wrote a `wait`, even one that failed to parse.
+    pub(crate) wait_seen: bool,
     pub(crate) blocking: Option<Blocking>,
     /// The span of the word `at_least`, and the period.
     pub(crate) at_least: Option<(Span, Limit)>,

@@ -68,11 +68,14 @@ pub(crate) const OPTIONS: &[Definition<Args>] = &[
     Definition {
         name: "wait",
         summary: "Limits the wait for the lock, as in `wait = \"2s\"`. `\"0s\"` tries once.",
-        parse: |args, key, input, _| set(&mut args.wait, limit(key, input)?),
+        parse: |args, key, input, _| {
+            args.wait_seen = true;
+            set(&mut args.wait, limit(key, input)?)
+        },
     },
     Definition {
         name: "at_least",
-        summary: "Keeps the lock taken this long from the grant, as in `at_least = \"30s\"`.",
+        summary: "Keeps the lock taken this long from the grant, as in `at_least = \"30s\"`. It needs a `wait`.",
         parse: |args, key, input, _| set(&mut args.at_least, (key.span(), limit(key, input)?)),
     },
     Definition {

@@ -3,6 +3,8 @@
 //! The plan calls these checks between its other steps, which sets the order of the errors. Only a
 //! second kind of lock is refused by the parser instead, because `Args` has room for one kind.
 
+use std::time::Duration;
+
 use crate::{
     errors::Errors,
     parse::{
@@ -11,6 +13,7 @@ use crate::{
         path::PathArg,
         transactional::Transactional,
         until_commit::UntilCommitArg,
+        values::Limit,
     },
 };
 
@@ -106,14 +109,21 @@ pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
     false
 }
 
-/// Reports an option that ties the lock of `at_least` to a transaction.
+/// Reports an option that ties the lock of `at_least` to a transaction, or else a missing `wait`.
 pub(super) fn at_least(args: &Args, errors: &mut Errors) {
-    let Some((span, _)) = args.at_least else { return };
+    let Some((span, ref period)) = args.at_least else { return };
     let conflict = if args.transactional.is_some() {
         "transactional"
     } else if keeps_until_commit(args) {
         "until_commit"
     } else {
+        if !args.wait_seen && !matches!(period, Limit::None | Limit::Some(Duration::ZERO)) {
+            errors.on(
+                span,
+                "`at_least` needs a `wait`, because a call that waits repeats the work after the period; write \
+                 `wait = \"0s\"` to run a job once, or a longer `wait` if the callers should take turns",
+            );
+        }
         return;
     };
     let message = format!(

@@ -94,7 +94,7 @@ impl<'a> Plan<'a> {
             );
         }
         let sig = &function.sig;
-        let mut path = args.path.take().map(|path| Path::new(path, None, sig, injected, errors));
+        let path = args.path.take().map(|path| Path::new(path, None, sig, injected, errors));
 
         conflicts::at_least(&args, errors);
         let until_commit = match &args.until_commit {
@@ -116,10 +116,6 @@ impl<'a> Plan<'a> {
         conflicts::retry(&args, joins, has_commit_if, errors);
 
         let mut warnings = Vec::new();
-        if let Some(path) = &mut path {
-            path.take_warnings(&mut warnings);
-        }
-
         let is_joined = |name: &str| {
             transaction.as_ref().is_some_and(|transaction| transaction.source.joins_parameter(name))
         };

@@ -4,7 +4,7 @@ use syn::{Expr, Pat, Signature};
 
 use super::template::Template;
 use crate::{
-    errors::{Errors, Warning},
+    errors::Errors,
     parse::{
         injected::Injected,
         path::{PathArg, Repeat},
@@ -71,14 +71,6 @@ impl Path {
                 // unambiguous because no valid path contains `//`.
                 Some(all.join("/"))
             }
-        }
-    }
-
-    pub(super) fn take_warnings(&mut self, warnings: &mut Vec<Warning>) {
-        match self {
-            Self::Template(template) => warnings.extend(template.warning.take()),
-            Self::Expression(_) => {}
-            Self::List(paths) => paths.iter_mut().for_each(|(path, _)| path.take_warnings(warnings)),
         }
     }
 }

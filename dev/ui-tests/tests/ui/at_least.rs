@@ -25,4 +25,14 @@ async fn shedlock() -> Result<(), Error> {
     Ok(())
 }
 
+#[zk_lock(path = "/a", at_least = "30s")]
+async fn no_wait() -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", at_least = "none")]
+async fn no_period() -> Result<(), Error> {
+    Ok(())
+}
+
 fn main() {}

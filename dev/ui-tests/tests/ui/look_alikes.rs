@@ -1,5 +1,3 @@
-//! These cases are only warnings, because the user may intend the literal text.
-#![deny(deprecated)]
 use zklock::*;
 
 #[zk_lock(path = "/seats/:seat")]
@@ -32,7 +30,13 @@ async fn hash(seat: Seat) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/seats/:seat/$x/#1/stock:row")]
+#[zk_lock(path = "/seats/:id")]
+async fn other_name(seat: u64) -> Result<(), Error> {
+    let _ = seat;
+    Ok(())
+}
+
+#[zk_lock(path = "/seats/$x/#1/stock:row")]
 async fn no_parameter(row: u64) -> Result<(), Error> {
     let _ = row;
     Ok(())
@@ -43,8 +47,7 @@ async fn used(seat: u64) -> Result<(), Error> {
     Ok(())
 }
 
-#[allow(deprecated)]
-#[zk_lock(path = "/seats/:seat")]
+#[zk_lock(path = LockPath::new("/seats/:seat"))]
 async fn meant(seat: u64) -> Result<(), Error> {
     let _ = seat;
     Ok(())

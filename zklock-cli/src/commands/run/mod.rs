@@ -103,7 +103,8 @@ pub(crate) struct Args {
     /// Keep the lock for this long even if the command ends earlier
     ///
     /// With --no-wait, this prevents a short scheduled job from running again on a host whose clock
-    /// is behind. Prefer --once-per, which also works if the holder stops or crashes.
+    /// is behind. It needs --no-wait or --wait. Prefer --once-per, which also works if the holder stops
+    /// or crashes.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     at_least: Option<Duration>,
     /// Take a read lock, which other readers can hold at the same time

@@ -3,7 +3,7 @@
 //! `Parser` splits a template into text and placeholders, and resolves each placeholder to a
 //! parameter of the function. `Template` then checks the rules for lock paths that do not depend on
 //! the values, so that an accepted template gives a valid path for every non-blank value (G11).
-//! `foreign_placeholder` finds text such as `:id`, where the user probably meant `{id}`.
+//! `foreign_placeholder` refuses text such as `:id`, where the user probably meant `{id}`.
 
 mod foreign_placeholder;
 
@@ -11,7 +11,7 @@ use proc_macro2::{Ident, Span};
 use syn::{Expr, FnArg, LitStr, Pat, Signature, parse::Parse};
 
 use crate::{
-    errors::{Errors, Warning, suggestion},
+    errors::{Errors, suggestion},
     parse::injected::Injected,
 };
 
@@ -20,8 +20,6 @@ pub(crate) struct Template {
     /// The span of the string literal.
     pub(crate) span: Span,
     pub(crate) segments: Vec<Vec<Part>>,
-    /// A warning if the template contains text that looks like a placeholder, such as `:id`.
-    pub(crate) warning: Option<Warning>,
 }
 
 pub(crate) enum Part {
@@ -69,18 +67,11 @@ impl Template {
             );
         }
 
-        let warning = foreign_placeholder::find(&segments, &names).map(|(written, meant)| Warning {
-            name: "one_lock_for_all_values",
-            is_deniable: true,
-            span,
-            message: format!(
-                "`{written}` is not a placeholder, so all calls share one lock; did you mean \
-                 `{{{meant}}}`? If the text is intended, add `#[allow(deprecated)]` to the \
-                 function"
-            ),
-        });
+        if let Some(message) = foreign_placeholder::find(&segments, &names) {
+            errors.on(span, message);
+        }
 
-        let this = Self { span, segments, warning };
+        let this = Self { span, segments };
         this.check(&text, names.first(), errors);
         this
     }
@@ -430,12 +421,15 @@ mod tests {
 
     use super::*;
 
-    /// Parses `text` as a path template, or returns `None` if the macro would report an error.
     fn template(text: &str) -> Option<Template> {
+        template_of(text, &parse_quote!(fn f(id: u64, order: Order)))
+    }
+
+    /// Parses `text` as a path template, or returns `None` if the macro would report an error.
+    fn template_of(text: &str, sig: &Signature) -> Option<Template> {
         let mut errors = Errors::default();
-        let sig = parse_quote!(fn f(id: u64, order: Order));
         let literal = LitStr::new(text, Span::call_site());
-        let template = Template::parse(&literal, None, &sig, &Injected::default(), &mut errors);
+        let template = Template::parse(&literal, None, sig, &Injected::default(), &mut errors);
         errors.is_empty().then_some(template)
     }
 
@@ -458,6 +452,19 @@ mod tests {
         });
         let segments = leak(segments.collect());
         runtime::path(segments, &values)
+    }
+
+    #[test]
+    fn only_text_that_looks_like_a_placeholder_is_refused() {
+        let named = [":id", "row-:id", ":id.json", "*id", "$id", "a#order.id", "<id>", "<id..>", "[id]"];
+        for segment in named.into_iter().chain([":number", "<number>", "<int:number>", "{order}/:number"]) {
+            assert!(template(&format!("/a/{segment}")).is_none(), "{segment}");
+        }
+
+        let separators = ["stock:id", "shop::order", "{order}:id", "12:30", ":8080", "[::1]", "$SYS", "#1"];
+        for segment in separators.into_iter().chain(["${id}", "{id}/:id", "{id}/{order}/:meta"]) {
+            assert!(template(&format!("/a/{segment}")).is_some(), "{segment}");
+        }
     }
 
     proptest! {
@@ -487,7 +494,8 @@ mod tests {
         fn text_alone_is_accepted_where_it_is_a_path(
             text in "/?(a|[.:-]|_c_|-lock-|__WRIT__|zookeeper|/|\u{0}|\u{e000}|\u{fff0}|😀|[^%~{}]){0,6}",
         ) {
-            prop_assert_eq!(template(&text).is_some(), LockPath::new(&text).is_ok(), "{:?}", text);
+            let template = template_of(&text, &parse_quote!(fn f()));
+            prop_assert_eq!(template.is_some(), LockPath::new(&text).is_ok(), "{:?}", text);
         }
 
         #[test]
