@@ -1,7 +1,10 @@
-//! A `once` result is stored if only its spelling changes in a JSON round trip.
+//! A `once` result is stored only if it equals the copy that a repeat would get.
 #![allow(clippy::unwrap_used)]
 
+use std::sync::Mutex;
+
 use anyhow::Result;
+use axum::{Json, http::StatusCode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zklock::{
     Error, Locks,
@@ -38,12 +41,17 @@ impl PartialEq for Code {
     }
 }
 
-#[zk_lock(path = "/accept/{code}", once, locks = locks, transactional)]
+#[zk_lock(path = "/accept/{code}", once(name = "accept", key = "{code}"), locks = locks, transactional)]
 async fn accept(locks: &Locks, code: &str, #[tx] _tx: &mut SqliteConnection) -> Result<Code, Error> {
     Ok(Code(code.to_owned()))
 }
 
-#[zk_lock(path = "/decline", once, locks = locks, transactional(commit_if = Result::is_err))]
+#[zk_lock(
+    path = "/decline",
+    once(name = "decline", skip(code)),
+    locks = locks,
+    transactional(commit_if = Result::is_err)
+)]
 async fn decline(locks: &Locks, code: &str, #[tx] _tx: &mut SqliteConnection) -> Result<(), Code> {
     Err(Code(code.to_owned()))
 }
@@ -59,6 +67,59 @@ async fn g14_a_result_that_equals_its_restored_copy_is_stored() -> Result<()> {
     Ok(())
 }
 
+/// A receipt whose fee would come back as zero.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Receipt {
+    #[serde(skip)]
+    fee: u32,
+}
+
+#[tokio::test]
+async fn g14_a_skipped_field_is_compared_in_every_form_of_result() -> Result<()> {
+    const OK: StatusCode = StatusCode::OK;
+
+    macro_rules! check {
+        ($value:ty, $failure:ty, |$receipt:ident| $result:expr) => {{
+            #[zk_lock(
+                path = "/fee",
+                once(name = "fee", key = "{fee}"),
+                on_error = failed,
+                transactional(commit_if = always)
+            )]
+            async fn charge(fee: u32, #[tx] _tx: &mut SqliteConnection) -> Result<$value, $failure> {
+                let $receipt = Receipt { fee };
+                $result
+            }
+
+            fn failed(error: Error) -> Result<$value, $failure> {
+                FAILURES.lock().unwrap().push(error.to_string());
+                let $receipt = Receipt { fee: 0 };
+                $result
+            }
+
+            static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+            let locks = locks().await?;
+            for fee in [0, 0, 30] {
+                let _ = locks.scope(Box::pin(charge(fee))).await;
+            }
+            let failures = FAILURES.lock().unwrap();
+            assert!(matches!(&failures[..], [only] if only.contains("`PartialEq`")), "{failures:?}");
+        }};
+    }
+
+    fn always<T>(_: &T) -> bool {
+        true
+    }
+
+    check!(Receipt, (), |receipt| Ok(receipt));
+    check!(Json<Receipt>, (), |receipt| Ok(Json(receipt)));
+    check!((StatusCode, Receipt), (), |receipt| Ok((OK, receipt)));
+    check!((StatusCode, Json<Receipt>), (), |receipt| Ok((OK, Json(receipt))));
+    check!((), Receipt, |receipt| Err(receipt));
+    check!(StatusCode, (StatusCode, Json<Receipt>), |receipt| Err((OK, Json(receipt))));
+    Ok(())
+}
+
 /// An amount without `PartialEq`, which is rounded to cents when it is parsed.
 #[derive(Serialize, Deserialize)]
 #[serde(from = "String")]
@@ -70,7 +131,12 @@ impl From<String> for Amount {
     }
 }
 
-#[zk_lock(path = "/echo/{key}", once, locks = locks, transactional)]
+#[zk_lock(
+    path = "/echo/{key}",
+    once(name = "echo", key = "{key}", skip(value)),
+    locks = locks,
+    transactional
+)]
 async fn echo<T: Serialize + DeserializeOwned>(
     locks: &Locks,
     key: i32,

@@ -9,7 +9,12 @@ use zklock::{
 };
 use zklock_fixtures::Outcome;
 
-#[zk_lock(path = "/payments", locks = locks, once = "{key}", keep = time, transactional)]
+#[zk_lock(
+    path = "/payments",
+    locks = locks,
+    once(name = "pay", key = "{key}", skip(time), keep = time),
+    transactional
+)]
 async fn pay(
     locks: &Locks,
     key: &str,

@@ -13,13 +13,8 @@ impl Service {
         let once = ::zklock::__private::once(
             const {
                 &::zklock::__private::OnceSpec {
-                    function: {
-                        fn here() -> &'static ::zklock::__private::core::primitive::str {
-                            ::zklock::__private::core::any::type_name_of_val(&here)
-                        }
-                        here
-                    },
-                    template: ::zklock::__private::core::option::Option::Some(
+                    name: "shop::pay",
+                    scope: ::zklock::__private::core::option::Option::Some(
                         "/accounts/{}/x",
                     ),
                     key: &[::zklock::__private::Part::Value("key")],
@@ -28,6 +23,7 @@ impl Service {
                         ::zklock::__private::Part::Text("/"),
                         ::zklock::__private::Part::Value("from"),
                     ],
+                    hashes_same: false,
                     keep: ::zklock::__private::core::option::Option::Some(
                         ::zklock::__private::core::time::Duration::new(86400u64, 0u32),
                     ),
@@ -55,7 +51,7 @@ impl Service {
             let returns = &&::zklock::__private::Returns::<
                 Result<Receipt, AppError>,
             >(::zklock::__private::core::marker::PhantomData);
-            ::zklock::__private::equal::or_equal(
+            ::zklock::__private::equal::with_equality(
                 answers,
                 [returns.equal_value(), returns.equal_error()],
             )

@@ -24,15 +24,11 @@ impl Service {
         let once = ::zklock::__private::once_all(
             const {
                 &::zklock::__private::OnceSpec {
-                    function: {
-                        fn here() -> &'static ::zklock::__private::core::primitive::str {
-                            ::zklock::__private::core::any::type_name_of_val(&here)
-                        }
-                        here
-                    },
-                    template: ::zklock::__private::core::option::Option::None,
+                    name: "pay",
+                    scope: ::zklock::__private::core::option::Option::Some("pay"),
                     key: &[::zklock::__private::Part::Value("key")],
                     same: &[],
+                    hashes_same: true,
                     keep: ::zklock::__private::core::option::Option::None,
                 }
             },
@@ -49,7 +45,7 @@ impl Service {
             let returns = &&::zklock::__private::Returns::<
                 Result<(), AppError>,
             >(::zklock::__private::core::marker::PhantomData);
-            ::zklock::__private::equal::or_equal(
+            ::zklock::__private::equal::with_equality(
                 answers,
                 [returns.equal_value(), returns.equal_error()],
             )

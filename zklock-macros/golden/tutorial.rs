@@ -17,21 +17,15 @@ impl Service {
         let once = ::zklock::__private::once(
             const {
                 &::zklock::__private::OnceSpec {
-                    function: {
-                        fn here() -> &'static ::zklock::__private::core::primitive::str {
-                            ::zklock::__private::core::any::type_name_of_val(&here)
-                        }
-                        here
-                    },
-                    template: ::zklock::__private::core::option::Option::Some(
-                        "/accounts/{}",
-                    ),
+                    name: "pay",
+                    scope: ::zklock::__private::core::option::Option::Some("pay"),
                     key: &[
                         ::zklock::__private::Part::Value("account"),
                         ::zklock::__private::Part::Text(" "),
                         ::zklock::__private::Part::Value("key"),
                     ],
                     same: &[::zklock::__private::Part::Value("payment.cents")],
+                    hashes_same: true,
                     keep: ::zklock::__private::core::option::Option::Some(
                         ::zklock::__private::core::time::Duration::new(2592000u64, 0u32),
                     ),
@@ -55,7 +49,7 @@ impl Service {
             let returns = &&::zklock::__private::Returns::<
                 Result<Json<Receipt>, PaymentError>,
             >(::zklock::__private::core::marker::PhantomData);
-            ::zklock::__private::equal::or_equal(
+            ::zklock::__private::equal::with_equality(
                 answers,
                 [returns.equal_value(), returns.equal_error()],
             )

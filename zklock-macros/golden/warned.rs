@@ -6,13 +6,6 @@ impl Service {
     ) -> Result<(), AppError> {
         {
             #[deprecated(
-                note = "`:seat` is not a placeholder, so all calls share one lock; did you mean `{seat}`? If the text is intended, add `#[allow(deprecated)]` to the function"
-            )]
-            const fn one_lock_for_all_values() {}
-            one_lock_for_all_values();
-        }
-        {
-            #[deprecated(
                 note = "a transaction on `outer` that `#[zk_lock]` did not begin may commit after the lock is released; write `until_commit = outer`, which needs a feature of zklock unless you use sqlx 0.9. If callers never pass such a transaction, add `#[allow(deprecated)]` to the function"
             )]
             const fn lock_may_be_free_before_the_commit() {}
@@ -22,10 +15,10 @@ impl Service {
             const {
                 &[
                     &[::zklock::__private::Part::Text("seats")],
-                    &[::zklock::__private::Part::Text(":seat")],
+                    &[::zklock::__private::Part::Value("seat")],
                 ]
             },
-            &[],
+            &[&seat],
         );
         let spec = ::zklock::__private::Spec {
             function: ::zklock::__private::core::concat!(
@@ -34,7 +27,7 @@ impl Service {
             fair: true,
             timeout: ::zklock::__private::limit(config.limit),
             wait: ::zklock::__private::Limit::Default,
-            template: ::zklock::__private::core::option::Option::Some("/seats/:seat"),
+            template: ::zklock::__private::core::option::Option::Some("/seats/{seat}"),
         };
         let out = match ::zklock::__private::enter(
                 &spec,

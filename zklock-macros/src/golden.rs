@@ -57,9 +57,7 @@ fn tutorial() {
         "tutorial",
         &quote!(
             path = "/accounts/{account}",
-            once = "{account} {key}",
-            same = "{payment.cents}",
-            keep = "30d",
+            once(name = "pay", key = "{account} {key}", same = "{payment.cents}", keep = "30d"),
             retry = 3,
             locks = locks,
             transactional
@@ -111,9 +109,13 @@ fn once() {
         "once",
         &quote!(
             path = "/accounts/{from}/x",
-            once = "{key}",
-            same = "{amount}/{from}",
-            keep = "24h",
+            once(
+                name = "shop::pay",
+                key = "{key}",
+                same = "{amount}/{from}",
+                keep = "24h",
+                scope = "/accounts/{}/x"
+            ),
             transactional
         ),
         &quote! {
@@ -147,7 +149,7 @@ fn retry() {
 fn several() {
     golden(
         "several",
-        &quote!(path = ["/accounts/{id}" for id in to, audit], once = "{key}", transactional),
+        &quote!(path = ["/accounts/{id}" for id in to, audit], once(name = "pay", key = "{key}", skip(audit, to)), transactional),
         &quote! {
             async fn pay(audit: &LockPath, to: &[u64], key: &str, #[tx] tx: &mut PgConnection) -> Result<(), AppError> {
                 charge(to, tx).await

@@ -73,17 +73,14 @@ use crate::{
 /// | `timeout = "5s"` | Limits how long the lock is held before the body is stopped. `"none"` removes the limit. | 5 s |
 /// | `once_per = "5m"` | Runs a [scheduled job](../zklock/manual/guides/jobs/index.html) once in each period, however many instances call it. It needs an explicit `timeout`, and `wait` defaults to the period plus one `timeout` for each attempt. It takes one fair mutex, and cannot be combined with the options for transactions. | |
 /// | `attempts = 3` | With `once_per`, limits how often the job starts in one period, from 1 to 99. It may be a `u32` expression. | 1 |
-/// | `at_least = "30s"` | [Keeps the lock taken](../zklock/manual/reference/at_least/index.html) this long from the grant, even beyond `timeout`. A call that re-enters the lock does not extend that time. `transactional` and `until_commit` refuse it. | |
+/// | `at_least = "30s"` | [Keeps the lock taken](../zklock/manual/reference/at_least/index.html) this long from the grant, even beyond `timeout`. A call that re-enters the lock does not extend that time. It needs an explicit `wait`, and `transactional` and `until_commit` refuse it. | |
 /// | `blocking`, `blocking(reentrant)` | Locks a [plain `fn`](../zklock/manual/guides/blocking/index.html), which zklock cannot stop. It needs an explicit `timeout`, and refuses `transactional` and `retry`. | an `async fn` |
 /// | `transactional` | Runs the body in a [transaction](../zklock/manual/reference/attribute/index.html#transactions). | |
 /// | `retry = 3` | With `transactional`, [runs the function again](../zklock/manual/guides/retries/index.html) after a conflict, up to this many times. It may be a `u32` expression. | one attempt |
 /// | `retry_if = function` | With `retry`, decides which errors of the body are worth another attempt. | `zklock::is_retryable` |
 /// | `until_commit`, `until_commit = false` | Says whether [an enclosing `transactional` call keeps the lock](../zklock/manual/guides/nested_locks/index.html#how-long-an-inner-lock-is-held) until it ends. | guessed from the arguments' types |
 /// | `until_commit = tx` | Gives the lock to [the caller's transaction](../zklock/manual/guides/other_libraries/index.html), which is an argument or a field of one. [Plain locks may not wait for it](../zklock/manual/guides/other_libraries/index.html#plain-locks-on-the-same-path). | |
-/// | `once = "{user} {key}"`, `once` | Commits the body at most once per [idempotency key](../zklock/manual/guides/once/index.html), or per path. | |
-/// | `same = "{amount}"` | With `once`, lists values that a repeat must share with the first call. | |
-/// | `keep = "24h"` | With `once`, sets how long a key is remembered. | forever |
-/// | `name = "shop::pay"` | With `once`, sets the function name that is stored with each key. | the function's full name |
+/// | `once(name = "pay", key = "{user} {key}")` | Commits the body at most once per [idempotency key](../zklock/manual/guides/once/index.html). Its further options are `same = "{amount}"`, `skip(trace_id)`, `keep = "24h"` and `scope`. | |
 /// | `read`, `write`, `permits = 3` | Takes a [read-write lock or a semaphore](../zklock/manual/guides/shared_locks/index.html). `permits` may be a `u32` expression. | a mutex |
 /// | `fair = false` | Serves waiters in order only within each process, which reduces traffic to the store. | `true` |
 /// | `ttl = "30s"` | On ZooKeeper, lets the lock [outlive its process](../zklock/manual/stores/zookeeper/index.html#locks-with-a-ttl). | |
@@ -134,13 +131,13 @@ use crate::{
 ///
 /// ## An idempotency key
 ///
-/// A repeated call with the same account and key gets the stored result of the first call. If its
-/// amount differs, it fails with `Error::KeyReused`.
+/// A repeated call with the same `name` and `key` gets the stored result of the first call. If its
+/// amount differs, it fails with `Error::KeyReused`. Each parameter must appear in `key`, `same` or `skip`.
 ///
 /// ```rust,no_run
 /// use zklock::{sqlx::PgConnection, zk_lock};
 ///
-/// #[zk_lock(path = "/accounts/{id}", transactional, once = "{id} {key}", same = "{cents}")]
+/// #[zk_lock(path = "/accounts/{id}", transactional, once(name = "pay", key = "{id} {key}", same = "{cents}"))]
 /// async fn pay(id: i64, key: &str, cents: u32, #[tx] tx: &mut PgConnection) -> anyhow::Result<i64> {
 ///     todo!("insert the payment, and return its id")
 /// }

@@ -37,7 +37,12 @@ impl Bank {
     }
 
     /// Pays once for each `key`, and returns the number of the payment.
-    #[zk_lock(path = "/accounts/{account}", once = "{key}", same = "{amount}", locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/accounts/{account}",
+        once(name = "pay", key = "{key}", same = "{amount}", skip(account)),
+        locks = self.locks,
+        transactional
+    )]
     pub(super) async fn pay(
         &self,
         account: i64,
@@ -48,7 +53,12 @@ impl Bank {
         pay(tx, key, amount).await
     }
 
-    #[zk_lock(path = "/accounts/{account}", once = "{key}", locks = self.locks, transactional(unfenced))]
+    #[zk_lock(
+        path = "/accounts/{account}",
+        once(name = "pay", key = "{key}", skip(account)),
+        locks = self.locks,
+        transactional(unfenced)
+    )]
     pub(super) async fn pay_unfenced(
         &self,
         account: i64,

@@ -7,7 +7,12 @@ use super::{
 };
 
 impl Bank {
-    #[zk_lock(path = "/joined/{account}", once = "{key}", locks = self.locks, transactional(pool = outer))]
+    #[zk_lock(
+        path = "/joined/{account}",
+        once(name = "pay_within", key = "{key}", skip(account)),
+        locks = self.locks,
+        transactional(pool = outer)
+    )]
     async fn pay_within(
         &self,
         outer: &mut Connection,
@@ -19,7 +24,12 @@ impl Bank {
     }
 
     /// Pays, then calls itself with the same key until `depth` is 0.
-    #[zk_lock(path = "/nested/{depth}", once = "{key}", locks = self.locks, transactional(pool = outer))]
+    #[zk_lock(
+        path = "/nested/{depth}",
+        once(name = "pay_inside", key = "{key}", skip(depth)),
+        locks = self.locks,
+        transactional(pool = outer)
+    )]
     async fn pay_inside(
         &self,
         outer: &mut Connection,

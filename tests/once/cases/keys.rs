@@ -1,3 +1,5 @@
+use std::ops::Range;
+
 use zklock::{Error, LockPath, zk_lock};
 use zklock_fixtures::{Outcome, Problem};
 
@@ -7,22 +9,40 @@ use super::{
 };
 
 impl Bank {
-    #[zk_lock(path = "/jobs/report", once = "{due}", locks = self.locks, transactional)]
-    async fn report(&self, due: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
-        pay(tx, due, 1).await
-    }
-
-    #[zk_lock(path = "/jobs/invoices", once = "{due}", locks = self.locks, transactional)]
-    async fn invoices(&self, due: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
-        pay(tx, due, 1).await
-    }
-
-    #[zk_lock(path = "/accounts/{number}", once = "{key}", locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/accounts/{number}",
+        once(name = "refund", key = "{number} {key}"),
+        locks = self.locks,
+        transactional
+    )]
     async fn refund(&self, number: i64, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
         pay(tx, key, 1).await
     }
 
-    #[zk_lock(path = LockPath::from_segments(["shops", shop]), once = "{tenant}/{key}", locks = self.locks, transactional)]
+    /// A later release of `pay`, which has another Rust path and a second lock.
+    #[zk_lock(
+        path = ["/accounts/{account}", "/merchants/{merchant}"],
+        once(name = "pay", key = "{key}", same = "{amount}", skip(account, merchant)),
+        locks = self.locks,
+        transactional
+    )]
+    async fn pay_merchant(
+        &self,
+        account: i64,
+        merchant: i64,
+        key: &str,
+        amount: i64,
+        #[tx] tx: &mut Connection,
+    ) -> Result<i64, Problem> {
+        pay(tx, key, amount).await
+    }
+
+    #[zk_lock(
+        path = LockPath::from_segments(["shops", shop]),
+        once(name = "order", key = "{tenant}/{key}", skip(shop), scope = path),
+        locks = self.locks,
+        transactional
+    )]
     async fn order(
         &self,
         shop: &str,
@@ -32,39 +52,93 @@ impl Bank {
     ) -> Result<i64, Problem> {
         pay(tx, key, 1).await
     }
-}
 
-impl Bank {
-    #[zk_lock(path = ["/accounts/{from}", "/accounts/{to}"], once = "{key}", locks = self.locks, transactional)]
-    async fn transfer(
-        &self,
-        from: i64,
-        to: i64,
-        key: &str,
-        #[tx] tx: &mut Connection,
-    ) -> Result<i64, Problem> {
+    #[zk_lock(
+        path = ["/accounts/{id}" for id in ids],
+        once(name = "settle", key = "{key}", skip(ids)),
+        locks = self.locks,
+        transactional
+    )]
+    async fn settle(&self, ids: Range<i64>, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
         pay(tx, key, 1).await
     }
 
-    #[zk_lock(path = ["/accounts/{one}", "/accounts/{other}"], once, locks = self.locks, transactional)]
+    #[zk_lock(
+        path = ["/accounts/{one}", "/accounts/{other}"],
+        once(name = "marry", scope = path),
+        locks = self.locks,
+        transactional
+    )]
     async fn marry(&self, one: i64, other: i64, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
         pay(tx, "a", 1).await
     }
+
+    #[zk_lock(path = "/migrations", once(name = "migrate once"), locks = self.locks, transactional)]
+    async fn migrate_here(&self, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+        pay(tx, "a", 1).await
+    }
+
+    #[zk_lock(path = "/startup", once(name = "migrate once"), locks = self.locks, transactional)]
+    async fn migrate_there(&self, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+        pay(tx, "a", 1).await
+    }
+
+    #[zk_lock(
+        path = "/accounts/{account}",
+        once(name = "shop::pay", key = "{account} {key}", same = "{amount}", scope = "/accounts/{}"),
+        locks = self.locks,
+        transactional
+    )]
+    async fn pay_in_scope(
+        &self,
+        account: i64,
+        key: &str,
+        amount: i64,
+        #[tx] tx: &mut Connection,
+    ) -> Result<i64, Problem> {
+        pay(tx, key, amount).await
+    }
+}
+
+/// Returns the message of a `KeyReused`.
+fn reuse(result: Result<i64, Problem>) -> String {
+    let Err(Problem::Lock(error @ Error::KeyReused { .. })) = result else { panic!("{result:?}") };
+    assert!(!error.is_retryable() && !error.to_string().contains("new key"), "{error}");
+    error.to_string()
 }
 
 #[tokio::test]
-async fn g14_a_call_on_several_paths_happens_once() -> Outcome {
+async fn g14_a_key_survives_a_moved_function_and_a_further_path() -> Outcome {
     let bank = Bank::open().await?;
-    let first = bank.transfer(1, 2, "a").await?;
-    assert_eq!(bank.transfer(2, 1, "a").await?, first);
-    assert_eq!(bank.transfer(3, 4, "a").await?, first, "from another account");
-    assert_ne!(bank.transfer(1, 2, "b").await?, first);
-    assert_ne!(bank.pay(1, "a", 1).await?, first, "with another list of paths");
-    // Without a key, the call runs once for each set of paths, regardless of their order.
-    let first = bank.marry(1, 2).await?;
-    assert_eq!(bank.marry(2, 1).await?, first);
-    assert_ne!(bank.marry(1, 3).await?, first);
-    assert_ne!(bank.marry(1, 1).await?, first);
+    let old = bank.pay(1, "old", 5).await?;
+    assert_eq!(bank.pay_merchant(1, 7, "old", 5).await?, old);
+    let new = bank.pay_merchant(1, 7, "new", 5).await?;
+    assert_eq!(bank.pay(1, "new", 5).await?, new);
+
+    assert_eq!(bank.migrate_here().await?, bank.migrate_there().await?);
+    assert_eq!(bank.count("payments").await?, 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_key_that_has_committed_under_other_paths_is_refused() -> Outcome {
+    let bank = Bank::open().await?;
+    bank.pay(1, "a", 5).await?;
+    let message = reuse(bank.pay(2, "a", 5).await);
+    assert!(message.contains("has committed under another path, \"/accounts/1\""), "{message}");
+    let by_hand = bank.locks.mutex("/accounts/2").once("pay", "a");
+    reuse(by_hand.run(&bank.pool, async |tx: &mut Connection| pay(tx, "a", 5).await).await);
+
+    let short = bank.settle(1..3, "short").await?;
+    assert_eq!(bank.settle(2..4, "short").await?, short);
+    assert_eq!(bank.settle(2..60, "short").await?, short);
+    reuse(bank.settle(3..5, "short").await);
+    reuse(bank.settle(3..60, "short").await);
+
+    // The record has only a hash of this list.
+    let long = bank.settle(1..60, "long").await?;
+    assert_eq!(bank.settle(70..71, "long").await?, long);
+    assert_eq!(bank.count("payments").await?, 3);
     Ok(())
 }
 
@@ -127,69 +201,79 @@ async fn g14_an_empty_key_is_refused_before_anything_is_locked() -> Outcome {
 }
 
 #[tokio::test]
-async fn g14_a_key_is_scoped_to_the_path_template() -> Outcome {
+async fn g14_functions_with_different_names_can_use_one_key_on_one_path() -> Outcome {
     let bank = Bank::open().await?;
-    assert_ne!(bank.report("2026-11-30").await?, bank.invoices("2026-11-30").await?);
-    assert_eq!(bank.pay(1, "a", 1).await?, bank.pay(2, "a", 1).await?, "from another account");
-    assert_eq!(bank.count("payments").await?, 3);
-    // A path that is an expression has no template, so the key is scoped by the path itself.
+    let (payment, refund) = (bank.pay(1, "1 a", 1).await?, bank.refund(1, "a").await?);
+    assert_ne!(payment, refund);
+    assert_eq!(bank.count("zklock_once WHERE once_key = '1 a'").await?, 2);
+    assert_eq!((bank.pay(1, "1 a", 1).await?, bank.refund(1, "a").await?), (payment, refund));
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_with_the_path_as_its_scope_each_path_has_its_own_keys() -> Outcome {
+    let bank = Bank::open().await?;
     let first = bank.order("1", "a", "b").await?;
     assert_eq!(bank.order("1", "a", "b").await?, first);
     assert_ne!(bank.order("2", "a", "b").await?, first);
     assert_ne!(bank.order("1", "a/", "b").await?, bank.order("1", "a", "/b").await?);
+
+    // Without a key, the call runs once for each set of paths, regardless of their order.
+    let first = bank.marry(1, 2).await?;
+    assert_eq!(bank.marry(2, 1).await?, first);
+    assert_ne!(bank.marry(1, 3).await?, first);
+    assert_ne!(bank.marry(1, 1).await?, first);
     Ok(())
 }
 
 #[tokio::test]
-async fn g14_a_key_that_was_used_for_something_else_is_refused() -> Outcome {
+async fn g14_functions_that_share_a_scope_do_not_replay_each_other() -> Outcome {
+    let bank = Bank::open().await?;
+    let by_hand = |name: &str| bank.locks.mutex("/accounts/1").once("/accounts/{}", "1 a").name(name);
+    let body = async |tx: &mut Connection| pay(tx, "a", 5).await;
+
+    let first = bank.pay_in_scope(1, "a", 5).await?;
+    assert_eq!(by_hand("shop::pay").run(&bank.pool, body).await?, first);
+    let message = reuse(by_hand("shop::refund").run(&bank.pool, body).await);
+    assert!(message.contains("belongs to `shop::pay`, and this is `shop::refund`"), "{message}");
+
+    let unnamed = by_hand(" ").run(&bank.pool, body).await;
+    assert!(matches!(unnamed, Err(Problem::Lock(Error::Config { .. }))), "{unnamed:?}");
+    assert_eq!(bank.count("payments").await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_same_is_stored_as_a_hash_that_depends_on_the_key() -> Outcome {
     let bank = Bank::open().await?;
     let first = bank.pay(1, "a", 5).await?;
-    let refused = bank.pay(1, "a", 6).await;
-    let Err(Problem::Lock(error @ Error::KeyReused { .. })) = refused else { panic!("{refused:?}") };
-    assert!(error.to_string().contains("other parameters") && !error.is_retryable(), "{error}");
-    let refused = bank.refund(1, "a").await;
-    let Err(Problem::Lock(Error::KeyReused { reason, .. })) = refused else { panic!("{refused:?}") };
-    assert!(reason.contains("::pay`") && reason.contains("::refund`"), "{reason}");
-    assert_eq!(bank.count("payments").await?, 1);
-    // The error message contains SQL for the case that a function was renamed. Run it.
-    let update = reason.split_once("UPDATE").and_then(|(_, rest)| rest.split_once(')')).ok_or("no SQL")?.0;
-    bank.run(&format!("UPDATE{update}")).await?;
-    assert_eq!(bank.refund(1, "a").await?, first);
+    bank.pay(1, "b", 5).await?;
+    let hashes =
+        "(SELECT DISTINCT parameters FROM zklock_once WHERE parameters LIKE 'sha256:keyed:%') AS hashes";
+    assert_eq!(bank.count(hashes).await?, 2);
+
+    assert_eq!(bank.pay(1, "a", 5).await?, first);
+    assert!(reuse(bank.pay(1, "a", 6).await).contains("other parameters"));
     Ok(())
 }
 
-trait Handler<M> {
-    async fn run(&self) -> Result<i64, Problem>;
-}
-
-struct Charge<'a>(&'a Bank);
-
-impl Charge<'_> {
-    #[zk_lock(path = "/order", once, locks = self.0.locks, transactional)]
-    #[tracing::instrument(skip_all)]
-    async fn run(&self, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
-        pay(tx, "a", 1).await
-    }
-}
-
-impl Handler<u8> for Bank {
-    #[zk_lock(path = "/order", once, locks = self.locks, transactional)]
-    async fn run(&self, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
-        pay(tx, "a", 1).await
-    }
-}
-
-/// Function names are stored in the `once` records, so this test checks their exact spelling.
+/// A process of release 0.1 can find these records, and knows only the text.
 #[tokio::test]
-async fn g14_methods_with_the_same_name_are_different_functions() -> Outcome {
+async fn g14_a_scope_and_a_closure_store_the_text_of_same_and_read_both_forms() -> Outcome {
     let bank = Bank::open().await?;
-    Charge(&bank).run().await?;
-    let refused = Handler::run(&bank).await;
-    let Err(Problem::Lock(Error::KeyReused { reason, .. })) = refused else { panic!("{refused:?}") };
-    let (here, bank) = (module_path!(), std::any::type_name::<Bank>());
-    let names = format!(
-        "the key belongs to `{here}::Charge::run`, and this is `<{bank} as {here}::Handler<u8>>::run`"
-    );
-    assert!(reason.starts_with(&names), "{reason}");
+    let by_hand = async |key: &str, same: &str| {
+        let call = bank.locks.mutex("/accounts/1").once("pay", key).same(same);
+        call.run(&bank.pool, async |tx: &mut Connection| pay(tx, "a", 5).await).await
+    };
+
+    bank.pay_in_scope(1, "a", 5).await?;
+    let plain = by_hand("plain", "5").await?;
+    assert_eq!(bank.count("zklock_once WHERE parameters = '5'").await?, 2);
+    assert_eq!(bank.pay(1, "plain", 5).await?, plain);
+    reuse(bank.pay(1, "plain", 6).await);
+
+    let hashed = bank.pay(1, "hashed", 5).await?;
+    assert_eq!(by_hand("hashed", "5").await?, hashed);
+    reuse(by_hand("hashed", "6").await);
     Ok(())
 }

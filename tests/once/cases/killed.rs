@@ -115,12 +115,24 @@ struct Payer {
 }
 
 impl Payer {
-    #[zk_lock(path = "/accounts/{account}", once = "{key}", timeout = "60s", locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/accounts/{account}",
+        once(name = "pay", key = "{key}", skip(account)),
+        timeout = "60s",
+        locks = self.locks,
+        transactional
+    )]
     async fn pay(&self, account: usize, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
         self.write(key, tx).await
     }
 
-    #[zk_lock(path = "/accounts/{account}", once = "{key}", timeout = "60s", locks = self.locks, transactional(unfenced))]
+    #[zk_lock(
+        path = "/accounts/{account}",
+        once(name = "pay", key = "{key}", skip(account)),
+        timeout = "60s",
+        locks = self.locks,
+        transactional(unfenced)
+    )]
     async fn pay_unfenced(
         &self,
         account: usize,

@@ -8,7 +8,12 @@ use zklock_fixtures::{Outcome, Problem, alone, log, until};
 
 use super::{AGE, Connection, bank::Bank};
 
-#[zk_lock(path = "/kept", once = "{secret}", same = "{secret}", locks = bank.locks, until_commit = tx)]
+#[zk_lock(
+    path = "/kept",
+    once(name = "until_commit", key = "{secret}", same = "{secret}"),
+    locks = bank.locks,
+    until_commit = tx
+)]
 async fn until_commit(bank: &Bank, secret: &str, tx: &mut Connection) -> Result<String, Problem> {
     Ok(secret.to_owned())
 }

@@ -131,13 +131,13 @@ async fn g14_the_settings_of_a_connection_do_not_change_a_record() -> Outcome {
     Ok(())
 }
 
-#[zk_lock(path = "/migration", once, name = "migrate", locks = locks, transactional)]
+#[zk_lock(path = "/migration", once(name = "migrate"), locks = locks, transactional)]
 async fn migrate_and_fail(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     sqlx::raw_sql("CREATE TABLE made (id INT)").execute(tx).await?;
     Err(Problem::Own("after the DDL"))
 }
 
-#[zk_lock(path = "/migration", once, name = "migrate", locks = locks, until_commit = tx)]
+#[zk_lock(path = "/migration", once(name = "migrate"), locks = locks, until_commit = tx)]
 async fn migrate_until_commit(locks: &Locks, tx: &mut Connection) -> Result<(), Problem> {
     sqlx::raw_sql("DO 0").execute(&mut *tx).await?;
     Ok(())
@@ -159,7 +159,12 @@ async fn g14_until_commit_does_not_replay_a_call_that_failed_after_its_ddl() -> 
 }
 
 /// Sends COMMIT from its body, as DDL does, but only if the call has got a transaction lock.
-#[zk_lock(path = ["/accounts/{account}" for account in accounts], once = "{key}", locks = locks, transactional)]
+#[zk_lock(
+    path = ["/accounts/{account}" for account in accounts],
+    once(name = "commit_early", key = "{key}", skip(accounts)),
+    locks = locks,
+    transactional
+)]
 async fn commit_early(
     locks: &Locks,
     accounts: &[u32],

@@ -11,7 +11,13 @@ use super::{
 impl Bank {
     /// Pays, and then calls itself with the same key until `depth` is 0. The result is `()`, because an unfinished
     /// record looks most like a stored result of that type.
-    #[zk_lock(path = "/nested/{depth}", once = "{key}", wait = "0s", locks = self.locks, transactional(pool = outer))]
+    #[zk_lock(
+        path = "/nested/{depth}",
+        once(name = "pay_joined", key = "{key}", skip(depth)),
+        wait = "0s",
+        locks = self.locks,
+        transactional(pool = outer)
+    )]
     async fn pay_joined(
         &self,
         outer: &mut Connection,
@@ -23,14 +29,24 @@ impl Bank {
         if depth == 0 { Ok(()) } else { Box::pin(self.pay_joined(tx, depth - 1, key)).await }
     }
 
-    /// Pays, and then calls another function that has the same template and key.
-    #[zk_lock(path = "/shared/{account}", once = "{key}", locks = self.locks, transactional)]
+    /// Pays, and then calls another function that has the same name and key.
+    #[zk_lock(
+        path = "/shared/{account}",
+        once(name = "shared", key = "{key}", skip(account)),
+        locks = self.locks,
+        transactional
+    )]
     async fn pay_twice(&self, account: u32, key: &str, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         pay(tx, key, 1).await?;
         self.pay_until_commit(tx, account + 1, key).await
     }
 
-    #[zk_lock(path = "/shared/{account}", once = "{key}", locks = self.locks, until_commit = tx)]
+    #[zk_lock(
+        path = "/shared/{account}",
+        once(name = "shared", key = "{key}", skip(account)),
+        locks = self.locks,
+        until_commit = tx
+    )]
     async fn pay_until_commit(&self, tx: &mut Connection, account: u32, key: &str) -> Result<(), Problem> {
         pay(tx, key, 1).await.map(drop)
     }

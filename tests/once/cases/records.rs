@@ -7,7 +7,12 @@ use super::{
 };
 
 impl Bank {
-    #[zk_lock(path = "/kept/{path}", once = "{key}", keep = "30h", locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/kept/{path}",
+        once(name = "pay_kept", key = "{key}", skip(path), keep = "30h"),
+        locks = self.locks,
+        transactional
+    )]
     async fn pay_kept(&self, path: &str, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
         pay(tx, key, 1).await
     }

@@ -44,7 +44,13 @@ enum Cut {
 }
 
 impl Bank {
-    #[zk_lock(path = "/cut", once = "{key}", timeout = limit, locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/cut",
+        once(name = "pay_until", key = "{key}", skip(limit, cut)),
+        timeout = limit,
+        locks = self.locks,
+        transactional
+    )]
     async fn pay_until(
         &self,
         key: &str,
@@ -85,7 +91,12 @@ async fn g14_a_call_that_overruns_panics_or_is_dropped_runs_again() -> Outcome {
 }
 
 impl Bank {
-    #[zk_lock(path = ["/from", "/to"], once = "{key}", locks = self.locks, transactional)]
+    #[zk_lock(
+        path = ["/from", "/to"],
+        once(name = "pay_both", key = "{key}"),
+        locks = self.locks,
+        transactional
+    )]
     async fn pay_both(&self, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
         pay(tx, key, 1).await
     }
@@ -107,7 +118,12 @@ async fn g14_a_restarted_transaction_takes_effect_once() -> Outcome {
 macro_rules! levels {
     ($($name:ident: $options:tt),*) => {
         impl Bank {
-            $(#[zk_lock(path = "/accounts", once = "{key}", locks = self.locks, transactional $options)]
+            $(#[zk_lock(
+                path = "/accounts",
+                once(name = "levels", key = "{key}"),
+                locks = self.locks,
+                transactional $options
+            )]
             async fn $name(&self, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
                 pay(tx, key, 1).await
             })*
@@ -160,26 +176,31 @@ levels!(
 );
 
 impl Bank {
-    #[zk_lock(path = "/migrations/1", once, locks = self.locks, transactional)]
+    #[zk_lock(path = "/migrations/1", once(name = "migrate"), locks = self.locks, transactional)]
     async fn migrate(&self, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         pay(tx, "", 1).await.map(drop)
     }
 
     /// Pays, runs DDL and fails. On MariaDB and MySQL the DDL implicitly commits the payment.
-    #[zk_lock(path = "/ddl", once, locks = self.locks, transactional)]
+    #[zk_lock(path = "/ddl", once(name = "alter"), locks = self.locks, transactional)]
     async fn alter(&self, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         pay(tx, "", 1).await?;
         zklock::sqlx::raw_sql("CREATE TABLE made (id INT)").execute(&mut *tx).await?;
         Err(Problem::Own("after the DDL"))
     }
 
-    #[zk_lock(path = "/nothing", once, locks = self.locks, transactional)]
+    #[zk_lock(path = "/nothing", once(name = "some_nothing"), locks = self.locks, transactional)]
     async fn some_nothing(&self, #[tx] tx: &mut Connection) -> Result<Option<()>, Problem> {
         pay(tx, "", 1).await?;
         Ok(Some(()))
     }
 
-    #[zk_lock(path = "/floats/{number}", once, locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/floats/{number}",
+        once(name = "float", key = "{number}", skip(value)),
+        locks = self.locks,
+        transactional
+    )]
     async fn float(
         &self,
         number: u32,
@@ -192,7 +213,7 @@ impl Bank {
 }
 
 #[tokio::test]
-async fn g14_once_without_a_key_runs_once_per_path() -> Outcome {
+async fn g14_once_without_a_key_runs_once_in_all() -> Outcome {
     let bank = Bank::open().await?;
     for _ in 0..3 {
         bank.migrate().await?;

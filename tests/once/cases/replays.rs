@@ -4,12 +4,18 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use zklock::{Error, track_replay, zk_lock};
-use zklock_fixtures::{Outcome, Problem, log, until};
+use zklock_fixtures::{Outcome, Problem, until};
 
 use super::{Connection, bank::Bank};
 
 /// Returns `result`, which lets a test tell the first call's result from that of a second run.
-#[zk_lock(path = "/payments/{key}", once, same = "{cents}", keep = "1h", wait = "0s", locks = bank.locks, transactional)]
+#[zk_lock(
+    path = "/payments/{key}",
+    once(name = "pay", key = "{key}", same = "{cents}", skip(result), keep = "1h"),
+    wait = "0s",
+    locks = bank.locks,
+    transactional
+)]
 async fn pay(
     bank: &Bank,
     key: &str,
@@ -18,27 +24,6 @@ async fn pay(
     #[tx] _tx: &mut Connection,
 ) -> Result<String, Problem> {
     Ok(result.to_owned())
-}
-
-#[zk_lock(path = "/orders/{id}", once = "{key}", locks = bank.locks, transactional)]
-async fn ship(bank: &Bank, id: i64, key: &str, #[tx] _tx: &mut Connection) -> Result<i64, Problem> {
-    Ok(1)
-}
-
-#[zk_lock(path = "/orders/{id}", once = "{key}", name = "shop::ship", locks = bank.locks, transactional)]
-async fn dispatch(bank: &Bank, id: i64, key: &str, #[tx] _tx: &mut Connection) -> Result<i64, Problem> {
-    Ok(2)
-}
-
-#[zk_lock(path = ["/a/{from}", "/a/{to}"], once = "{key}", locks = bank.locks, transactional(pool = bank.pool))]
-async fn transfer(
-    bank: &Bank,
-    key: &str,
-    from: i64,
-    to: i64,
-    #[tx] _tx: &mut Connection,
-) -> Result<i64, Problem> {
-    Ok(to)
 }
 
 fn is_busy<T>(result: &Result<T, Problem>) -> bool {
@@ -69,7 +54,7 @@ async fn g14_a_repeat_of_a_finished_call_needs_no_lock() -> Outcome {
     assert_eq!((repeat?.as_str(), is_replayed), ("first ä😀", true));
     let (reused, is_replayed) = pay_when_answered(&bank, 6).await?;
     let Err(Problem::Lock(Error::KeyReused { key, .. })) = reused else { panic!("{reused:?}") };
-    assert_eq!((key.as_str(), is_replayed), ("/payments/k", false));
+    assert_eq!((key.as_str(), is_replayed), ("k", false));
     assert!(is_busy(&pay(&bank, "new", 5, "new").await));
 
     bank.run("UPDATE zklock_once SET expires_at = created_at").await?;
@@ -77,7 +62,12 @@ async fn g14_a_repeat_of_a_finished_call_needs_no_lock() -> Outcome {
     Ok(())
 }
 
-#[zk_lock(path = "/refunds", once, wait = "0s", transactional)]
+#[zk_lock(
+    path = "/refunds",
+    once(name = "refund_with_default_locks", skip(result)),
+    wait = "0s",
+    transactional
+)]
 async fn refund_with_default_locks(result: i64, #[tx] _tx: &mut Connection) -> Result<i64, Problem> {
     Ok(result)
 }
@@ -133,28 +123,6 @@ async fn g14_a_repeat_is_busy_only_until_the_first_call_has_committed() -> Outco
 }
 
 #[tokio::test]
-async fn g14_a_name_replaces_only_the_stored_function_name() -> Outcome {
-    let bank = Bank::open().await?;
-    let by_hand = |key: &str, name: &str| bank.locks.mutex("/orders/1").once("/orders/{}", key).name(name);
-    let body = async |_: &mut Connection| Ok::<_, Problem>(3);
-
-    // Records that were written under a function's own path are found with that path as the name.
-    assert_eq!(ship(&bank, 1, "old").await?, 1);
-    assert_eq!(by_hand("old", concat!(module_path!(), "::ship")).run(&bank.pool, body).await?, 1);
-    let refused = dispatch(&bank, 1, "old").await;
-    assert!(matches!(refused, Err(Problem::Lock(Error::KeyReused { .. }))), "{refused:?}");
-
-    assert_eq!(dispatch(&bank, 1, "new").await?, 2);
-    assert_eq!(by_hand("new", "shop::ship").run(&bank.pool, body).await?, 2);
-    bank.run("UPDATE zklock_once SET function_name = 'shop::ship'").await?;
-    assert_eq!(dispatch(&bank, 1, "old").await?, 1);
-
-    let unnamed = by_hand("other", " ").run(&bank.pool, body).await;
-    assert!(matches!(unnamed, Err(Problem::Lock(Error::Config { .. }))), "{unnamed:?}");
-    Ok(())
-}
-
-#[tokio::test]
 async fn only_the_replay_of_the_outermost_call_is_reported() -> Outcome {
     let bank = Bank::open().await?;
     let inner = || bank.locks.mutex("/inner").once("inner", "key");
@@ -171,20 +139,5 @@ async fn only_the_replay_of_the_outermost_call_is_reported() -> Outcome {
         result?;
         assert_eq!(is_replayed, expected);
     }
-    Ok(())
-}
-
-#[tokio::test]
-async fn g14_a_repeat_with_another_list_of_paths_is_logged() -> Outcome {
-    log::start();
-    let bank = Bank::open().await?;
-    let key = uuid::Uuid::new_v4().to_string();
-    let warnings = || log::lines_with(&[&key, "another path"]).len();
-    assert_eq!(transfer(&bank, &key, 1, 2).await?, 2);
-    assert_eq!((transfer(&bank, &key, 1, 2).await?, warnings()), (2, 0));
-    assert_eq!((transfer(&bank, &key, 1, 3).await?, warnings()), (2, 1));
-    // Older releases store only the first path, which is no reason for a warning.
-    bank.run("UPDATE zklock_once SET path = '/a/1'").await?;
-    assert_eq!((transfer(&bank, &key, 1, 2).await?, warnings()), (2, 1));
     Ok(())
 }

@@ -152,7 +152,8 @@ async fn ctrl_c_stops_the_calling_script_during_the_wait_for_the_lock() {
 #[tokio::test]
 async fn ctrl_c_stops_the_calling_script_after_the_command_has_exited() {
     let site = Site::new(Store::Sqlite).await;
-    for args in ["--wait 1m --at-least 1h -- sh -c 'echo $$.'", "--linger 1h -- sh -c 'sleep 600 & echo $$.'"] {
+    for args in ["--wait 1m --at-least 1h -- sh -c 'echo $$.'", "--linger 1h -- sh -c 'sleep 600 & echo $$.'"]
+    {
         let mut terminal = start_script(&site, args);
         wait_until_reaped(terminal.expect(".").await.trim_end_matches('.')).await;
         expect_ctrl_c_to_stop_the_script(terminal).await;

@@ -12,7 +12,8 @@ use syn::LitStr;
 
 use crate::parse::{
     args::Args,
-    options::{Definition, OPTIONS, TRANSACTIONAL},
+    once::OnceArgs,
+    options::{Definition, ONCE, OPTIONS, TRANSACTIONAL},
     path::{PathArg, Repeat},
 };
 
@@ -25,9 +26,8 @@ pub(crate) fn hints(written: TokenStream, args: &Args) -> TokenStream {
 
     let options = imports(written, OPTIONS);
     let path = args.path.as_ref().map(path);
-    let key = args.once.once.as_ref().and_then(|(_, key)| key.as_ref());
-    let keys = key.into_iter().chain(&args.once.same).map(template);
-    quote!(#options if false { #path #(#keys)* })
+    let once = args.once.as_ref().map(|(_, args)| once(args));
+    quote!(#options if false { #path #once })
 }
 
 /// Returns `true` if the macro runs in `rust-analyzer-proc-macro-srv` instead of the compiler.
@@ -57,6 +57,7 @@ fn imports<T>(written: TokenStream, known: &[Definition<T>]) -> TokenStream {
         let key: Ident = syn::parse2(quote!(#key)).ok()?;
         let inner = match value {
             [TokenTree::Group(list)] if key == "transactional" => Some(imports(list.stream(), TRANSACTIONAL)),
+            [TokenTree::Group(list)] if key == "once" => Some(imports(list.stream(), ONCE)),
             // The comma was inside a value, as in `convert::<A, B>`.
             [TokenTree::Punct(mark), ..] if mark.as_char() != '=' => return None,
             _ => None,
@@ -81,6 +82,12 @@ fn path(written: &PathArg) -> TokenStream {
         PathArg::Expression(_) => TokenStream::new(),
         PathArg::List(elements) => elements.iter().map(element).collect(),
     }
+}
+
+fn once(args: &OnceArgs) -> TokenStream {
+    let templates = args.key.iter().chain(&args.same).map(template);
+    let skip = &args.skip;
+    quote!(#(#templates)* #(let _ = &#skip;)*)
 }
 
 fn template(text: &LitStr) -> TokenStream {
@@ -121,8 +128,8 @@ mod tests {
 
     #[test]
     fn the_hints_offer_every_option_that_is_not_a_keyword() {
-        let hints = imports(quote!(transactional()), OPTIONS).to_string();
-        for name in [names(OPTIONS), names(TRANSACTIONAL)].concat() {
+        let hints = imports(quote!(transactional(), once()), OPTIONS).to_string();
+        for name in [names(OPTIONS), names(TRANSACTIONAL), names(ONCE)].concat() {
             assert_eq!(hints.contains(&format!("const {name} :")), name != "crate", "{name}");
         }
     }

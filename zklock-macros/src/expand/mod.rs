@@ -1,7 +1,7 @@
 //! Generates the new body of the annotated function from a validated [`Plan`].
 //!
 //! This module generates the outline of a call: acquire the lock, run the user's body, release the
-//! lock and convert errors. `options` generates the path, the idempotency key and the time limits.
+//! lock and convert errors. `options` generates the path and the time limits, and `once` the key.
 //! `transaction` generates the steps from BEGIN to COMMIT, and `arguments` the handling of a
 //! transaction that the caller passes in. `retry` puts a loop around the call, and `copies` gives each
 //! of its attempts the arguments. `steps` has the differences of a `blocking` function.
@@ -17,6 +17,7 @@ mod connections;
 mod copies;
 pub(crate) mod editor;
 mod job;
+mod once;
 mod options;
 mod pool_exits;
 mod retry;

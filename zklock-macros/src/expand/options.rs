@@ -2,21 +2,20 @@
 
 use std::time::Duration;
 
-use proc_macro2::{Ident, Span, TokenStream};
-use quote::{ToTokens, quote, quote_spanned};
+use proc_macro2::{Span, TokenStream};
+use quote::{quote, quote_spanned};
 use syn::spanned::Spanned;
 
 use super::{
     Expansion,
-    spans::{for_errors, local, local_at, respan},
+    spans::{for_errors, local, respan},
 };
 use crate::{
     parse::{kind::Kind, path::Repeat, values::Limit},
     plan::{
-        Once, Path,
+        Path,
         template::{Part, Template},
     },
-    syntax::mentions,
 };
 
 impl Expansion<'_> {
@@ -44,124 +43,6 @@ impl Expansion<'_> {
             return quote!({ let mut #list = #rt::path_list(); #(#pushes)* #list.finish() });
         }
         quote!(#rt::paths({ let mut #list = ::std::vec::Vec::new(); #(#pushes)* #list }))
-    }
-
-    /// Generates the statements that build the idempotency key for `once`. The statements run
-    /// before the lock is acquired.
-    pub(super) fn once(&self, once: &Once, path: &Ident) -> TokenStream {
-        let rt = &self.rt;
-        let core = quote!(#rt::core);
-        let Once { template, key, same, span, keep, name } = once;
-
-        let option = |value: Option<TokenStream>| {
-            value.map_or_else(
-                || quote!(#core::option::Option::None),
-                |value| quote!(#core::option::Option::Some(#value)),
-            )
-        };
-
-        let template = option(template.as_ref().map(|template| quote!(#template)));
-        let key_values = values(key, *span);
-        let same_values = self.compared(same, *span);
-        let key = self.parts(key);
-        let same = self.parts(same);
-
-        let binding = local("once");
-        let (once, path) = match self.plan.path {
-            Path::List(_) => (quote!(#rt::once_all), quote!(&#path)),
-            Path::Template(_) | Path::Expression(_) => (quote!(#rt::once), quote!(#path)),
-        };
-
-        let rename = name.as_ref().map(|name| quote!(let #binding = #rt::with_name(#binding, #name);));
-        let set_keep = matches!(keep, Limit::Expression(_)).then(|| {
-            let keep = self.limit(keep);
-            quote!(let #binding = #rt::with_keep(#binding, #keep);)
-        });
-        let keep = option(if let Limit::Some(keep) = keep { Some(self.duration(*keep)) } else { None });
-
-        let answers = local("answers");
-        let codec = self.codec();
-        let or_equal = self.or_equal(&answers);
-
-        quote! {
-            let #binding = #once(
-                const { &#rt::OnceSpec {
-                    function: {
-                        fn here() -> &'static #core::primitive::str {
-                            #core::any::type_name_of_val(&here)
-                        }
-                        here
-                    },
-                    template: #template,
-                    key: #key,
-                    same: #same,
-                    keep: #keep,
-                } },
-                #path,
-                #key_values,
-                #same_values,
-            );
-            #rename
-            #set_keep
-            let #answers = #codec;
-            #or_equal
-        }
-    }
-
-    /// Generates the statement that lets `answers` use the `PartialEq` of the result, if it has one. A
-    /// return type with `impl` cannot be named, so it gets no such statement.
-    fn or_equal(&self, answers: &Ident) -> Option<TokenStream> {
-        let rt = &self.rt;
-        let (output, _) = self.plan.shape.output();
-        let returns = local("returns");
-
-        (!mentions(output.to_token_stream(), "impl")).then(|| {
-            quote! {
-                let #answers = {
-                    use #rt::equal::{ZklockCannotCompare as _, ZklockComparesError as _, ZklockComparesValue as _};
-                    let #returns = &&#rt::Returns::<#output>(#rt::core::marker::PhantomData);
-                    #rt::equal::or_equal(#answers, [#returns.equal_value(), #returns.equal_error()])
-                };
-            }
-        })
-    }
-
-    /// Generates a slice with the text of each placeholder of `same`. The type of the value selects
-    /// the method that makes the text.
-    fn compared(&self, parts: &[Part], span: Span) -> TokenStream {
-        let rt = &self.rt;
-        let texts = parts.iter().filter_map(|part| {
-            let Part::Value { value, .. } = part else { return None };
-            let same = respan(&quote!(#rt::Same), span);
-            let here = Span::mixed_site().located_at(for_errors(span));
-            let text = quote_spanned!(here=> (&&&&&#same(&#value)).compared_text());
-            Some(quote!({ use #rt::same::*; #text }))
-        });
-        quote!(&[#(#texts),*])
-    }
-
-    /// Generates the functions that store and replay the return value. An error about a missing
-    /// `Replay` implementation points at the return type.
-    fn codec(&self) -> TokenStream {
-        let rt = &self.rt;
-        let (output, _) = self.plan.shape.output();
-        let commit_if = self.plan.transaction.as_ref().and_then(|transaction| transaction.commit_if.as_ref());
-        let commit_if = match commit_if {
-            Some(commit_if) if !mentions(output.to_token_stream(), "impl") => commit_if,
-            _ => return self.at_output(&quote!(#rt::answers())),
-        };
-
-        // `commit_if` may commit an `Err`, so the type of the error selects a method that stores the
-        // error too, if there is one. Otherwise the deprecated method of `ZklockStoresOk` makes the
-        // compiler warn. The macro sees only the predicate's name, and a warning about a harmless
-        // predicate would break builds that deny warnings, so only `is_err` imports that trait.
-        let commits_errors = commit_if.path.segments.last().is_some_and(|last| last.ident == "is_err");
-        let warning = commits_errors.then(|| quote!(ZklockStoresOk as _));
-        let method = local_at("stored_result_of_commit_if", commit_if.span());
-        quote!({
-            use #rt::returns::{ZklockReplays as _, ZklockStoresErrors as _, #warning};
-            (&&&#rt::Returns::<#output>(#rt::core::marker::PhantomData)).#method()
-        })
     }
 
     /// Generates the runtime's `Spec`, which holds the function name, `fair`, `timeout`, `wait` and
@@ -232,7 +113,7 @@ impl Expansion<'_> {
 
     /// Generates a constant slice that describes the text and the placeholders of `parts` to the
     /// runtime.
-    fn parts(&self, parts: &[Part]) -> TokenStream {
+    pub(super) fn parts(&self, parts: &[Part]) -> TokenStream {
         let rt = &self.rt;
         let parts = parts.iter().map(|part| match part {
             Part::Text(text) => quote!(#rt::Part::Text(#text)),
@@ -241,7 +122,7 @@ impl Expansion<'_> {
         quote!(&[#(#parts),*])
     }
 
-    fn limit(&self, limit: &Limit) -> TokenStream {
+    pub(super) fn limit(&self, limit: &Limit) -> TokenStream {
         let rt = &self.rt;
         match limit {
             Limit::Expression(limit) => {
@@ -292,7 +173,7 @@ fn template(path: &Path) -> Option<String> {
 ///
 /// The references get the `span` of the string literal, so that an error about a missing `Display`
 /// implementation points at the literal.
-fn values<'a>(parts: impl IntoIterator<Item = &'a Part>, span: Span) -> TokenStream {
+pub(super) fn values<'a>(parts: impl IntoIterator<Item = &'a Part>, span: Span) -> TokenStream {
     let values = parts.into_iter().filter_map(|part| match part {
         Part::Text(_) => None,
         Part::Value { value, .. } => Some(quote_spanned!(for_errors(span)=> &#value)),

@@ -18,7 +18,8 @@ pub(crate) fn advice(option: &str) -> Option<&'static str> {
              in a transaction, which `value` selects in `@BxcZkLock`"
         }
         option if PATH_OPTIONS.contains(&option) => {
-            "; name the lock with `path = \"/orders/{id}\"`, or an idempotency key with `once = \"{key}\"`"
+            "; name the lock with `path = \"/orders/{id}\"`, or an idempotency key with \
+             `once(name = \"pay\", key = \"{key}\")`"
         }
         "leasetime" | "lockatmostfor" => {
             "; limit how long the lock is held with `timeout = \"30s\"`, which also stops the body"
@@ -50,8 +51,7 @@ pub(crate) fn advice(option: &str) -> Option<&'static str> {
 /// so that they cause no further errors.
 ///
 /// The first attribute takes the `#[tx]` parameter, so no later one can be `transactional`. Other
-/// stacks act as nested calls, and stay valid. A list would store `once` keys under another scope,
-/// so the keys that a stack has stored would run again.
+/// stacks act as nested calls, and stay valid.
 pub(crate) fn report_stack(below: &mut Vec<Attribute>, errors: &mut Errors) -> bool {
     let Some(stacked) = below.iter().find(|attr| is_lock(attr) && is_transactional(attr)) else {
         return false;

@@ -13,7 +13,7 @@ use super::{
     java, job,
     kind::KindArg,
     list::{Key, entries},
-    once,
+    once::{self, OnceArgs, flat::FlatOnce},
     path::PathArg,
     transactional::{Isolation, Transactional},
     until_commit::UntilCommitArg,
@@ -118,23 +118,8 @@ pub(crate) const OPTIONS: &[Definition<Args>] = &[
     },
     Definition {
         name: "once",
-        summary: "Commits the body at most once per idempotency key, as in `once = \"{key}\"`.",
-        parse: |args, key, input, _| set(&mut args.once.once, (key.span(), once::key(key, input)?)),
-    },
-    Definition {
-        name: "same",
-        summary: "Lists values that a repeat must share with the first call, as in `same = \"{amount}\"`.",
-        parse: |args, key, input, _| set(&mut args.once.same, once::same(key, input)?),
-    },
-    Definition {
-        name: "keep",
-        summary: "Sets how long an idempotency key is remembered, as in `keep = \"24h\"`.",
-        parse: |args, key, input, _| set(&mut args.once.keep, (key.span(), once::keep(key, input)?)),
-    },
-    Definition {
-        name: "name",
-        summary: "Sets the function name that is stored with each idempotency key.",
-        parse: |args, key, input, _| set(&mut args.once.name, once::name(key, input)?),
+        summary: "Commits the body at most once per key, as in `once(name = \"pay\", key = \"{key}\")`.",
+        parse: once,
     },
     Definition {
         name: "locks",
@@ -189,6 +174,43 @@ pub(crate) const TRANSACTIONAL: &[Definition<Transactional>] = &[
     },
 ];
 
+/// The options inside `once(..)`.
+pub(crate) const ONCE: &[Definition<OnceArgs>] = &[
+    Definition {
+        name: "name",
+        summary: "Names the operation that owns the keys, as in `name = \"pay\"`. Changing it forgets them.",
+        parse: |args, key, input, _| {
+            args.name_seen = true;
+            set(&mut args.name, once::name(key, input)?)
+        },
+    },
+    Definition {
+        name: "key",
+        summary: "Builds the idempotency key from arguments, as in `key = \"{account} {key}\"`.",
+        parse: |args, key, input, _| set(&mut args.key, once::key(key, input)?),
+    },
+    Definition {
+        name: "same",
+        summary: "Lists values that a repeat must share with the first call, as in `same = \"{amount}\"`.",
+        parse: |args, key, input, _| set(&mut args.same, once::same(key, input)?),
+    },
+    Definition {
+        name: "skip",
+        summary: "Lists the parameters that a repeat may change, as in `skip(state, trace_id)`.",
+        parse: |args, key, input, _| set(&mut args.skip, once::skip(key, input)?),
+    },
+    Definition {
+        name: "keep",
+        summary: "Sets how long an idempotency key is remembered, as in `keep = \"24h\"`.",
+        parse: |args, key, input, _| set(&mut args.keep, once::keep(key, input)?),
+    },
+    Definition {
+        name: "scope",
+        summary: "Finds the keys that are stored under a path template, or with `scope = path` under the path.",
+        parse: |args, key, input, _| set(&mut args.scope, once::scope(key, input)?),
+    },
+];
+
 /// Parses the tokens in the parentheses of `#[zk_lock(..)]`.
 pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Args {
     let mut args = Args::default();
@@ -215,7 +237,14 @@ fn option(args: &mut Args, key: &Key, input: ParseStream<'_>, errors: &mut Error
         return (option.parse)(args, key, input, errors);
     }
 
-    let message = if TRANSACTIONAL.iter().any(|option| key == option.name) {
+    if FlatOnce::OPTIONS.iter().any(|name| key == name) {
+        let parse = |values: &mut OnceArgs| once_option(values, &Key::Word(key.clone()), input, errors);
+        return args.flat_once.parse_option(key, input, parse);
+    }
+
+    let message = if key == "scope" || key == "skip" {
+        once::misplaced(key)
+    } else if TRANSACTIONAL.iter().any(|option| key == option.name) {
         let value = if key == "unfenced" || key == "requires_new" { "" } else { " = .." };
         format!("`{key}` is an option of `transactional`; write `transactional({key}{value})`")
     } else {
@@ -269,6 +298,35 @@ fn transactional_option(
         format!("unknown option `{key}` of `transactional`{}", correction(key, TRANSACTIONAL))
     };
     Err(syn::Error::new(key.span(), message))
+}
+
+fn once(args: &mut Args, key: &Ident, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
+    if !input.peek(Paren) {
+        return args.flat_once.parse_key(key, input);
+    }
+
+    let content;
+    parenthesized!(content in input);
+    let (_, args) = args.once.insert((key.span(), OnceArgs::default()));
+    entries(&content, errors, |key, input, errors| once_option(args, key, input, errors))
+}
+
+fn once_option(
+    args: &mut OnceArgs,
+    key: &Key,
+    input: ParseStream<'_>,
+    errors: &mut Errors,
+) -> syn::Result<()> {
+    let Key::Word(key) = key else {
+        return Err(input.error(format!("expected one of `{}`", names(ONCE).join("`, `"))));
+    };
+
+    if let Some(option) = ONCE.iter().find(|option| key == option.name) {
+        return (option.parse)(args, key, input, errors);
+    }
+
+    let correction = suggestion(&key.to_string(), &names(ONCE));
+    Err(syn::Error::new(key.span(), format!("unknown option `{key}` of `once`{correction}")))
 }
 
 /// Returns the end of the error message about the option `unknown`.

@@ -4,14 +4,15 @@ use std::{fs, path::Path};
 
 use proc_macro2::TokenStream;
 
-use super::options::{self, OPTIONS, TRANSACTIONAL, names};
+use super::options::{self, ONCE, OPTIONS, TRANSACTIONAL, names};
 use crate::errors::Errors;
 
 #[test]
 fn a_typo_of_any_option_gets_a_suggestion() {
     let outer = names(OPTIONS).into_iter().map(|name| (name, format!("{name}x")));
     let inner = names(TRANSACTIONAL).into_iter().map(|name| (name, format!("transactional({name}x)")));
-    for (name, typo) in outer.chain(inner) {
+    let once = names(ONCE).into_iter().map(|name| (name, format!("once({name}x)")));
+    for (name, typo) in outer.chain(inner).chain(once) {
         let mut errors = Errors::default();
         options::parse(typo.parse().unwrap(), &mut errors);
         let message = errors.append_to(TokenStream::new()).to_string();
@@ -30,8 +31,8 @@ fn the_rustdoc_names_every_option() {
 }
 
 fn assert_names_every_option(text: &str) {
-    let mut missing = [names(OPTIONS), names(TRANSACTIONAL)].concat();
-    missing.retain(|name| !text.contains(&format!("`{name}`")) && !text.contains(&format!("`{name} =")));
+    let mut missing = [names(OPTIONS), names(TRANSACTIONAL), names(ONCE)].concat();
+    missing.retain(|name| ["`", " =", "("].iter().all(|end| !text.contains(&format!("`{name}{end}"))));
     assert!(missing.is_empty(), "the text does not name {missing:?}");
 }
 

@@ -39,12 +39,12 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
         );
     }
 
-    let conflict = if args.once.span().is_some() {
+    let conflict = if args.once_span().is_some() {
         "`once`; keep `once` if the job's writes must commit exactly once, and `once_per` otherwise"
     } else if args.transactional.is_some() || keeps_until_commit(args) {
         "`transactional` or `until_commit`, because the job's record is not part of a transaction; call a \
-         `transactional` function from the body, or replace `once_per` with `once = \"{due}\"` if the writes \
-         must commit exactly once"
+         `transactional` function from the body, or replace `once_per` with \
+         `once(name = \"report\", key = \"{due}\")` if the writes must commit exactly once"
     } else if args.at_least.is_some() {
         "`at_least`, because the job's record already prevents a second run; remove `at_least`, and also \
          `wait = \"0s\"` so that callers wait for the job's result"
@@ -93,7 +93,7 @@ pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
         )
     } else if let Some(UntilCommitArg::Enclosing) = args.until_commit {
         (blocking.span, "a `blocking` function must name its transaction; write `until_commit = conn`")
-    } else if let Some(span) = args.once.span()
+    } else if let Some(span) = args.once_span()
         && !has_transaction(args)
     {
         (
@@ -128,7 +128,7 @@ pub(super) fn at_least(args: &Args, errors: &mut Errors) {
     };
     let message = format!(
         "`at_least` cannot be combined with `{conflict}`, whose lock ends with the transaction; to commit \
-         at most once in a period, use `once` and `keep`, as in `once, keep = \"30s\"`"
+         at most once in a period, use `once` and `keep`, as in `once(name = \"report\", keep = \"30s\")`"
     );
     errors.on(span, message);
 }
@@ -151,21 +151,9 @@ pub(super) fn until_commit(args: &Args, errors: &mut Errors) -> bool {
     false
 }
 
-/// Reports `once` without a transaction, and the options that have no effect without `once`.
+/// Reports `once` without a transaction.
 pub(super) fn once(args: &Args, errors: &mut Errors) {
-    let Some(span) = args.once.span() else {
-        if let Some(same) = &args.once.same {
-            errors.at(same, "`same` has no effect without an idempotency key; add `once = \"{key}\"`");
-        }
-        if let Some((keep, _)) = args.once.keep {
-            errors.on(keep, "`keep` has no effect without an idempotency key; add `once = \"{key}\"`");
-        }
-        if let Some(name) = &args.once.name {
-            errors.at(name, "`name` has no effect without an idempotency key; add `once = \"{key}\"`");
-        }
-        return;
-    };
-
+    let Some(span) = args.once_span() else { return };
     if !has_transaction(args) {
         errors.on(
             span,

@@ -103,8 +103,7 @@ impl<'a> Plan<'a> {
         };
 
         conflicts::once(&args, errors);
-        let template = path.as_ref().and_then(Path::without_values);
-        let once = once::plan(&args.once, template, sig, injected, errors);
+        let once = once::plan(&args, path.as_ref(), sig, injected, errors);
 
         conflicts::kind(&args, errors);
         let shape = shape::plan(function, &args, errors);

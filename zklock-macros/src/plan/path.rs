@@ -2,7 +2,7 @@
 
 use syn::{Expr, Pat, Signature};
 
-use super::template::Template;
+use super::template::{Part, Template};
 use crate::{
     errors::Errors,
     parse::{
@@ -51,6 +51,17 @@ impl Path {
                 };
                 Self::List(paths.into_iter().map(element).collect())
             }
+        }
+    }
+
+    /// Returns `true` if every call locks the same paths.
+    pub(super) fn is_constant(&self) -> bool {
+        match self {
+            Self::Template(template) => {
+                template.segments.iter().flatten().all(|part| matches!(part, Part::Text(_)))
+            }
+            Self::Expression(_) => false,
+            Self::List(paths) => paths.iter().all(|(path, _)| path.is_constant()),
         }
     }
 

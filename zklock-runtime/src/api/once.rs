@@ -32,10 +32,11 @@ pub struct OnceCall {
 
 impl Lock {
     /// Prepares a transaction under this lock that commits at most once for each `key`. This is the
-    /// equivalent of `#[zk_lock(.., once = "{key}", transactional)]`.
+    /// equivalent of `#[zk_lock(.., once(name = .., key = ..), transactional)]`.
     ///
     /// `name` identifies the operation. Operations with different names can use the same key
-    /// independently.
+    /// independently. A repeat must lock at least one path of the first call, or it fails with
+    /// [`Error::KeyReused`].
     ///
     /// ```no_run
     /// # use zklock_runtime as zklock;
@@ -59,21 +60,20 @@ impl Lock {
 impl OnceCall {
     /// Sets the parameters that a repeated call must share with the first call, such as the amount
     /// of a payment. A call with the same key and different parameters fails with
-    /// [`Error::KeyReused`].
+    /// [`Error::KeyReused`]. The record stores this text unchanged, so pass a hash in place of a secret.
     pub fn same(mut self, parameters: impl Into<String>) -> Self {
         self.same = Some(parameters.into());
         self
     }
 
-    /// Sets the function name that is stored with the key, as the attribute's `name` option does. A
-    /// call that finds its key stored with a different function name fails with
-    /// [`Error::KeyReused`].
+    /// Sets the function name that is stored with the key. A call that finds its key stored with a
+    /// different function name fails with [`Error::KeyReused`].
     ///
     /// The default is the operation name that was passed to [`Lock::once`]. This method does not
     /// change the operation name, which still keeps the keys of different operations apart.
     ///
-    /// Use this to take over the records of an annotated function. For a function `shop::pay` on
-    /// `/accounts/{id}`, write `.once("/accounts/{}", key).name("shop::pay")`.
+    /// Use this to take over the records of an annotated function with a `scope`. For
+    /// `once(name = "shop::pay", scope = "/accounts/{}", ..)`, write `.once("/accounts/{}", key).name("shop::pay")`.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.function = Some(name.into());
         self
@@ -98,7 +98,7 @@ impl OnceCall {
     ///
     /// # Errors
     ///
-    /// Returns the same errors as a function with `#[zk_lock(.., once, transactional)]`. Repeat the
+    /// Returns the same errors as a function with `#[zk_lock(.., once(..), transactional)]`. Repeat the
     /// call with the same key if [`Error::is_retryable`] returns `true`.
     ///
     /// # Cancel safety

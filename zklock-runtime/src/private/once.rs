@@ -59,11 +59,11 @@ pub struct Same<'a, T: ?Sized>(pub &'a T);
 #[derive(Debug)]
 pub struct Returns<R>(pub PhantomData<R>);
 
-/// Applies the `name` option to a key that [`once`] or [`once_all`] has just built.
+/// Stores the name of the function around the item `name` with a key that [`once`] or [`once_all`] has just built.
 pub fn with_name(mut once: Result<Arc<Once>, Error>, name: &str) -> Result<Arc<Once>, Error> {
     // The `Arc` has not been cloned yet, so `get_mut` succeeds.
     if let Some(once) = once.as_mut().ok().and_then(Arc::get_mut) {
-        once.rename(name);
+        once.rename_after(name);
     }
     once
 }

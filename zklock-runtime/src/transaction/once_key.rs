@@ -1,6 +1,7 @@
 //! Builds a call's idempotency key from its templates and arguments.
 
 use std::{
+    collections::HashSet,
     fmt::Display,
     sync::{OnceLock, atomic::AtomicBool},
     time::Duration,
@@ -16,21 +17,21 @@ use crate::{
 
 /// The idempotency key of one call. Of all calls with the same `template` and `key`, at most one
 /// commits.
-#[derive(Debug)]
 pub struct Once {
-    /// The path template without its values, such as `/accounts/{}`, or the path itself if there is
-    /// no template.
+    /// The scope of the key, which the column `template` stores: a name, a path template or a path.
     pub(crate) template: String,
     /// The key in its stored form, which may be a hash.
     pub(crate) key: String,
-    /// The `name` option, or else the function's full name, including its module and type.
+    /// The name of the operation. Operations that share a scope cannot replay each other's records.
     pub(crate) function: String,
-    /// The text of the `same` option with the call's values filled in. A later call with the same
-    /// key must have the same text.
+    /// The text of the `same` option with the call's values filled in, in the form that [`stored`] returns.
+    same: Option<String>,
+    /// What the call's record stores for `same`: either that text, or its [`keyed_hash`].
     pub(crate) parameters: Option<String>,
     /// The locked path, as it is stored in the `zklock_once` table. If the call locks several
     /// paths, this is one string that identifies all of them.
     pub(crate) path: String,
+    paths: Paths,
     /// The first path that the call locks. Most calls lock only one.
     pub(crate) first_path: LockPath,
     /// How long the record is kept. `None` means forever.
@@ -48,19 +49,22 @@ pub struct Once {
     pub(crate) is_table_off_path: AtomicBool,
 }
 
+impl_debug!(Once, |once| template: once.template, key: once.key, function: once.function, path: once.path);
+
 /// The `once` options of an attribute, which the macro emits as a constant.
 #[derive(Debug)]
 pub struct OnceSpec {
-    /// Returns a string that contains the full name of the user's function. The macro gets it by
-    /// calling `type_name` on a helper item that it declares inside that function. `module_path!`
-    /// would not do, because it omits the type and trait of a method.
-    pub function: fn() -> &'static str,
-    /// The path template with `{}` for each value, or `None` if the path is not a template.
-    pub template: Option<&'static str>,
-    /// The template of `once = ".."`. It is empty for a bare `once`, which runs once per path.
+    /// The `name` option.
+    pub name: &'static str,
+    /// The text under which the keys are stored, or `None` if that is the locked path.
+    pub scope: Option<&'static str>,
+    /// The template of the `key` option, or empty if the option is absent.
     pub key: &'static [Part],
     /// The template of the `same` option, or empty if the option is absent.
     pub same: &'static [Part],
+    /// `false` if the attribute has a `scope`. Release 0.1 can find those records, and would take a hash for
+    /// other values and refuse the repeat of a committed request.
+    pub hashes_same: bool,
     /// The `keep` option. `None` keeps the record forever.
     pub keep: Option<Duration>,
 }
@@ -73,13 +77,7 @@ impl Once {
         key: &[&dyn Display],
         same: &[&dyn Display],
     ) -> Result<Self, Error> {
-        // A key is normally unique per path template, such as `/orders/{}`. If the attribute has
-        // `once` without a key, the function must instead run once for each path. In that case, use
-        // the actual path, such as `/orders/7`, in place of the template.
-        let template = match spec.template {
-            Some(template) if !spec.key.is_empty() => template.to_owned(),
-            _ => paths.name(),
-        };
+        let template = spec.scope.map_or_else(|| paths.name(), str::to_owned);
 
         let key = fill(spec.key, key)?;
         if let Some((argument, key)) = key.blank {
@@ -87,18 +85,15 @@ impl Once {
         }
 
         let same = if spec.same.is_empty() { None } else { Some(fill(spec.same, same)?.text) };
-        Ok(Self::assemble(
-            paths,
-            &template,
-            &key.text,
-            &function_around((spec.function)()),
-            same.as_deref(),
-            spec.keep,
-        ))
+        let mut once = Self::assemble(paths, &template, &key.text, spec.name, same.as_deref(), spec.keep);
+        if spec.hashes_same {
+            once.parameters = once.same.as_ref().map(|same| keyed_hash(&once.key, same));
+        }
+        Ok(once)
     }
 
     /// Builds the key for `Lock::once`, which has no attribute. `name` serves as both the template
-    /// and the function name.
+    /// and the function name. Release 0.1 can find such a record, so `same` is not hashed.
     pub(crate) fn named(
         paths: &Paths,
         name: &str,
@@ -132,17 +127,35 @@ impl Once {
         self.function = stored(name);
     }
 
-    /// Returns the key as error messages show it. A call with `once` and no key runs once per path,
-    /// so its path is shown instead.
+    /// Stores the name of the function that contains `item`.
+    pub(crate) fn rename_after(&mut self, item: &str) {
+        self.rename(&function_around(item));
+    }
+
+    /// Returns the key as error messages show it. For a call without a key, that is its scope.
     pub(crate) fn shown_key(&self) -> &str {
         if self.key.is_empty() { &self.template } else { &self.key }
     }
 
-    /// Returns whether `path`, which was read from an existing record, names the same paths as this
-    /// call. For a call with several paths, older releases stored only the first path, so that
-    /// matches too.
-    pub(crate) fn has_path(&self, path: &str) -> bool {
-        path == self.path || path == self.first_path.as_str()
+    /// Returns whether a record with `parameters` was written with this call's values of `same`. If
+    /// either side has no `same`, there is nothing to compare.
+    pub(crate) fn accepts_parameters(&self, parameters: Option<&str>) -> bool {
+        let (Some(first), Some(same)) = (parameters, &self.same) else { return true };
+        first == same || first == keyed_hash(&self.key, same)
+    }
+
+    /// Returns whether a record with `path` may belong to this request. One common path is enough, so a
+    /// function can gain or lose a lock and keep its keys.
+    ///
+    /// A call without a key is identified by its scope alone, and a hashed list cannot be compared.
+    pub(crate) fn accepts_path(&self, path: &str) -> bool {
+        if self.key.is_empty() || path.starts_with(HASHED) {
+            return true;
+        }
+
+        // The paths of a list are joined with an extra `/`, so splitting removes all leading slashes but the first.
+        let first_paths: HashSet<_> = path.split("//").map(|path| path.trim_start_matches('/')).collect();
+        self.paths.iter().any(|path| first_paths.contains(path.as_str().trim_start_matches('/')))
     }
 
     fn assemble(
@@ -163,9 +176,11 @@ impl Once {
             template: stored(template),
             key: stored(key),
             function: stored(function),
+            same: same.map(stored),
             parameters: same.map(stored),
             keep: keep.filter(|&keep| keep <= LONGEST_KEEP),
             path: if is_list { stored(&paths.name()) } else { paths.first().as_str().to_owned() },
+            paths: paths.clone(),
             first_path: paths.first().clone(),
         }
     }
@@ -268,6 +283,16 @@ fn stored(text: &str) -> String {
 
 const HASHED: &str = "sha256:";
 
+/// Returns the hash that a record stores in place of `same`. Both arguments are in their stored form, so
+/// neither contains a NUL.
+///
+/// The `key` keeps equal values of different requests from having equal hashes. No result of [`stored`]
+/// has this prefix, so a call cannot match a hash by sending it as a value.
+fn keyed_hash(key: &str, same: &str) -> String {
+    let hash = Sha256::new().chain_update(key).chain_update([0]).chain_update(same).finalize();
+    format!("{HASHED}keyed:{}", hex::encode(hash))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -299,11 +324,41 @@ mod tests {
         }
     }
 
+    fn call(paths: &[&str], key: &str, same: &str) -> Once {
+        let paths = Paths::new(paths.iter().map(|path| LockPath::new(path))).unwrap();
+        Once::assemble(&paths, "pay", key, "pay", Some(same), None)
+    }
+
+    #[test]
+    fn g14_same_matches_its_text_and_its_hash_but_nothing_else() {
+        let hash = keyed_hash("a", "100");
+        assert_eq!(hash, "sha256:keyed:630437c3616d58b2a625e687b9d1048bd7ab184fb8988ec65d24fc5b5ebec0f5");
+
+        let accepts = |key, same, stored| call(&["/a"], key, same).accepts_parameters(stored);
+        assert!(
+            accepts("a", "100", Some("100")) && accepts("a", "100", Some(&hash)) && accepts("a", "100", None)
+        );
+        assert!(!accepts("a", "101", Some("100")) && !accepts("a", "101", Some(&hash)));
+        assert!(!accepts("b", "100", Some(&hash)) && !accepts("a", &hash, Some(&hash)));
+    }
+
+    #[test]
+    fn g14_a_record_must_share_one_whole_path_with_the_call() {
+        let once = call(&["/a/1", "/b/2"], "key", "");
+        for path in ["/a/1", "/b/2", &once.path, "/0//b/2//c", &stored(&"/c/".repeat(200))] {
+            assert!(once.accepts_path(path), "{path}");
+        }
+        for path in ["/a", "/a/10", "/a/1/b/2", "/x/b/2", "/a//1", "/a/2//b/1"] {
+            assert!(!once.accepts_path(path), "{path}");
+        }
+        assert!(call(&["/a"], "", "").accepts_path("/b"));
+    }
+
     #[test]
     fn g14_a_key_that_a_database_cannot_store_is_hashed() {
         let long = "x".repeat(LONGEST + 1);
         let texts = [&long, &format!("{long}x"), "a\0", "a\0\0", "sha256:", &stored(&long)];
-        let stored: std::collections::HashSet<_> = texts.iter().map(|text| stored(text)).collect();
+        let stored: HashSet<_> = texts.iter().map(|text| stored(text)).collect();
         assert_eq!(stored.len(), texts.len());
         assert!(stored.iter().all(|key| key.len() == HASHED.len() + 64), "{stored:?}");
     }

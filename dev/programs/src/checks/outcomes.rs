@@ -33,6 +33,8 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
     let has_early_end = history.scopes.iter().any(Scope::has_ended_early);
     let is_explained = |kind: &str, message: &str| {
         (has_early_end && kind == "config" && message.contains("is in no transaction"))
+            // The calls of a round share their keys, whichever paths they lock.
+            || (kind == "key reused" && message.contains("under another path"))
             || known_faults::may_refuse_requires_new(history, kind, message)
     };
     let unexpected =

@@ -151,7 +151,7 @@ macro_rules! define {
             locks = running.locks(),
             wait = running.wait(),
             timeout = running.timeout(),
-            $(once = "{running.key_text()}", name = $name,)?
+            $(once(name = $name, key = "{running.key_text()}"),)?
             $($option)*
         )]
         async fn function(running: &Running, #[guard] guard: &Guard, $($parameter)*) -> Result<Reply> {

@@ -142,5 +142,5 @@ fn call_method<'a>(running: &'a Running, connection: Option<Connection<'a>>) -> 
 
 /// Returns a call with the same keys as the annotated functions.
 fn once(running: &Running) -> zklock::OnceCall {
-    running.lock().once("/accounts/{}", running.key_text()).name("pay")
+    running.lock().once("pay", running.key_text())
 }

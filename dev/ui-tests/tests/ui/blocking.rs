@@ -25,7 +25,7 @@ fn enclosing() -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", blocking, timeout = "1m", once)]
+#[zk_lock(path = "/a", blocking, timeout = "1m", once(name = "keyed"))]
 fn keyed() -> Result<(), Error> {
     Ok(())
 }

@@ -1,62 +1,78 @@
+#![allow(unused_variables)]
 use zklock::{sqlx::PgConnection, *};
 
-#[zk_lock(path = "/a/{id}", once = "{id}")]
+#[zk_lock(path = "/a/{id}", once(name = "a", key = "{id}"))]
 async fn without_transaction(id: u32) -> Result<(), Error> {
-    let _ = id;
     Ok(())
 }
 
-#[zk_lock(path = "/a", once = "report", transactional)]
-async fn constant(#[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = tx;
+#[zk_lock(path = "/a", once(name = "a", key = "report"), transactional)]
+async fn constant(#[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once = "", same = "x", transactional)]
-async fn empty(#[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = tx;
+#[zk_lock(path = "/a", once(name = "a", key = "", same = "x"), transactional)]
+async fn empty(#[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once = "{kye}", transactional)]
-async fn misspelled(key: &str, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = (key, tx);
+#[zk_lock(path = "/a", once(name = "a", key = "{kye}"), transactional)]
+async fn misspelled(key: &str, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once = "{a}{b}", transactional)]
-async fn adjacent(a: u32, b: u32, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = (a, b, tx);
+#[zk_lock(path = "/a", once(name = "a", key = "{a}{b}"), transactional)]
+async fn adjacent(a: u32, b: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once = "{tx}", transactional)]
-async fn injected(#[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = tx;
+#[zk_lock(path = "/a", once(name = "a", key = "{_tx}"), transactional)]
+async fn injected(#[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once = key, transactional)]
-async fn no_text(key: &str, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = (key, tx);
+#[zk_lock(path = "/a", once(name = "a", key = key), transactional)]
+async fn no_text(key: &str, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once("{key}"), transactional)]
-async fn parentheses(key: &str, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = (key, tx);
+#[zk_lock(path = "/a", once(name = "a", "{key}"), transactional)]
+async fn no_option(key: &str, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once, keep = "0s", transactional)]
-async fn kept_for_no_time(#[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = tx;
+#[zk_lock(path = "/a", once(name = "a", kep = "1h"), transactional)]
+async fn unknown_option(#[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", same = "{key}", keep = "1h", transactional)]
-async fn without_once(key: &str, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
-    let _ = (key, tx);
+#[zk_lock(path = "/a", once(name = "a", keep = "0s"), transactional)]
+async fn kept_for_no_time(#[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", once(name = "a"), same = "{key}", keep = "1h", skip(key), transactional)]
+async fn outside(key: &str, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a/{id}", once(name = "a", skip(id)), transactional)]
+async fn placeholder_without_key(id: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = path, once(name = "a", scope = "/a/{}", skip(path)), transactional)]
+async fn expression_without_key(path: &LockPath, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a/{id}", once(name = "a", key = "{id}", scope = "/a/{id}"), transactional)]
+async fn placeholder_in_scope(id: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", once(name = "a", key = "{id}", scope = "path"), transactional)]
+async fn quoted_scope(id: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 

@@ -2,13 +2,13 @@
 #![deny(deprecated)]
 use zklock::{Error, sqlx::PgConnection, zk_lock};
 
-#[zk_lock(path = "/a", once, transactional(commit_if = Result::is_err))]
+#[zk_lock(path = "/a", once(name = "commits_errors"), transactional(commit_if = Result::is_err))]
 async fn commits_errors(#[tx] tx: &mut PgConnection) -> Result<(), Error> {
     let _ = tx;
     Ok(())
 }
 
-#[zk_lock(path = "/a", once, transactional(commit_if = Result::is_ok))]
+#[zk_lock(path = "/a", once(name = "commits_successes"), transactional(commit_if = Result::is_ok))]
 async fn commits_successes(#[tx] tx: &mut PgConnection) -> Result<(), Error> {
     let _ = tx;
     Ok(())
@@ -18,7 +18,7 @@ fn has_changed(result: &Result<bool, Error>) -> bool {
     matches!(result, Ok(true))
 }
 
-#[zk_lock(path = "/a", once, transactional(commit_if = has_changed))]
+#[zk_lock(path = "/a", once(name = "commits_changes"), transactional(commit_if = has_changed))]
 async fn commits_changes(#[tx] tx: &mut PgConnection) -> Result<bool, Error> {
     let _ = tx;
     Ok(true)

@@ -45,7 +45,7 @@ async fn too_many_attempts() -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once_per = "5m", timeout = "4m", once)]
+#[zk_lock(path = "/a", once_per = "5m", timeout = "4m", once(name = "once"))]
 async fn once() -> Result<(), Error> {
     Ok(())
 }

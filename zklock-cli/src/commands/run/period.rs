@@ -98,7 +98,10 @@ pub(super) fn check_options(args: &Args) -> Result<(), Failure> {
         None if args.attempts.is_some() => {
             "--attempts limits the starts in each period; add a period, such as --once-per 5m"
         }
-        None if args.at_least.is_some_and(|period| !period.is_zero()) && !args.no_wait && args.wait.is_none() => {
+        None if args.at_least.is_some_and(|period| !period.is_zero())
+            && !args.no_wait
+            && args.wait.is_none() =>
+        {
             "--at-least needs -n or --wait, because a host that waits repeats the job after the period; add -n \
              to run the job once, or --wait if the hosts should take turns"
         }

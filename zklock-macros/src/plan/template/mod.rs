@@ -123,7 +123,7 @@ impl Template {
     }
 }
 
-/// Parses the template of `once` or `same`. It has placeholders like a path, but `/` is ordinary
+/// Parses the template of `key` or `same`. It has placeholders like a path, but `/` is ordinary
 /// text in it.
 pub(crate) fn parse_key(
     source: &LitStr,
@@ -370,7 +370,7 @@ fn root(value: &mut Expr) -> Option<&mut Ident> {
 }
 
 /// Returns the names of all variables that the parameters of `sig` bind, including `self`.
-fn names(sig: &Signature) -> Vec<Ident> {
+pub(crate) fn names(sig: &Signature) -> Vec<Ident> {
     let mut names = Vec::new();
     for input in &sig.inputs {
         match input {

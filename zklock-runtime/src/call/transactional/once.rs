@@ -13,7 +13,6 @@ use crate::{
     },
     error::{Cause, Error, Outcome, Topic},
     handle::locks::Locks,
-    observe::log,
     transaction::{
         BoxFuture, Database, Impossible, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record,
         State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside, replication,
@@ -25,17 +24,18 @@ use crate::{
 pub struct ResultCodec<R> {
     pub(crate) keep: fn(&R) -> Result<String, NotStorable>,
     pub(crate) replay: fn(&Record) -> Result<R, serde_json::Error>,
-    /// Fallbacks for a result that `keep` has refused. They accept a result that equals its restored copy.
+    /// These functions replace `keep` for a value and for an error whose type has `PartialEq`.
     pub(crate) if_equal: Option<[IfEqual<R>; 2]>,
 }
 
-/// Returns the text to store for a result, if the result equals the copy that is restored from it.
-pub(crate) type IfEqual<R> = fn(&R) -> Option<String>;
+/// Returns the text to store for a result that equals its restored copy, and an error for one that differs.
+/// Returns `None` if the function cannot compare this result.
+pub(crate) type IfEqual<R> = fn(&R) -> Option<Result<String, NotStorable>>;
 
 impl<R> ResultCodec<R> {
     fn serialize(&self, result: &R) -> Result<String, NotStorable> {
-        (self.keep)(result)
-            .or_else(|why| self.if_equal.iter().flatten().find_map(|if_equal| if_equal(result)).ok_or(why))
+        let compared = self.if_equal.iter().flatten().find_map(|if_equal| if_equal(result));
+        compared.unwrap_or_else(|| (self.keep)(result))
     }
 }
 
@@ -207,26 +207,22 @@ fn decode_record<R>(
 
     if record.function != once.function {
         return Err(reused(format!(
-            "the key belongs to `{}`, and this is `{}` (if the function was renamed, set its `name` to \
-             {:?}, or run: UPDATE zklock_once SET function_name = '{}' WHERE function_name = '{}')",
-            record.function,
+            "its record belongs to `{first}`, and this is `{}`. If `{first}` is this function's former name, set \
+             `name` to {first:?}. Any other function needs keys of its own, so give it a `key` and no `scope`",
             once.function,
-            record.function,
-            once.function.replace('\'', "''"),
-            record.function.replace('\'', "''")
+            first = record.function,
         )));
     }
-    if let (Some(first), Some(now)) = (&record.parameters, &once.parameters)
-        && first != now
-    {
-        return Err(reused("the first call had other parameters".to_owned()));
+    if !once.accepts_path(&record.path) {
+        return Err(reused(format!(
+            "it has committed under another path, \"{}\", and a repeat must lock at least one path of the first call",
+            record.path
+        )));
     }
-
-    if !once.has_path(&record.path) {
-        log!(warn: path = %once.path, first = record.path, key = once.key, function = once.function,
-            "this call's `once` key was first used under another path. The call is skipped and returns the \
-             stored result of the first call; if the two calls are different requests, add the value that \
-             distinguishes them to the key");
+    if !once.accepts_parameters(record.parameters.as_deref()) {
+        return Err(reused(
+            "it has committed with other parameters, and a repeat must not change `same`".to_owned(),
+        ));
     }
 
     if record.answer.as_deref().map_or(commits_by_ddl, |answer| answer == UNFINISHED) {

@@ -112,10 +112,22 @@ pub(crate) fn serialize<T: Serialize + DeserializeOwned>(kept: &T) -> Result<Str
     Ok(text)
 }
 
-/// Returns the JSON of `value`, if the copy that is restored from that JSON equals `value`.
-pub(crate) fn json_if_equal<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
-    let text = collect::json(value).ok()?;
-    (serde_json::from_str::<T>(&text).ok()? == *value).then_some(text)
+/// Does the same as [`serialize`], but lets the type's `PartialEq` decide whether the value has changed. That also
+/// covers the fields that serde skips.
+pub(crate) fn json_if_equal<T>(value: &T) -> Result<String, NotStorable>
+where
+    T: Serialize + DeserializeOwned + PartialEq,
+{
+    let text = collect::json(value).map_err(NotStorable)?;
+    if serde_json::from_str::<T>(&text)? == *value {
+        return Ok(text);
+    }
+    Err(NotStorable(
+        "the value would come back changed from JSON, according to its `PartialEq`. Look for a field with \
+         `#[serde(skip)]` or `skip_deserializing`, a number or time that is rounded, an untagged enum whose \
+         variants overlap, or `Some` of a value that JSON writes as `null`, such as `Some(())`"
+            .to_owned(),
+    ))
 }
 
 pub(crate) fn replay<R: Replay>(record: &Record) -> Result<R, serde_json::Error> {
