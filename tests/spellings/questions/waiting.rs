@@ -105,7 +105,7 @@ pub(super) async fn shutdown(cell: Cell, site: &Site) -> Result<()> {
     match site.send(1, cell.spelling, Request::new([fresh()])).await {
         Ok(_) => bail!("a new call was served during `shutdown`"),
         Err(error) => {
-            ensure!(matches!(error.downcast_ref(), Some(Error::Closed { .. })), "a new call got: {error}")
+            ensure!(matches!(error.downcast_ref(), Some(Error::Closed { .. })), "a new call got: {error}");
         }
     }
     holder.result().await.context("the holder failed")?;
