@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
-    error::{Error, LostReason},
+    error::Error,
     hold::{Hold, Lease},
     path::list::Paths,
     token::Ensemble,
@@ -99,7 +99,7 @@ async fn g12_a_key_allows_no_repeat_if_an_abort_finds_a_commit_by_the_body<DB: T
         proxy.cut();
 
         soon(tx.rollback()).await;
-        assert_eq!(running.may_repeat(&hold.error(LostReason::SessionExpired)), may_repeat, "{body}");
+        assert_eq!(running.may_repeat(), may_repeat, "{body}");
     }
 }
 
