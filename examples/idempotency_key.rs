@@ -51,9 +51,7 @@ struct Payment {
 /// `Error::Busy` while the first request is still running.
 #[zk_lock(
     path = "/payments/{payment.user}/{key}",
-    once,
-    same = "{payment.account} {payment.cents}",
-    keep = "24h",
+    once(name = "pay", key = "{payment.user} {key}", same = "{payment.account} {payment.cents}", keep = "24h"),
     timeout = "30s",
     wait = "0s",
     locks = locks,

@@ -146,7 +146,13 @@ impl Service {
     }
 
     /// Every instance calls this function. One runs the body, and the others wait until it has committed.
-    #[zk_lock(path = "/migrations/1", once, name = "migration", wait = "1m", locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/migrations/1",
+        once(name = "migration"),
+        wait = "1m",
+        locks = self.locks,
+        transactional
+    )]
     async fn create_accounts(&self, #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {
         sqlx::query("CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint NOT NULL)")
             .execute(tx)
@@ -170,10 +176,7 @@ impl Service {
     /// Changes the balance once for each key, and returns the response body. A repeat gets the same body.
     #[zk_lock(
         path = "/accounts/{account}",
-        once = "{account} {key}",
-        same = "{cents}",
-        keep = "30d",
-        name = "book",
+        once(name = "book", key = "{account} {key}", same = "{cents}", keep = "30d"),
         retry = 3,
         locks = self.locks,
         transactional

@@ -73,7 +73,11 @@ fn endless_segments_are_refused() {
     assert!(matches!(LockPath::from_segments(endless()), Err(Error::InvalidPath { .. })));
 }
 
-#[zk_lock(path = "/{path}", once = "{key}", same = "{same} {optional}", transactional)]
+#[zk_lock(
+    path = "/{path}",
+    once(name = "keyed", key = "{key}", same = "{same} {optional}", skip(path)),
+    transactional
+)]
 async fn keyed(
     path: Text,
     key: Text,
@@ -99,7 +103,7 @@ async fn an_endless_value_is_refused() -> Outcome {
     Ok(locks.scope(keyed(Text(1), Text(1), Text(1), None)).await?)
 }
 
-#[zk_lock(path = "/json", once, same = "{same}", transactional)]
+#[zk_lock(path = "/json", once(name = "json", same = "{same}"), transactional)]
 async fn json(same: [Text; 1], #[tx] _tx: &mut SqliteConnection) -> Result<Text, Error> {
     Ok(ENDLESS)
 }

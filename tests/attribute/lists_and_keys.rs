@@ -50,7 +50,12 @@ async fn a_list_locks_one_path_for_each_item() -> Outcome {
     Ok(())
 }
 
-#[zk_lock(path = ["/accounts/{id}" for id in 0..count], once = "{key}", locks = locks, transactional)]
+#[zk_lock(
+    path = ["/accounts/{id}" for id in 0..count],
+    once(name = "settle", key = "{key}", skip(count)),
+    locks = locks,
+    transactional
+)]
 async fn settle(locks: &Locks, count: u32, key: &str, #[tx] tx: &mut SqliteConnection) -> Result<i64, Error> {
     Ok(run(tx).await)
 }
@@ -82,7 +87,12 @@ struct Order {
     lines: HashMap<u32, u32>,
 }
 
-#[zk_lock(path = "/orders", once, same = "{order} {note} {json} {raw}", locks = locks, transactional)]
+#[zk_lock(
+    path = "/orders",
+    once(name = "order", same = "{order} {note} {json} {raw}"),
+    locks = locks,
+    transactional
+)]
 async fn order(
     locks: &Locks,
     order: &Order,
@@ -119,7 +129,7 @@ async fn g14_same_compares_request_bodies_and_options() -> Outcome {
     Ok(())
 }
 
-#[zk_lock(path = "/names", once, same = "{name} {count}", locks = locks, transactional)]
+#[zk_lock(path = "/names", once(name = "rename", same = "{name} {count}", scope = path), locks = locks, transactional)]
 async fn rename(
     locks: &Locks,
     name: &str,
@@ -138,7 +148,7 @@ async fn g14_a_value_with_display_is_stored_as_earlier_releases_store_it() -> Ou
     Ok(())
 }
 
-#[zk_lock(path = "/grid", once, same = "{cells}", locks = locks, transactional)]
+#[zk_lock(path = "/grid", once(name = "fill", same = "{cells}"), locks = locks, transactional)]
 async fn fill(
     locks: &Locks,
     cells: &HashMap<(u8, u8), u8>,
@@ -175,7 +185,12 @@ fn is_final(result: &Result<i64, Refusal>) -> bool {
     matches!(result, Ok(_) | Err(Refusal::Declined(_)))
 }
 
-#[zk_lock(path = "/cards", once = "{key}", locks = locks, transactional(commit_if = is_final))]
+#[zk_lock(
+    path = "/cards",
+    once(name = "charge", key = "{key}", skip(reply)),
+    locks = locks,
+    transactional(commit_if = is_final)
+)]
 async fn charge(
     locks: &Locks,
     key: &str,

@@ -101,7 +101,13 @@ trait Ledger {
 
 #[async_trait]
 impl Ledger for Shop {
-    #[zk_lock(path = "/a/{note}", locks = self.locks, once = "{note}", retry = 2, transactional)]
+    #[zk_lock(
+        path = "/a/{note}",
+        locks = self.locks,
+        once(name = "book", key = "{note}", skip(text)),
+        retry = 2,
+        transactional
+    )]
     async fn book(
         &mut self,
         note: String,

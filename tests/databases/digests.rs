@@ -15,7 +15,7 @@ use zklock::{
 use zklock_fixtures::{Outcome, empty, patient, soon};
 use zklock_testkit::Proxy;
 
-#[zk_lock(path = "/a", locks = locks, once = "{key}", same = "{order}", transactional)]
+#[zk_lock(path = "/a", locks = locks, once(name = "pay", key = "{key}", same = "{order}", scope = "/a"), transactional)]
 async fn pay(
     locks: &Locks,
     key: &str,

@@ -33,7 +33,13 @@ const WORK: Duration = Duration::from_millis(30);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Reads and writes the balance in separate statements, so that two holders would lose an update.
-#[zk_lock(path = "/accounts/{account}", once = "{key}", retry = 3, locks = locks, transactional)]
+#[zk_lock(
+    path = "/accounts/{account}",
+    once(name = "pay", key = "{key}", skip(account)),
+    retry = 3,
+    locks = locks,
+    transactional
+)]
 async fn pay(locks: &Locks, account: i32, key: &str, #[tx] tx: &mut PgConnection) -> Result<()> {
     let read = sqlx::query_scalar("SELECT paid FROM accounts WHERE id = $1");
     let paid: i64 = read.bind(account).fetch_one(&mut *tx).await?;

@@ -89,7 +89,13 @@ async fn g02_a_new_password_does_not_move_the_fence() -> Outcome {
     Ok(())
 }
 
-#[zk_lock(path = "/payments", once = "{key}", locks = locks, timeout = "60s", transactional)]
+#[zk_lock(
+    path = "/payments",
+    once(name = "pay", key = "{key}", skip(sets)),
+    locks = locks,
+    timeout = "60s",
+    transactional
+)]
 async fn pay(locks: &Locks, key: &str, sets: &str, #[tx] tx: &mut PgConnection) -> Result<i64, Problem> {
     sqlx::raw_sql(AssertSqlSafe(sets.to_owned())).execute(&mut *tx).await?;
     Ok(sqlx::query_scalar("SELECT txid_current()").fetch_one(tx).await?)

@@ -82,7 +82,7 @@ async fn with_table(pool: &PgPool, id: i64, key: &str) -> Result<()> {
     Ok(tx.commit().await?)
 }
 
-#[zk_lock(path = "/accounts/{id}", once = "{id} {key}", keep = "30d", name = "shop::pay", transactional)]
+#[zk_lock(path = "/accounts/{id}", once(name = "shop::pay", key = "{id} {key}", keep = "30d"), transactional)]
 async fn with_once(id: i64, key: &str, #[tx] tx: &mut PgConnection) -> Result<()> {
     deposit(tx, id).await
 }

@@ -91,7 +91,7 @@ async fn g14_once_repeats_the_responses_of_axum() -> Result<()> {
     let locks = Locks::builder("memory:").pool(pool.clone()).default_timeout(None).await?;
     macro_rules! check {
         ($type:ty, $first:expr, $stored:literal, $repeat:expr $(, $($option:tt)+)?) => {{
-            #[zk_lock(path = "/a", once, transactional($($($option)+)?))]
+            #[zk_lock(path = "/a", once(name = "handle", skip(is_first)), transactional($($($option)+)?))]
             async fn handle(is_first: bool, #[tx] _tx: &mut SqliteConnection) -> $type {
                 assert!(is_first);
                 $first

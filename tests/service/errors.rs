@@ -55,7 +55,13 @@ async fn an_error_distinguishes_a_refusal_from_a_silent_server() {
     }
 }
 
-#[zk_lock(path = "/seats/1", once = "{key}", timeout = "1m", locks = locks, transactional)]
+#[zk_lock(
+    path = "/seats/1",
+    once(name = "book", key = "{key}", skip(outage)),
+    timeout = "1m",
+    locks = locks,
+    transactional
+)]
 async fn book(
     locks: &Locks,
     key: &str,

@@ -45,7 +45,7 @@ async fn two_instances(scheduler: &str) -> Result<()> {
     Ok(())
 }
 
-#[zk_lock(path = "/job", once = "{number}", timeout = "1m", transactional)]
+#[zk_lock(path = "/job", once(name = "batch", key = "{number}"), timeout = "1m", transactional)]
 async fn batch(number: u32, #[tx] _tx: &mut PgConnection) -> Result<()> {
     Ok(())
 }

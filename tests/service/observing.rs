@@ -22,7 +22,14 @@ async fn transfer(locks: &Locks, from: u64, to: u64) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/payments/{key}", once = "{key}", wait = "0s", timeout = "1m", locks = locks, transactional)]
+#[zk_lock(
+    path = "/payments/{key}",
+    once(name = "pay", key = "{key}"),
+    wait = "0s",
+    timeout = "1m",
+    locks = locks,
+    transactional
+)]
 async fn pay(locks: &Locks, key: &str, #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
     Ok(())
 }

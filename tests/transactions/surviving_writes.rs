@@ -74,7 +74,12 @@ impl Shop {
     }
 
     /// Reads only the first row of a query, so the deadlock at its second row answers zklock's next statement.
-    #[zk_lock(path = "/orders/{id}", locks = self.locks, once, until_commit = tx)]
+    #[zk_lock(
+        path = "/orders/{id}",
+        locks = self.locks,
+        once(name = "miss_deadlock", key = "{id}"),
+        until_commit = tx
+    )]
     async fn miss_deadlock(&mut self, id: u32, tx: &mut MySqlConnection) -> Result<()> {
         self.write_journal(tx).await?;
         raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
@@ -89,7 +94,12 @@ impl Shop {
         Ok(rival.rollback().await?)
     }
 
-    #[zk_lock(path = "/payments/{id}", locks = self.locks, once = "{key}", until_commit = tx)]
+    #[zk_lock(
+        path = "/payments/{id}",
+        locks = self.locks,
+        once(name = "claim", key = "{key}", skip(id)),
+        until_commit = tx
+    )]
     async fn claim(&self, id: u32, key: u32, tx: &mut MySqlConnection) -> Result<()> {
         Ok(())
     }
@@ -112,7 +122,13 @@ impl Shop {
     }
 
     /// The first run loses `message`. The database then stays unreachable until the next attempt.
-    #[zk_lock(path = "/orders/{id}", locks = self.locks, once, retry = 3, transactional(pool = self.reconnect()))]
+    #[zk_lock(
+        path = "/orders/{id}",
+        locks = self.locks,
+        once(name = "meet_outage", key = "{id}", skip(message)),
+        retry = 3,
+        transactional(pool = self.reconnect())
+    )]
     async fn meet_outage(&mut self, id: u32, message: Request, #[tx] tx: &mut MySqlConnection) -> Result<()> {
         if self.write_journal(tx).await? == 1 {
             drop(self.proxy.drop_request(message, 1));
@@ -122,7 +138,13 @@ impl Shop {
     }
 
     /// Does the same as `meet_outage`, but a statement of the body meets the outage.
-    #[zk_lock(path = "/orders/3", locks = self.locks, once, retry = 3, transactional(pool = self.reconnect()))]
+    #[zk_lock(
+        path = "/orders/3",
+        locks = self.locks,
+        once(name = "meet_outage_in_body"),
+        retry = 3,
+        transactional(pool = self.reconnect())
+    )]
     async fn meet_outage_in_body(&mut self, #[tx] tx: &mut MySqlConnection) -> Result<()> {
         if self.write_journal(tx).await? == 1 {
             self.proxy.refuse();
@@ -132,7 +154,13 @@ impl Shop {
     }
 
     /// The server is read-only during one statement of the first run.
-    #[zk_lock(path = "/orders/4", locks = self.locks, once, retry = 3, transactional(pool = pool))]
+    #[zk_lock(
+        path = "/orders/4",
+        locks = self.locks,
+        once(name = "meet_demotion"),
+        retry = 3,
+        transactional(pool = pool)
+    )]
     async fn meet_demotion(&mut self, pool: &MySqlPool, #[tx] tx: &mut MySqlConnection) -> Result<()> {
         if self.write_journal(tx).await? > 1 {
             return Ok(());

@@ -12,24 +12,28 @@ use crate::{
 
 const ADD: &str = "UPDATE counter SET n = n + 1";
 
-#[zk_lock(path = "/diesel", until_commit = conn, once = "{key}", same = "{amount}", keep = "1h")]
+#[zk_lock(
+    path = "/diesel",
+    until_commit = conn,
+    once(name = "with_diesel", key = "{key}", same = "{amount}", keep = "1h")
+)]
 async fn with_diesel(conn: &mut AsyncPgConnection, key: &str, amount: u32) -> Result<usize> {
     Ok(diesel_async::RunQueryDsl::execute(diesel::sql_query(ADD), conn).await?)
 }
 
-#[zk_lock(path = ["/old/1", "/old/2"], until_commit = conn, once)]
+#[zk_lock(path = ["/old/1", "/old/2"], until_commit = conn, once(name = "with_old_sqlx", scope = path))]
 async fn with_old_sqlx(conn: &mut sqlx_0_8::PgConnection, #[guard] guard: &Guard) -> Result<()> {
     assert_eq!(guard.tokens().count(), 2);
     sqlx_0_8::query(ADD).execute(conn).await?;
     Ok(())
 }
 
-#[zk_lock(path = "/tokio", until_commit = tx, once, write)]
+#[zk_lock(path = "/tokio", until_commit = tx, once(name = "with_tokio_postgres"), write)]
 async fn with_tokio_postgres(tx: &tokio_postgres::Transaction<'_>) -> Result<u64> {
     Ok(tx.execute(ADD, &[]).await?)
 }
 
-#[zk_lock(path = "/sea", until_commit = tx, once, fair = false)]
+#[zk_lock(path = "/sea", until_commit = tx, once(name = "with_sea_orm"), fair = false)]
 async fn with_sea_orm(tx: &DatabaseTransaction) -> Result<u64> {
     Ok(tx.execute_unprepared(ADD).await?.rows_affected())
 }
@@ -46,7 +50,7 @@ trait Counter {
 
 #[async_trait::async_trait]
 impl Counter for Repository<'_> {
-    #[zk_lock(path = "/field", locks = self.locks, until_commit = self.tx, once)]
+    #[zk_lock(path = "/field", locks = self.locks, until_commit = self.tx, once(name = "add"))]
     async fn add(&mut self) -> Result<()> {
         self.add_again().await
     }

@@ -27,7 +27,7 @@ async fn add_two(tx: &DatabaseTransaction) -> Result<()> {
     tokio::try_join!(add_one(tx), add_one(tx)).map(drop)
 }
 
-#[zk_lock(path = "/orders/{id}", until_commit = tx, once)]
+#[zk_lock(path = "/orders/{id}", until_commit = tx, once(name = "pay", key = "{id}", skip(succeeds)))]
 async fn pay(tx: &Transaction<'_>, id: u32, succeeds: bool) -> Result<()> {
     increment(tx).await?;
     ensure!(succeeds, "declined");

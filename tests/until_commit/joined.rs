@@ -7,7 +7,7 @@ use zklock_testkit::MariaDb;
 
 use crate::world::builder;
 
-#[zk_lock(path = "/a", locks = locks, until_commit = tx, once = "{key}")]
+#[zk_lock(path = "/a", locks = locks, until_commit = tx, once(name = "add", key = "{key}", skip(fails)))]
 async fn add(locks: &Locks, tx: &mut impl SqlTransaction, key: &str, fails: bool) -> Result<String> {
     tx.query_text("UPDATE counter SET n = n + 1", &[]).await?;
     ensure!(!fails, "the body failed");

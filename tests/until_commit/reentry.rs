@@ -15,7 +15,7 @@ async fn joined(locks: &Locks, outer: &mut PgConnection, #[tx] _tx: &mut PgConne
     Ok(())
 }
 
-#[zk_lock(path = ["/a", "/b"], once = "{key}", locks = locks, transactional(pool = db))]
+#[zk_lock(path = ["/a", "/b"], once(name = "list", key = "{key}"), locks = locks, transactional(pool = db))]
 async fn list(
     locks: &Locks,
     db: impl Source<'_, Postgres>,

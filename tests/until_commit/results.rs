@@ -12,7 +12,13 @@ use crate::{
 
 const RESULT: &str = "paid 5 € 🎉";
 
-#[zk_lock(path = "/a", locks = locks, until_commit = tx, once = "{key}", wait = "200ms")]
+#[zk_lock(
+    path = "/a",
+    locks = locks,
+    until_commit = tx,
+    once(name = "pay", key = "{key}", skip(statement)),
+    wait = "200ms"
+)]
 async fn pay(locks: &Locks, tx: &mut impl SqlTransaction, key: u32, statement: &str) -> Result<String> {
     tx.query_text(statement, &[]).await?;
     Ok(RESULT.to_owned())
@@ -96,7 +102,13 @@ async fn g14_a_repeat_on_a_busy_path_gets_its_result_in_every_library() -> Resul
     Ok(())
 }
 
-#[zk_lock(path = "/a", locks = locks, transactional(pool = outer), once = "{key}", name = "pay", wait = "0s")]
+#[zk_lock(
+    path = "/a",
+    locks = locks,
+    transactional(pool = outer),
+    once(name = "pay", key = "{key}"),
+    wait = "0s"
+)]
 async fn join_on_postgres(
     locks: &Locks,
     outer: &mut PgConnection,

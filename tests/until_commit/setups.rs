@@ -277,7 +277,7 @@ async fn a_role_that_may_not_create_the_function_gets_advice() {
     assert_eq!(tx.count().await, 0);
 }
 
-#[zk_lock(path = "/a", locks = locks, until_commit = tx, once)]
+#[zk_lock(path = "/a", locks = locks, until_commit = tx, once(name = "overrun"))]
 async fn overrun(locks: &Locks, tx: &mut Tx, #[guard] guard: &zklock::Guard) -> Result<(), Error> {
     tx.increment().await;
     guard.extend(std::time::Duration::from_millis(1))?;

@@ -20,7 +20,13 @@ struct Writer {
 }
 
 /// Increments the counter until it is told to stop, and returns how often it has done so.
-#[zk_lock(path = "/orders/{id}", once, wait = wait, locks = locks, until_commit = tx)]
+#[zk_lock(
+    path = "/orders/{id}",
+    once(name = "pay", key = "{id}", skip(wait, writer)),
+    wait = wait,
+    locks = locks,
+    until_commit = tx
+)]
 async fn pay(locks: &Locks, tx: &Transaction<'_>, id: u32, wait: Duration, writer: &Writer) -> Result<u64> {
     writer.has_started.notify_one();
     let mut increments = 0;

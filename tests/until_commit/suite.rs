@@ -24,7 +24,12 @@ enum End<'a> {
     Hang(&'a Notify),
 }
 
-#[zk_lock(path = "/accounts/{id}", locks = locks, until_commit = tx, once = "{key}")]
+#[zk_lock(
+    path = "/accounts/{id}",
+    locks = locks,
+    until_commit = tx,
+    once(name = "pay", key = "{key}", skip(id, end))
+)]
 async fn pay(locks: &Locks, tx: &mut Tx, id: u32, key: &str, end: End<'_>) -> Result<i64, Error> {
     let count = tx.increment().await;
     match end {
@@ -202,7 +207,9 @@ pub(crate) async fn g14_one_key_on_two_paths_runs_once(world: World) {
         wait_until(LONG, "the repeat waits", async || world.sql(BLOCKED).await == "1").await.unwrap();
         first.commit().await;
     });
-    assert_eq!((repeat.unwrap(), second.count().await), (2, 2));
+    assert!(matches!(repeat, Err(Error::KeyReused { .. })), "{repeat:?}");
+    assert_eq!(pay(&world.theirs, &mut second, 1, "it's $1", End::Succeed).await.unwrap(), 2);
+    assert_eq!(second.count().await, 2);
 }
 
 pub(crate) async fn g14_a_failed_call_frees_its_key_and_a_dropped_one_is_reported(world: World) {

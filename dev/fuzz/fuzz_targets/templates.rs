@@ -1,4 +1,4 @@
-//! Fuzzes the parsers of the templates in `path`, `once` and `same`.
+//! Fuzzes the parsers of the templates in `path`, `key` and `same`.
 
 #![no_main]
 

@@ -94,9 +94,7 @@ async fn put_payment(
 
 #[zk_lock(
     path = "/accounts/{account}",
-    once = "{account} {key}",
-    same = "{cents}",
-    keep = "30d",
+    once(name = "pay", key = "{account} {key}", same = "{cents}", skip(pool), keep = "30d"),
     retry = 3,
     transactional
 )]

@@ -48,8 +48,7 @@ impl<DB: SeaOrmDatabase + LockDatabase> Shop<DB> {
     /// same `key` charges nothing, and returns the result of the first call.
     #[zk_lock(
         path = "/accounts/{id}",
-        once = "{id} {key}",
-        same = "{amount}",
+        once(name = "pay", key = "{id} {key}", same = "{amount}"),
         timeout = "30s",
         transactional,
         locks = self.locks

@@ -38,7 +38,12 @@ async fn pay(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Conne
 
 /// Pays at most once for each `Idempotency-Key` header. A repeated request gets the first response,
 /// whichever port it reaches, and its body does not run.
-#[zk_lock(path = "/orders/{id}", once = "{id} {key}", keep = "1d", timeout = "5s", transactional)]
+#[zk_lock(
+    path = "/orders/{id}",
+    once(name = "pay_once", key = "{id} {key}", skip(work), keep = "1d"),
+    timeout = "5s",
+    transactional
+)]
 async fn pay_once(
     Path(id): Path<i64>,
     key: IdempotencyKey,

@@ -122,7 +122,14 @@ fn g06_a_hung_transaction_cannot_commit() -> Outcome {
 
 #[test]
 fn g14_a_failed_statement_under_once_leaves_the_transaction_usable() -> Outcome {
-    #[zk_lock(path = "/a/{id}", locks = locks, until_commit = conn, timeout = "1m", once, blocking)]
+    #[zk_lock(
+        path = "/a/{id}",
+        locks = locks,
+        until_commit = conn,
+        timeout = "1m",
+        once(name = "run", key = "{id}", skip(sql)),
+        blocking
+    )]
     fn run(locks: &Locks, conn: &mut PgConnection, id: u32, sql: &str) -> Result<()> {
         Ok(conn.batch_execute(sql)?)
     }

@@ -12,8 +12,7 @@ diesel::table! { accounts { id -> BigInt, balance -> BigInt } }
     path = "/accounts/{id}",
     timeout = "30s",
     until_commit = conn,
-    once = "{id} {key}",
-    same = "{amount}",
+    once(name = "debit", key = "{id} {key}", same = "{amount}"),
     blocking
 )]
 fn debit(conn: &mut PgConnection, id: i64, amount: u32, key: &str) -> anyhow::Result<i64> {

@@ -62,14 +62,26 @@ async fn a_failed_unfenced_call_closes_its_read_only_connection() -> Result<()> 
     run_unfenced(&locks, "DELETE FROM orders").await
 }
 
-#[zk_lock(path = "/payments", once, locks = locks, timeout = timeout, transactional)]
+#[zk_lock(
+    path = "/payments",
+    once(name = "pay", skip(timeout, fault)),
+    locks = locks,
+    timeout = timeout,
+    transactional
+)]
 async fn pay(locks: &Locks, timeout: Duration, fault: impl Fn(), #[tx] tx: &mut PgConnection) -> Result<()> {
     fault();
     sqlx::raw_sql("SELECT 1").execute(tx).await?;
     std::future::pending().await
 }
 
-#[zk_lock(path = "/payments", once, locks = locks, timeout = timeout, transactional)]
+#[zk_lock(
+    path = "/payments",
+    once(name = "pay_until_cut", skip(timeout, proxy)),
+    locks = locks,
+    timeout = timeout,
+    transactional
+)]
 async fn pay_until_cut(
     locks: &Locks,
     timeout: Duration,

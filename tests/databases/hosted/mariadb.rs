@@ -11,7 +11,7 @@ use zklock_testkit::{MariaDb, Proxy, Request};
 
 use super::{error_of, in_memory};
 
-#[zk_lock(path = "/payments", once = "{key}", locks = locks, transactional)]
+#[zk_lock(path = "/payments", once(name = "pay", key = "{key}", skip(body)), locks = locks, transactional)]
 async fn pay(locks: &Locks, key: u32, body: &'static str, #[tx] tx: &mut MySqlConnection) -> Result<()> {
     sqlx::raw_sql(body).execute(tx).await?;
     Ok(())

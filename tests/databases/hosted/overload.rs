@@ -118,7 +118,7 @@ async fn a_burst_keeps_its_positions_in_an_overloaded_pool() -> Result<()> {
     Ok(())
 }
 
-#[zk_lock(path = "/account", once = "{key}", wait = "0s", locks = locks, transactional)]
+#[zk_lock(path = "/account", once(name = "pay", key = "{key}"), wait = "0s", locks = locks, transactional)]
 async fn pay(locks: &Locks, key: u32, #[tx] _tx: &mut PgConnection) -> Result<()> {
     Ok(())
 }

@@ -16,7 +16,12 @@ use super::{connect, database, error_of, in_memory, touch};
 /// Every server has the role `pg_monitor`, which has no rights on the login's tables.
 const SWITCH: &str = "SET LOCAL ROLE pg_monitor";
 
-#[zk_lock(path = "/vouchers/{key}", once, locks = locks, transactional)]
+#[zk_lock(
+    path = "/vouchers/{key}",
+    once(name = "redeem", key = "{key}", skip(body)),
+    locks = locks,
+    transactional
+)]
 async fn redeem(
     locks: &Locks,
     key: u32,
@@ -27,7 +32,12 @@ async fn redeem(
     Ok(Some(key))
 }
 
-#[zk_lock(path = "/joined/{key}", once, locks = locks, transactional(pool = outer))]
+#[zk_lock(
+    path = "/joined/{key}",
+    once(name = "redeem_in", key = "{key}", skip(body)),
+    locks = locks,
+    transactional(pool = outer)
+)]
 async fn redeem_in(
     locks: &Locks,
     key: u32,
@@ -94,7 +104,7 @@ async fn g14_a_result_that_cannot_be_stored_fails_for_good() -> Result<()> {
     Ok(())
 }
 
-#[zk_lock(path = "/until", once, locks = locks, until_commit = tx)]
+#[zk_lock(path = "/until", once(name = "redeem_until_commit", skip(body)), locks = locks, until_commit = tx)]
 async fn redeem_until_commit(locks: &Locks, body: &'static str, tx: &mut PgConnection) -> Result<()> {
     sqlx::raw_sql(body).execute(&mut *tx).await?;
     Ok(())
@@ -111,7 +121,7 @@ async fn g14_a_result_that_until_commit_cannot_store_fails_for_good() -> Result<
     Ok(())
 }
 
-#[zk_lock(path = "/keyed", once = "{key}", locks = locks, until_commit = tx)]
+#[zk_lock(path = "/keyed", once(name = "redeem_key", key = "{key}"), locks = locks, until_commit = tx)]
 async fn redeem_key(locks: &Locks, key: &str, tx: &mut PgConnection) -> Result<()> {
     Ok(sqlx::raw_sql("SELECT").execute(&mut *tx).await.map(drop)?)
 }
@@ -177,7 +187,7 @@ async fn g14_a_body_that_commits_by_itself_still_stores_its_result() -> Result<(
     Ok(())
 }
 
-#[zk_lock(path = "/vouchers", once, locks = locks, transactional)]
+#[zk_lock(path = "/vouchers", once(name = "redeem_on_sqlite", skip(body)), locks = locks, transactional)]
 async fn redeem_on_sqlite(locks: &Locks, body: &'static str, #[tx] tx: &mut SqliteConnection) -> Result<u32> {
     sqlx::raw_sql(body).execute(tx).await?;
     Ok(1)

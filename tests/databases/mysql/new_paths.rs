@@ -245,7 +245,7 @@ mod sqlite {
         Ok(())
     }
 
-    #[zk_lock(path = "/orders/{id}", once = "{id}", locks = locks, transactional)]
+    #[zk_lock(path = "/orders/{id}", once(name = "pay_once", key = "{id}"), locks = locks, transactional)]
     async fn pay_once(locks: &Locks, id: u32, #[tx] _tx: &mut SqliteConnection) -> Result<()> {
         Ok(())
     }

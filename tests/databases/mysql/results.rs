@@ -10,7 +10,13 @@ use zklock_testkit::MariaDb;
 
 use super::{database, service, sql};
 
-#[zk_lock(path = "/texts", once = "{key}", same = "{word}", locks = locks, timeout = "60s", transactional)]
+#[zk_lock(
+    path = "/texts",
+    once(name = "repeat", key = "{key}", same = "{word}"),
+    locks = locks,
+    timeout = "60s",
+    transactional
+)]
 async fn repeat(locks: &Locks, key: usize, word: &str, #[tx] tx: &mut MySqlConnection) -> Result<String> {
     query("INSERT INTO calls VALUES ()").execute(tx).await?;
     Ok(word.repeat(key))

@@ -15,7 +15,13 @@ use super::{database, eventually, is_transaction_lock, pool_with, service, sql};
 
 /// Tries many paths at once from `other`, while this call's transaction holds the last of them.
 /// Returns which of them were granted.
-#[zk_lock(path = "/orders/9", once = "{key}", locks = locks, timeout = "60s", transactional)]
+#[zk_lock(
+    path = "/orders/9",
+    once(name = "try_all", key = "{key}", skip(other)),
+    locks = locks,
+    timeout = "60s",
+    transactional
+)]
 async fn try_all(
     locks: &Locks,
     other: &Locks,

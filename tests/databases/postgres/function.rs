@@ -15,7 +15,14 @@ const FUNCTIONS: &str = "SELECT count(*) FROM pg_proc WHERE proname = 'zklock_be
 
 /// Returns the id of the transaction that first ran with `key`, and whether that transaction took its
 /// lock itself.
-#[zk_lock(path = "/payments/{key}", once, locks = locks, transactional, timeout = "1m", wait = "1m")]
+#[zk_lock(
+    path = "/payments/{key}",
+    once(name = "pay", key = "{key}"),
+    locks = locks,
+    transactional,
+    timeout = "1m",
+    wait = "1m"
+)]
 async fn pay(locks: &Locks, key: &str, #[tx] tx: &mut PgConnection) -> Outcome<(i64, bool)> {
     let about = "SELECT txid_current(), current_setting('application_name') LIKE 'zk:%'";
     Ok(sqlx::query_as(about).fetch_one(tx).await?)
@@ -170,7 +177,14 @@ async fn a_pool_whose_default_level_has_a_snapshot_creates_new_rows_before_begin
     Ok(())
 }
 
-#[zk_lock(path = "/accounts/1", once = "{key}", same = "{card}", locks = locks, transactional, timeout = "1m", wait = "1m")]
+#[zk_lock(
+    path = "/accounts/1",
+    once(name = "charge", key = "{key}", same = "{card}"),
+    locks = locks,
+    transactional,
+    timeout = "1m",
+    wait = "1m"
+)]
 async fn charge(locks: &Locks, key: &str, card: &str, #[tx] _tx: &mut PgConnection) -> Outcome {
     Ok(())
 }

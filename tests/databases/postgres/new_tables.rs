@@ -13,7 +13,7 @@ use super::{Outcome, database, name_of, touch};
 
 const TABLES: &str = "SELECT string_agg(DISTINCT schemaname, ' ' ORDER BY schemaname) FROM pg_tables WHERE tablename ~ '^zklock_'";
 
-#[zk_lock(path = "/payments", once = "{key}", locks = locks, transactional)]
+#[zk_lock(path = "/payments", once(name = "pay", key = "{key}"), locks = locks, transactional)]
 async fn pay(locks: &Locks, key: u32, #[tx] tx: &mut PgConnection) -> Outcome<i64> {
     Ok(sqlx::query_scalar("SELECT txid_current()").fetch_one(tx).await?)
 }

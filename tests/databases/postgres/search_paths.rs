@@ -67,7 +67,14 @@ async fn append(tx: &mut PgConnection) -> Outcome<i32> {
     Ok(last + 1)
 }
 
-#[zk_lock(path = "/ledger", once = "{key}", locks = locks, transactional, timeout = "1m", wait = "1m")]
+#[zk_lock(
+    path = "/ledger",
+    once(name = "pay", key = "{key}"),
+    locks = locks,
+    transactional,
+    timeout = "1m",
+    wait = "1m"
+)]
 async fn pay(locks: &Locks, key: usize, #[tx] tx: &mut PgConnection) -> Outcome<i32> {
     append(tx).await
 }

@@ -12,7 +12,7 @@ use zklock_testkit::{Postgres, wait_until};
 
 use super::{Outcome, database, name_of, pooled, touch};
 
-#[zk_lock(path = "/echo", once = "{key}", locks = locks, transactional, timeout = "1m")]
+#[zk_lock(path = "/echo", once(name = "echo", key = "{key}"), locks = locks, transactional, timeout = "1m")]
 async fn echo(locks: &Locks, key: &str, #[tx] tx: &mut PgConnection) -> Outcome<(String, String)> {
     Ok(("é € 🦀".to_owned(), sqlx::query_scalar("SHOW application_name").fetch_one(tx).await?))
 }

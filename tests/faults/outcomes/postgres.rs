@@ -257,7 +257,13 @@ async fn g14_a_body_that_committed_a_part_is_not_repeated_after_a_lost_connectio
 }
 
 /// Pays in a separate transaction, and then loses the reply to its own COMMIT.
-#[zk_lock(path = "/outer", once, timeout = "60s", locks = shop.locks, transactional(unfenced))]
+#[zk_lock(
+    path = "/outer",
+    once(name = "pay_twice"),
+    timeout = "60s",
+    locks = shop.locks,
+    transactional(unfenced)
+)]
 async fn pay_twice(shop: &Shop, #[tx] _tx: &mut Connection) -> Result<i64, Problem> {
     pay_separately(shop).await?;
     shop.proxy.drop_request(Request::Commit, 1);
@@ -286,7 +292,7 @@ async fn lose_everything(shop: &Shop) -> Result<i64, Problem> {
     std::future::pending().await
 }
 
-#[zk_lock(path = "/lost", once, timeout = "60s", locks = shop.locks, transactional)]
+#[zk_lock(path = "/lost", once(name = "lose_with_key"), timeout = "60s", locks = shop.locks, transactional)]
 async fn lose_with_key(shop: &Shop, #[tx] _tx: &mut Connection) -> Result<i64, Problem> {
     lose_everything(shop).await
 }

@@ -47,7 +47,13 @@ impl Shop {
 
     /// Pays with an idempotency key. The `Transaction` parameter and the stored result each add a
     /// message before COMMIT.
-    #[zk_lock(path = "/accounts/{name}", once, timeout = "60s", locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/accounts/{name}",
+        once(name = "pay_once", key = "{name}", skip(hook)),
+        timeout = "60s",
+        locks = self.locks,
+        transactional
+    )]
     pub(super) async fn pay_once(
         &self,
         name: &str,
@@ -58,7 +64,13 @@ impl Shop {
     }
 
     /// Runs the statements in `sql` with an idempotency key, and then runs `hook`.
-    #[zk_lock(path = "/accounts/{name}", once, timeout = "60s", locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/accounts/{name}",
+        once(name = "run_once", key = "{name}", skip(sql, hook)),
+        timeout = "60s",
+        locks = self.locks,
+        transactional
+    )]
     pub(super) async fn run_once(
         &self,
         name: &str,

@@ -9,7 +9,7 @@ const PAY: &str = "INSERT INTO payments VALUES (30)";
 
 #[tokio::test]
 async fn versioning_by_time_works_with_once_and_an_inner_lock() -> Result<()> {
-    #[zk_lock(path = "/payments", once, locks = locks, transactional)]
+    #[zk_lock(path = "/payments", once(name = "pay"), locks = locks, transactional)]
     async fn pay(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<()> {
         tx.execute(PAY).await?;
         inner(locks, tx).await

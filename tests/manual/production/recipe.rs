@@ -31,10 +31,7 @@ pub(crate) async fn connect(url: &str) -> anyhow::Result<(PgPool, Locks)> {
 /// Moves money at most once for each `key`, and returns the payer's new balance.
 #[zk_lock(
     path = ["/accounts/{from}", "/accounts/{to}"],
-    once = "{from} {key}",
-    same = "{to} {cents}",
-    keep = "30d",
-    name = "transfer",
+    once(name = "transfer", key = "{from} {key}", same = "{to} {cents}", keep = "30d"),
     retry = 3,
     locks = locks,
     transactional

@@ -27,7 +27,12 @@ async fn select_schema(tx: &mut PgConnection, tenant: u32) -> Result<()> {
     Ok(())
 }
 
-#[zk_lock(path = "/tenants/{tenant}/sign-up", once, locks = locks, transactional)]
+#[zk_lock(
+    path = "/tenants/{tenant}/sign-up",
+    once(name = "sign_up", key = "{tenant}"),
+    locks = locks,
+    transactional
+)]
 pub(crate) async fn sign_up(locks: &Locks, tenant: u32, #[tx] tx: &mut PgConnection) -> Result<()> {
     let create = format!(
         "CREATE SCHEMA tenant_{tenant}
@@ -43,10 +48,7 @@ pub(crate) async fn sign_up(locks: &Locks, tenant: u32, #[tx] tx: &mut PgConnect
 
 #[zk_lock(
     path = "/tenants/{tenant}/accounts/{account}",
-    once = "{tenant} {account} {key}",
-    same = "{cents}",
-    keep = "30d",
-    name = "deposit",
+    once(name = "deposit", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
     retry = 3,
     locks = locks,
     transactional
@@ -65,10 +67,7 @@ pub(crate) async fn deposit_in_schema(
 
 #[zk_lock(
     path = "/tenants/{tenant}/accounts/{account}",
-    once = "{tenant} {account} {key}",
-    same = "{cents}",
-    keep = "30d",
-    name = "deposit",
+    once(name = "deposit", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
     retry = 3,
     locks = locks,
     transactional
@@ -107,10 +106,7 @@ impl Tenant {
 
 #[zk_lock(
     path = "/tenants/{tenant}/accounts/{account}",
-    once = "{tenant} {account} {key}",
-    same = "{cents}",
-    keep = "30d",
-    name = "deposit",
+    once(name = "deposit", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
     retry = 3,
     locks = locks,
     transactional(pool = pool)

@@ -30,7 +30,12 @@ async fn instance_with_hooks(url: &str) -> Outcome<Locks> {
 }
 
 /// Returns the id of the payment.
-#[zk_lock(path = "/{tenant}/payments", once = "{tenant} {key}", locks = locks, transactional)]
+#[zk_lock(
+    path = "/{tenant}/payments",
+    once(name = "pay", key = "{tenant} {key}"),
+    locks = locks,
+    transactional
+)]
 async fn pay(locks: &Locks, tenant: &str, key: &str, #[tx] tx: &mut PgConnection) -> Outcome<i64> {
     Ok(sqlx::query_scalar("INSERT INTO payments DEFAULT VALUES RETURNING id").fetch_one(tx).await?)
 }
@@ -91,12 +96,22 @@ async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged()
 async fn a_tenant_with_all_tables_of_its_own_keeps_its_converted_keys_and_its_jobs() -> Outcome {
     const INSERT: &str = "INSERT INTO payments DEFAULT VALUES RETURNING id";
 
-    #[zk_lock(path = "/accounts/{account}", once = "{key}", name = "pay", locks = locks, transactional)]
+    #[zk_lock(
+        path = "/accounts/{account}",
+        once(name = "pay", key = "{key}", skip(account), scope = "/accounts/{}"),
+        locks = locks,
+        transactional
+    )]
     async fn old_pay(locks: &Locks, account: i64, key: &str, #[tx] tx: &mut PgConnection) -> Outcome<i64> {
         Ok(sqlx::query_scalar(INSERT).fetch_one(tx).await?)
     }
 
-    #[zk_lock(path = "/tenants/{tenant}/accounts/{account}", once = "{tenant} {key}", name = "pay", locks = locks, transactional)]
+    #[zk_lock(
+        path = "/tenants/{tenant}/accounts/{account}",
+        once(name = "pay", key = "{tenant} {key}", skip(account), scope = "/accounts/{}"),
+        locks = locks,
+        transactional
+    )]
     async fn new_pay(
         locks: &Locks,
         tenant: u32,
@@ -192,7 +207,12 @@ async fn order(locks: &Locks, tenant: &str, first: &str, #[tx] tx: &mut PgConnec
     pay_joined(locks, tenant, tx).await
 }
 
-#[zk_lock(path = "/{tenant}/payments", once, locks = locks, transactional(pool = outer))]
+#[zk_lock(
+    path = "/{tenant}/payments",
+    once(name = "pay_joined", key = "{tenant}"),
+    locks = locks,
+    transactional(pool = outer)
+)]
 async fn pay_joined(
     locks: &Locks,
     tenant: &str,

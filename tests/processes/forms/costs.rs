@@ -22,7 +22,7 @@ async fn transfer(locks: &Locks, #[tx] _tx: &mut Connection) -> Result<(), Probl
     Ok(())
 }
 
-#[zk_lock(path = "/accounts/1", once = "{key}", locks = locks, transactional)]
+#[zk_lock(path = "/accounts/1", once(name = "pay_once", key = "{key}"), locks = locks, transactional)]
 async fn pay_once(locks: &Locks, key: u32, #[tx] _tx: &mut Connection) -> Result<u32, Problem> {
     Ok(key)
 }

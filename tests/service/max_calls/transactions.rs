@@ -23,7 +23,13 @@ macro_rules! on_database {
         mod $name {
             use super::*;
 
-            #[zk_lock(path = "/a", once = "{key}", retry = 3, locks = locks, transactional)]
+            #[zk_lock(
+                                path = "/a",
+                                once(name = "own", key = "{key}"),
+                                retry = 3,
+                                locks = locks,
+                                transactional
+                            )]
             async fn own(locks: &Locks, key: u32, #[tx] _tx: &mut $connection) -> Result<(), Error> {
                 Ok(())
             }

@@ -3,7 +3,7 @@ use zklock::{
     zk_lock,
 };
 
-#[zk_lock(path = "/sms/{user}", once, keep = "1m", transactional)]
+#[zk_lock(path = "/sms/{user}", once(name = "queue_sms", key = "{user}", keep = "1m"), transactional)]
 async fn queue_sms(user: i64, #[tx] tx: &mut MySqlConnection) -> anyhow::Result<()> {
     sqlx::query("INSERT INTO outbox (recipient) VALUES (?)").bind(user).execute(tx).await?;
     Ok(())

@@ -25,7 +25,7 @@ async fn order_on(
     insert(tx, id).await
 }
 
-#[zk_lock(path = "/orders/{id}", once, transactional)]
+#[zk_lock(path = "/orders/{id}", once(name = "order_once", key = "{id}"), transactional)]
 async fn order_once(id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     insert(tx, id).await
 }

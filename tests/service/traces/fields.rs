@@ -73,7 +73,12 @@ async fn write(
     Ok(())
 }
 
-#[zk_lock(path = "/{name}", once = "{key}", locks = locks, transactional)]
+#[zk_lock(
+    path = "/{name}",
+    once(name = "write_once", key = "{key}", skip(name)),
+    locks = locks,
+    transactional
+)]
 async fn write_once(locks: &Locks, name: &str, key: u32, #[tx] _tx: &mut PgConnection) -> Outcome {
     Ok(())
 }
@@ -105,7 +110,9 @@ async fn the_span_agrees_with_the_observer_on_every_route() -> Outcome {
     write(&locks, "committed", PATIENCE, "SELECT 1").await?;
     write(&locks, "failed", PATIENCE, "SELECT 1 / 0").await.unwrap_err();
     write(&queueing, "queued", PATIENCE, "SELECT 1").await?;
-    write_once(&locks, "first", 1).await?;
+    // The first call has another path, so that the repeat's span can be told from its own.
+    let first = locks.all(["/first", "/repeat"]).once("write_once", "1");
+    first.run(&pool, async |_: &mut PgConnection| Ok::<_, zklock::Error>(())).await?;
     write_once(&locks, "repeat", 1).await?;
     outer(&locks).await?;
 

@@ -30,7 +30,7 @@ async fn locks_in_postgres() -> Outcome<Locks> {
     Ok(Locks::database(PgPool::connect(&url).await?).default_timeout(PATIENCE).await?)
 }
 
-#[zk_lock(path = "/pay", once, keep = "1d", locks = locks, transactional)]
+#[zk_lock(path = "/pay", once(name = "pay", skip(pause), keep = "1d"), locks = locks, transactional)]
 async fn pay(locks: &Locks, pause: Pause, #[tx] tx: &mut PgConnection) -> Outcome {
     let mail = async {
         pause.here().await;

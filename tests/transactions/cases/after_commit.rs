@@ -82,7 +82,7 @@ impl Shop {
         self.locks.mutex("/outer").transaction(body).await
     }
 
-    #[zk_lock(path = "/outer", once = "{key}", locks = self.locks, transactional)]
+    #[zk_lock(path = "/outer", once(name = "order", key = "{key}"), locks = self.locks, transactional)]
     pub(super) async fn order(&self, key: u32, #[tx] tx: &mut Transaction<'_, Database>) -> Result<()> {
         self.write(tx).await
     }
@@ -109,7 +109,7 @@ impl Shop {
         self.write(tx).await
     }
 
-    #[zk_lock(path = "/until", once, locks = self.locks, until_commit = tx)]
+    #[zk_lock(path = "/until", once(name = "until_once"), locks = self.locks, until_commit = tx)]
     async fn until_once(&self, tx: &mut Connection) -> Result<()> {
         self.write(tx).await
     }

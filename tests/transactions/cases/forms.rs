@@ -67,7 +67,7 @@ async fn a_closure_that_fails_or_shares_its_lock_commits_nothing() -> Outcome {
     Ok(())
 }
 
-#[zk_lock(path = "/stock", locks = locks, once = "{key}", transactional(pool = db))]
+#[zk_lock(path = "/stock", locks = locks, once(name = "either", key = "{key}"), transactional(pool = db))]
 async fn either(
     locks: &Locks,
     db: impl Source<'_, Database>,

@@ -60,7 +60,13 @@ impl Bank {
         bail!("too late")
     }
 
-    #[zk_lock(path = "/orders/1", locks = self.locks, once = "{key}", retry = 3, transactional(pool = db))]
+    #[zk_lock(
+        path = "/orders/1",
+        locks = self.locks,
+        once(name = "pay_on", key = "{key}"),
+        retry = 3,
+        transactional(pool = db)
+    )]
     async fn pay_on(
         &self,
         db: impl Source<'_, Database>,

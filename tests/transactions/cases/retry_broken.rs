@@ -129,7 +129,11 @@ impl Remote {
     }
 
     #[zk_lock(
-        path = "/orders/1", locks = self.bank.locks, once = "{key}", retry = 3, transactional(pool = self.pool())
+        path = "/orders/1",
+        locks = self.bank.locks,
+        once(name = "pay", key = "{key}"),
+        retry = 3,
+        transactional(pool = self.pool())
     )]
     async fn pay(&self, key: &str, #[tx] tx: &mut Connection) -> Result<()> {
         self.body(tx).await
@@ -137,7 +141,10 @@ impl Remote {
 
     /// Each attempt takes the next of `pools`.
     #[zk_lock(
-        path = "/orders/1", locks = self.bank.locks, once = "{key}", retry = 1,
+        path = "/orders/1",
+        locks = self.bank.locks,
+        once(name = "pay_on", key = "{key}", skip(pools)),
+        retry = 1,
         transactional(pool = next(pools))
     )]
     async fn pay_on(
@@ -155,7 +162,11 @@ impl Remote {
     }
 
     #[zk_lock(
-        path = "/orders/2", locks = self.bank.locks, once = "{key}", retry = 3, retry_if = is_transient,
+        path = "/orders/2",
+        locks = self.bank.locks,
+        once(name = "pay_with_own_error", key = "{key}"),
+        retry = 3,
+        retry_if = is_transient,
         transactional(pool = self.pool())
     )]
     async fn pay_with_own_error(&self, key: &str, #[tx] tx: &mut Connection) -> Result<(), Transparent> {

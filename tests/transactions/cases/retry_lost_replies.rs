@@ -73,7 +73,13 @@ impl Remote {
         self.body(faults, tx).await
     }
 
-    #[zk_lock(path = "/orders/1", locks = self.bank.locks, once, retry = 3, transactional(pool = self.pool))]
+    #[zk_lock(
+        path = "/orders/1",
+        locks = self.bank.locks,
+        once(name = "fenced_once", skip(faults)),
+        retry = 3,
+        transactional(pool = self.pool)
+    )]
     async fn fenced_once(&mut self, faults: &[Fault], #[tx] tx: &mut Connection) -> Result<u32> {
         self.body(faults, tx).await
     }
@@ -84,7 +90,10 @@ impl Remote {
     }
 
     #[zk_lock(
-        path = "/orders/1", locks = self.bank.locks, once = "{self.key}", keep = keep, retry = 3,
+        path = "/orders/1",
+        locks = self.bank.locks,
+        once(name = "unfenced_once", key = "{self.key}", skip(keep, faults), keep = keep),
+        retry = 3,
         transactional(pool = self.pool, unfenced)
     )]
     async fn unfenced_once(
@@ -183,7 +192,10 @@ impl Remote {
     }
 
     #[zk_lock(
-        path = "/orders/3", locks = self.bank.locks, once, retry = 3,
+        path = "/orders/3",
+        locks = self.bank.locks,
+        once(name = "with_block", skip(fault)),
+        retry = 3,
         transactional(unfenced, pool = {
             drop(format!("{:?}", { self.look_up_pool() }?));
             self.pool.clone()
@@ -195,7 +207,11 @@ impl Remote {
 
     /// `fault` is not `Sync`, which must not keep the future from being `Send`. `convert` can be used only once.
     #[zk_lock(
-        path = "/orders/1", locks = self.bank.locks, once, retry = 3, on_error = convert,
+        path = "/orders/1",
+        locks = self.bank.locks,
+        once(name = "with_question_mark", skip(fault, convert)),
+        retry = 3,
+        on_error = convert,
         transactional(pool = self.look_up_pool()?, unfenced)
     )]
     async fn with_question_mark(
@@ -216,7 +232,10 @@ trait Tenant {
 #[async_trait::async_trait]
 impl Tenant for Remote {
     #[zk_lock(
-        path = "/orders/2", locks = self.bank.locks, once, retry = 3,
+        path = "/orders/2",
+        locks = self.bank.locks,
+        once(name = "with_macro", skip(fault)),
+        retry = 3,
         transactional(pool = match self.look_up_pool() { Ok(pool) => pool, Err(error) => bail!(error) }, unfenced)
     )]
     async fn with_macro(&mut self, fault: Fault, #[tx] tx: &mut Connection) -> Result<u32> {

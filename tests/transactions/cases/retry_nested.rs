@@ -57,7 +57,13 @@ impl Bank {
         self.cross(first, both, tx).await
     }
 
-    #[zk_lock(path = "/orders/{first}", locks = self.locks, once, retry = 8, transactional)]
+    #[zk_lock(
+        path = "/orders/{first}",
+        locks = self.locks,
+        once(name = "cross_in_transaction", key = "{first}", skip(both)),
+        retry = 8,
+        transactional
+    )]
     async fn cross_in_transaction(
         &self,
         first: u32,
@@ -97,7 +103,13 @@ impl Bank {
         Ok(reserve(&self.locks).await?)
     }
 
-    #[zk_lock(path = "/orders/1", locks = self.locks, once, retry = 3, transactional)]
+    #[zk_lock(
+        path = "/orders/1",
+        locks = self.locks,
+        once(name = "audit_and_conflict"),
+        retry = 3,
+        transactional
+    )]
     async fn audit_and_conflict(&self, #[tx] tx: &mut Connection) -> Result<()> {
         self.audit(0).await?;
         Ok(self.conflict(tx).await?)

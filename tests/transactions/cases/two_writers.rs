@@ -16,7 +16,7 @@ async fn in_memory(site: &Site) -> Outcome<Locks> {
     Ok(patient("memory:").pool(site.pool.clone()).await?)
 }
 
-#[zk_lock(path = "/seat", wait = "0s", once = "{key}", locks = locks, transactional)]
+#[zk_lock(path = "/seat", wait = "0s", once(name = "try_once", key = "{key}"), locks = locks, transactional)]
 async fn try_once(locks: &Locks, key: u32, #[tx] _tx: &mut Connection) -> Result<u32, Problem> {
     Ok(key)
 }

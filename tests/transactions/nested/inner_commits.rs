@@ -178,7 +178,13 @@ impl Shop {
         Ok(result.err().or(self.refusal.take()).unwrap())
     }
 
-    #[zk_lock(path = "/orders", locks = self.locks, once = "{order}", retry = 1, transactional)]
+    #[zk_lock(
+        path = "/orders",
+        locks = self.locks,
+        once(name = "order_once", key = "{order}", skip(inner, plan)),
+        retry = 1,
+        transactional
+    )]
     async fn order_once(
         &self,
         order: u32,
@@ -194,7 +200,12 @@ impl Shop {
         Box::pin(self.steps(inner, plan, tx)).await
     }
 
-    #[zk_lock(path = "/orders", locks = self.locks, once = "{order}", until_commit = tx)]
+    #[zk_lock(
+        path = "/orders",
+        locks = self.locks,
+        once(name = "order_once_until_commit", key = "{order}", skip(inner, plan)),
+        until_commit = tx
+    )]
     async fn order_once_until_commit(
         &self,
         order: u32,

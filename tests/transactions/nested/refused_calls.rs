@@ -57,7 +57,12 @@ impl Shop {
         Ok(sqlx::query_scalar(AssertSqlSafe(select)).fetch_one(&self.pool).await?)
     }
 
-    #[zk_lock(path = "/inner", once = "{key}", same = "{items}", locks = self.locks, transactional(requires_new))]
+    #[zk_lock(
+        path = "/inner",
+        once(name = "reserve", key = "{key}", same = "{items}"),
+        locks = self.locks,
+        transactional(requires_new)
+    )]
     async fn reserve(&self, key: &str, items: u32, #[tx] _tx: &mut MySqlConnection) -> Called {
         Ok(())
     }
@@ -156,7 +161,13 @@ impl RepeatedOrder {
         if self.is_repeat.load(Ordering::SeqCst) { &self.shop.pool } else { &self.behind_proxy }
     }
 
-    #[zk_lock(path = "/orders", once, retry = 1, locks = self.shop.locks, transactional(pool = self.pool()))]
+    #[zk_lock(
+        path = "/orders",
+        once(name = "place"),
+        retry = 1,
+        locks = self.shop.locks,
+        transactional(pool = self.pool())
+    )]
     async fn place(&self, #[tx] _tx: &mut MySqlConnection) -> anyhow::Result<()> {
         if self.is_repeat.swap(true, Ordering::SeqCst) {
             self.shop.charge_fee().await?;

@@ -146,7 +146,13 @@ async fn g12_leftover_rows_do_not_prove_a_commit() -> Outcome {
         ignore_failures(shop, tx).await
     }
 
-    #[zk_lock(path = "/account", once, timeout = LONG, locks = shop.locks, transactional(pool = shop.pool))]
+    #[zk_lock(
+        path = "/account",
+        once(name = "pay_once"),
+        timeout = LONG,
+        locks = shop.locks,
+        transactional(pool = shop.pool)
+    )]
     async fn pay_once(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         ignore_failures(shop, tx).await
     }

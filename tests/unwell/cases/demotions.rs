@@ -14,7 +14,13 @@ use super::{
 };
 
 /// Writes the entry `number`, and fails with the error of that number in its first run.
-#[zk_lock(path = "/payment", once = "{number}", retry = 1, locks = locks, transactional)]
+#[zk_lock(
+    path = "/payment",
+    once(name = "pay", key = "{number}", skip(runs)),
+    retry = 1,
+    locks = locks,
+    transactional
+)]
 async fn pay(locks: &Locks, number: i64, runs: &mut u32, #[tx] tx: &mut Connection) -> Result<()> {
     *runs += 1;
     insert(tx, number).await?;

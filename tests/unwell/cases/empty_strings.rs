@@ -82,7 +82,13 @@ async fn another_store_adopts_the_fence_rows() -> Outcome {
 
 #[tokio::test]
 async fn g14_once_needs_no_key() -> Outcome {
-    #[zk_lock(path = "/welcome", once, timeout = LONG, locks = locks, transactional)]
+    #[zk_lock(
+        path = "/welcome",
+        once(name = "welcome", skip(value)),
+        timeout = LONG,
+        locks = locks,
+        transactional
+    )]
     async fn welcome(locks: &Locks, value: u32, #[tx] _tx: &mut Connection) -> Result<u32, Problem> {
         Ok(value)
     }

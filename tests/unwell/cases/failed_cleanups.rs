@@ -15,7 +15,13 @@ use super::{
 const WAIT_FOR_CLEANUP: Duration = Duration::from_secs(1);
 
 /// The body deletes the record of its key, so zklock cannot store the result.
-#[zk_lock(path = "/account", once, timeout = LONG, locks = shop.locks, until_commit = tx)]
+#[zk_lock(
+    path = "/account",
+    once(name = "pay_and_lose_record"),
+    timeout = LONG,
+    locks = shop.locks,
+    until_commit = tx
+)]
 async fn pay_and_lose_record(shop: &Shop, tx: &mut Connection) -> Result<()> {
     Ok(run(tx, "INSERT INTO entries VALUES (1); DELETE FROM zklock_once").await?)
 }

@@ -177,7 +177,13 @@ impl Bank {
         self.careful_body(transfer, tx).await
     }
 
-    #[zk_lock(path = "/transfer", once = "{transfer.id}", retry = 1, locks = self.locks, transactional)]
+    #[zk_lock(
+        path = "/transfer",
+        once(name = "with_retry_and_once", key = "{transfer.id}"),
+        retry = 1,
+        locks = self.locks,
+        transactional
+    )]
     async fn with_retry_and_once(
         &self,
         transfer: Transfer,

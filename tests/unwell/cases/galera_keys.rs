@@ -41,7 +41,7 @@ impl Shop {
     }
 
     /// The migration rolls the transaction back, and the conflict answers zklock's next statement.
-    #[zk_lock(path = "/orders", once, locks = self.locks, until_commit = tx)]
+    #[zk_lock(path = "/orders", once(name = "order_during_migration"), locks = self.locks, until_commit = tx)]
     async fn order_during_migration(&self, tx: &mut MySqlConnection) -> Result<()> {
         sqlx::raw_sql("INSERT INTO orders VALUES (1)").execute(tx).await?;
         self.charge_fee().await?;
@@ -50,7 +50,7 @@ impl Shop {
     }
 
     /// The DELETE stands in for a rollback whose conflict the node has dropped.
-    #[zk_lock(path = "/orders", once, locks = self.locks, transactional)]
+    #[zk_lock(path = "/orders", once(name = "order_and_lose_record"), locks = self.locks, transactional)]
     async fn order_and_lose_record(&self, #[tx] tx: &mut MySqlConnection) -> Result<()> {
         sqlx::raw_sql("INSERT INTO orders VALUES (1); DELETE FROM zklock_once").execute(tx).await?;
         Ok(())

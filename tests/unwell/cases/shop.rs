@@ -81,7 +81,13 @@ impl Shop {
         write(tx, id, then).await
     }
 
-    #[zk_lock(path = "/account", once = "{id}", timeout = self.timeout, locks = self.locks, transactional(pool = self.pool))]
+    #[zk_lock(
+        path = "/account",
+        once(name = "own_once", key = "{id}", skip(then)),
+        timeout = self.timeout,
+        locks = self.locks,
+        transactional(pool = self.pool)
+    )]
     pub(super) async fn own_once(
         &self,
         id: i64,
@@ -117,7 +123,14 @@ impl Shop {
         write(tx, id, then).await
     }
 
-    #[zk_lock(path = "/account", once = "{id}", wait = "0s", timeout = self.timeout, locks = self.locks, transactional(pool = outer))]
+    #[zk_lock(
+        path = "/account",
+        once(name = "joined_once", key = "{id}", skip(then)),
+        wait = "0s",
+        timeout = self.timeout,
+        locks = self.locks,
+        transactional(pool = outer)
+    )]
     async fn joined_once(
         &self,
         outer: &mut Connection,
@@ -128,7 +141,14 @@ impl Shop {
         write(tx, id, then).await
     }
 
-    #[zk_lock(path = "/account", once = "{id}", wait = "0s", timeout = self.timeout, locks = self.locks, until_commit = tx)]
+    #[zk_lock(
+        path = "/account",
+        once(name = "until_commit_once", key = "{id}", skip(then)),
+        wait = "0s",
+        timeout = self.timeout,
+        locks = self.locks,
+        until_commit = tx
+    )]
     async fn until_commit_once(&self, tx: &mut Connection, id: i64, then: Then) -> Result<(), Problem> {
         write(tx, id, then).await
     }

@@ -29,7 +29,12 @@ async fn until_waiting(server: &Server, backends: &str) -> Outcome {
 
 /// zklock cannot look up the outcome of an unfenced call, so only the next attempt finds its commit.
 #[zk_lock(
-    path = "/account", once = "{id}", retry = 1, wait = "0s", timeout = LONG, locks = shop.locks,
+    path = "/account",
+    once(name = "pay_with_retry", key = "{id}"),
+    retry = 1,
+    wait = "0s",
+    timeout = LONG,
+    locks = shop.locks,
     transactional(pool = shop.pool, unfenced)
 )]
 pub(super) async fn pay_with_retry(shop: &Shop, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {

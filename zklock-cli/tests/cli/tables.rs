@@ -21,7 +21,13 @@ macro_rules! database_tests {
         mod $name {
             use super::*;
 
-            #[zk_lock(path = "/orders/{id}", once, timeout = "1m", locks = locks, transactional)]
+            #[zk_lock(
+                        path = "/orders/{id}",
+                        once(name = "pay", key = "{id}"),
+                        timeout = "1m",
+                        locks = locks,
+                        transactional
+                    )]
             async fn pay(locks: &Locks, id: u32, #[tx] _tx: &mut $connection) -> Result<(), Error> {
                 Ok(())
             }

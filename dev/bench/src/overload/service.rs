@@ -61,7 +61,12 @@ macro_rules! measure_on {
         async fn plain(account: u32, order: u32, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
             body(order, tx).await
         }
-        #[zk_lock(path = "/accounts/{account}", retry = 3, once = "{account} {order}", transactional)]
+        #[zk_lock(
+            path = "/accounts/{account}",
+            retry = 3,
+            once(name = "retry_and_once", key = "{account} {order}"),
+            transactional
+        )]
         async fn retry_and_once(account: u32, order: u32, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
             body(order, tx).await
         }

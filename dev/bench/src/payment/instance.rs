@@ -166,7 +166,12 @@ macro_rules! instance {
                 Self::body(tx, Self::READ, payment).await
             }
 
-            #[zk_lock(path = "/accounts/{payment.key}", once = "{key}", locks = self.locks, transactional)]
+            #[zk_lock(
+                path = "/accounts/{payment.key}",
+                once(name = "once", key = "{key}", skip(payment)),
+                locks = self.locks,
+                transactional
+            )]
             async fn once(&self, payment: Payment, key: u32, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
                 Self::body(tx, Self::READ, payment).await
             }
