@@ -1,9 +1,10 @@
 //! PostgreSQL with TLS, client certificates and passwords.
 
-use std::{process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
 use sqlx::{PgConnection, PgPool, postgres::PgPoolOptions};
 use zklock::{Error, Locks, zk_lock};
+use zklock_fixtures::jobs::{YEAR, runs, yearly};
 use zklock_testkit::{Certificates, Postgres, SECURED_PASSWORD, SecuredPostgres, wait_until};
 
 use crate::{DEADLINE, builder, despite_timeouts, expect_mistake, without};
@@ -66,7 +67,7 @@ async fn no_error_quotes_the_key(postgres: &SecuredPostgres) {
 
     let file = postgres.certificates.file("one-line.key");
     for ending in ["", "\\n"] {
-        std::fs::write(&file, format!("{key}{ending}")).unwrap();
+        fs::write(&file, format!("{key}{ending}")).unwrap();
         let connecting = expect_mistake(&with_key(&file), "line breaks").await;
         let pool = PgPool::connect_lazy(&with_key(&file)).unwrap();
         let calling = hang(&Locks::builder("memory:").pool(pool).await.unwrap(), DEADLINE).await.unwrap_err();
@@ -89,6 +90,26 @@ async fn an_overrun_is_stopped(locks: &Locks, pool: &PgPool) {
     let count =
         "SELECT (SELECT count(*) FROM writes) + count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     assert_eq!(sqlx::query_scalar::<_, i64>(count).fetch_one(pool).await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn a_wrong_certificate_during_a_reconnect_is_an_outage_for_a_job() {
+    let postgres = SecuredPostgres::start().await.unwrap();
+    let locks = builder(&postgres.url()).await.unwrap();
+    let restart_with = async |certificates: &Certificates| {
+        let parts = ["server.key", "server.pem"].map(|name| fs::read(certificates.file(name)).unwrap());
+        fs::write(postgres.certificates.file("postgres.pem"), parts.concat()).unwrap();
+        postgres.server.restart().await.unwrap();
+    };
+
+    restart_with(&Certificates::create().unwrap()).await;
+    wait_until(DEADLINE, "the end of the connection", async || !locks.health().is_ready()).await.unwrap();
+    let impatient = locks.mutex("/job").timeout(None).wait(Duration::from_secs(1)).once_per(YEAR);
+    let error = runs(impatient).await.unwrap_err();
+    assert!(error.kind() == "unavailable" && error.is_retryable(), "{error:?}");
+
+    restart_with(&postgres.certificates).await;
+    assert!(runs(yearly(&locks, "/job")).await.unwrap());
 }
 
 /// Runs the next test in a new process, in which no provider has been installed yet.

@@ -202,9 +202,8 @@ impl Starting {
     /// Pauses if the call should repeat the request that has failed with `error`, and returns `error` otherwise.
     async fn pause_in_outage(&self, mut error: Error) -> Result<(), Error> {
         let now = self.request.locks.clock().now();
-        let is_retryable = error.is_retryable_alone();
         let Error::Unavailable { waited, .. } = &mut error else { return Err(error) };
-        if !is_retryable || now + OUTAGE_PAUSE >= self.repeat_until {
+        if now + OUTAGE_PAUSE >= self.repeat_until {
             *waited = now.since(self.call.called);
             return Err(error);
         }

@@ -18,7 +18,7 @@ use crate::{
     background::clock::Tick,
     backoff::Backoff,
     boxed::outlined,
-    error::Error,
+    error::{Cause, Error},
     observe::log,
     store::{
         job::{JobReply, JobRequest},
@@ -156,12 +156,18 @@ impl<S: JobServer> Worker<S> {
             self.connect_limits = TIME_LIMITS;
         }
 
+        let has_lock_connection = self.shared.lease().is_connected();
         match result.unwrap_or_else(|_| Err(self.shared.unavailable(limit))) {
             Ok(connection) => Ok(Route::Own(connection)),
-            Err(error) if S::MAY_USE_LOCK_CONNECTION && self.shared.lease().is_connected() => {
+            Err(error) if S::MAY_USE_LOCK_CONNECTION && has_lock_connection => {
                 log!(info: %error, "cannot open a second connection for the records of jobs, so zklock uses \
                     the lock connection for now");
                 Ok(Route::LockConnection { until: Tick::now() + FALLBACK_TIME })
+            }
+            // These settings have worked before, and the driver keeps reconnecting with them, because a certificate
+            // may be renewed meanwhile. A job must wait too, or it would give up on storing its outcome.
+            Err(error @ Error::Config { .. }) if !has_lock_connection => {
+                Err(Error::unavailable(server.address(), Duration::ZERO, Cause::new(error)))
             }
             Err(error) => Err(error),
         }
