@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::Result;
 use zklock::{
     Error, Locks, QueueEntry,
-    sqlx::{MySqlConnection, query_scalar, raw_sql},
+    sqlx::{MySqlConnection, MySqlPool, query_scalar, raw_sql},
     zk_lock,
 };
 
-use super::{database, eventually, is_transaction_lock, service, sql};
+use super::{database, eventually, is_transaction_lock, service, sql, user};
 
 const PATH: &str = "/jobs/nightly";
 
@@ -58,6 +58,20 @@ async fn inspect_and_busy_name_the_holder() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_pool_whose_user_may_not_delete_labels_uses_the_queue() -> Result<()> {
+    let url = database().await?;
+    let other = service(&url, "shop-b").await?;
+    let (_, restricted) = user(&url, "SELECT, INSERT, UPDATE, CREATE").await?;
+    let locks = Locks::builder(&url).pool(MySqlPool::connect(&restricted).await?).await?;
+
+    for _ in 0..5 {
+        assert!(nightly(&locks, &other, &url).await?.is_none());
+    }
+    assert_eq!(sql(&url, COUNT_LABELS).await?, "0");
+    Ok(())
+}
+
 #[zk_lock(path = "/jobs/nightly", locks = locks, timeout = "60s", transactional)]
 async fn commit_and_fail(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<()> {
     raw_sql("COMMIT").execute(tx).await?;
@@ -74,7 +88,7 @@ async fn a_label_that_a_body_has_committed_is_not_taken_for_the_holder() -> Resu
     })
     .await?;
     // Lock the row without a label.
-    let pool = zklock::sqlx::MySqlPool::connect(&url).await?;
+    let pool = MySqlPool::connect(&url).await?;
     let mut holder = pool.begin().await?;
     raw_sql("SELECT 1 FROM zklock_path WHERE path = '/jobs/nightly' FOR UPDATE")
         .execute(&mut *holder)

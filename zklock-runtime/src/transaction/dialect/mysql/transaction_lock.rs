@@ -159,8 +159,10 @@ async fn write(
     }
     let claim = once.map(|once| format!("; {}", once::insert(once, false))).unwrap_or_default();
 
+    // Unlike INSERT, REPLACE also needs the DELETE privilege. The pool's user may differ from the one that was checked
+    // at connect. If it cannot delete the labels, the call uses the queue instead of failing after its body.
     let text = format!(
-        "INSERT INTO zklock_path (path) VALUES ({}); SAVEPOINT {GUARD}{updates}{claim}",
+        "REPLACE INTO zklock_path (path) VALUES ({}); SAVEPOINT {GUARD}{updates}{claim}",
         labels.join("), (")
     );
     let begun = begin(connection, text).await;
