@@ -1,4 +1,5 @@
-//! The functions with `once`, in today's spelling. Each names the function of `old` whose records it continues.
+//! The functions with `once`, in today's spelling. Each has the replacement that the compiler prints
+//! for the function in `old`, with the stored name filled in.
 
 use axum::{Json, http::StatusCode};
 use zklock::{Error, LockPath, Locks, zk_lock};
@@ -20,7 +21,10 @@ macro_rules! functions {
             // The dumps of older releases contain this name.
             #[zk_lock(
                 path = "/payments/{key}", locks = locks, transactional,
-                once = "{key}", same = "{amount}", name = "side_by_side::every_store::service::_::pay"
+                once(
+                    name = "side_by_side::every_store::service::_::pay",
+                    key = "{key}", same = "{amount}", scope = "/payments/{}"
+                )
             )]
             async fn pay(
                 locks: &Locks,
@@ -33,7 +37,10 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = "/accounts/{account}", locks = locks, transactional,
-                once = "{account} {key}", same = "{cents}", name = "side_by_side::once::old::_::template"
+                once(
+                    name = "side_by_side::once::old::_::template",
+                    key = "{account} {key}", same = "{cents}", scope = "/accounts/{}"
+                )
             )]
             async fn template(
                 locks: &Locks,
@@ -47,7 +54,7 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = "/orders/{order}", locks = locks, transactional,
-                once, name = "side_by_side::once::old::_::no_key"
+                once(name = "side_by_side::once::old::_::no_key", scope = path)
             )]
             async fn no_key(
                 locks: &Locks,
@@ -59,7 +66,10 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = LockPath::from_segments(["tenants", &tenant.to_string()]), locks = locks, transactional,
-                once = "{key}", name = "side_by_side::once::old::_::path_expression"
+                once(
+                    name = "side_by_side::once::old::_::path_expression",
+                    key = "{key}", skip(tenant), scope = path
+                )
             )]
             async fn path_expression(
                 locks: &Locks,
@@ -70,9 +80,13 @@ macro_rules! functions {
                 add_effect(tx).await
             }
 
+            // This function has also gained a path.
             #[zk_lock(
-                path = ["/payers/{from}", "/payees/{to}"], locks = locks, transactional,
-                once = "{from} {key}", name = "side_by_side::once::old::_::list"
+                path = ["/payers/{from}", "/payees/{to}", "/fees"], locks = locks, transactional,
+                once(
+                    name = "side_by_side::once::old::_::list",
+                    key = "{from} {key}", skip(to), scope = "/payees/{}//payers/{}"
+                )
             )]
             async fn list(
                 locks: &Locks,
@@ -86,7 +100,7 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = ["/items/{item}" for item in items], locks = locks, transactional,
-                once, name = "side_by_side::once::old::_::long_list"
+                once(name = "side_by_side::once::old::_::long_list", skip(items), scope = path)
             )]
             async fn long_list(
                 locks: &Locks,
@@ -98,7 +112,10 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = "/long", locks = locks, transactional,
-                once = "{key}", same = "{text}", name = "side_by_side::once::old::_::long_key"
+                once(
+                    name = "side_by_side::once::old::_::long_key",
+                    key = "{key}", same = "{text}", scope = "/long"
+                )
             )]
             async fn long_key(
                 locks: &Locks,
@@ -111,7 +128,7 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = "/named", locks = locks, transactional,
-                once = "{key}", keep = "36500d", name = "shop::refund"
+                once(name = "shop::refund", key = "{key}", keep = "36500d", scope = "/named")
             )]
             async fn named(
                 locks: &Locks,
@@ -123,7 +140,10 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = "/json", locks = locks, transactional,
-                once = "{key}", same = "{order} {coupon} {note}", name = "side_by_side::once::old::_::same_as_json"
+                once(
+                    name = "side_by_side::once::old::_::same_as_json",
+                    key = "{key}", same = "{order} {coupon} {note}", scope = "/json"
+                )
             )]
             async fn same_as_json(
                 locks: &Locks,
@@ -138,7 +158,7 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = "/cards", locks = locks, transactional(commit_if = is_final),
-                once = "{key}", name = "side_by_side::once::old::_::committed_error"
+                once(name = "side_by_side::once::old::_::committed_error", key = "{key}", scope = "/cards")
             )]
             async fn committed_error(
                 locks: &Locks,
@@ -151,7 +171,7 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = "/responses", locks = locks, transactional,
-                once = "{key}", name = "side_by_side::once::old::_::response"
+                once(name = "side_by_side::once::old::_::response", key = "{key}", scope = "/responses")
             )]
             async fn response(
                 locks: &Locks,
@@ -163,7 +183,10 @@ macro_rules! functions {
 
             #[zk_lock(
                 path = "/until", locks = locks, until_commit = tx,
-                once = "{key}", same = "{cents}", name = "side_by_side::once::old::_::until_commit"
+                once(
+                    name = "side_by_side::once::old::_::until_commit",
+                    key = "{key}", same = "{cents}", scope = "/until"
+                )
             )]
             async fn until_commit(
                 locks: &Locks,
