@@ -17,6 +17,8 @@ impl Hold {
     /// Wakes the tasks that wait for the state of this lock to change. Reentrant calls share the
     /// notifier of the outermost call, so their tasks also wake when the outer call loses the lock.
     pub(super) fn notify(&self) {
+        self.discard_shortcuts();
+
         let root = self.root();
         // Skip the notification if no task has ever waited. This cannot lose a wake-up. A waiter
         // sets `is_watched` and then reads the state, while this thread has changed the state and
@@ -112,6 +114,10 @@ impl Hold {
             }
             parent.recorded_end().map(|reason| parent.cause_of_end(reason))
         };
+
+        if self.shortcut().is_some_and(|shortcut| end(&shortcut.target).is_none()) {
+            return None;
+        }
         self.parents().iter().find_map(end)
     }
 

@@ -14,8 +14,11 @@ use crate::{
 impl Hold {
     /// Returns the earliest deadline of this lock and of the locks that it depends on.
     pub(crate) fn deadline(&self) -> Tick {
-        let own = Tick::from_nanos(self.deadline.load(Ordering::Acquire));
-        self.parents().iter().map(|parent| parent.deadline()).fold(own, Tick::min)
+        self.parents().iter().map(|parent| parent.deadline()).fold(self.own_deadline(), Tick::min)
+    }
+
+    pub(super) fn own_deadline(&self) -> Tick {
+        Tick::from_nanos(self.deadline.load(Ordering::Acquire))
     }
 
     /// Returns the time left until the deadline, or `None` if the hold has no timeout.
@@ -78,11 +81,17 @@ impl Hold {
             // deadline cannot be extended while the old deadline is being enforced.
             let _slot = self.slot.lock();
             self.status()?;
-            self.deadline.store(to.as_nanos(), Ordering::Release);
+            self.set_deadline(to);
         }
         if let Some(overseer) = self.overseer() {
             overseer.moved(self);
         }
         Ok(())
+    }
+
+    /// Replaces this hold's own deadline. The caller must have locked the `slot` mutex.
+    pub(super) fn set_deadline(&self, to: Tick) {
+        self.deadline.store(to.as_nanos(), Ordering::Release);
+        self.discard_shortcuts();
     }
 }

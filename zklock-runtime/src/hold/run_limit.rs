@@ -3,10 +3,7 @@
 //! zklock cannot stop the code that merely owns a guard, so a deadline would only let the next holder run beside
 //! that code. Such a guard therefore has a deadline only while `Guard::run` polls a future that zklock can drop.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use super::Hold;
 use crate::background::clock::Tick;
@@ -48,7 +45,7 @@ impl Hold {
             }
 
             let earliest = deadlines.iter().copied().min().unwrap_or(Tick::NEVER);
-            self.deadline.store(earliest.as_nanos(), Ordering::Release);
+            self.set_deadline(earliest);
         }
 
         if let Some(overseer) = self.overseer() {

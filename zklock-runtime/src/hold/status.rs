@@ -16,15 +16,27 @@ impl Hold {
 
     /// Returns `Ok` if the owner still holds the lock, and otherwise the reason why not.
     pub(crate) fn status(&self) -> Result<(), LostReason> {
-        if self.state() == State::Released {
+        let state = self.state();
+        if state == State::Released {
             return Err(LostReason::Released);
         }
+
         let ended = |parent: &Arc<Self>| {
             if parent.is_kept() {
                 return parent.loss();
             }
             parent.status().err().map(|reason| parent.cause_of_end(reason))
         };
+
+        // The check of the shortcut's target covers the lease, and the deadlines of the levels around that target.
+        if let Some(shortcut) = self.shortcut()
+            && matches!(state, State::Held | State::Committing)
+            && !self.is_writer_in_reader()
+            && self.clock().now() < shortcut.deadline.min(self.own_deadline())
+            && ended(&shortcut.target).is_none()
+        {
+            return Ok(());
+        }
         self.own_loss().or_else(|| self.parents().iter().find_map(ended)).map_or(Ok(()), Err)
     }
 

@@ -1,4 +1,5 @@
 mod commits;
+mod deep_reentry;
 mod ended;
 mod open_transactions;
 

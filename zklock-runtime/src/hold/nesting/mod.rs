@@ -3,10 +3,13 @@
 //! A reentrant call gets its own `Hold`, whose parent is the `Hold` of the outer call. A call that
 //! locks several paths gets one `Hold` whose parents are the holds of the single paths, called its
 //! parts. A `Hold` with parents is called nested. The store does not know about it, and it ends as
-//! soon as any parent ends.
+//! soon as any parent ends. `shortcut` keeps that check fast in a deep recursion.
+
+mod shortcut;
 
 use std::{slice, sync::Arc, time::Duration};
 
+use self::shortcut::DeepLink;
 use super::{Hold, Lease, Slot, State};
 use crate::{background::clock::Tick, error::LostReason, hold::Grant, options::LockOptions};
 
@@ -15,8 +18,10 @@ pub(super) enum Parents {
     /// The store granted this lock directly. The value is the lease of its session, if the store
     /// has sessions.
     None(Option<Arc<Lease>>),
-    /// This is a reentrant call. The value is the lock of the outer call.
+    /// This call has re-entered the lock that the store granted, which is the value.
     Reentered(Arc<Hold>),
+    /// This call has re-entered the lock of another reentrant call.
+    Deep(Box<DeepLink>),
     /// This call locked several paths. The value has one lock per path, in the order of locking.
     Several(Box<Parts>),
 }
@@ -30,6 +35,7 @@ impl Parents {
         match self {
             Self::None(_) => &[],
             Self::Reentered(parent) => slice::from_ref(parent),
+            Self::Deep(link) => slice::from_ref(&link.parent),
             Self::Several(parts) => &parts.0,
         }
     }
@@ -46,12 +52,16 @@ impl Hold {
         }
         let now = outer.clock().now();
         let own = options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
+        let parents = match outer.parents().first() {
+            Some(grandparent) => Parents::Deep(Box::new(DeepLink::new(outer, grandparent))),
+            None => Parents::Reentered(outer.clone()),
+        };
         let grant = Grant {
             path: outer.path.clone(),
             options,
             token: outer.token,
             attempt: outer.attempt,
-            lease: Parents::Reentered(outer.clone()),
+            lease: parents,
         };
         let slot = Slot { entry: None, overseer: outer.overseer(), work: None };
         Arc::new(Self::build(grant, now, own, slot))
@@ -68,7 +78,9 @@ impl Hold {
     /// Returns every lock that this lock depends on, directly or indirectly, from the innermost to
     /// the outermost.
     pub(super) fn outer(&self) -> Vec<&Arc<Self>> {
-        self.parents().iter().flat_map(|parent| std::iter::once(parent).chain(parent.outer())).collect()
+        // Only the lock on a list of paths has several parents, and such a lock is never a parent itself.
+        let chain = |parent| std::iter::successors(Some(parent), |hold: &&Arc<Self>| hold.parents().first());
+        self.parents().iter().flat_map(chain).collect()
     }
 
     /// Returns the id of the outermost hold, which is the one that the store granted.
@@ -79,11 +91,12 @@ impl Hold {
     /// Returns the lock that the store granted to the outermost call. If several paths are locked,
     /// this follows the first path.
     pub(super) fn root(&self) -> &Self {
-        let mut root = self;
-        while let Some(parent) = root.parents().first() {
-            root = parent;
+        match &self.parents {
+            Parents::None(_) => self,
+            Parents::Reentered(root) => root,
+            Parents::Deep(link) => &link.root,
+            Parents::Several(parts) => parts.0[0].root(),
         }
-        root
     }
 
     /// Does the same as [`root`](Self::root) for a caller that needs the `Arc`.
