@@ -22,11 +22,7 @@ pub(crate) enum Difference {
     NeedsMigration,
     /// `close` may stop the enclosing call before the waiting call can fail.
     OuterCallIsLost,
-    /// The spelling shares its path only with transactions that zklock has begun.
-    Unfenced,
-    /// A body that reads from a snapshot which is older than its lock gets a retryable error.
-    RefusesStaleRead,
-    /// The call gets that error even if its body reads nothing.
+    /// A call whose snapshot is older than its lock gets a retryable error, even if its body reads nothing.
     RefusesStaleSnapshot,
 }
 
@@ -37,12 +33,8 @@ impl Cell {
 
     /// Returns how this cell differs from the others of its question, and why.
     pub(crate) fn difference(self) -> Option<(Difference, &'static str)> {
-        const NO_FENCE: &str = "a call without `transactional` ignores the fence row of an open transaction";
         let Self { database, spelling, question, .. } = self;
         let is_behind_application = self.holder().is_in_application();
-        if spelling == Spelling::Kept && is_behind_application {
-            return Some((Difference::Skipped, NO_FENCE));
-        }
         if database == Database::Sqlite
             && let Some(difference) = self.difference_on_sqlite()
         {
@@ -50,7 +42,6 @@ impl Cell {
         }
         let is_innodb = !matches!(database, Database::Postgres | Database::Sqlite);
         Some(match question {
-            Question::Together if spelling == Spelling::Kept => (Difference::Unfenced, NO_FENCE),
             Question::ShortWait(_) | Question::Repeat(_)
                 if is_behind_application && !spelling.is_until_commit() =>
             {
@@ -79,11 +70,8 @@ impl Cell {
             Question::ReadFirst if spelling == Spelling::List => {
                 (Difference::Skipped, "a list takes all its locks before its transaction can read")
             }
-            Question::ReadFirst if is_innodb && spelling.is_until_commit() => {
-                (Difference::RefusesStaleSnapshot, "zklock does not see what the transaction reads later")
-            }
             Question::ReadFirst if is_innodb => {
-                (Difference::RefusesStaleRead, "InnoDB keeps the snapshot of a transaction's first read")
+                (Difference::RefusesStaleSnapshot, "InnoDB keeps the snapshot of a transaction's first read")
             }
             Question::Close(_) if spelling.is_inner() => {
                 (Difference::OuterCallIsLost, "`close` also stops the enclosing call, which holds a lock")

@@ -41,7 +41,7 @@ macro_rules! calls {
                 add(request, order, tx).await
             }
 
-            #[zk_lock(path = "/orders/{order}", $($lock)*, locks = self.locks, until_commit)]
+            #[zk_lock(path = "/orders/{order}", $($lock)*, locks = self.locks, until_commit = tx)]
             async fn $kept(&self, request: &Request, order: i64, tx: &mut Connection) -> Result<i64> {
                 add(request, order, tx).await
             }

@@ -265,7 +265,7 @@ macro_rules! service {
                 }
 
                 #[zk_lock(
-                    path = "/orders/{order}", until_commit,
+                    path = "/orders/{order}", until_commit = tx,
                     locks = self.locks, wait = request.wait, timeout = request.timeout
                 )]
                 async fn kept(&self, request: &Request, order: i64, tx: &mut Connection) -> Result<i64> {

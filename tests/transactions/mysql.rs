@@ -19,15 +19,12 @@ async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     ] {
         MySql::repeat(&format!("mariadb::{cases}::"), &[]).await?;
     }
-    for test in ["a_locking_read_after_a_fenced_call", "a_connection_returns_to_its_pool"] {
-        MySql::repeat(&format!("shared_locks::{test}"), &[]).await?;
-    }
     for tests in [
         "readers::mariadb::",
         "unfenced_rows::mariadb::",
         "unfenced_rows::g02",
         "unfenced_rows::an_import",
-        "locking_reads::",
+        "rules::",
         "lost_transaction::",
         "shared_holders::a_semaphore",
         "shared_holders::g12",

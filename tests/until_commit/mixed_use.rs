@@ -10,13 +10,13 @@ use zklock_fixtures::{empty, queued, with_long_limits};
 
 #[tokio::test]
 async fn g15_a_plain_lock_that_would_not_wait_for_the_commit_is_refused() -> Result<()> {
-    #[zk_lock(path = "/mixed/{id}", locks = locks, until_commit)]
-    async fn bare(locks: &Locks, id: &str) -> Result<()> {
+    #[zk_lock(path = "/mixed/{id}", locks = locks)]
+    async fn inner(locks: &Locks, id: &str) -> Result<()> {
         bail!("the body has run")
     }
     #[zk_lock(path = "/imports", locks = locks, transactional(unfenced))]
     async fn import(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<()> {
-        bare(locks, "a").await
+        inner(locks, "a").await
     }
 
     let (locks, pool) = on_zookeeper().await?;
@@ -25,8 +25,8 @@ async fn g15_a_plain_lock_that_would_not_wait_for_the_commit_is_refused() -> Res
     debit(&locks, "a", &mut tx).await?;
 
     assert_refused(plain(&locks, "a").await, "::plain", "`until_commit = tx` or `transactional`");
-    assert_refused(bare(&locks, "a").await, "::bare", "`until_commit = tx`");
-    assert_refused(import(&locks).await, "::bare", "`until_commit = tx`");
+    // An inner lock looks at the fence row instead.
+    assert!(zklock::is_retryable(&*import(&locks).await.unwrap_err()));
     assert!(locks.snapshot().held.is_empty());
     Ok(())
 }

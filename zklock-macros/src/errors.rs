@@ -1,4 +1,4 @@
-//! Collects compile errors and warnings, and suggests corrections for misspelled names.
+//! Collects compile errors, and suggests corrections for misspelled names.
 
 use std::fmt::Display;
 
@@ -35,18 +35,6 @@ impl Errors {
         item.extend(self.0.map(syn::Error::into_compile_error));
         item
     }
-}
-
-/// A warning about code that compiles but is probably a mistake.
-pub(crate) struct Warning {
-    /// The name of the deprecated function that triggers the warning. The compiler prints this name
-    /// before the message.
-    pub(crate) name: &'static str,
-    pub(crate) span: Span,
-    pub(crate) message: String,
-    /// Whether `deny(warnings)` turns the warning into an error. It does not for the connections of
-    /// libraries other than sqlx and SeaORM, for which zklock cannot always offer `until_commit`.
-    pub(crate) is_deniable: bool,
 }
 
 /// Returns the end of an error message about the unknown name `word`. The text suggests a similar

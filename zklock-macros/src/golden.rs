@@ -206,15 +206,15 @@ fn boxed() {
     );
 }
 
-/// The input triggers a warning and has a `timeout` that is evaluated at run time.
+/// The input has a `timeout` that is evaluated at run time.
 #[test]
-fn warned() {
+fn timeout_expression() {
     golden(
-        "warned",
+        "timeout_expression",
         &quote!(path = "/seats/{seat}", timeout = config.limit),
         &quote! {
-            async fn book(config: &Config, seat: u64, outer: &mut PgConnection) -> Result<(), AppError> {
-                mark(seat, outer).await
+            async fn book(config: &Config, seat: u64) -> Result<(), AppError> {
+                mark(seat).await
             }
         },
     );

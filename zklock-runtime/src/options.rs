@@ -16,3 +16,16 @@ pub(crate) struct LockOptions {
     /// The name of the function that requests the lock, which is shown to operators.
     pub(crate) function: &'static str,
 }
+
+/// What the attribute says about the lock of a call whose connection zklock cannot reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keeping {
+    /// The function has no `until_commit`, so any enclosing `transactional` call keeps the lock.
+    ByDefault,
+    /// `until_commit` names a connection that zklock cannot use, so the call needs an enclosing `transactional` call.
+    Required,
+    /// The function is `blocking`, and so cannot await the check of a kept lock.
+    Impossible,
+    /// The function has `until_commit = false`.
+    Never,
+}

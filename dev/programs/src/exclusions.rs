@@ -1,9 +1,8 @@
 //! What a program may not do, with the sentence of the manual that forbids it.
 //!
 //! The generator consults these rules to choose useful steps. The interpreter consults them again and skips
-//! a forbidden step, so the shrinker may remove any part of a program. The quotations are from release 0.1.11.
+//! a forbidden step, so the shrinker may remove any part of a program.
 
-use crate::history::ScopeId;
 use crate::language::{Account, Call, Form, Isolation, Kind, Round, Step, UNFAIR, contains};
 use crate::setups::{Dialect, Setup};
 
@@ -22,6 +21,10 @@ pub(crate) struct Position {
     pub(crate) independence: u8,
     /// The accounts whose locks last until the transaction ends.
     pub(crate) payable: Vec<(Account, Protection)>,
+    /// The accounts that an enclosing guard or call holds without checking their fence rows.
+    pub(crate) held_unchecked: Vec<Account>,
+    /// Those of `held_unchecked` under which the transaction has begun.
+    unchecked_at_begin: Vec<Account>,
     /// The keys of the enclosing calls in this transaction.
     keys: Vec<u8>,
 }
@@ -39,7 +42,8 @@ pub(crate) struct RoundFeatures {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Protection {
     Fence,
-    BareUntilCommit,
+    /// An inner lock that advances its fence row only before COMMIT.
+    KeptLock,
     UnfencedCall,
 }
 
@@ -63,6 +67,8 @@ impl Position {
             isolation: None,
             independence: 0,
             payable: Vec::new(),
+            held_unchecked: Vec::new(),
+            unchecked_at_begin: Vec::new(),
             keys: Vec::new(),
         }
     }
@@ -80,7 +86,12 @@ impl Position {
     /// Returns the position of the steps in the body of `call`.
     pub(crate) fn inside(&self, call: &Call) -> Self {
         let mut inner = self.clone();
+        if call.form == Form::Plain || (call.is_unfenced && call.form.begins_transaction()) {
+            inner.held_unchecked.extend(&call.paths);
+        }
+
         if call.form.begins_transaction() {
+            inner.unchecked_at_begin.clone_from(&inner.held_unchecked);
             inner.owner = Some(match call.form {
                 Form::Begin => Owner::Application,
                 _ if call.is_fenced() => Owner::FencedCall,
@@ -93,7 +104,7 @@ impl Position {
             inner.keys.clear();
         }
 
-        // guides/nested-locks.md: with `until_commit = false`, a lock is released "when the function returns".
+        // guides/nested-locks.md: with `until_commit = false`, a lock ends "when the function returns".
         // Such a body therefore gets no connection.
         inner.has_connection &= call.form != Form::Plain;
         inner.keys.extend(call.key);
@@ -103,41 +114,32 @@ impl Position {
 
     /// Lets the following steps pay into the accounts of `call`, if its locks protect a read and a later write.
     pub(crate) fn add_locks_of(&mut self, call: &Call) {
-        if let Some(protection) = self.protection_by(call) {
-            self.payable.extend(call.paths.iter().map(|account| (*account, protection)));
+        for &account in &call.paths {
+            if let Some(protection) = self.protection_by(call, account) {
+                self.payable.push((account, protection));
+            }
         }
     }
 
-    fn protection_by(&self, call: &Call) -> Option<Protection> {
+    fn protection_by(&self, call: &Call, account: Account) -> Option<Protection> {
         if call.is_fenced() {
             return Some(Protection::Fence);
         }
-        // guides/other-libraries.md: "A bare `until_commit`, which has no `= tx`, waits only inside a fenced
-        // `transactional` call, and not in every case". It has to wait only for the application's transactions.
-        // guides/transactions.md: behind such a transaction, other calls wait "until your commit, if they are fenced".
-        if !call.kind.is_exclusive() || self.round.has_application_transactions {
+        if !call.kind.is_exclusive() || !(call.is_unfenced || call.form.keeps_lock()) {
             return None;
         }
 
-        if call.is_unfenced {
-            // reference/nested-failures.md: zklock misses a stale read if "The previous holder was a plain `Guard`
-            // or an outermost `unfenced` call".
-            // guides/nested-locks.md: "Reentrancy follows `.await` and `join!`", so two branches can share a lock.
-            return (self.reads_latest_commits() && !self.is_concurrent).then_some(Protection::UnfencedCall);
+        if self.unchecked_at_begin.contains(&account) {
+            // guides/nested-locks.md: "The checks cannot see a holder that writes no fence row", and a call that
+            // re-enters such a lock gets no check. "Reentrancy follows `.await` and `join!`", so two branches can share it.
+            let is_safe = self.reads_latest_commits()
+                && !self.round.has_application_transactions
+                && !self.is_concurrent;
+            return is_safe.then_some(Protection::UnfencedCall);
         }
 
-        // reference/nested-failures.md: zklock misses a stale read if "On PostgreSQL, the previous holder had an
-        // unfenced inner lock, and either did not run at REPEATABLE READ or had an outdated snapshot itself."
-        let may_miss_stale_read = self.round.has_mixed_isolation && self.setup.dialect() == Dialect::Postgres;
-        // guides/nested-locks.md: "Use READ COMMITTED if your code takes a lock inside an open transaction". Below
-        // that level, a body can read the writes of a holder whose connection has just broken.
-        let may_read_dirty_rows = self.isolation == Some(Isolation::ReadUncommitted);
-
-        let is_safe = call.form == Form::BareUntilCommit
-            && self.owner == Some(Owner::FencedCall)
-            && !may_miss_stale_read
-            && !may_read_dirty_rows;
-        is_safe.then_some(Protection::BareUntilCommit)
+        // Below READ COMMITTED, a body can read the writes of a holder whose connection has just broken.
+        (self.isolation != Some(Isolation::ReadUncommitted)).then_some(Protection::KeptLock)
     }
 
     /// Returns `true` if no transaction of the round reads from an old snapshot.
@@ -195,8 +197,10 @@ impl Position {
             Form::RequiresNew => self.owner.is_some() && self.setup.dialect() != Dialect::Sqlite,
             // guides/nested-locks.md: an unfenced call "can join only a transaction that zklock began".
             Form::Joined if !call.is_fenced() => is_in_locked_call,
-            // guides/nested-locks.md: "If you begin the outer transaction yourself, use `until_commit = tx`."
-            Form::BareUntilCommit => is_in_locked_call,
+            // guides/nested-locks.md: in a transaction that you begin, "only an exclusive lock that names the connection
+            // lasts until the commit".
+            Form::Unnamed => is_in_locked_call,
+            Form::UntilCommit if !call.is_fenced() => is_in_locked_call,
             Form::Joined | Form::UntilCommit | Form::Savepoint => self.has_connection,
             Form::Plain => true,
         }
@@ -252,7 +256,7 @@ fn compiles(call: &Call) -> bool {
         // guides/once.md: "`once` requires `transactional` or `until_commit = tx`."
         call.key.is_some() && !is_transactional && call.form != Form::UntilCommit,
         // guides/shared-locks.md, on readers and permit holders: "They must use `transactional(unfenced)`, which
-        // the compiler checks." Likewise, "`until_commit = ..` needs an exclusive lock".
+        // the compiler checks."
         call.is_fenced() && !call.kind.is_exclusive(),
         call.is_method && !has_method(call),
     ];
@@ -262,7 +266,7 @@ fn compiles(call: &Call) -> bool {
 /// Returns `true` if `Lock` has a method for `call`.
 ///
 /// guides/retries.md: "A closure has no `retry`". `Lock` also lacks the options inside `transactional(..)`, a key
-/// for `until_commit`, and lists of read-write locks.
+/// for `until_commit`, and lists of other locks than mutexes.
 fn has_method(call: &Call) -> bool {
     let has_form = match call.form {
         Form::Transactional | Form::Joined => true,
@@ -273,7 +277,7 @@ fn has_method(call: &Call) -> bool {
         || call.is_unfenced
         || call.isolation.is_some()
         || call.commit_if.is_some()
-        || (call.kind == Kind::Write && call.paths.len() > 1);
+        || (!matches!(call.kind, Kind::Mutex | Kind::Unfair) && call.paths.len() > 1);
     has_form && !needs_attribute
 }
 
@@ -282,8 +286,6 @@ fn has_method(call: &Call) -> bool {
 pub(crate) struct RequestedPaths {
     pub(crate) all: Vec<Account>,
     pub(crate) fenced: Vec<Account>,
-    /// The paths of shared and unfenced locks, each with the transaction that keeps it.
-    pub(crate) kept_without_fence: Vec<(Account, ScopeId)>,
 }
 
 /// What the transactions around a `requires_new` call rule out for the steps inside that call.

@@ -71,7 +71,7 @@ impl Mix {
             Form::RequiresNew,
             Form::Joined,
             Form::UntilCommit,
-            Form::BareUntilCommit,
+            Form::Unnamed,
             Form::Plain,
             Form::Begin,
             Form::Savepoint,
@@ -434,7 +434,7 @@ mod tests {
 
         let words = "Pay Read Write Count WriteMyIsam AfterCommit Commit Ddl Migrate Pause Meet Fail FailOnce Decline \
             Panic CutRequest CutCommit CutStatement Acquire Guard Release join Transactional retry RequiresNew Joined \
-            UntilCommit BareUntilCommit Plain Begin Savepoint Permit method once CommitsOk RollsBackOk AfterPolls \
+            UntilCommit Unnamed Plain Begin Savepoint Permit method once CommitsOk RollsBackOk AfterPolls \
             Rollback Unfair unfenced sharing ReadUncommitted ReadCommitted RepeatableRead Serializable";
         let used: std::collections::BTreeSet<_> =
             text.split(|letter: char| !letter.is_alphabetic()).collect();

@@ -24,17 +24,14 @@ pub(crate) struct History {
     pub(crate) unfenced_payments: Vec<(Account, ScopeId)>,
     /// The accounts with a payment that only an `unfenced` call has protected.
     pub(crate) accounts_of_unfenced_calls: BTreeSet<Account>,
-    /// The accounts whose unfenced inner lock a `requires_new` call may have re-entered above READ COMMITTED, on
-    /// MariaDB or MySQL.
-    pub(crate) accounts_with_hidden_stale_reads: BTreeSet<Account>,
+    /// Whether a lock that names no connection was requested in a round that may run above READ COMMITTED.
+    pub(crate) may_refuse_unnamed_lock: bool,
     /// The paths of each fenced `requires_new` call that has asked for a path of an enclosing `unfenced` call.
     pub(crate) paths_fenced_in_unfenced_calls: BTreeSet<String>,
     /// The kind and the message of each error of zklock.
     pub(crate) errors: Vec<(&'static str, String)>,
     /// How many cuts the programs have asked the proxies for.
     pub(crate) cuts: usize,
-    /// How many locked calls have started in the application's transactions, and were dropped or have lost their lock.
-    pub(crate) unfinished_calls_of_application: usize,
     /// A line for each event, for the person who reads a failure.
     pub(crate) log: Vec<String>,
 }

@@ -124,9 +124,9 @@ pub(crate) enum Form {
     Joined,
     /// `until_commit = tx`. The body of the method `Lock::until_commit` runs after that method has returned.
     UntilCommit,
-    /// `until_commit`
-    BareUntilCommit,
-    /// A lock without a transaction. Its body gets no connection.
+    /// A lock without options, whose body gets a connection that zklock cannot see.
+    Unnamed,
+    /// `until_commit = false`. The body gets no connection.
     Plain,
     /// `pool.begin()`, without a lock.
     Begin,
@@ -191,7 +191,7 @@ impl Form {
 
     /// Returns `true` if the caller's transaction keeps the lock after the call has succeeded.
     pub(crate) fn keeps_lock(self) -> bool {
-        matches!(self, Self::Joined | Self::UntilCommit | Self::BareUntilCommit)
+        matches!(self, Self::Joined | Self::UntilCommit | Self::Unnamed)
     }
 }
 
@@ -231,7 +231,8 @@ impl Call {
     }
 
     pub(crate) fn is_fenced(&self) -> bool {
-        (self.form.is_transactional() && !self.is_unfenced) || self.form == Form::UntilCommit
+        (self.form.is_transactional() && !self.is_unfenced)
+            || (self.form == Form::UntilCommit && self.kind.is_exclusive())
     }
 }
 

@@ -88,8 +88,7 @@ impl Shop {
         self.run(steps, tx).await
     }
 
-    #[allow(deprecated, reason = "only a transaction of zklock is passed")]
-    #[zk_lock(path = "/items/0", locks = self.locks, until_commit)]
+    #[zk_lock(path = "/items/0", locks = self.locks, until_commit = tx)]
     async fn kept(&self, tx: &mut MySqlConnection, steps: &[&'static str]) -> Result<()> {
         self.run(steps, tx).await
     }
@@ -136,15 +135,19 @@ async fn newer_fence_rows_and_records_do_not_end_a_transaction() -> Result<()> {
     for setup in ["DO 0", "SET autocommit = 0", "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE"] {
         let shop = Shop::open(setup).await?;
         shop.once(&shop.pool, 0).await?;
-        let mut tx = shop.pool.begin().await?;
-        shop.fall_behind(0..12, &mut tx).await?;
         shop.once(&shop.pool, 1).await?;
-        sql(&shop.url, "UPDATE zklock_once SET expires_at = '2000-01-01' WHERE once_key = '0'").await?;
+        let mut tx = shop.pool.begin().await?;
+        shop.fall_behind(20..32, &mut tx).await?;
+        sql(&shop.url, "UPDATE zklock_once SET expires_at = IF(once_key = '0', '2000-01-01', '2037-01-01')")
+            .await?;
         // These calls find an expired record, a valid one and none.
         for key in 0..3 {
             shop.once(&mut *tx, key).await.context(setup)?;
         }
         shop.with_connection(&mut *tx, 1..20, &[LOG]).await.context(setup)?;
+        // Only SERIALIZABLE has no snapshot that these rows could outdate.
+        let outdated = shop.with_connection(&mut *tx, 20..40, &[]).await;
+        assert_eq!(outdated.is_ok(), setup.ends_with("SERIALIZABLE"), "{setup}: {outdated:?}");
         tx.commit().await?;
         assert_eq!(shop.logged().await?, "5", "{setup}");
     }
@@ -167,17 +170,14 @@ async fn a_sweep_does_not_end_a_transaction_that_inserts_its_own_fence_row() -> 
 }
 
 #[tokio::test]
-async fn g02_a_stale_read_is_refused_although_the_written_row_is_new() -> Result<()> {
+async fn g02_an_outdated_snapshot_is_refused_although_the_written_row_is_new() -> Result<()> {
     let shop = Shop::open("DO 0").await?;
     shop.with_connection(&shop.pool, 0..1, &[]).await?;
     for ids in [5..6, 0..12] {
         let mut tx = shop.pool.begin().await?;
         shop.fall_behind(5..6, &mut tx).await?;
         let error = shop.with_connection(&mut *tx, ids, &[READ, LOG]).await.unwrap_err();
-        assert!(
-            matches!(error.downcast_ref(), Some(Error::NotCommitted { rolled_back: true, .. })),
-            "{error}"
-        );
+        assert!(matches!(error.downcast_ref(), Some(Error::Database { .. })), "{error}");
         tx.commit().await?;
     }
     assert_eq!(shop.logged().await?, "0");
@@ -228,7 +228,7 @@ async fn g12_a_conflict_in_a_nested_call_hides_no_write_that_has_survived() -> R
     for [before, inside, after] in cases {
         let body = async |tx: &mut MySqlConnection| {
             shop.run(before, tx).await?;
-            shop.fall_behind(0..1, tx).await?;
+            shop.fall_behind(1..2, tx).await?;
             let result = shop.call(Inner::Connection, inside, tx).await;
             shop.run(after, tx).await.and(result)
         };
@@ -247,7 +247,7 @@ async fn after_a_conflict_the_next_statement_fails_and_the_caller_cannot_write()
             [(Inner::Connection, false), (Inner::Transaction, false), (Inner::Connection, true)]
         {
             let mut tx = connection.begin().await?;
-            shop.fall_behind(0..1, &mut tx).await?;
+            shop.fall_behind(1..2, &mut tx).await?;
             let error = shop.call(inner, &[SELL], &mut tx).await.unwrap_err();
             assert!(zklock::is_retryable(&*error), "{error}");
             if goes_on {
@@ -279,11 +279,11 @@ async fn g12_the_caller_cannot_commit_after_a_body_has_removed_its_savepoint() -
 }
 
 #[tokio::test]
-async fn g12_a_stale_read_that_the_body_has_committed_is_not_retryable() -> Result<()> {
+async fn g12_a_conflict_beside_a_committed_write_is_not_retryable() -> Result<()> {
     let shop = Shop::open("DO 0").await?;
     for steps in [&[READ, LOG, "COMMIT", "BEGIN", READ, SELL][..], &[READ, SELL, LOG]] {
         let mut tx = shop.pool.begin().await?;
-        shop.fall_behind(0..1, &mut tx).await?;
+        shop.fall_behind(1..2, &mut tx).await?;
         let error = shop.call(Inner::Connection, steps, &mut tx).await.unwrap_err();
         assert!(!zklock::is_retryable(&*error), "{steps:?}: {error}");
         assert!(tx.commit().await.is_err(), "{steps:?}");
@@ -298,7 +298,7 @@ async fn g12_a_conflict_in_a_savepoint_keeps_the_error_of_the_body_and_allows_no
     let in_savepoint = &["SAVEPOINT own", READ, SELL, "ROLLBACK TO SAVEPOINT own"][..];
     for (inner, steps) in [(Inner::Connection, in_savepoint), (Inner::Transaction, &[SELL, LOG])] {
         let mut tx = shop.pool.begin().await?;
-        shop.fall_behind(0..1, &mut tx).await?;
+        shop.fall_behind(1..2, &mut tx).await?;
         let error = shop.call(inner, steps, &mut tx).await.unwrap_err();
         assert!(error.is::<zklock::sqlx::Error>(), "{inner:?}: {error}");
         assert!(shop.outcomes.take().contains(&"unknown".to_owned()), "{inner:?}");

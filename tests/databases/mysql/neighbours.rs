@@ -56,8 +56,7 @@ mod mariadb {
     }
 
     /// A function that receives the connection of an enclosing call, without joining its transaction.
-    #[allow(deprecated, reason = "only a transaction of zklock is passed")]
-    #[zk_lock(path = "/orders/{id}", locks = locks)]
+    #[zk_lock(path = "/orders/{id}", locks = locks, until_commit = tx)]
     async fn nested(locks: &Locks, id: u32, tx: &mut MySqlConnection) -> Result<()> {
         raw_sql("DO 0").execute(tx).await?;
         Ok(())

@@ -7,7 +7,7 @@ use crate::{
     kinds::{KINDS, Kind},
     request::{Request, fresh},
     site::Site,
-    table::{Cell, Database, Spelling},
+    table::{Cell, Spelling},
 };
 
 /// Each transaction that commits under an exclusive inner lock has seen the entries of all earlier ones (G2). The
@@ -29,27 +29,22 @@ pub(super) async fn lost_updates(cell: Cell, site: &Site) -> Result<()> {
 }
 
 /// An inner body sees what a fenced holder has committed since the transaction's first read, or the call gets a
-/// retryable error (G2). A retry succeeds, and so does a body that reads nothing.
+/// retryable error (G2). A retry succeeds.
 pub(super) async fn stale_reads(cell: Cell, site: &Site) -> Result<()> {
     let ask = async |outer, inner| {
         let order = fresh();
-        let overtaken = async |only_inserts| {
-            let late =
-                site.hold(cell.spelling, Request { only_inserts, ..request(order, outer, inner) }).await?;
+        let overtaken = async || {
+            let late = site.hold(cell.spelling, request(order, outer, inner)).await?;
             site.send(1, Spelling::Transactional, Request::new([order])).await?;
             unless_retryable(late.result().await)
         };
-        let count = match overtaken(false).await? {
+        let count = match overtaken().await? {
             Some(count) => count,
             None => {
                 site.send(0, cell.spelling, request(order, outer, inner)).await.context("the retry failed")?
             }
         };
         ensure!(count == 1, "the body counted {count} entries");
-        // PostgreSQL itself refuses the write to a fence row that is newer than the snapshot.
-        let is_fenced = cell.spelling == Spelling::Nested && matches!(inner, Kind::Mutex | Kind::Write);
-        let may_fail = is_fenced && cell.database == Database::Postgres;
-        ensure!(overtaken(true).await?.is_some() || may_fail, "a body that reads nothing was refused");
         Ok(())
     };
     site.known_order().await?;

@@ -81,11 +81,6 @@ pub(super) async fn first_call(cell: Cell, site: &Site) -> Result<()> {
 pub(super) async fn together(cell: Cell, site: &Site) -> Result<()> {
     let order = site.known_order().await?;
     let mut spellings = SPELLINGS.map(|(spelling, _)| spelling).to_vec();
-    if cell.differs(Difference::Unfenced) {
-        spellings.retain(|spelling| !spelling.is_in_application());
-    } else {
-        spellings.retain(|&spelling| spelling != Spelling::Kept);
-    }
     spellings.extend([cell.spelling; 2]);
     let commits =
         crowd(site, spellings.len(), 2, &|caller, _| (spellings[caller], Request::new([order]))).await?;

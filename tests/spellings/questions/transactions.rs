@@ -100,9 +100,7 @@ pub(super) async fn read_first(cell: Cell, site: &Site) -> Result<()> {
             let reader = read(order, only_inserts).await?;
             let entries = 1 + site.send(1, cell.spelling, Request::new([order])).await?;
             let result = reader.result().await;
-            if cell.differs(Difference::RefusesStaleSnapshot)
-                || (cell.differs(Difference::RefusesStaleRead) && !only_inserts)
-            {
+            if cell.differs(Difference::RefusesStaleSnapshot) {
                 let error = result.err().context("the transaction committed with a stale snapshot")?;
                 let is_retryable = error.downcast_ref().is_some_and(zklock::Error::is_retryable);
                 ensure!(is_retryable, "this is no retryable error of zklock: {error:#}");

@@ -230,7 +230,7 @@ async fn g05_a_joined_lock_is_released_although_a_spawned_call_still_runs() -> O
 }
 
 /// Has no transaction itself, so its lock would normally be released when it returns.
-#[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks)]
+#[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks, until_commit = outer)]
 pub(super) async fn take_within_a_call(
     shop: &Shop,
     outer: &mut Connection,
@@ -320,7 +320,7 @@ async fn take_by(locks: &Locks, outer: &mut Connection, #[tx] tx: &mut Connectio
     Ok(insert(tx, 1, 1).await?)
 }
 
-#[zk_lock(path = "/goods/1", timeout = "60s", locks = locks)]
+#[zk_lock(path = "/goods/1", timeout = "60s", locks = locks, until_commit = outer)]
 async fn take_by_within_a_call(locks: &Locks, outer: &mut Connection) -> Result<(), Problem> {
     take_by(locks, outer).await
 }
@@ -446,7 +446,7 @@ pub(super) async fn free(shop: &Shop) -> Outcome {
 }
 
 /// Writes in its caller's transaction, without declaring that with `transactional`.
-#[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks)]
+#[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks, until_commit = outer)]
 async fn write_within(
     shop: &Shop,
     outer: &mut Connection,

@@ -143,19 +143,22 @@ async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-#[allow(deprecated, reason = "the transaction is one of the attribute's")]
-#[zk_lock(path = "/accounts/1", timeout = "60s", locks = shop.locks)]
-async fn credit_unmarked(shop: &Shop, outer: &mut Connection, by: By) -> Result<(), Problem> {
+#[zk_lock(path = "/accounts/1", timeout = "60s", locks = shop.locks, until_commit = outer)]
+async fn credit_until_commit(shop: &Shop, outer: &mut Connection, by: By) -> Result<(), Problem> {
     add(outer, by).await
 }
 
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
-async fn refund_unmarked(shop: &Arc<Shop>, credits: &[By], #[tx] tx: &mut Connection) -> Result<(), Problem> {
+async fn refund_until_commit(
+    shop: &Arc<Shop>,
+    credits: &[By],
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
     if WRITES_SIDE_BY_SIDE {
         read_and_credit(shop, &[], tx).await?;
     }
     for &by in credits {
-        credit_unmarked(shop, tx, by).await?;
+        credit_until_commit(shop, tx, by).await?;
     }
     Ok(())
 }
@@ -167,10 +170,9 @@ async fn g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update() 
     for credits in [&[By::Reading][..], &[By::Adding], &[By::Adding, By::Reading], &[By::Adding, By::Adding]]
     {
         balance += i64::from(WRITES_SIDE_BY_SIDE);
-        match soon("a refund", refund_unmarked(&shop, credits)).await {
+        match soon("a refund", refund_until_commit(&shop, credits)).await {
             Ok(()) => balance += i64::try_from(credits.len())?,
-            Err(Problem::Lock(Error::NotCommitted { rolled_back: true, .. }))
-                if credits.contains(&By::Reading) => {}
+            Err(Problem::Lock(error @ Error::Database { .. })) => assert!(error.is_retryable(), "{error}"),
             Err(problem) => {
                 assert!(
                     is_conflict(&problem) && has_snapshot_isolation(&shop).await,

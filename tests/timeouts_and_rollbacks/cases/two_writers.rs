@@ -15,8 +15,7 @@ use super::{
     },
 };
 
-#[allow(deprecated, reason = "the transaction is one of the attribute's")]
-#[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks, transactional(requires_new, unfenced))]
+#[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks, transactional(requires_new, unfenced), until_commit = outer)]
 async fn write_in_both(
     shop: &Shop,
     outer: &mut Connection,
@@ -27,7 +26,7 @@ async fn write_in_both(
     Ok(())
 }
 
-#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
+#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional(isolation = "read committed"))]
 async fn hand_to_a_transaction(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     write_in_both(shop, tx).await?;
     assert_locked(shop).await;

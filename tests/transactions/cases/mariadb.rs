@@ -7,7 +7,6 @@ mod after_commit;
 mod bank;
 mod forms;
 mod idle_limit;
-mod inner_arguments;
 mod long_lists;
 mod retry;
 mod retry_broken;

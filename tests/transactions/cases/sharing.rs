@@ -26,7 +26,7 @@ async fn read_joined(
     count(tx).await
 }
 
-#[zk_lock(path = "/{name}", locks = locks, read, until_commit)]
+#[zk_lock(path = "/{name}", locks = locks, read, until_commit = tx)]
 async fn read_borrowed(locks: &Locks, name: &str, tx: &mut Connection) -> Result<i64, Problem> {
     count(tx).await
 }

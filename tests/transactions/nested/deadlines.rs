@@ -13,9 +13,7 @@ use zklock::{
 };
 use zklock_fixtures::{Outcome, PATIENCE, Problem, soon};
 
-use super::{
-    Called, declared, guessed, joined, mariadb_url, on_every_store, outer, postgres_url, sqlite_url,
-};
+use super::{Called, joined, mariadb_url, on_every_store, outer, postgres_url, sqlite_url, unnamed};
 
 const HOUR: Duration = Duration::from_hours(1);
 
@@ -28,29 +26,28 @@ async fn joined_for_an_hour<DB: Database>(
     Ok(())
 }
 
-#[zk_lock(path = "/inner", timeout = "1h", locks = locks, until_commit)]
-async fn declared_for_an_hour(locks: &Locks) -> Called {
+#[zk_lock(path = "/inner", timeout = "1h", locks = locks)]
+async fn unnamed_for_an_hour(locks: &Locks) -> Called {
     Ok(())
 }
 
 #[zk_lock(path = ["/inner", "/second"], locks = locks)]
-async fn list_around_a_joined_call<DB: Database>(locks: &Locks, tx: &mut Transaction<'_, DB>) -> Called {
-    joined(locks, tx).await
+async fn list_around(locks: &Locks, work: impl Future<Output = Called>) -> Called {
+    work.await
 }
 
 async fn check_deadlines<DB: Database>(url: &str) -> Outcome {
     let (clock, pool) = (TestClock::new(), Pool::<DB>::connect(url).await?);
     let builder = Locks::builder("memory:").default_timeout(HOUR).grace(100 * HOUR);
     let locks = &builder.test_clock(&clock).pool(pool).await?;
-    for way in ["joined", "declared", "guessed", "list"] {
+    for way in ["joined", "unnamed", "list"] {
         let committed = outer::<DB, _>(locks, async |tx| {
             // The second round re-enters the lock after its first `timeout` has passed.
             for _ in 0..2 {
                 match way {
                     "joined" => joined(locks, tx).await?,
-                    "declared" => declared(locks).await?,
-                    "guessed" => guessed(locks, "inner", async { Ok(()) }).await?,
-                    _ => list_around_a_joined_call(locks, tx).await?,
+                    "unnamed" => unnamed(locks).await?,
+                    _ => list_around(locks, joined(locks, tx)).await?,
                 }
                 clock.advance(2 * HOUR);
                 assert_eq!(locks.inspect("/inner").await?.len(), 1, "{way}");
@@ -60,12 +57,12 @@ async fn check_deadlines<DB: Database>(url: &str) -> Outcome {
         soon(way, committed).await?;
     }
     for (way, hours, expected) in
-        [("joined", 2, "/inner"), ("declared", 2, "/inner"), ("default", 25, "/outer")]
+        [("joined", 2, "/inner"), ("unnamed", 2, "/inner"), ("default", 25, "/outer")]
     {
         let stopped = outer::<DB, ()>(locks, async |tx| {
             match way {
                 "joined" => joined_for_an_hour(locks, tx).await?,
-                "declared" => declared_for_an_hour(locks).await?,
+                "unnamed" => unnamed_for_an_hour(locks).await?,
                 _ => joined(locks, tx).await?,
             }
             clock.advance(hours * HOUR);
@@ -95,7 +92,7 @@ async fn g06_a_call_under_a_kept_lock_reports_the_timeout_that_has_ended_its_tra
 
     let mut checked = Ok(());
     let stopped = outer::<Postgres, _>(locks, async |tx| {
-        declared(locks).await?;
+        unnamed(locks).await?;
         let brief = locks.mutex("/brief").timeout(HOUR);
         brief.transaction_on::<Postgres, _, Error>(tx, async |_| Ok(())).await?;
         let guard = locks.mutex("/inner").acquire().await?;
@@ -123,7 +120,7 @@ async fn g07_breaking_a_kept_lock_stops_the_outer_body() -> Outcome {
         let pool = Pool::<Postgres>::connect(&postgres_url().await?).await?;
         let own = Locks::builder("memory:").pool(pool).await?;
         let stopped = outer::<Postgres, ()>(&own, async |_| {
-            declared(locks).await?;
+            unnamed(locks).await?;
             let (admin, status) = (locks.admin(), locks.admin().show("/inner").await?);
             tokio::spawn(async move { admin.break_lock(&status.holders[0]).await });
             pending().await

@@ -27,12 +27,12 @@ async fn run(sql: &'static str, tx: &mut MySqlConnection) -> Called {
     Ok(sqlx::raw_sql(sql).execute(tx).await.map(drop)?)
 }
 
-#[zk_lock(path = "/items/{id}", locks = locks, until_commit)]
+#[zk_lock(path = "/items/{id}", locks = locks, until_commit = tx)]
 async fn item(locks: &Locks, id: u64, sql: &'static str, tx: &mut MySqlConnection) -> Called {
     run(sql, tx).await
 }
 
-#[zk_lock(path = "/items/{id}", locks = locks, until_commit)]
+#[zk_lock(path = "/items/{id}", locks = locks)]
 async fn hidden_item(locks: &Locks, id: u64, work: impl Future<Output = Called>) -> Called {
     work.await
 }
@@ -47,14 +47,9 @@ async fn joined_item(
     run(READ, tx).await
 }
 
-#[zk_lock(path = "/prices", locks = locks, read)]
+#[zk_lock(path = "/prices", locks = locks, read, until_commit = tx)]
 async fn price(locks: &Locks, tx: &mut MySqlConnection) -> Called {
     run(READ, tx).await
-}
-
-#[zk_lock(path = "/prices/{id}", locks = locks, read)]
-async fn idle_reader(locks: &Locks, id: u64, tx: &mut MySqlConnection) -> Called {
-    Ok(())
 }
 
 async fn open(url: &str) -> Outcome<(Locks, MySqlPool)> {
@@ -159,38 +154,9 @@ async fn g02_a_holder_at_read_committed_still_outdates_other_snapshots() -> Outc
         };
         let error = tokio::join!(read_after(locks, meanwhile), holder).0.unwrap_err().to_string();
         assert!(
-            ["older than its lock", "after_connect", "`retry"].iter().all(|text| error.contains(text)),
+            ["older than the lock", "after_connect", "`retry"].iter().all(|text| error.contains(text)),
             "{error}"
         );
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn g02_a_read_behind_an_open_writer_fails_at_read_committed_too() -> Outcome {
-    let (locks, pool) = &open(&mariadb_url().await?).await?;
-    let mut writer = pool.begin().await?;
-    locks.mutex("/items/1").until_commit(&mut writer).await?;
-    let (locking, last_id) = ("SELECT * FROM settings FOR UPDATE", "SELECT LAST_INSERT_ID()");
-    for (first, second, commits) in [
-        (READ, "DO 0", true),
-        (READ, locking, true),
-        (READ, last_id, true),
-        ("DO 0", READ, false),
-        ("SET sql_select_limit = 0", "SET sql_select_limit = DEFAULT", true),
-    ] {
-        let body = async |tx: &mut MySqlConnection| {
-            item(locks, 0, first, tx).await?;
-            item(locks, 1, second, tx).await?;
-            // zklock's own SELECTs for these locks are not reads of the body.
-            for id in 0..40 {
-                idle_reader(locks, id, tx).await?;
-            }
-            Ok(())
-        };
-        let result = soon("the import", import(locks, body)).await;
-        assert_eq!(result.is_ok(), commits, "{result:?}");
-        assert!(commits || format!("{result:?}").contains("has not ended its transaction"), "{result:?}");
     }
     Ok(())
 }
@@ -209,7 +175,7 @@ async fn g02_a_body_that_changes_the_level_of_its_session_is_still_checked() -> 
         joined_item(locks, 1, tx).await
     };
     let error = import(locks, body).await.unwrap_err();
-    assert!(error.to_string().contains("older than its lock"), "{error}");
+    assert!(error.to_string().contains("older than the lock"), "{error}");
     Ok(())
 }
 

@@ -1,22 +1,18 @@
 //! Tests of nested calls, most of all of the inner locks that the transaction of an outer call keeps.
 
-#![allow(deprecated, reason = "the compiler warns that a connection may be in a transaction of the caller")]
 #![allow(clippy::large_futures, reason = "the tests nest several locked calls")]
 
-mod advice;
-mod confirmed_guesses;
 mod deadlines;
-mod guess;
 mod inner_commits;
 mod innodb_costs;
 mod live_guards;
 mod lock_timeout;
-mod locking_reads;
 mod lost_transaction;
 mod moved_calls;
 mod read_committed;
 mod readers;
 mod refused_calls;
+mod rules;
 mod sea_orm_hooks;
 mod serializable;
 mod shared_holders;
@@ -38,7 +34,7 @@ use zklock_testkit::{MariaDb, Postgres, Redis};
 type Called<T = ()> = Result<T, Problem>;
 
 /// Runs `body` in a transaction that may last a day.
-#[zk_lock(path = "/outer", timeout = "24h", locks = locks, transactional)]
+#[zk_lock(path = "/outer", timeout = "24h", locks = locks, transactional(isolation = "read committed"))]
 async fn outer<DB: Database, T>(
     locks: &Locks,
     body: impl AsyncFnOnce(&mut Transaction<'_, DB>) -> Called<T>,
@@ -47,14 +43,14 @@ async fn outer<DB: Database, T>(
     Box::pin(body(tx)).await
 }
 
-/// Runs `work` under a lock that zklock keeps, because a future could contain the connection.
-#[zk_lock(path = "/{name}", timeout = "1h", locks = locks)]
-async fn guessed(locks: &Locks, name: &str, work: impl Future<Output = Called>) -> Called {
+/// Runs `work` under a lock that names no connection.
+#[zk_lock(path = "/{name}", locks = locks)]
+async fn kept(locks: &Locks, name: &str, work: impl Future<Output = Called>) -> Called {
     work.await
 }
 
-#[zk_lock(path = "/inner", locks = locks, until_commit)]
-async fn declared(locks: &Locks) -> Called {
+#[zk_lock(path = "/inner", locks = locks)]
+async fn unnamed(locks: &Locks) -> Called {
     Ok(())
 }
 

@@ -10,22 +10,17 @@ use zklock::{
 };
 use zklock_fixtures::{Outcome, Problem, patient, queued, soon};
 
-use super::{Called, mariadb_url, postgres_url};
+use super::{Called, mariadb_url, postgres_url, read_committed};
 
 const HOUR: Duration = Duration::from_hours(1);
 
 macro_rules! reader_tests {
-    ($module:ident, $url:ident, $pool:ty, $connection:ty) => {
+    ($module:ident, $url:ident, $connect:path, $pool:ty, $connection:ty) => {
         mod $module {
             use super::*;
 
-            #[zk_lock(path = "/prices", locks = locks, read, wait = wait, timeout = "1h", at_least = period)]
-            async fn read(
-                locks: &Locks,
-                wait: Duration,
-                period: Option<Duration>,
-                tx: &mut $connection,
-            ) -> Called {
+            #[zk_lock(path = "/prices", locks = locks, read, wait = wait, timeout = "1h", until_commit = tx)]
+            async fn read(locks: &Locks, wait: Duration, tx: &mut $connection) -> Called {
                 Ok(())
             }
 
@@ -35,7 +30,7 @@ macro_rules! reader_tests {
             }
 
             async fn open() -> Outcome<(Locks, $pool)> {
-                let pool = <$pool>::connect(&$url().await?).await?;
+                let pool = $connect(&$url().await?).await?;
                 Ok((patient("memory:").pool(pool.clone()).await?, pool))
             }
 
@@ -49,35 +44,33 @@ macro_rules! reader_tests {
                 let mut writer = pool.begin().await?;
                 locks.write("/prices").until_commit(&mut writer).await?;
                 let wait = Duration::from_millis(50);
-                let body = async |tx: &mut $connection| read(&locks, wait, None, tx).await;
+                let body = async |tx: &mut $connection| read(&locks, wait, tx).await;
                 let result = soon("the reader's error", locks.mutex("/outer").transaction(body)).await;
                 assert!(matches!(result, Err(Problem::Lock(Error::Busy { .. }))), "{result:?}");
                 Ok(())
             }
 
             #[tokio::test]
-            async fn g04_a_reader_that_has_waited_keeps_its_lock_for_the_commit_and_its_period() -> Outcome {
-                for period in [None, Some(HOUR)] {
-                    let (locks, pool) = open().await?;
-                    let mut writer = pool.begin().await?;
+            async fn g04_a_reader_that_has_waited_keeps_its_lock_until_the_commit() -> Outcome {
+                let (locks, pool) = open().await?;
+                let mut writer = pool.begin().await?;
+                locks.write("/prices").until_commit(&mut writer).await?;
+                let is_committing = Cell::new(false);
+                let body = async |tx: &mut $connection| {
+                    read(&locks, HOUR, tx).await?;
+                    assert!(is_committing.get(), "the reader has passed the open writer");
+                    is_free(&locks).await
+                };
+                let outer = async { Outcome::Ok(locks.mutex("/outer").transaction(body).await?) };
+                let commit = async {
+                    queued(&locks, "/prices (waiting)", 1).await?;
                     locks.write("/prices").until_commit(&mut writer).await?;
-                    let is_committing = Cell::new(false);
-                    let body = async |tx: &mut $connection| {
-                        read(&locks, HOUR, period, tx).await?;
-                        assert!(is_committing.get(), "the reader has passed the open writer");
-                        is_free(&locks).await
-                    };
-                    let outer = async { Outcome::Ok(locks.mutex("/outer").transaction(body).await?) };
-                    let commit = async {
-                        queued(&locks, "/prices (waiting)", 1).await?;
-                        locks.write("/prices").until_commit(&mut writer).await?;
-                        is_committing.set(true);
-                        Outcome::Ok(writer.commit().await?)
-                    };
-                    let (was_free, ()) = soon("both calls", Box::pin(try_join(outer, commit))).await?;
-                    assert!(!was_free, "the lock ended before the outer commit");
-                    assert_eq!(is_free(&locks).await?, period.is_none());
-                }
+                    is_committing.set(true);
+                    Outcome::Ok(writer.commit().await?)
+                };
+                let (was_free, ()) = soon("both calls", Box::pin(try_join(outer, commit))).await?;
+                assert!(!was_free, "the lock ended before the outer commit");
+                assert!(is_free(&locks).await?);
                 Ok(())
             }
 
@@ -100,5 +93,5 @@ macro_rules! reader_tests {
     };
 }
 
-reader_tests!(mariadb, mariadb_url, MySqlPool, MySqlConnection);
-reader_tests!(postgres, postgres_url, PgPool, PgConnection);
+reader_tests!(mariadb, mariadb_url, read_committed::connect, MySqlPool, MySqlConnection);
+reader_tests!(postgres, postgres_url, PgPool::connect, PgPool, PgConnection);

@@ -22,7 +22,7 @@ async fn postgres_at(url: &str, level: &str) -> Outcome<(Locks, PgPool)> {
     Ok((locks, pool))
 }
 
-#[zk_lock(path = "/prices/{id}", locks = locks, read)]
+#[zk_lock(path = "/prices/{id}", locks = locks, read, until_commit = tx)]
 async fn price(locks: &Locks, id: u32, tx: &mut PgConnection) -> Called {
     Ok(())
 }
@@ -109,13 +109,18 @@ async fn g04_a_reader_on_postgres_waits_for_the_first_writer_of_a_path() -> Outc
             queued(locks, "/prices/1 (waiting)", 2).await.unwrap();
             Ok(writer.commit().await?)
         };
-        tokio::try_join!(report(locks, 1), quote(locks, 1), end_writer)?;
+        let (inner, outermost, ended): (_, _, Called) =
+            tokio::join!(report(locks, 1), quote(locks, 1), end_writer);
+        outermost.and(ended)?;
+        // Above READ COMMITTED, the snapshot of the inner reader lacks the commit for which it has waited.
+        let is_outdated = format!("{inner:?}").contains("older than the lock");
+        assert!(if level == LEVELS[0] { inner.is_ok() } else { is_outdated }, "{level}: {inner:?}");
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_reader_that_cannot_wait_for_writers_warns_once() -> Outcome {
+async fn a_reader_that_cannot_wait_for_writers_warns_once_or_fails_as_an_inner_call() -> Outcome {
     if !alone() {
         return Ok(());
     }
@@ -128,10 +133,13 @@ async fn a_reader_that_cannot_wait_for_writers_warns_once() -> Outcome {
         quote(locks, 0).await?;
         assert_eq!(log::count(&["/prices/0", "cannot wait for"]), warnings);
     }
+
+    let refused = report(&read_only, 0).await;
+    assert!(format!("{refused:?}").contains("cannot check the inner lock"), "{refused:?}");
     Ok(())
 }
 
-#[zk_lock(path = "/renderer", locks = locks, permits = 1)]
+#[zk_lock(path = "/renderer", locks = locks, permits = 1, until_commit = tx)]
 async fn render(locks: &Locks, tx: &mut MySqlConnection) -> Called {
     Ok(sqlx::raw_sql("SELECT * FROM templates").execute(tx).await.map(drop)?)
 }
@@ -168,7 +176,7 @@ async fn a_semaphore_counts_as_a_mutex_only_while_it_has_one_permit() -> Outcome
     Ok(())
 }
 
-#[zk_lock(path = "/discounts", locks = locks, read)]
+#[zk_lock(path = "/discounts", locks = locks, read, until_commit = tx)]
 async fn discounts(locks: &Locks, tx: &mut MySqlConnection) -> Called {
     Ok(())
 }

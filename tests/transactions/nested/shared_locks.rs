@@ -7,8 +7,7 @@ use zklock::{
     sqlx::{self, MySqlConnection, MySqlPool, PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, SOON, log, patient, soon, until};
-use zklock_testkit::MariaDb;
+use zklock_fixtures::{Outcome, SOON, patient, soon, until};
 
 use super::{Called, mariadb_url, postgres_url};
 
@@ -71,26 +70,31 @@ async fn import(locks: &Locks, name: &str, #[tx] tx: &mut MySqlConnection) -> Ca
     credit(locks, name, tx).await
 }
 
-#[zk_lock(path = "/{name}", locks = locks, until_commit)]
-async fn credit(locks: &Locks, name: &str, tx: &mut MySqlConnection) -> Called {
+#[zk_lock(path = "/{name}", locks = locks, transactional(pool = outer, unfenced))]
+async fn credit(
+    locks: &Locks,
+    name: &str,
+    outer: &mut MySqlConnection,
+    #[tx] tx: &mut MySqlConnection,
+) -> Called {
     Ok(sqlx::raw_sql("SELECT * FROM settings").execute(tx).await.map(drop)?)
 }
 
 #[tokio::test]
-async fn an_inner_lock_of_an_unfenced_call_needs_no_fence_table() -> Outcome {
-    log::start();
-    for (name, migrates, warnings) in [("with-migration", true, 0), ("without-migration", false, 1)] {
+async fn an_inner_lock_of_an_unfenced_call_needs_the_fence_table() -> Outcome {
+    for migrates in [true, false] {
         let pool = MySqlPool::connect(&mariadb_url().await?).await?;
         sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
         let locks = patient("memory:").migrate(migrates).pool(pool).await?;
-        import(&locks, name).await?;
-        import(&locks, name).await?;
-        assert_eq!(log::count(&[name, "cannot write to `zklock_fence`"]), warnings);
+
+        let result = import(&locks, "account").await;
+        let is_refused = format!("{result:?}").contains("`zklock_fence` is missing");
+        assert!(if migrates { result.is_ok() } else { is_refused }, "{result:?}");
     }
     Ok(())
 }
 
-#[zk_lock(path = "/prices/1", locks = locks, read, until_commit)]
+#[zk_lock(path = "/prices/1", locks = locks, read, until_commit = tx)]
 async fn quote(locks: &Locks, tx: &mut MySqlConnection) -> Called {
     sqlx::query("SELECT 1").execute(tx).await?;
     Ok(())
@@ -107,26 +111,12 @@ async fn an_inner_reader_of_a_path_without_a_fence_row_blocks_no_neighbour() -> 
     Ok(locks.mutex("/outer").transaction(body).await?)
 }
 
-#[zk_lock(path = "/audit", locks = locks, until_commit)]
-async fn audit(locks: &Locks, tx: &mut MySqlConnection) -> Called {
-    Ok(sqlx::raw_sql("SELECT * FROM audit FOR UPDATE").execute(tx).await.map(drop)?)
-}
-
-#[zk_lock(path = "/audit", locks = locks, read, transactional(pool = outer, unfenced))]
-async fn join_as_reader(
-    locks: &Locks,
-    outer: &mut MySqlConnection,
-    #[tx] _tx: &mut MySqlConnection,
-) -> Called {
-    Ok(())
-}
-
 #[zk_lock(path = "/audit", locks = locks, transactional(requires_new))]
 async fn audit_separately(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Called {
     Ok(())
 }
 
-#[zk_lock(path = "/imports", locks = locks, permits = 2, transactional(unfenced))]
+#[zk_lock(path = "/imports", locks = locks, permits = 2, transactional(unfenced, isolation = "read committed"))]
 async fn unfenced(
     locks: &Locks,
     body: impl AsyncFnOnce(&mut MySqlConnection) -> Called,
@@ -138,25 +128,10 @@ async fn unfenced(
 /// Returns locks on a database in which `/audit` has a fence row.
 async fn audited(url: &str) -> Outcome<(Locks, MySqlPool)> {
     let pool = MySqlPool::connect(url).await?;
-    sqlx::raw_sql("CREATE TABLE settings (id int); CREATE TABLE audit (id int)").execute(&pool).await?;
+    sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
     let locks = patient("memory:").pool(pool.clone()).await?;
     audit_separately(&locks).await?;
     Ok((locks, pool))
-}
-
-#[tokio::test]
-async fn g02_the_check_of_an_unfenced_inner_lock_takes_no_snapshot() -> Outcome {
-    for is_reader in [false, true] {
-        let (locks, pool) = audited(&mariadb_url().await?).await?;
-        let body = async |tx: &mut MySqlConnection| {
-            if is_reader { join_as_reader(&locks, tx).await } else { audit(&locks, tx).await }?;
-            sqlx::raw_sql("INSERT INTO settings VALUES (1)").execute(&pool).await?;
-            assert_eq!(sqlx::raw_sql("SELECT * FROM settings").fetch_all(tx).await?.len(), 1);
-            Ok(())
-        };
-        unfenced(&locks, body).await?;
-    }
-    Ok(())
 }
 
 #[tokio::test]
@@ -167,76 +142,4 @@ async fn a_lock_that_an_unfenced_call_keeps_allows_a_separate_transaction() -> O
         audit_separately(&locks).await
     };
     Ok(soon("both commits", unfenced(&locks, body)).await?)
-}
-
-#[tokio::test]
-async fn g02_an_unfenced_inner_lock_behind_an_open_writer_commits_only_without_a_read() -> Outcome {
-    let strict = MariaDb::builder().option("--innodb-rollback-on-timeout=ON").start().await?;
-    commit_behind_an_open_writer(&strict.create_database("strict").await?).await?;
-    commit_behind_an_open_writer(&mariadb_url().await?).await
-}
-
-async fn commit_behind_an_open_writer(url: &str) -> Outcome {
-    let (locks, pool) = audited(url).await?;
-    let mut open = pool.begin().await?;
-    locks.mutex("/audit").until_commit(&mut open).await?;
-    soon("the commit", unfenced(&locks, async |tx| audit(&locks, tx).await)).await?;
-    let refused = soon("the refusal", unfenced(&locks, async |tx| credit(&locks, "audit", tx).await)).await;
-    assert!(format!("{refused:?}").contains("has not ended its transaction"), "{refused:?}");
-    Ok(())
-}
-
-#[tokio::test]
-async fn many_locking_reads_under_an_outdated_snapshot_commit() -> Outcome {
-    let (locks, pool) = audited(&mariadb_url().await?).await?;
-    let body = async |tx: &mut MySqlConnection| {
-        sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
-        // A commit in this task would count as part of this call, and would not outdate the snapshot.
-        let other = locks.clone();
-        tokio::spawn(async move { audit_separately(&other).await }).await.unwrap()?;
-        for _ in 0..30 {
-            audit(&locks, tx).await?;
-            sqlx::raw_sql("INSERT INTO audit VALUES (1)").execute(&mut *tx).await?;
-        }
-        Ok(())
-    };
-    unfenced(&locks, body).await?;
-    assert_eq!(sqlx::raw_sql("SELECT * FROM audit").fetch_all(&pool).await?.len(), 30);
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_locking_read_after_a_fenced_call_with_an_outdated_snapshot_commits() -> Outcome {
-    let (locks, _pool) = audited(&mariadb_url().await?).await?;
-    let nothing = async |_: &mut MySqlConnection| Called::Ok(());
-    for (read, commits) in [("SELECT * FROM audit FOR UPDATE", true), ("SELECT * FROM audit", false)] {
-        let body = async |tx: &mut MySqlConnection| {
-            sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
-            audit_separately(&locks).await?;
-            tokio::spawn(locks.mutex("/fenced").transaction(nothing)).await.unwrap()?;
-            audit(&locks, tx).await?;
-            locks.mutex("/fenced").transaction_on(&mut *tx, nothing).await?;
-            Ok(sqlx::raw_sql(read).execute(tx).await.map(drop)?)
-        };
-        let result = unfenced(&locks, body).await;
-        assert_eq!(result.is_ok(), commits, "{read}: {result:?}");
-        assert!(commits || format!("{result:?}").contains("older than its lock"), "{result:?}");
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_connection_returns_to_its_pool_without_profiling() -> Outcome {
-    let url = mariadb_url().await?;
-    audited(&url).await?;
-    let pool = sqlx::mysql::MySqlPoolOptions::new().max_connections(1).connect(&url).await?;
-    let locks = patient("memory:").pool(pool.clone()).await?;
-    unfenced(&locks, async |tx| audit(&locks, tx).await).await?;
-    assert!(
-        sqlx::raw_sql("SELECT 1 FROM DUAL WHERE @@profiling OR @@profiling_history_size <> 15")
-            .fetch_all(&pool)
-            .await?
-            .is_empty()
-    );
-    Ok(())
 }

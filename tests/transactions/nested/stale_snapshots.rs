@@ -1,8 +1,7 @@
-//! On MariaDB, an inner call must not write back what it read from a snapshot that is older than its
-//! lock, even if zklock cannot reach the connection through the call's arguments.
+//! On MariaDB, an inner call whose connection is hidden in a field must not write back an outdated read.
 
 use zklock::{
-    Error, Locks,
+    Locks,
     sqlx::{self, MySqlConnection, MySqlPool},
     zk_lock,
 };
@@ -54,13 +53,14 @@ async fn commit_and_disconnect(locks: &Locks, #[tx] tx: &mut MySqlConnection) ->
 }
 
 async fn open() -> Outcome<(MySqlPool, Locks)> {
-    let pool = MySqlPool::connect(&MariaDb::shared().await?.create_database("calls").await?).await?;
+    let pool =
+        super::read_committed::connect(&MariaDb::shared().await?.create_database("calls").await?).await?;
     sqlx::raw_sql("CREATE TABLE counter (n INT); INSERT INTO counter VALUES (0)").execute(&pool).await?;
     Ok((pool.clone(), patient("memory:").pool(pool).await?))
 }
 
 #[tokio::test]
-async fn g12_a_failed_check_of_the_snapshot_does_not_allow_a_retry_of_committed_work() -> Outcome {
+async fn g12_a_failed_check_before_the_commit_does_not_allow_a_retry_of_committed_work() -> Outcome {
     let (pool, locks) = open().await?;
     let failed = Box::pin(commit_and_disconnect(&locks)).await;
     assert_eq!(Counter(&mut *pool.acquire().await?).read().await?, 1);
@@ -71,16 +71,8 @@ async fn g12_a_failed_check_of_the_snapshot_does_not_allow_a_retry_of_committed_
 #[tokio::test]
 async fn g02_a_connection_in_a_field_loses_no_update_after_an_earlier_read() -> Outcome {
     let (pool, locks) = open().await?;
-    let refused = Box::pin(read_first(&locks, true)).await;
-    let is_refused = match &refused {
-        // With `innodb_snapshot_isolation`, the server itself refuses the body's UPDATE.
-        Err(Problem::Database(error)) => {
-            error.to_string().contains("changed since last read in table 'counter'")
-        }
-        refused => matches!(refused, Err(Problem::Lock(Error::NotCommitted { rolled_back: true, .. }))),
-    };
-    assert!(is_refused, "{refused:?}");
+    Box::pin(read_first(&locks, true)).await?;
     Box::pin(read_first(&locks, false)).await?;
-    assert_eq!(Counter(&mut *pool.acquire().await?).read().await?, 2);
+    assert_eq!(Counter(&mut *pool.acquire().await?).read().await?, 3);
     Ok(())
 }

@@ -7,7 +7,7 @@ use tokio::{sync::Barrier, task::yield_now};
 use zklock::{Error, Locks, sqlx::Postgres, zk_lock};
 use zklock_fixtures::{Outcome, Problem, soon};
 
-use super::{Called, guessed, joined, on_every_store, outer};
+use super::{Called, joined, kept, on_every_store, outer};
 
 #[zk_lock(path = "/permits", permits = 2, locks = locks)]
 async fn with_permit(locks: &Locks, work: impl Future<Output = Called>) -> Called {
@@ -31,7 +31,7 @@ async fn g01_concurrent_calls_take_turns() -> Outcome {
         let called = outer::<Postgres, _>(locks, async |_| {
             // In the second round, the transaction already keeps the locks.
             for _ in 0..2 {
-                try_join_all((0..40).map(|n| guessed(locks, ["a", "b"][n % 2], visit(&inside[n % 2], 1))))
+                try_join_all((0..40).map(|n| kept(locks, ["a", "b"][n % 2], visit(&inside[n % 2], 1))))
                     .await?;
                 try_join_all((0..6).map(|_| with_permit(locks, visit(&inside[0], 2)))).await?;
             }
@@ -63,9 +63,9 @@ async fn g10_the_wait_for_a_turn_is_limited_and_checked_for_deadlocks() -> Outco
             drop(turn);
             let both_hold = &Barrier::new(2);
             let cross = |first, second| {
-                guessed(locks, first, async move {
+                kept(locks, first, async move {
                     both_hold.wait().await;
-                    guessed(locks, second, async { Ok(()) }).await
+                    kept(locks, second, async { Ok(()) }).await
                 })
             };
             Ok(tokio::join!(cross("a", "b"), cross("b", "a")))
@@ -81,7 +81,7 @@ async fn g10_the_wait_for_a_turn_is_limited_and_checked_for_deadlocks() -> Outco
 
 #[zk_lock(path = "/customers/{id}", locks = locks, until_commit = false)]
 async fn ship(locks: &Locks, id: u32, inside: &Cell<u32>) -> Called {
-    guessed(locks, "shipping", visit(inside, 1)).await
+    kept(locks, "shipping", visit(inside, 1)).await
 }
 
 #[tokio::test]

@@ -1,11 +1,11 @@
-//! The fence rows that the inner locks of an unfenced call write, so that the next holder can detect a stale read.
+//! The fence rows that the inner locks of an unfenced call write, so that the next holder can detect an old snapshot.
 
 use zklock::{
-    Locks,
+    Error, Locks,
     sqlx::{self, MySqlConnection, MySqlPool, PgConnection, PgPool},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, log, patient};
+use zklock_fixtures::{Outcome, Problem, patient};
 use zklock_testkit::MariaDb;
 
 use super::{Called, mariadb_url, postgres_url};
@@ -51,13 +51,11 @@ macro_rules! store_tests {
             }
 
             #[tokio::test]
-            async fn the_row_of_another_store_causes_one_warning() -> Outcome {
-                log::start();
-                let ((old, new), name) = (two_stores().await?, concat!("foreign-", stringify!($module)));
-                fence(&old, name).await?;
-                outer(&new, "import", &new, name).await?;
-                outer(&new, "import", &new, name).await?;
-                assert_eq!(log::count(&[name, "zklock adopt"]), 1);
+            async fn the_row_of_another_store_prevents_the_commit() -> Outcome {
+                let (old, new) = two_stores().await?;
+                fence(&old, "foreign").await?;
+                let refused = outer(&new, "import", &new, "foreign").await;
+                assert!(matches!(refused, Err(Problem::Lock(Error::ForeignFence { .. }))), "{refused:?}");
                 Ok(())
             }
         }
@@ -76,8 +74,14 @@ async fn import(
     body(tx).await
 }
 
-#[zk_lock(path = "/accounts/{id}", locks = locks, until_commit)]
-async fn run(locks: &Locks, id: u32, sql: &'static str, tx: &mut MySqlConnection) -> Called {
+#[zk_lock(path = "/accounts/{id}", locks = locks, transactional(pool = outer, unfenced))]
+async fn run(
+    locks: &Locks,
+    id: u32,
+    sql: &'static str,
+    outer: &mut MySqlConnection,
+    #[tx] tx: &mut MySqlConnection,
+) -> Called {
     Ok(sqlx::query(sql).execute(tx).await.map(drop)?)
 }
 
@@ -131,37 +135,7 @@ async fn g02_a_lock_in_another_store_that_admits_others_hides_no_stale_read() ->
         let other = async move { read_below(&theirs, permits, &shared, async {}).await };
         let result =
             read_below(&ours, permits, &inner, async { tokio::spawn(other).await.unwrap().unwrap() }).await;
-        assert!(format!("{result:?}").contains("older than its lock"), "{store}: {result:?}");
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn g02_only_a_lock_that_precedes_a_read_of_a_table_can_be_stale() -> Outcome {
-    let pool = MySqlPool::connect(&mariadb_url().await?).await?;
-    sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
-    let locks = patient("memory:").pool(pool).await?;
-    let (read, no_read) = ("SELECT * FROM settings", "SELECT LAST_INSERT_ID()");
-    // Another holder of the second lock commits after the snapshot.
-    let cases = [
-        ([read, no_read, "DO 0", no_read], true),
-        ([no_read, read, "DO 0", no_read], false),
-        ([no_read, "DO 0", "DO 0", read], false),
-    ];
-    for (statements, commits) in cases {
-        let body = async |tx: &mut MySqlConnection| {
-            sqlx::query(read).execute(&mut *tx).await?;
-            let other =
-                locks.mutex("/accounts/1").transaction(async |_: &mut MySqlConnection| Called::Ok(()));
-            tokio::spawn(other).await.unwrap()?;
-            for (id, sql) in (0..).zip(statements) {
-                run(&locks, id, sql, tx).await?;
-            }
-            Ok(())
-        };
-        let result = import(&locks, body).await;
-        assert_eq!(result.is_ok(), commits, "{statements:?}: {result:?}");
-        assert!(commits || format!("{result:?}").contains("older than its lock"), "{result:?}");
+        assert!(format!("{result:?}").contains("older than the lock"), "{store}: {result:?}");
     }
     Ok(())
 }

@@ -278,7 +278,7 @@ fn inner_calls() -> impl Iterator<Item = (Inner, Situation)> {
         (Inner::UntilCommit, OldSnapshot),
         (Inner::UntilCommitOnce, Declined),
         (Inner::UntilCommitOnce, Repeat),
-        (Inner::Mutex, OldSnapshot),
+        (Inner::Unfenced, OldSnapshot),
     ];
     Inner::ALL.into_iter().map(|inner| (inner, Success)).chain(others)
 }

@@ -15,12 +15,12 @@ enum Inner {
     Reader,
 }
 
-#[zk_lock(path = "/prices", timeout = LONG, locks = shop.locks)]
+#[zk_lock(path = "/prices", timeout = LONG, locks = shop.locks, until_commit = tx)]
 async fn with_mutex(shop: &Shop, tx: &mut Connection) -> Result<(), Problem> {
     Ok(run(tx, "SELECT 1").await?)
 }
 
-#[zk_lock(path = "/prices", read, timeout = LONG, locks = shop.locks)]
+#[zk_lock(path = "/prices", read, timeout = LONG, locks = shop.locks, until_commit = tx)]
 async fn with_reader(shop: &Shop, tx: &mut Connection) -> Result<(), Problem> {
     Ok(run(tx, "SELECT 1").await?)
 }

@@ -88,7 +88,7 @@ impl Service {
         let error = Box::pin(self.decline(tx)).await.expect_err("the body declines");
         assert_eq!(error.to_string(), "declined");
         let order = Order { statement: Some(READ), ..Order::new(&self.locks, "free", 1) };
-        Inner::Mutex.call(order, tx).await
+        Inner::Unfenced.call(order, tx).await
     }
 
     #[zk_lock(path = "/inner/other", locks = self.locks, transactional(pool = outer, unfenced))]
@@ -132,7 +132,7 @@ async fn g02_no_interruption_lets_a_stale_read_commit() -> Result<()> {
     let mut id = 0;
     let mut wrong = Vec::new();
     for is_fenced in [true, false] {
-        for inner in [Inner::Joined, Inner::Mutex, Inner::Reader, Inner::Hidden] {
+        for inner in [Inner::Joined, Inner::Unfenced, Inner::Reader] {
             for nth in 1.. {
                 id += 1;
                 let read = StaleRead { id, inner, nth };
@@ -170,7 +170,7 @@ async fn g02_a_failed_joined_call_does_not_end_the_checks_of_later_locks() -> Re
     let service = Service::open(&url).await?;
 
     let error = Box::pin(service.read_after_failed_call()).await.unwrap_err();
-    assert!(error.to_string().contains("older than its lock") && is_retryable(&*error), "{error}");
+    assert!(error.to_string().contains("older than the lock") && is_retryable(&*error), "{error}");
     assert_eq!(copies(&service.direct, 1).await?, 0);
     Ok(())
 }

@@ -1,8 +1,4 @@
 //! The ways to take a lock inside a transaction.
-#![allow(
-    clippy::used_underscore_binding,
-    reason = "the attribute uses the connection that the body of `hidden` ignores"
-)]
 
 use anyhow::{Result, ensure};
 use zklock::{
@@ -20,10 +16,11 @@ pub(super) enum Inner {
     JoinedOnce,
     UntilCommit,
     UntilCommitOnce,
-    Mutex,
+    /// A joined call that advances its fence row only before COMMIT.
+    Unfenced,
     Reader,
-    /// A call with a bare `until_commit`, whose connection is hidden in an argument.
-    Hidden,
+    /// A call that names no connection, and releases its lock on return.
+    Released,
     Guard,
 }
 
@@ -46,9 +43,9 @@ impl Inner {
         Self::JoinedOnce,
         Self::UntilCommit,
         Self::UntilCommitOnce,
-        Self::Mutex,
+        Self::Unfenced,
         Self::Reader,
-        Self::Hidden,
+        Self::Released,
         Self::Guard,
     ];
 
@@ -58,9 +55,9 @@ impl Inner {
             Self::JoinedOnce => Box::pin(joined_once(order, tx)).await,
             Self::UntilCommit => Box::pin(until_commit(order, tx)).await,
             Self::UntilCommitOnce => Box::pin(until_commit_once(order, tx)).await,
-            Self::Mutex => Box::pin(mutex(order, tx)).await,
+            Self::Unfenced => Box::pin(unfenced(order, tx)).await,
             Self::Reader => Box::pin(reader(order, tx)).await,
-            Self::Hidden => Box::pin(hidden(order, Hidden(tx))).await,
+            Self::Released => Box::pin(released(order)).await,
             Self::Guard => {
                 let lock = order.locks.mutex(format!("/inner/{}", order.name));
                 Ok(lock.wait(std::time::Duration::ZERO).acquire().await?.release().await?)
@@ -93,20 +90,18 @@ async fn until_commit_once(order: Order<'_>, tx: &mut Connection) -> Result<()> 
     order.run(tx).await
 }
 
-#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks)]
-async fn mutex(order: Order<'_>, tx: &mut Connection) -> Result<()> {
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional(pool = outer, unfenced))]
+async fn unfenced(order: Order<'_>, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<()> {
     order.run(tx).await
 }
 
-#[zk_lock(path = "/inner/{order.name}", read, wait = "0s", locks = order.locks)]
+#[zk_lock(path = "/inner/{order.name}", read, wait = "0s", locks = order.locks, until_commit = tx)]
 async fn reader(order: Order<'_>, tx: &mut Connection) -> Result<()> {
     order.run(tx).await
 }
 
-struct Hidden<'a>(#[expect(dead_code, reason = "the body sends no statement")] &'a mut Connection);
-
-#[zk_lock(path = "/inner/{order.name}", until_commit, wait = "0s", locks = order.locks)]
-async fn hidden(order: Order<'_>, _tx: Hidden<'_>) -> Result<()> {
+#[zk_lock(path = "/inner/{order.name}", until_commit = false, wait = "0s", locks = order.locks)]
+async fn released(order: Order<'_>) -> Result<()> {
     order.result()
 }
 

@@ -143,7 +143,7 @@ async fn g12_the_lock_wait_timeout_of_an_inner_call_does_not_hide_an_early_commi
     async fn pay(locks: &Locks, #[tx] tx: &mut Connection) -> Result<()> {
         insert(tx, 1).await?;
         sqlx::raw_sql("COMMIT; SET SESSION innodb_lock_wait_timeout = 1; BEGIN").execute(&mut *tx).await?;
-        Inner::Mutex.call(Order::new(locks, "written", 1), tx).await
+        Inner::Unfenced.call(Order::new(locks, "written", 1), tx).await
     }
 
     let Bank { pool, locks, .. } = Bank::open().await?;

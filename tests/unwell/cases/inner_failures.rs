@@ -145,7 +145,7 @@ async fn check(failure: Failure) -> Result<()> {
         for before in [Before::Nothing, Before::Commit, Before::CommitAndBegin] {
             for inner in Inner::ALL {
                 // On InnoDB, this form waits for the writer until its `timeout`.
-                if (NAME, failure, inner) == ("MySQL", Failure::OpenWriter, Inner::Mutex) {
+                if (NAME, failure, inner) == ("MySQL", Failure::OpenWriter, Inner::Unfenced) {
                     continue;
                 }
 

@@ -178,26 +178,6 @@ async fn a_backup_does_not_make_calls_read_the_deleted_entries_of_other_paths() 
     Ok(())
 }
 
-#[tokio::test]
-async fn an_interrupted_check_for_stale_reads_turns_profiling_off_again() -> Outcome {
-    let shop = Shop::open().await?;
-
-    for (id, statement) in (1..).zip(["SHOW PROFILES", "LIKE 'Com_select'", "SET profiling ="]) {
-        let mut outer = shop.pool.begin().await?;
-        run(&mut outer, "SELECT id FROM entries").await?;
-        let mut writer = shop.direct.begin().await?;
-        shop.call(Form::Joined, &mut writer, id, Then::Succeed).await?;
-        writer.commit().await?;
-
-        let interruption = shop.proxy.interrupt(statement, 1, 0);
-        let result = shop.call(Form::Joined, &mut outer, -id, Then::Succeed).await;
-        assert!(interruption.has_fired());
-        assert_eq!(number(&mut outer, "SELECT @@profiling").await?, 0, "{statement}: {result:?}");
-        outer.rollback().await?;
-    }
-    Ok(())
-}
-
 #[zk_lock(path = "/account", retry = 1, timeout = LONG, locks = shop.locks, transactional(pool = shop.pool))]
 async fn pay_with_retry(shop: &Shop, #[tx] _tx: &mut Connection) -> Result<(), Error> {
     Ok(())
@@ -212,30 +192,5 @@ async fn an_interrupted_call_with_retry_leaves_autocommit_on() -> Outcome {
 
     run(&mut *shop.pool.acquire().await?, "INSERT INTO entries VALUES (1)").await?;
     assert!(shop.has(1).await?, "the write was not committed");
-    Ok(())
-}
-
-/// The table is temporary, because the other tests on this server expect it to have only transactional tables.
-#[tokio::test]
-async fn g12_a_stale_read_invites_no_repeat_of_a_surviving_write() -> anyhow::Result<()> {
-    let (url, _owner) = empty_database().await?;
-    let pool = create_tables(&url).await?;
-    let locks = with_long_limits("memory:").pool(pool.clone()).await?;
-    let mut connection = pool.acquire().await?;
-    run(&mut connection, "CREATE TEMPORARY TABLE notes (id int) ENGINE = MyISAM").await?;
-
-    for (statement, notes) in [(READ, 0), ("SELECT * FROM entries; INSERT INTO notes VALUES (1)", 1)] {
-        let mut outer = sqlx::Connection::begin(&mut *connection).await?;
-        run(&mut outer, READ).await?;
-        commit_other_holder(&locks, &pool).await?;
-
-        let order = Order { statement: Some(statement), ..Order::new(&locks, "free", 1) };
-        let error = Inner::Joined.call(order, &mut outer).await.unwrap_err();
-        outer.rollback().await?;
-
-        assert_eq!(number(&mut connection, "SELECT count(*) FROM notes").await?, notes);
-        assert_eq!(zklock::may_have_committed(&*error), notes == 1, "{error}");
-        assert_eq!(zklock::is_retryable(&*error), notes == 0, "{error}");
-    }
     Ok(())
 }

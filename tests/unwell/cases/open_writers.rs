@@ -1,4 +1,4 @@
-//! Tests that a bare `until_commit` waits for a holder whose transaction is still open.
+//! Tests of an inner lock whose earlier holder still has an open transaction.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 use tokio::sync::Barrier;
 use zklock::{
     Error, Locks,
-    sqlx::{self, Pool, pool::PoolOptions},
+    sqlx::{Pool, pool::PoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, alone, log, soon, until};
+use zklock_fixtures::{Outcome, Problem, queued, soon};
 use zklock_testkit::Request;
 
 use super::{
@@ -22,68 +22,79 @@ const COUNT: &str = "SELECT count(*) FROM entries";
 /// Hides a connection from zklock.
 struct Entries<'a>(&'a mut Connection);
 
-#[zk_lock(path = "/account", until_commit, wait = wait, timeout = LONG, locks = shop.locks)]
-async fn count_hidden(shop: &Shop, wait: Duration, entries: Entries<'_>) -> Result<i64, Problem> {
+#[zk_lock(path = "/account", timeout = LONG, locks = locks)]
+async fn count_unnamed(locks: &Locks, entries: Entries<'_>) -> Result<i64, Problem> {
     Ok(number(entries.0, COUNT).await?)
 }
 
-#[zk_lock(path = "/account", until_commit, wait = wait, timeout = LONG, locks = shop.locks)]
-async fn count_visible(shop: &Shop, wait: Duration, tx: &mut Connection) -> Result<i64, Problem> {
+#[zk_lock(path = "/account", wait = wait, timeout = LONG, locks = locks, transactional(pool = outer, unfenced))]
+async fn count_unfenced(
+    locks: &Locks,
+    wait: Duration,
+    outer: &mut Connection,
+    #[tx] tx: &mut Connection,
+) -> Result<i64, Problem> {
     Ok(number(tx, COUNT).await?)
 }
 
+/// Counts under a lock that names its connection if there is a `wait`.
 #[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional(pool = shop.pool, isolation = "read committed"))]
-async fn report(
-    shop: &Shop,
-    wait: Duration,
-    is_hidden: bool,
-    #[tx] tx: &mut Connection,
-) -> Result<i64, Problem> {
-    if is_hidden { count_hidden(shop, wait, Entries(tx)).await } else { count_visible(shop, wait, tx).await }
+async fn report(shop: &Shop, wait: Option<Duration>, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+    match wait {
+        Some(wait) => Box::pin(count_unfenced(&shop.locks, wait, tx)).await,
+        None => count_unnamed(&shop.locks, Entries(tx)).await,
+    }
+}
+
+#[track_caller]
+fn assert_retryable(result: Result<i64, Problem>, text: &str) {
+    let Err(Problem::Lock(error)) = result else { panic!("{result:?}") };
+    assert!(error.is_retryable() && error.to_string().contains(text), "{error}");
 }
 
 #[tokio::test]
-async fn g04_a_bare_until_commit_sees_the_commit_of_an_open_writer() -> Outcome {
-    for (form, is_hidden) in
-        [(Form::UntilCommitOnce, true), (Form::UntilCommitOnce, false), (Form::Joined, true)]
-    {
-        // On InnoDB, a call with a visible connection writes the fence row, and waits for it in the server.
-        if !is_hidden && <Database as sqlx::Database>::NAME == "MySQL" {
-            continue;
-        }
+async fn g04_a_lock_that_names_no_connection_fails_behind_an_open_writer() -> Outcome {
+    for form in [Form::UntilCommitOnce, Form::Joined] {
         let shop = Shop::open().await?;
         shop.own(0, Then::Succeed).await?;
         let mut writer = shop.direct.begin().await?;
         shop.call(form, &mut writer, 1, Then::Succeed).await?;
 
-        let refused = report(&shop, Duration::ZERO, is_hidden).await;
-        assert!(matches!(refused, Err(Problem::Lock(Error::Busy { .. }))), "{form:?}: {refused:?}");
-
-        let fallback = report_after(&shop, Then::Decline).await;
-        assert!(matches!(fallback, Err(Problem::Lock(Error::Busy { .. }))), "{form:?}: {fallback:?}");
-
-        let checks = shop.proxy.count(Request::Any);
-        let commit = async {
-            until("the report to wait", async || checks.seen() > 20).await?;
-            // The writer can lock its path again meanwhile.
-            shop.locks.mutex("/account").acquire().await?.release().await?;
-            Outcome::Ok(writer.commit().await?)
-        };
-        let (count, committed) = tokio::join!(soon("the report", report(&shop, LONG, is_hidden)), commit);
-        committed?;
-        assert_eq!(count?, 2, "{form:?}");
+        assert_retryable(report(&shop, None).await, "is still open");
+        writer.commit().await?;
+        assert_eq!(report(&shop, None).await?, 2, "{form:?}");
     }
     Ok(())
 }
 
-#[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional)]
+#[tokio::test]
+async fn g04_an_unfenced_joined_call_waits_for_an_open_writer() -> Outcome {
+    let shop = Shop::open().await?;
+    shop.own(0, Then::Succeed).await?;
+    let mut writer = shop.direct.begin().await?;
+    shop.call(Form::Joined, &mut writer, 1, Then::Succeed).await?;
+
+    let refused = report(&shop, Some(Duration::ZERO)).await;
+    assert!(matches!(refused, Err(Problem::Lock(Error::Busy { .. }))), "{refused:?}");
+
+    let commit = async {
+        queued(&shop.locks, "/account (waiting)", 1).await?;
+        Outcome::Ok(writer.commit().await?)
+    };
+    let (count, committed) = tokio::join!(soon("the report", report(&shop, Some(LONG))), commit);
+    committed?;
+    assert_eq!(count?, 2);
+    Ok(())
+}
+
+#[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional(isolation = "read committed"))]
 async fn report_after(shop: &Shop, then: Then, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
     assert_eq!(shop.call(Form::Joined, tx, 1, then).await.is_ok(), then == Then::Succeed);
-    count_hidden(shop, Duration::ZERO, Entries(tx)).await
+    count_unnamed(&shop.locks, Entries(tx)).await
 }
 
 #[tokio::test]
-async fn a_bare_until_commit_does_not_wait_for_its_own_transaction() -> Outcome {
+async fn a_lock_does_not_take_its_own_transaction_for_an_open_writer() -> Outcome {
     let shop = Shop::open().await?;
     assert_eq!(report_after(&shop, Then::Decline).await?, 0);
     assert_eq!(report_after(&shop, Then::Succeed).await?, 1);
@@ -91,70 +102,18 @@ async fn a_bare_until_commit_does_not_wait_for_its_own_transaction() -> Outcome 
 }
 
 #[tokio::test]
-async fn a_bare_until_commit_warns_if_it_gets_no_second_connection() -> Outcome {
-    if !alone() {
-        return Ok(());
-    }
-    log::start();
+async fn g04_a_lock_that_names_no_connection_fails_without_a_second_one() -> Outcome {
     let shop = Shop::open().await?;
-    shop.own(0, Then::Succeed).await?;
+    let options = (*shop.pool.connect_options()).clone();
+    let pool = PoolOptions::new().max_connections(1).connect_with(options).await?;
     shop.proxy.refuse();
 
-    assert_eq!(report(&shop, LONG, true).await?, 1);
-    assert!(log::count(&["a call with a bare `until_commit` had no second connection"]) > 0);
+    assert_retryable(import(0, &shop.locks, &pool, &Barrier::new(1)).await, "second connection");
     Ok(())
-}
-
-#[tokio::test]
-async fn g04_failed_checks_do_not_end_the_wait_for_a_writer_that_was_found() -> Outcome {
-    let shop = Shop::open().await?;
-    shop.own(0, Then::Succeed).await?;
-    let mut writer = shop.direct.begin().await?;
-    shop.call(Form::Joined, &mut writer, 1, Then::Succeed).await?;
-
-    // The proxy lets the first checks find the writer, and then cuts the connections of several in a row.
-    let is_mysql = <Database as sqlx::Database>::NAME == "MySQL";
-    let check = if is_mysql { "LOCK IN SHARE MODE" } else { "zklock.row_wait" };
-    let cuts: Vec<_> = (8..=14).map(|nth| shop.proxy.drop_request(check, nth)).collect();
-    let commit = async {
-        for cut in &cuts {
-            cut.fired().await?;
-        }
-        Outcome::Ok(writer.commit().await?)
-    };
-    let read = async {
-        let count = soon("the report", report(&shop, LONG, true)).await?;
-        assert_eq!(count, 2, "the report has passed the open writer");
-        Outcome::Ok(())
-    };
-    tokio::try_join!(read, commit).map(drop)
-}
-
-#[zk_lock(path = "/report", timeout = LONG, locks = shop.locks, transactional(unfenced))]
-async fn report_unfenced(shop: &Shop, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
-    count_visible(shop, Duration::ZERO, tx).await
-}
-
-#[tokio::test]
-async fn a_bare_until_commit_in_an_unfenced_call_warns_of_a_known_writer() -> Outcome {
-    log::start();
-    let shop = Shop::open().await?;
-    let mut writer = shop.direct.begin().await?;
-    shop.call(Form::UntilCommitOnce, &mut writer, 1, Then::Succeed).await?;
-    writer.commit().await?;
-
-    assert_eq!(report_unfenced(&shop).await?, 1);
-    assert_eq!(log::count(&["two functions lock the same template", module_path!()]), 1);
-    Ok(())
-}
-
-#[zk_lock(path = "/account", until_commit, timeout = LONG, locks = locks)]
-async fn check_account(locks: &Locks, entries: Entries<'_>) -> Result<i64, Problem> {
-    Ok(number(entries.0, COUNT).await?)
 }
 
 /// Waits twice at `barrier`, and then needs a second connection.
-#[zk_lock(path = "/import/{id}", timeout = LONG, locks = locks, transactional(pool = pool))]
+#[zk_lock(path = "/import/{id}", timeout = LONG, locks = locks, transactional(pool = pool, isolation = "read committed"))]
 async fn import(
     id: usize,
     locks: &Locks,
@@ -164,7 +123,7 @@ async fn import(
 ) -> Result<i64, Problem> {
     barrier.wait().await;
     barrier.wait().await;
-    check_account(locks, Entries(tx)).await
+    count_unnamed(locks, Entries(tx)).await
 }
 
 #[tokio::test]
@@ -205,8 +164,7 @@ async fn g04_a_frozen_server_does_not_keep_a_healthy_one_from_checking_its_write
         results = &mut imports => panic!("{results:?}"),
     };
 
-    let refused = report(&healthy, Duration::ZERO, true).await;
-    assert!(matches!(refused, Err(Problem::Lock(Error::Busy { .. }))), "{refused:?}");
+    assert_retryable(report(&healthy, None).await, "is still open");
     assert_eq!(frozen.proxy.accepted() - accepted, 4, "one server gets four connections outside its pools");
     Ok(())
 }

@@ -16,7 +16,6 @@ mod interrupted;
 mod joined_endings;
 mod late_breaks;
 mod open_writers;
-mod pooled_waiters;
 mod repeats;
 mod shop;
 mod standby;

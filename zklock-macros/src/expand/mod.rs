@@ -2,18 +2,16 @@
 //!
 //! This module generates the outline of a call: acquire the lock, run the user's body, release the
 //! lock and convert errors. `options` generates the path and the time limits, and `once` the key.
-//! `transaction` generates the steps from BEGIN to COMMIT, and `arguments` the handling of a
+//! `transaction` generates the steps from BEGIN to COMMIT, and `until_commit` the handling of a
 //! transaction that the caller passes in. `retry` puts a loop around the call, and `copies` gives each
 //! of its attempts the arguments. `steps` has the differences of a `blocking` function.
-//! `connections` finds the arguments that may have a transaction. `spans` decides where errors
+//! `spans` decides where errors
 //! point, and `editor` adds what only rust-analyzer needs.
 //! `job` has the steps of a function with `once_per`. The files in `golden/` show the output.
 //!
 //! The generated code uses hygienic names, so it cannot collide with the user's code. Calls that
 //! can cause a type error get the span of the user's tokens, so the error points at its cause.
 
-mod arguments;
-mod connections;
 mod copies;
 pub(crate) mod editor;
 mod job;
@@ -36,53 +34,21 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
-use self::{
-    connections::{Candidate, candidates},
-    spans::{for_errors, local, local_at, respan},
-};
+use self::spans::{for_errors, local, local_at, respan};
 use crate::{
-    errors::Warning,
     parse::{
         function::{Body, Function},
         injected::{Injected, Param},
     },
-    plan::{Path, Plan, Shape, Source, Transaction, UntilCommit, boxed::Boxed},
+    plan::{Path, Plan, Shape, UntilCommit, boxed::Boxed},
     syntax::{mentions, ungrouped},
 };
 
 /// Generates the annotated function, with its body wrapped in the locking code. `hints` are the
 /// statements from [`editor::hints`].
 pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body, hints: &TokenStream) -> TokenStream {
-    // Without a database feature, no parameter can be a connection. Nor can a job or a blocking function
-    // use the async transaction of an enclosing call.
-    let mut candidates = if cfg!(feature = "transactional") && plan.blocking.is_none() && plan.job.is_none() {
-        candidates(&function.sig, &body.tokens)
-    } else {
-        Vec::new()
-    };
-
-    // A call that joins a transaction keeps its lock for that transaction anyway, and borrows its
-    // connection exclusively. Only another `&mut` parameter is likely to lead to a second one.
-    if let Some(Transaction { source, .. }) = plan.transaction.as_ref().filter(|own| own.source.joins()) {
-        let is_joined = |name: &Ident| source.joins_parameter(&name.to_string());
-        candidates.retain(|each| each.is_mutable && !each.name.as_ref().is_some_and(is_joined));
-    }
-
-    // A generic `pool` argument is moved into the transaction, so the body cannot use it.
-    if let Some(Transaction { source: Source::Generic(pool), .. }) = &plan.transaction {
-        candidates.retain(|each| each.name.as_ref() != Some(pool));
-    }
-
-    match plan.until_commit {
-        // zklock guesses nothing, but still checks the snapshot of a `&mut` connection.
-        Some(UntilCommit::Enclosing) => candidates.retain(|each| each.is_mutable && each.ty.is_some()),
-        Some(UntilCommit::Never | UntilCommit::Given(_)) => candidates.clear(),
-        None => {}
-    }
-
     let name = function.sig.ident.unraw().to_string();
-    let expansion =
-        Expansion { plan, sig: &function.sig, name, candidates, rt: runtime(plan.krate.as_ref()) };
+    let expansion = Expansion { plan, sig: &function.sig, name, rt: runtime(plan.krate.as_ref()) };
 
     let body = match &plan.shape {
         Shape::Plain { .. } => {
@@ -122,8 +88,6 @@ struct Expansion<'a> {
     sig: &'a Signature,
     /// The name of the annotated function, without an `r#` prefix.
     name: String,
-    /// The parameters that may lead to a database connection with an open transaction.
-    candidates: Vec<Candidate>,
     /// The path of the `zklock::__private` module, which the generated code calls.
     rt: TokenStream,
 }
@@ -145,8 +109,6 @@ impl Expansion<'_> {
 
         let key = self.path(&plan.path);
         let is_list = matches!(plan.path, Path::List(_));
-        let warnings = self.warnings();
-        let descriptions = self.describe_values();
 
         let (bind_locks, given_locks) = match &plan.locks {
             // The type annotation triggers deref coercion, so the user may pass a `Locks`, a
@@ -172,22 +134,18 @@ impl Expansion<'_> {
                 let run = self.noting_output(self.run(&self.body(brace, &quote!(#bind_guard), &body)));
                 let released = self.wait(&quote!(#error));
 
-                self.check_snapshots(
-                    &call,
-                    quote! {
-                        // The checks above may have replaced the call's grant.
-                        #start_period
-                        #lend_guard
-                        let #out = #run;
-                        // Only the error branch awaits. The body's result is never held across an
-                        // await, so it does not have to be `Send`.
-                        let #error = match #rt::leave(#call, #out) {
-                            #ok(#out) => return #out,
-                            #err(#error) => #error,
-                        };
-                        #err(#released)
-                    },
-                )
+                quote! {
+                    #start_period
+                    #lend_guard
+                    let #out = #run;
+                    // Only the error branch awaits. The body's result is never held across an
+                    // await, so it does not have to be `Send`.
+                    let #error = match #rt::leave(#call, #out) {
+                        #ok(#out) => return #out,
+                        #err(#error) => #error,
+                    };
+                    #err(#released)
+                }
             }
             (Some(transaction), _) => self.transaction(transaction, brace, &quote!(#bind_guard), body),
         };
@@ -221,8 +179,6 @@ impl Expansion<'_> {
         };
 
         quote! {
-            #warnings
-            #descriptions
             let #path = #key;
             #once
             #bind_locks
@@ -294,7 +250,7 @@ impl Expansion<'_> {
         } else {
             quote!(#rt::enter(#arguments))
         };
-        if self.waits_for_writers() { quote!(#rt::enter_kept(#enter)) } else { enter }
+        self.with_keeping(enter)
     }
 
     /// Wraps the user's body in an async block or a closure that first binds the injected parameters.
@@ -304,7 +260,8 @@ impl Expansion<'_> {
     fn body(&self, brace: Brace, binds: &TokenStream, body: &TokenStream) -> TokenStream {
         let mut block = TokenStream::new();
         brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
-        self.keeping_lock(brace, &self.return_type_hint(), &quote!(#binds #[allow(unused_braces)] #block))
+        let hint = self.return_type_hint();
+        self.deferred(brace, &quote!(move), &quote!(#hint #binds #[allow(unused_braces)] #block))
     }
 
     /// Generates an unreachable `return` that fixes the output type of the async block.
@@ -333,20 +290,6 @@ impl Expansion<'_> {
                 return #ret;
             }
         }
-    }
-
-    /// Generates the code that makes the compiler print the warnings of the plan.
-    ///
-    /// A procedural macro cannot emit warnings on stable Rust, so each warning is a call of a
-    /// deprecated function. Each function has its own block, which keeps its name out of the user's
-    /// scope.
-    fn warnings(&self) -> TokenStream {
-        let warn = |Warning { name, span, message, is_deniable }: &Warning| {
-            let name = local_at(name, *span);
-            let level = (!is_deniable).then(|| quote!(#[warn(warnings)]));
-            quote!({ #[deprecated(note = #message)] const fn #name() {} #level #name(); })
-        };
-        self.plan.warnings.iter().map(warn).collect()
     }
 
     /// Generates the expression that converts a lock error to the function's return type.

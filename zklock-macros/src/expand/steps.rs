@@ -28,7 +28,6 @@ impl Expansion<'_> {
         enter: &TokenStream,
         locks: &TokenStream,
     ) -> (TokenStream, TokenStream) {
-        let enter = &self.mark_if_not_kept(enter);
         let Some(option) = self.plan.blocking else { return (TokenStream::new(), self.wait(enter)) };
         let rt = &self.rt;
         let blocking = local("blocking");

@@ -79,6 +79,7 @@ impl Expansion<'_> {
                 #err(#error) => #err(#error),
             }
         };
+        let run = self.keeping_for_enclosing(run);
 
         // The runtime defines `earlier` and `note` under the names `stored_result` and `store_result`.
         let run = if self.plan.once.is_some() {

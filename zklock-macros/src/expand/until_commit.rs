@@ -1,4 +1,4 @@
-//! Generates the code for `until_commit = tx`, which gives the lock to the caller's transaction.
+//! Generates the code for `until_commit`, which says whether the caller's transaction keeps the lock.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};
@@ -14,6 +14,38 @@ use crate::{
 };
 
 impl Expansion<'_> {
+    /// Tells `enter`, the future of a call without a transaction, whether an enclosing transaction keeps its lock.
+    pub(super) fn with_keeping(&self, enter: TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        let keeping = match plan.until_commit {
+            // Without a database feature, no enclosing call has a transaction.
+            _ if !cfg!(feature = "transactional") => return enter,
+            Some(UntilCommit::Never) => quote!(Never),
+            Some(UntilCommit::Enclosing) => quote!(Required),
+            _ if plan.blocking.is_some() => quote!(Impossible),
+            _ => return enter,
+        };
+        quote!(#rt::enter_keeping(#enter, #rt::Keeping::#keeping))
+    }
+
+    /// Puts the step that gives the lock to the enclosing transactions before `run`, the body of a call that has a
+    /// transaction of its own.
+    pub(super) fn keeping_for_enclosing(&self, run: TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        if !matches!(plan.until_commit, Some(UntilCommit::Enclosing)) {
+            return run;
+        }
+
+        let [call, error] = ["call", "error"].map(local);
+        let result = quote!(#rt::core::result::Result);
+        quote! {
+            match #rt::keep_for_enclosing(&#call).await {
+                #result::Ok(()) => #run,
+                #result::Err(#error) => #result::Err(#error),
+            }
+        }
+    }
+
     /// Generates the call that acquires the lock for the transaction.
     pub(super) fn enter_given(&self, given: &Given, arguments: &TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;

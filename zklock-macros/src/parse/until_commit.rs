@@ -10,8 +10,8 @@ pub(crate) const EXPECTED: &str =
 
 /// The option as the user wrote it.
 pub(crate) enum UntilCommitArg {
-    /// `until_commit` or `until_commit = true`.
-    Enclosing,
+    /// `until_commit` or `until_commit = true`, which the plan refuses, with the span of the option's name.
+    Bare(Span),
     /// `until_commit = false`, with the span of the option's name.
     Never(Span),
     /// `until_commit = tx`, where `tx` is `argument` or one of its fields.
@@ -23,7 +23,7 @@ impl UntilCommitArg {
         if input.peek(Token![=]) && !input.peek2(LitBool) {
             return Self::given(&value(key, input, EXPECTED)?);
         }
-        Ok(if flag(key, input)? { Self::Enclosing } else { Self::Never(key.span()) })
+        Ok(if flag(key, input)? { Self::Bare(key.span()) } else { Self::Never(key.span()) })
     }
 
     fn given(written: &Expr) -> syn::Result<Self> {

@@ -91,8 +91,6 @@ pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
             "`retry` cannot be combined with `blocking`, because zklock cannot roll the body back; repeat your \
              own transaction in a loop while `zklock::is_retryable` allows it",
         )
-    } else if let Some(UntilCommitArg::Enclosing) = args.until_commit {
-        (blocking.span, "a `blocking` function must name its transaction; write `until_commit = conn`")
     } else if let Some(span) = args.once_span()
         && !has_transaction(args)
     {
@@ -133,17 +131,23 @@ pub(super) fn at_least(args: &Args, errors: &mut Errors) {
     errors.on(span, message);
 }
 
-/// Reports what rules out `until_commit = tx`, and returns `false` if anything does.
+/// Reports a bare `until_commit` and what rules out `until_commit = tx`, and returns `false` if anything does.
 pub(super) fn until_commit(args: &Args, errors: &mut Errors) -> bool {
+    if let Some(UntilCommitArg::Bare(span)) = args.until_commit {
+        errors.on(
+            span,
+            "`until_commit` must name the transaction, as in `until_commit = tx` or `until_commit = self.tx`. If the \
+             function has no such argument, remove the option, because an enclosing `transactional` call keeps an \
+             inner lock by default",
+        );
+        return false;
+    }
+
     let Some(UntilCommitArg::Given { tx, .. }) = &args.until_commit else { return true };
     let problem = if !cfg!(any(test, feature = "transactional")) {
         "`until_commit = ..` needs a database driver; enable the feature of zklock for your database library"
-    } else if args.transactional.is_some() {
-        "`until_commit = ..` uses the caller's transaction, so the function needs none of its own; remove \
-         `transactional` and `#[tx]`"
-    } else if args.kind.as_ref().is_some_and(|option| !matches!(option.kind, Kind::Write)) {
-        "`until_commit = ..` needs an exclusive lock that can end with its transaction; remove `read`, \
-         `permits` or `ttl`"
+    } else if args.kind.as_ref().is_some_and(|option| option.key == "ttl") {
+        "`until_commit = ..` needs a lock that can end with its transaction; remove `ttl`"
     } else {
         return true;
     };
@@ -246,5 +250,5 @@ fn has_transaction(args: &Args) -> bool {
 }
 
 fn keeps_until_commit(args: &Args) -> bool {
-    matches!(args.until_commit, Some(UntilCommitArg::Enclosing | UntilCommitArg::Given { .. }))
+    matches!(args.until_commit, Some(UntilCommitArg::Given { .. }))
 }

@@ -3,7 +3,7 @@
 //! `conflicts` has the combinations of options that are refused. `path`, `once`, `transaction` and
 //! `until_commit` resolve their options to the function's parameters, and `template` does so for
 //! placeholders. `shape` and `boxed` find the body to lock, and `unmarked` diagnoses connections
-//! that lack `#[tx]`.
+//! that lack `#[tx]` or `until_commit`.
 
 pub(crate) mod boxed;
 mod conflicts;
@@ -26,7 +26,7 @@ pub(crate) use self::{
     until_commit::{Given, Passing, UntilCommit},
 };
 use crate::{
-    errors::{Errors, Warning},
+    errors::Errors,
     parse::{
         args::Args,
         blocking::Blocking,
@@ -59,7 +59,6 @@ pub(crate) struct Plan<'a> {
     pub(crate) until_commit: Option<UntilCommit>,
     pub(crate) once: Option<Once>,
     pub(crate) shape: Shape,
-    pub(crate) warnings: Vec<Warning>,
 }
 
 pub(crate) struct Job {
@@ -97,9 +96,10 @@ impl<'a> Plan<'a> {
         let path = args.path.take().map(|path| Path::new(path, None, sig, injected, errors));
 
         conflicts::at_least(&args, errors);
-        let until_commit = match &args.until_commit {
-            Some(option) if conflicts::until_commit(&args, errors) => until_commit::plan(option, sig, errors),
-            _ => None,
+        let until_commit = if conflicts::until_commit(&args, errors) {
+            until_commit::plan(&args, sig, errors)
+        } else {
+            None
         };
 
         conflicts::once(&args, errors);
@@ -111,20 +111,19 @@ impl<'a> Plan<'a> {
         let transaction = transaction::plan(args.transactional.as_ref(), injected, sig, errors);
         let joins = transaction.as_ref().is_some_and(|transaction| transaction.source.joins());
         let has_commit_if = transaction.as_ref().is_some_and(|transaction| transaction.commit_if.is_some());
-        conflicts::early_release(&args, joins, errors);
         conflicts::retry(&args, joins, has_commit_if, errors);
 
-        let mut warnings = Vec::new();
-        let is_joined = |name: &str| {
-            transaction.as_ref().is_some_and(|transaction| transaction.source.joins_parameter(name))
+        let is_joined = |name: &str| match &transaction {
+            Some(transaction) => transaction.source.joins_parameter(name),
+            // The option has an error of its own.
+            None => args.transactional.is_some(),
         };
-        // The bare `until_commit` does not protect a transaction that the application began.
-        if matches!(until_commit, None | Some(UntilCommit::Enclosing)) {
-            match args.blocking {
-                Some(_) => warnings.extend(unmarked::blocking::warnings(sig)),
-                None => warnings.extend(unmarked::warnings(sig, is_joined)),
-            }
+        let connections = unmarked::connections(sig, &args, is_joined);
+        if args.until_commit.is_none() {
+            unmarked::report_undeclared(&connections, errors);
         }
+        // Beside a second connection, `until_commit = false` speaks only of that one.
+        conflicts::early_release(&args, joins && connections.is_empty(), errors);
 
         let predicate = args.retry.predicate.map(|(_, path)| path);
         let attempts = args.job.attempts.map(|(_, attempts)| attempts);
@@ -146,7 +145,6 @@ impl<'a> Plan<'a> {
             until_commit,
             once,
             shape: shape?,
-            warnings,
         };
 
         errors.is_empty().then_some(plan)

@@ -3,15 +3,20 @@
 use proc_macro2::Ident;
 use syn::{Expr, FnArg, Pat, ReceiverKind, Signature, Type};
 
+use super::unmarked;
 use crate::{
     errors::Errors,
-    parse::until_commit::{EXPECTED, UntilCommitArg},
+    parse::{
+        args::Args,
+        until_commit::{EXPECTED, UntilCommitArg},
+    },
     syntax::{is_mutable, ungrouped},
 };
 
-/// The value of `until_commit`. Without the option, zklock guesses from the types of the arguments.
+/// The value of `until_commit`.
 pub(crate) enum UntilCommit {
-    /// The bare option keeps the lock until the enclosing `transactional` calls end.
+    /// `until_commit = tx` names a connection on which zklock can send no statement, such as an `impl Executor`, or
+    /// the function has a transaction of its own. Only an enclosing `transactional` call can then keep the lock.
     Enclosing,
     /// `until_commit = false` releases the lock on return.
     Never,
@@ -39,16 +44,36 @@ pub(crate) enum Passing {
     Owned,
 }
 
-pub(super) fn plan(option: &UntilCommitArg, sig: &Signature, errors: &mut Errors) -> Option<UntilCommit> {
-    let (tx, argument) = match option {
-        UntilCommitArg::Enclosing => return Some(UntilCommit::Enclosing),
+pub(super) fn plan(args: &Args, sig: &Signature, errors: &mut Errors) -> Option<UntilCommit> {
+    let (tx, argument) = match args.until_commit.as_ref()? {
+        UntilCommitArg::Bare(_) => return None,
         UntilCommitArg::Never(_) => return Some(UntilCommit::Never),
         UntilCommitArg::Given { tx, argument } => (Expr::clone(tx), argument.clone()),
     };
-    let Some(passing) = sig.inputs.iter().find_map(|input| passing(&argument, input)) else {
+    let passing = sig.inputs.iter().find_map(|input| passing(&argument, input));
+
+    if let Some(transactional) = &args.transactional {
+        if passing.is_some() && !transactional.joins(&argument.to_string()) {
+            return Some(UntilCommit::Enclosing);
+        }
+        errors.at(
+            tx,
+            "`until_commit = ..` uses the caller's transaction, so the function needs none of its own; remove \
+             `transactional` and `#[tx]`",
+        );
+        return None;
+    }
+
+    let Some(passing) = passing else {
         errors.at(tx, format!("this function has no argument `{argument}`; name {EXPECTED}"));
         return None;
     };
+
+    // `once` and `blocking` need the connection itself, so the compiler must report such a type.
+    let needs_connection = args.once.is_some() || args.blocking.is_some();
+    if !needs_connection && matches!(tx, Expr::Path(_)) && unmarked::is_opaque(&argument, sig) {
+        return Some(UntilCommit::Enclosing);
+    }
     Some(UntilCommit::Given(Box::new(Given { tx, argument, passing })))
 }
 

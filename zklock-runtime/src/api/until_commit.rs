@@ -45,8 +45,8 @@ impl Lock {
     ///
     /// - [`Error::Busy`] if the lock was not granted within `wait`. The transaction stays usable. Roll
     ///   it back after any other error.
-    /// - [`Error::Config`] if `tx` is in no transaction, if its database is not supported, or if the
-    ///   lock is shared or has a `ttl`.
+    /// - [`Error::Config`] if `tx` is in no transaction, if its database is not supported, if the
+    ///   lock has a `ttl`, or if the lock is shared and no enclosing `transactional` call has begun `tx`.
     /// - [`Error::Database`] if a statement failed, or if the transaction's snapshot lacks the commit of
     ///   the previous holder, which can happen above READ COMMITTED. Run the transaction again.
     /// - [`Error::Fenced`] or [`Error::ForeignFence`] if the path's fence row rejects the token.

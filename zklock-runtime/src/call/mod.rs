@@ -24,8 +24,6 @@ pub(crate) mod chain;
 #[cfg(feature = "sqlx")]
 pub(crate) mod closure;
 pub(crate) mod granted;
-#[cfg(feature = "mysql")]
-pub(crate) mod idle_connection;
 pub(crate) mod install;
 pub(crate) mod job;
 #[cfg(feature = "sqlx")]

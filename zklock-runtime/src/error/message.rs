@@ -16,8 +16,11 @@ use crate::{
     typed::{bounded, excerpt, library_or_command, shown, shown_argument},
 };
 
-const GUESS_ADVICE: &str = ". zklock kept the lock of an inner function until the outer commit, because an \
-    argument could contain the connection; if that function never uses it, write `until_commit = false`";
+/// The cure for a snapshot that can be older than an inner lock.
+#[cfg(feature = "sqlx")]
+pub(crate) const READ_COMMITTED_ADVICE: &str = "run the pool at READ COMMITTED (on MariaDB and MySQL, with `SET \
+    SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED` in its `after_connect`), or give the outer function \
+    `transactional(isolation = \"read committed\")`";
 
 /// Ends the message of an error that follows an inner commit. The advice before it concerns only the failed call.
 const INNER_COMMIT_REMARK: &str = ". This call is part of a transactional call of which some writes may have \
@@ -41,8 +44,13 @@ impl fmt::Display for Error {
             write!(f, "; {}", fault.advice())?;
         }
 
-        if self.is_about(Topic::Guess) {
-            f.write_str(GUESS_ADVICE)?;
+        #[cfg(feature = "sqlx")]
+        if self.is_about(Topic::OutdatedSnapshot) {
+            write!(
+                f,
+                ". Only a new transaction gets a newer snapshot, so give the outer function `retry = 3`. To avoid \
+                 this error, {READ_COMMITTED_ADVICE}"
+            )?;
         }
         if self.follows_commit() {
             f.write_str(INNER_COMMIT_REMARK)?;

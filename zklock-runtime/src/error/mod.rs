@@ -210,8 +210,7 @@ pub enum Error {
     /// call would invite a retry.
     ///
     /// On MariaDB and MySQL, a nested call also gets this error if the database rolls back the outer
-    /// transaction while the call waits for its lock, as after a deadlock, or because the body wrote from a
-    /// snapshot that is older than the lock. That error is retryable.
+    /// transaction while the call waits for its lock, as after a deadlock. That error is retryable.
     #[non_exhaustive]
     TransactionEnded {
         /// The path that was locked.

@@ -66,8 +66,9 @@ pub(crate) enum Topic {
     /// `Refused`: the program asks for the creator's ACL without credentials.
     #[cfg(feature = "zookeeper")]
     Acl,
-    /// A lock that zklock kept on a guess has caused the error.
-    Guess,
+    /// `Database`: the snapshot of the caller's transaction may be older than the lock.
+    #[cfg(feature = "sqlx")]
+    OutdatedSnapshot,
 }
 
 impl Outcome {
@@ -141,11 +142,6 @@ impl Error {
     pub(crate) fn with_period(self, period: Option<Duration>) -> Self {
         let has_period = period.is_some_and(|period| !period.is_zero());
         if has_period && matches!(self, Self::Busy { .. }) { self.about(Topic::Period) } else { self }
-    }
-
-    /// Makes the message name `until_commit = false`, if the lock at fault is kept on a guess.
-    pub(crate) fn with_guess(self, is_guessed: bool) -> Self {
-        if is_guessed { self.about(Topic::Guess) } else { self }
     }
 
     /// Sets the `rolled_back` field of an `Overrun` or `Lost` error. Other errors are returned

@@ -70,17 +70,15 @@ pub(crate) struct EnclosingLock {
     call: u64,
     /// Whether the transaction of that call keeps the lock for an inner call.
     is_kept: bool,
-    /// Whether the lock is kept only on a guess.
-    is_guessed: bool,
 }
 
 impl EnclosingLock {
     pub(crate) fn by_call(lock: &Hold, call: &Hold) -> Self {
-        Self { grant: lock.root_id(), call: call.id(), is_kept: false, is_guessed: false }
+        Self { grant: lock.root_id(), call: call.id(), is_kept: false }
     }
 
     pub(crate) fn by_transaction(lock: &Hold, call: &Hold) -> Self {
-        Self { is_kept: true, is_guessed: lock.is_kept_on_guess(), ..Self::by_call(lock, call) }
+        Self { is_kept: true, ..Self::by_call(lock, call) }
     }
 
     /// Returns `true` if a call inside the locks `enclosing` must wait for this lock. The calls of a
@@ -177,39 +175,36 @@ impl WaitGraph {
 
 impl Graph {
     fn enter(&mut self, store: &dyn Store, id: u64, waiting: Waiting) -> Result<(), Error> {
-        if let Some((cycle, is_guessed)) = self.cycle(store, &waiting.enclosing, &waiting.path) {
-            return Err(
-                Error::Deadlock { path: waiting.path, cycle, outcome: Outcome::PLAIN }.with_guess(is_guessed)
-            );
+        if let Some(cycle) = self.cycle(store, &waiting.enclosing, &waiting.path) {
+            return Err(Error::Deadlock { path: waiting.path, cycle, outcome: Outcome::PLAIN });
         }
         self.waiting.insert(id, waiting);
         Ok(())
     }
 
     /// Checks whether a call would deadlock by waiting for `path`, and returns the paths of the
-    /// cycle if so, and whether one of them is kept on a guess.
-    /// `enclosing` has the locks that the call already holds.
+    /// cycle if so. `enclosing` has the locks that the call already holds.
     fn cycle(
         &self,
         store: &dyn Store,
         enclosing: &[EnclosingLock],
         path: &LockPath,
-    ) -> Option<(Vec<LockPath>, bool)> {
+    ) -> Option<Vec<LockPath>> {
         if enclosing.is_empty() {
             return None;
         }
 
         // Each route has the locks of the call that waits for its last path.
-        let mut routes = vec![(vec![path.clone()], enclosing, false)];
+        let mut routes = vec![(vec![path.clone()], enclosing)];
         let mut seen = Vec::new();
-        while let Some((route, waiter, is_guessed)) = routes.pop() {
+        while let Some((route, waiter)) = routes.pop() {
             let on = |path| store.holder(path).or_else(|| self.holders.get(path).map(|(id, _)| *id));
             let Some(holder) = route.last().and_then(on) else { continue };
             let obstacle = |locks: &[EnclosingLock]| {
                 locks.iter().copied().find(|held| held.grant == holder && held.blocks(waiter))
             };
-            if let Some(held) = obstacle(enclosing) {
-                return Some((route, is_guessed || held.is_guessed));
+            if obstacle(enclosing).is_some() {
+                return Some(route);
             }
 
             // One holder can wait for several paths at once, for example with `join!`, so the
@@ -220,7 +215,7 @@ impl Graph {
                     seen.push((held.call, &next.path));
                     let mut longer = route.clone();
                     longer.push(next.path.clone());
-                    routes.push((longer, &next.enclosing, is_guessed || held.is_guessed));
+                    routes.push((longer, &next.enclosing));
                 }
             }
         }

@@ -11,24 +11,7 @@ use std::{
 };
 
 use super::{Hold, State, transactions::AttachedTransaction};
-use crate::{background::clock::Tick, error::LostReason, observe::log, path::LockPath};
-
-/// An outer call whose transaction keeps the lock of an inner call.
-#[derive(Clone)]
-pub(super) struct Keeper {
-    hold: Weak<Hold>,
-    certainty: Certainty,
-}
-
-/// How zklock knows that an inner call uses the transaction of an outer call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Certainty {
-    /// The type of one of the inner call's arguments looks as if it could contain the transaction's
-    /// connection. The lock is then kept *on a guess*.
-    Guessed,
-    /// The call has received the connection itself, or has declared `until_commit`.
-    Known,
-}
+use crate::{background::clock::Tick, error::LostReason, path::LockPath};
 
 /// The end of a kept lock, which the keeper reports to its caller.
 #[derive(Clone)]
@@ -36,14 +19,13 @@ pub(super) struct InnerLoss {
     reason: LostReason,
     pub(super) path: LockPath,
     pub(super) held: Duration,
-    pub(super) is_guessed: bool,
 }
 
 impl Hold {
     /// Gives the lock `inner` to this call's transaction. That lock, and any lock that it has
     /// re-entered, then stay taken until the transaction ends, even if their guards are dropped.
     #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
-    pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>, certainty: Certainty) {
+    pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>) {
         // Use the first transaction in the list. That transaction is this call's own, because inner
         // calls begin theirs later.
         let Some(AttachedTransaction { id, stop, .. }) = self.slot.lock().transactions().first().cloned()
@@ -53,16 +35,13 @@ impl Hold {
 
         for hold in std::iter::once(inner).chain(inner.outer()) {
             let mut slot = hold.slot.lock();
-            if let Some(open) = slot.work().transactions.iter_mut().find(|open| open.id == id) {
+            if slot.transactions().iter().any(|open| open.id == id) {
                 // This lock already stays taken for the transaction, either because the transaction
                 // runs under it or because it was added earlier.
-                if let Some(keeper) = &mut open.keeper {
-                    keeper.certainty = keeper.certainty.max(certainty);
-                }
                 continue;
             }
 
-            let keeper = Some(Keeper { hold: Arc::downgrade(self), certainty });
+            let keeper = Some(Arc::downgrade(self));
             slot.work().transactions.push(AttachedTransaction { id, stop: stop.clone(), keeper });
             drop(slot);
             self.slot.lock().work().joined.push((id, hold.clone()));
@@ -78,14 +57,12 @@ impl Hold {
     }
 
     /// Postpones the deadline to that of the keeper, after the inner call has returned. A `timeout`
-    /// that the inner call chose itself keeps running, unless the lock is kept on a guess.
+    /// that the inner call chose itself keeps running.
     pub(super) fn follow_outer_deadline(&self) {
-        let keepers = self.keepers();
-        let is_known = keepers.iter().any(|(_, certainty)| *certainty == Certainty::Known);
-        if is_known && self.life.load().has_written_timeout {
+        if self.life.load().has_written_timeout {
             return;
         }
-        for (keeper, _) in keepers {
+        for keeper in self.keepers() {
             // The keeper may belong to a `Locks` with another clock.
             let deadline = keeper.remaining().map_or(Tick::NEVER, |left| self.clock().now() + left);
             // `overrun` locks this same mutex, so a lock that has timed out is never revived. The
@@ -111,68 +88,40 @@ impl Hold {
         if reason != LostReason::Released {
             return reason;
         }
-        let end_of = |(keeper, _): (Arc<Self>, _)| match keeper.state() {
+        let end_of = |keeper: Arc<Self>| match keeper.state() {
             State::Ended(reason) => Some(reason),
             State::Held | State::Committing | State::Released => None,
         };
         self.keepers().into_iter().find_map(end_of).unwrap_or(reason)
     }
 
-    /// Returns `true` if this guard belongs to a transaction that keeps the lock only on a guess.
-    pub(crate) fn is_kept_on_guess(&self) -> bool {
-        let slot = self.root().slot.lock();
-        let certainty =
-            slot.transactions().iter().filter_map(|open| Some(open.keeper.as_ref()?.certainty)).max();
-        self.is_given_away() && certainty == Some(Certainty::Guessed)
-    }
-
     /// Returns `true` if this call wrote in an outer call's transaction, and that transaction is
     /// still running.
     pub(super) fn is_needed_outside(&self) -> bool {
-        self.keepers().iter().any(|(hold, _)| {
+        self.keepers().iter().any(|hold| {
             matches!(hold.state(), State::Held | State::Committing) && !hold.root().has_left_queue()
         })
     }
 
     /// Returns the locks of the keepers. Inspecting or dropping one of them may lock this hold's
     /// `slot` mutex, so this method unlocks the mutex first.
-    fn keepers(&self) -> Vec<(Arc<Self>, Certainty)> {
+    fn keepers(&self) -> Vec<Arc<Self>> {
         let slot = self.slot.lock();
-        let keepers = slot.transactions().iter().filter_map(|open| open.keeper.as_ref());
-        keepers.filter_map(|keeper| Some((keeper.hold.upgrade()?, keeper.certainty))).collect()
+        slot.transactions().iter().filter_map(|open| open.keeper.as_ref()?.upgrade()).collect()
     }
 
     /// Stops the bodies of the keepers, because this lock has ended and they can no longer commit.
     pub(super) fn stop_keepers(&self, reason: LostReason) {
-        for (keeper, certainty) in self.affected_keepers(reason) {
-            let is_guessed = certainty == Certainty::Guessed;
-            let loss = InnerLoss { reason, path: self.path.clone(), held: self.held_for(), is_guessed };
+        // `Locks::close` stops only its own bodies. The keeper finds that loss before it commits.
+        if matches!(reason, LostReason::Released | LostReason::Closed) {
+            return;
+        }
+
+        for keeper in self.keepers().into_iter().filter(|keeper| keeper.status().is_ok()) {
+            let loss = InnerLoss { reason, path: self.path.clone(), held: self.held_for() };
             keeper.slot.lock().work().inner_loss.get_or_insert_with(|| Box::new(loss));
             keeper.end(reason);
         }
-    }
-
-    /// Logs the remedy if the end of this lock fails a transaction that may not need the lock.
-    pub(super) fn warn_of_guess(&self, reason: LostReason) {
-        if self.affected_keepers(reason).iter().any(|(_, certainty)| *certainty == Certainty::Guessed) {
-            self.span().in_scope(|| {
-                log!(warn: function = self.function, path = %self.path, %reason,
-                    "an inner lock has ended, so the outer transaction cannot commit. zklock kept the lock \
-                    because an argument could contain the connection; if the function never uses that \
-                    connection, give it `until_commit = false`");
-            });
-        }
-    }
-
-    /// Returns the keepers that fail only because this lock has ended for `reason`.
-    fn affected_keepers(&self, reason: LostReason) -> Vec<(Arc<Self>, Certainty)> {
-        // `Locks::close` stops only its own bodies. The keeper finds that loss before it commits.
-        if matches!(reason, LostReason::Released | LostReason::Closed) {
-            return Vec::new();
-        }
-        let mut keepers = self.keepers();
-        keepers.retain(|(keeper, _)| keeper.status().is_ok());
-        keepers
     }
 
     /// If this keeper's lock ended for `reason` because one of its kept locks ended, describes that

@@ -43,6 +43,8 @@ use std::{
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+#[cfg(feature = "sqlx")]
+pub(crate) use self::transactions::Attached;
 pub(crate) use self::{
     at_least::MinimumPeriods,
     change::Change,
@@ -57,8 +59,6 @@ use self::{
     nesting::Parents,
     transactions::{AttachedTransaction, Work},
 };
-#[cfg(feature = "sqlx")]
-pub(crate) use self::{kept::Certainty, transactions::Attached};
 use crate::{
     background::clock::{Clock, Tick},
     error::LostReason,

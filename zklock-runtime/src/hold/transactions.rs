@@ -10,10 +10,7 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::{
-    Hold,
-    kept::{InnerLoss, Keeper},
-};
+use super::{Hold, kept::InnerLoss};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
@@ -74,7 +71,7 @@ pub(super) struct AttachedTransaction {
     pub(super) id: u64,
     pub(super) stop: Arc<dyn Stop>,
     /// The outer call that began the transaction, unless the transaction runs under this lock.
-    pub(super) keeper: Option<Keeper>,
+    pub(super) keeper: Option<Weak<Hold>>,
 }
 
 impl Hold {

@@ -5,7 +5,7 @@
 //! acquire the lock, `run` to poll the body while the lock is held, and `leave` to release the lock
 //! (G3, G5). Every error of zklock passes through `note_failure` before the function returns it.
 //! `transaction` adapts the steps of `call::transactional`, `once` builds idempotency keys,
-//! and `handed` deals with connections that are passed to the function as arguments.
+//! and `inner_lock` lets an enclosing transaction keep the lock.
 //!
 //! `command` has the items that the `zklock` command uses instead.
 
@@ -20,7 +20,7 @@ use std::{
 
 mod command;
 #[cfg(feature = "sqlx")]
-mod handed;
+mod inner_lock;
 mod job;
 #[cfg(feature = "sqlx")]
 mod once;
@@ -30,8 +30,6 @@ pub mod retry;
 mod transaction;
 #[cfg(feature = "sqlx")]
 pub mod until_commit;
-#[cfg(feature = "sqlx")]
-mod watched;
 
 pub use core;
 
@@ -41,10 +39,7 @@ pub use self::{
 };
 #[cfg(feature = "sqlx")]
 pub use self::{
-    handed::{
-        Argument, Fallback, Probe, Referent, Snapshot, Unwatched, keep_lock, keep_until_commit,
-        release_on_return, wait_for_writers,
-    },
+    inner_lock::keep_for_enclosing,
     once::{
         Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, equal, is_busy, once,
         once_all, path_of, paths_of, returns, same, with_keep, with_name, without_lock,
@@ -53,7 +48,6 @@ pub use self::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,
         enter_joining, enter_transaction, finish, open, param, request, via, via_unevaluated,
     },
-    watched::{NotWatched, Returning},
 };
 
 // The generated code knows these items by the names on the right.
@@ -62,8 +56,6 @@ pub use self::once::{
     ResultCodec as Answers, clone_locks as own_locks, store_result as note, stored_result as earlier,
 };
 
-#[cfg(feature = "sqlx")]
-use crate::call::transactional;
 #[cfg(feature = "sqlx")]
 pub use crate::observe::Refusal;
 pub use crate::{
@@ -77,6 +69,7 @@ pub use crate::{
     },
     handle::locks::Locks,
     kind::Kind,
+    options::Keeping,
     path::{
         IntoLockPath, Part,
         list::{PathList, Paths},
@@ -198,17 +191,21 @@ pub fn enter_as<'a>(
     locks: Option<&'a Locks>,
     paths: Result<impl Into<Paths>, Error>,
 ) -> Enter<'a> {
-    Enter(Entering::Unstarted { kind, spec, locks, paths: paths.map(Into::into), until_commit: None })
+    Enter(Entering::Unstarted {
+        kind,
+        spec,
+        locks,
+        paths: paths.map(Into::into),
+        keeping: Keeping::ByDefault,
+    })
 }
 
-/// Marks a call that has not started as one with a bare `until_commit`.
-pub fn enter_kept(enter: Enter<'_>) -> Enter<'_> {
-    enter.with_until_commit(true)
-}
-
-/// Marks a call that has not started as one with `until_commit = false`.
-pub fn enter_not_kept(enter: Enter<'_>) -> Enter<'_> {
-    enter.with_until_commit(false)
+/// Says whether an enclosing transaction keeps the lock of a call that has not started.
+pub fn enter_keeping(mut enter: Enter<'_>, declared: Keeping) -> Enter<'_> {
+    if let Entering::Unstarted { keeping, .. } = &mut enter.0 {
+        *keeping = declared;
+    }
+    enter
 }
 
 /// A future that acquires the lock for an annotated function.
@@ -224,28 +221,17 @@ enum Entering<'a> {
         spec: &'a Spec,
         locks: Option<&'a Locks>,
         paths: Result<Paths, Error>,
-        /// The attribute's `until_commit` option.
-        until_commit: Option<bool>,
+        keeping: Keeping,
     },
-    /// The second field has the template if the call must be checked for mixed use.
-    Waiting(BoxFuture<'static, Result<Guard, Error>>, Option<&'static str>),
-    /// The call may have to ask for its lock again before its body starts, or is releasing a refused lock.
+    Waiting(BoxFuture<'static, Result<Guard, Error>>, &'a Spec, Keeping),
+    /// The call has its lock, which an enclosing transaction must check and keep, or which has been refused.
     #[cfg(feature = "sqlx")]
     Boxed(BoxFuture<'static, Result<Call, Error>>),
     Done,
 }
 
 impl Enter<'_> {
-    fn with_until_commit(mut self, value: bool) -> Self {
-        if let Entering::Unstarted { until_commit, .. } = &mut self.0 {
-            *until_commit = Some(value);
-        }
-        self
-    }
-
-    /// Returns `call`, unless it could overlap with the transaction of an `until_commit` call on `template`.
-    ///
-    /// This check follows the grant, because the first such call may have been the previous holder.
+    /// Returns `call`, or goes on with what must precede its body.
     #[cfg_attr(
         not(feature = "sqlx"),
         expect(unused, reason = "there is no `until_commit` without a database")
@@ -253,17 +239,18 @@ impl Enter<'_> {
     fn admit(
         mut self: Pin<&mut Self>,
         call: Call,
-        template: Option<&str>,
+        spec: &Spec,
+        keeping: Keeping,
         context: &mut Context<'_>,
     ) -> Poll<Result<Call, Error>> {
         #[cfg(feature = "sqlx")]
-        if let Err(error) = call.guard.locks().mixed_use().check(call.guard.hold(), template)
-            // An enclosing transaction keeps the lock, and `open_writers` checks the call instead.
-            && call.frame.find_transaction(|_, _| Some(())).is_none()
-        {
-            self.0 = Entering::Boxed(Box::pin(async move { Err(end(call, error).await) }));
-            return self.poll(context);
-        }
+        let call = match inner_lock::admit(call, keeping, spec.template) {
+            std::ops::ControlFlow::Continue(call) => call,
+            std::ops::ControlFlow::Break(rest) => {
+                self.0 = Entering::Boxed(rest);
+                return self.poll(context);
+            }
+        };
         Poll::Ready(Ok(call))
     }
 }
@@ -272,23 +259,16 @@ impl Future for Enter<'_> {
     type Output = Result<Call, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let (mut waits, template) = match mem::replace(&mut self.0, Entering::Done) {
-            Entering::Unstarted { kind, spec, locks, paths, until_commit } => {
-                let request = spec.request(kind, locks, paths)?;
-
-                #[cfg(feature = "sqlx")]
-                if transactional::borrow::may_wait_for_writers(&request, until_commit == Some(true)) {
-                    self.0 = Entering::Boxed(Box::pin(transactional::acquire(request, Via::Join)));
-                    return self.poll(context);
-                }
-
-                let template = spec.template.filter(|_| until_commit != Some(false));
-                match request.start(Via::Queue) {
-                    Acquiring::Ready(guard) => return self.admit(Call::new(guard?, true), template, context),
-                    Acquiring::Pending(waits) => (waits, template),
+        let (mut waits, spec, keeping) = match mem::replace(&mut self.0, Entering::Done) {
+            Entering::Unstarted { kind, spec, locks, paths, keeping } => {
+                match spec.request(kind, locks, paths)?.start(Via::Queue) {
+                    Acquiring::Ready(guard) => {
+                        return self.admit(Call::new(guard?, true), spec, keeping, context);
+                    }
+                    Acquiring::Pending(waits) => (waits, spec, keeping),
                 }
             }
-            Entering::Waiting(waits, template) => (waits, template),
+            Entering::Waiting(waits, spec, keeping) => (waits, spec, keeping),
             #[cfg(feature = "sqlx")]
             Entering::Boxed(mut call) => {
                 let result = call.as_mut().poll(context);
@@ -301,10 +281,10 @@ impl Future for Enter<'_> {
         };
 
         let Poll::Ready(guard) = waits.as_mut().poll(context) else {
-            self.0 = Entering::Waiting(waits, template);
+            self.0 = Entering::Waiting(waits, spec, keeping);
             return Poll::Pending;
         };
-        self.admit(Call::new(guard?, false), template, context)
+        self.admit(Call::new(guard?, false), spec, keeping, context)
     }
 }
 

@@ -4,7 +4,7 @@
 //!
 //! - `dialect` has the SQL and the error codes of each database.
 //! - `body` lends the connection to the body.
-//! - `stale_reads` detects reads from a snapshot that is older than an inner lock.
+//! - `inner_locks` checks the fence rows of the locks that a transaction keeps for its inner calls.
 //! - `tx` has [`Tx`] itself, which hides the difference between the next two parts.
 //! - `joined` runs a call in a savepoint of a transaction that its caller has begun.
 //! - `own` takes a call's own transaction from BEGIN to its outcome.
@@ -28,6 +28,7 @@ mod driver;
 mod errors;
 pub(crate) mod fence;
 mod fence_row;
+mod inner_locks;
 pub(crate) mod joined;
 pub(crate) mod limits;
 mod once;
@@ -36,7 +37,6 @@ pub(crate) mod own;
 mod patience;
 pub(crate) mod pool;
 mod spec;
-mod stale_reads;
 #[cfg(test)]
 mod tests;
 mod tx;
@@ -48,7 +48,7 @@ pub(crate) use self::{
     driver::{Conflict, DialectName, EarlyEnd, connection_id, records::Record},
     errors::{Impossible, after_rollback, ended, failed, interrupted, not_committed, not_stored},
     fence::{adopt, clean_up, row_check::RowStatus, row_wait::RowWait},
-    fence_row::Row,
+    inner_locks::{advance_kept_rows, check_unnamed},
     joined::{
         JoinStart, OuterOwner,
         conflict::AfterConflict,
@@ -72,7 +72,6 @@ pub(crate) use self::{
         state::pool_id,
         test_transaction::{OuterConnection, WeakTestTransaction},
     },
-    stale_reads::Detector,
 };
 pub use self::{
     body::{

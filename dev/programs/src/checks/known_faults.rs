@@ -5,14 +5,6 @@
 
 use crate::history::{History, ScopeId};
 
-/// A call in the application's transaction can leave `profiling` on if it is dropped, because `Drop` cannot safely
-/// send a statement. So can a call that loses its lock while a reply is late. That costs the server some time, and
-/// affects no data.
-pub(crate) fn may_leave_setting(history: &History, setting: &str) -> bool {
-    // MariaDB shows the setting as a word, and MySQL as a number.
-    matches!(setting, "profiling=ON" | "profiling=1") && history.unfinished_calls_of_application > 0
-}
-
 /// A call passes on the retryable error of an inner call, although its own body has written to a non-transactional
 /// table. Only the reply to ROLLBACK reveals that write, and a call in the application's transaction never gets it.
 /// After a broken connection, zklock looks for such a table instead, but that search can be cut or time out too.

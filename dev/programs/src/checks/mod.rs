@@ -4,7 +4,7 @@
 //! `holders` checks exclusion. The [lane](crate::lane) checks the rules that need the servers.
 
 mod holders;
-pub(crate) mod known_faults;
+mod known_faults;
 mod outcomes;
 mod repeats;
 #[cfg(test)]

@@ -35,6 +35,8 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
         (has_early_end && kind == "config" && message.contains("is in no transaction"))
             // The calls of a round share their keys, whichever paths they lock.
             || (kind == "key reused" && message.contains("under another path"))
+            // guides/nested-locks.md: "A lock that names no connection needs READ COMMITTED."
+ || (history.may_refuse_unnamed_lock && kind == "config" && message.contains("above READ COMMITTED"))
             || known_faults::may_refuse_requires_new(history, kind, message)
     };
     let unexpected =
@@ -52,10 +54,10 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
         *other == account && (transaction.has_slow_commit || transaction.outcome == Outcome::Unknown)
     });
 
-    // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Such a commit comes before the check for
-    // stale reads, so its payments may rest on an old snapshot.
+    // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Such a commit frees a transaction
+    // lock, and precedes the write to the fence row of a kept lock.
     let payments = || facts.rows.iter().filter(|(_, other)| *other == Some(account));
-    let has_unchecked_payment =
+    let has_committed_early =
         payments().any(|(tag, _)| history.transaction_of(history.effects[*tag].scope).early_commit.is_some());
 
     // reference/limits.md: if "A path also has holders without a fence, such as plain guards, `unfenced` calls or
@@ -68,13 +70,7 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
                 || (transaction.may_have_unknown_outcome() && history.cuts > 0)
         });
 
-    // reference/nested-failures.md: if "On MariaDB or MySQL, a `requires_new` call re-enters a shared or unfenced
-    // inner lock", "The fence row no longer reveals the stale reads of the outer transaction, or those of the next
-    // holder."
-    let may_have_read_stale_data = history.accounts_with_hidden_stale_reads.contains(&account);
-
-    let is_excused =
-        may_have_committed_late || has_unchecked_payment || may_have_overtaken || may_have_read_stale_data;
+    let is_excused = may_have_committed_late || has_committed_early || may_have_overtaken;
     let rows = payments().count();
     let balance = facts.balances.get(&account).copied().unwrap_or(0);
     (rows != balance && !is_excused).then(|| {

@@ -12,7 +12,7 @@ pub(super) fn row_of(call: &Call) -> Vec<&'static str> {
         Form::RequiresNew => Some("requires_new"),
         Form::Joined => Some("joined"),
         Form::UntilCommit => Some("until_commit"),
-        Form::BareUntilCommit => Some("bare"),
+        Form::Unnamed => Some("unnamed"),
         Form::Plain => Some("plain"),
         Form::Begin | Form::Savepoint => None,
     };
@@ -132,8 +132,8 @@ macro_rules! translate {
     (until_commit ($driver:ident $connection:ident) [] [$($outer:tt)*] $name:tt) => {
         define!((tx: &mut $connection), Some(Connection::$driver(tx)), [$driver], $name, $($outer)* until_commit = tx)
     };
-    (bare ($driver:ident $connection:ident) [] [$($outer:tt)*] []) => {
-        define!((tx: &mut $connection), Some(Connection::$driver(tx)), [$driver], [], $($outer)* until_commit)
+    (unnamed ($driver:ident $connection:ident) [] [$($outer:tt)*] []) => {
+        define!((tx: Hidden<'_, $connection>), Some(Connection::$driver(tx)), [$driver], [], $($outer)*)
     };
     (plain () [] [$($outer:tt)*] []) => {
         define!((), None, [], [], $($outer)* until_commit = false)

@@ -53,17 +53,8 @@ pub(super) async fn run(
     context.log(&format!("calls {call}"));
     running.context.note_call(call);
 
-    let counts = usize::from(context.position.owner == Some(Owner::Application) && call.form.keeps_lock());
-    context.stage.history.borrow_mut().unfinished_calls_of_application += counts;
-    let finished_call = async {
-        let result = running.start(connection.as_mut().map(Connection::reborrow)).await;
-        let error = result.as_ref().err().and_then(anyhow::Error::downcast_ref);
-        if !matches!(error, Some(Error::Overrun { .. } | Error::Lost { .. })) {
-            context.stage.history.borrow_mut().unfinished_calls_of_application -= counts;
-        }
-        result
-    };
-    let result = unless_cancelled(call.cancel, finished_call).await;
+    let result =
+        unless_cancelled(call.cancel, running.start(connection.as_mut().map(Connection::reborrow))).await;
     running.record(&result);
 
     let Err(error) = result else {

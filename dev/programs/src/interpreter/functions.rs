@@ -5,11 +5,6 @@
 //! Each entry of the table below stands for all the ways to pick one alternative from each of its lines, and an
 //! alternative may be empty. [`attribute`](super::attribute) turns each such row of words into a function.
 
-#![allow(
-    deprecated,
-    reason = "a bare `until_commit` warns, but gets only transactions that zklock has begun"
-)]
-
 use std::sync::LazyLock;
 
 use anyhow::Result;
@@ -39,11 +34,11 @@ functions! {
         }
         {
             (until_commit)
-            (| unfair | write)
+            (| unfair | write | read | permit)
             (| once)
         }
         {
-            (bare)
+            (unnamed)
             (| unfair | write | read | permit)
         }
         {
@@ -73,6 +68,9 @@ pub(crate) struct Function {
     pub(crate) row: &'static [&'static str],
     start: for<'a> fn(&'a Running, Option<Connection<'a>>) -> Started<'a>,
 }
+
+/// Hides a connection from the attribute, as a struct around it would.
+type Hidden<'a, C> = &'a mut C;
 
 type Started<'a> = LocalBoxFuture<'a, Result<Reply>>;
 

@@ -332,6 +332,7 @@ impl Context {
         let mut inner = self.clone();
         let Hold { account, root, .. } = self.stage.history.borrow().holds[*hold];
         inner.roots.entry(account).or_insert(root);
+        inner.position.held_unchecked.push(account);
         guard.run(inner.run(steps, connection)).await?
     }
 
@@ -342,20 +343,9 @@ impl Context {
         let mut paths = self.program.paths.borrow_mut();
         if call.is_fenced() {
             paths.fenced.extend(&call.paths);
-        } else if let Some(scope) = self.scope.filter(|_| call.form.keeps_lock()) {
-            let transaction = history.scopes[scope].transaction;
-            paths.kept_without_fence.extend(call.paths.iter().map(|account| (*account, transaction)));
         }
-
-        if self.stage.setup.dialect() == Dialect::MySql && !self.position.reads_latest_commits() {
-            let enclosing: Vec<_> =
-                self.scope.into_iter().flat_map(|scope| history.enclosing(scope)).collect();
-            let kept = &self.outer.paths.kept_without_fence;
-            let is_kept =
-                |account: &&Account| enclosing.iter().any(|scope| kept.contains(&(**account, *scope)));
-            let reentered = call.paths.iter().filter(is_kept);
-            history.accounts_with_hidden_stale_reads.extend(reentered);
-        }
+        history.may_refuse_unnamed_lock |=
+            call.form == Form::Unnamed && !self.position.reads_latest_commits();
 
         let has_unfenced_path = call.paths.iter().any(|account| self.unfenced_paths.contains(account));
         if call.form == Form::RequiresNew && call.is_fenced() && has_unfenced_path {

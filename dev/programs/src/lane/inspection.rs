@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::time::timeout;
 
 use super::{Lane, eventually};
-use crate::checks::{Rule, Violation, check, known_faults};
+use crate::checks::{Rule, Violation, check};
 use crate::database::Pool;
 use crate::history::Facts;
 use crate::interpreter::Stage;
@@ -66,7 +66,7 @@ pub(super) async fn check_connections(lane: &Lane, stage: &Stage, pool: &Pool) -
                 Some("a transaction that sqlx counts as open".to_owned())
             }
             Ok(current) if current == lane.clean_state => continue,
-            Ok(current) => describe_changes(stage, &current.concat(), &lane.clean_state.concat()),
+            Ok(current) => describe_changes(&current.concat(), &lane.clean_state.concat()),
             Err(error) if lane.servers.setup.dialect() == Dialect::Sqlite => Some(error.to_string()),
             // The proxy or zklock has ended this connection, which the pool would notice too.
             Err(_) => None,
@@ -80,12 +80,9 @@ pub(super) async fn check_connections(lane: &Lane, stage: &Stage, pool: &Pool) -
     Ok(found)
 }
 
-/// Lists the words of the form `name=value` in which `state` differs from `clean`, apart from known faults.
-fn describe_changes(stage: &Stage, current: &str, clean: &str) -> Option<String> {
-    let is_accepted = |word: &str| {
-        clean.split(' ').any(|other| other == word)
-            || known_faults::may_leave_setting(&stage.history.borrow(), word)
-    };
+/// Lists the words of the form `name=value` in which `state` differs from `clean`.
+fn describe_changes(current: &str, clean: &str) -> Option<String> {
+    let is_accepted = |word: &str| clean.split(' ').any(|other| other == word);
     let changed: Vec<_> = current.split(' ').filter(|word| !is_accepted(word)).collect();
     (current.is_empty() || !changed.is_empty()).then(|| format!("the state {changed:?}"))
 }

@@ -104,6 +104,6 @@ async fn an_unclean_connection_is_found_on_postgres() {
 
 #[tokio::test]
 async fn an_unclean_connection_is_found_on_mariadb() {
-    let statements = ["BEGIN", "SET autocommit = 0", "SET profiling = 1", "DO GET_LOCK('left', 0)"];
+    let statements = ["BEGIN", "SET autocommit = 0", "DO GET_LOCK('left', 0)"];
     each_statement_leaves_an_unclean_connection("mariadb-myisam", &statements).await;
 }

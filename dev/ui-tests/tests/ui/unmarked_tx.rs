@@ -1,5 +1,4 @@
-//! These cases are only warnings, because the connection may have no open transaction.
-#![deny(deprecated)]
+//! A function that takes a connection must say how long its lock lasts.
 use zklock::{
     Error,
     sqlx::{Acquire, PgConnection, PgExecutor, Postgres, Transaction},
@@ -28,8 +27,7 @@ async fn joined(outer: &mut PgConnection, id: i64, #[tx] tx: &mut PgConnection) 
     Ok(())
 }
 
-#[allow(deprecated)]
-#[zk_lock(path = "/accounts/{id}")]
+#[zk_lock(path = "/accounts/{id}", until_commit = false)]
 async fn meant(connection: &mut PgConnection, id: i64) -> Result<(), Error> {
     let _ = connection;
     Ok(())
@@ -53,6 +51,12 @@ where
 #[zk_lock(path = "/accounts/{id}", transactional(requires_new))]
 async fn beside(outer: &mut PgConnection, id: i64, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
     let _ = (outer, tx);
+    Ok(())
+}
+
+#[zk_lock(path = "/accounts/{id}", until_commit)]
+async fn bare(tx: &mut PgConnection, id: i64) -> Result<(), Error> {
+    let _ = tx;
     Ok(())
 }
 

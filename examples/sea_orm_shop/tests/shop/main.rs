@@ -40,7 +40,7 @@ on_every_database!(
     savepoints::g12_an_ended_transaction_is_reported,
     joining::sea_orm_and_sqlx_calls_join_each_other,
     joining::g04_a_lock_is_kept_until_the_outer_commit,
-    spellings::g04_a_lock_is_kept_if_a_statement_ran_under_it,
+    spellings::g04_inner_locks_are_kept,
     spellings::g01_concurrent_calls_never_share_a_kept_lock,
     spellings::pool_accepts_the_types_of_sea_orm,
 );

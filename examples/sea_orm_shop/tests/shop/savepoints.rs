@@ -11,7 +11,7 @@ use zklock::{Error, SeaOrmTx, zk_lock};
 use crate::support::{Tested, declined, ids, insert, insert_sql};
 
 /// Runs `body` in a transactional call.
-#[zk_lock(path = "/savepoints", timeout = "60s", transactional)]
+#[zk_lock(path = "/savepoints", timeout = "60s", transactional(isolation = "read committed"))]
 pub(crate) async fn call<DB: Tested>(
     _: &Shop<DB>,
     body: impl AsyncFnOnce(&mut SeaOrmTx<'_, DB>) -> Result<(), DbErr>,

@@ -1,4 +1,4 @@
-//! The check for stale reads on MariaDB, in a locked function that receives its caller's `SeaOrmTx`.
+//! The check for an old snapshot on MariaDB, in a locked function that joins its caller's `SeaOrmTx`.
 
 use std::sync::Arc;
 
@@ -15,8 +15,7 @@ async fn g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update() 
 
     let error = Box::pin(refund(&shop, true)).await.unwrap_err();
     let cause = Error::from_db_err(&error);
-    // With `innodb_snapshot_isolation`, the server itself refuses the body's UPDATE and ends the transaction.
-    let is_refused = matches!(cause, Some(Error::NotCommitted { .. } | Error::TransactionEnded { .. }));
+    let is_refused = matches!(cause, Some(Error::Database { .. }));
     assert!(is_refused && cause.is_some_and(Error::is_retryable), "{error}");
     assert_eq!(shop.balance(1).await, Ok(700));
 
@@ -44,8 +43,12 @@ async fn refund(
 }
 
 /// Reads the balance of account 1 with a plain SELECT, and writes it back with 5 cents more.
-#[zk_lock(path = "/accounts/1", timeout = "60s", locks = shop.locks)]
-async fn credit(shop: &Shop<MySql>, db: &SeaOrmTx<'_, MySql>) -> Result<(), DbErr> {
+#[zk_lock(path = "/accounts/1", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
+async fn credit(
+    shop: &Shop<MySql>,
+    outer: &mut SeaOrmTx<'_, MySql>,
+    #[tx] db: &SeaOrmTx<'_, MySql>,
+) -> Result<(), DbErr> {
     let balance = account::Entity::find_by_id(1_i64).one(db).await?.unwrap().balance;
     account::ActiveModel { id: Set(1), balance: Set(balance + 5) }.update(db).await?;
     Ok(())

@@ -1,7 +1,5 @@
 //! The ways in which a SeaORM program names its connections.
 
-#![allow(deprecated, reason = "the compiler warns that the connection may be a `DatabaseTransaction`")]
-
 use std::{
     marker::PhantomData,
     sync::{
@@ -33,12 +31,12 @@ async fn through_closure(id: i64, work: &impl AsyncFn(i64) -> Result<(), DbErr>)
     work(id).await
 }
 
-#[zk_lock(path = "/unused", timeout = "60s")]
+#[zk_lock(path = "/unused", timeout = "60s", until_commit = false)]
 async fn without_statement(db: &impl ConnectionTrait) -> Result<bool, DbErr> {
     Ok(db.support_returning())
 }
 
-pub(crate) async fn g04_a_lock_is_kept_if_a_statement_ran_under_it<DB: Tested>(shop: &Shop<DB>) {
+pub(crate) async fn g04_inner_locks_are_kept<DB: Tested>(shop: &Shop<DB>) {
     let called = call(shop, async |db| {
         let db = &*db;
         Accounts::open(1, db).await?;
@@ -60,7 +58,7 @@ pub(crate) async fn g04_a_lock_is_kept_if_a_statement_ran_under_it<DB: Tested>(s
     drop(shop.locks.all((1..=4).map(|id| format!("/accounts/{id}"))).acquire().await.unwrap());
 }
 
-#[zk_lock(path = "/stock", timeout = "60s")]
+#[zk_lock(path = "/stock", timeout = "60s", until_commit = db)]
 async fn reserve(
     id: i64,
     yields_first: bool,

@@ -1,16 +1,13 @@
-//! Warns about the parameters of a `blocking` function that look like connections.
+//! Finds the parameters of a `blocking` function that look like connections.
 //!
 //! Synchronous programs often hide a connection behind an alias, so this check accepts more names than the one
-//! for async functions. It also matches correct programs, so `deny(warnings)` does not make it an error.
+//! for async functions.
 
 use quote::ToTokens;
-use syn::{FnArg, Signature, Type, spanned::Spanned};
+use syn::{Signature, Type};
 
-use super::{EARLY_RELEASE, has_bound, hides_connection, is_connection, name, optional};
-use crate::{
-    errors::Warning,
-    syntax::{is_mutable, mentions, ungrouped},
-};
+use super::{has_bound, hides_connection, is_connection, optional};
+use crate::syntax::{is_mutable, mentions, ungrouped};
 
 /// The traits of diesel, `diesel_migrations` and postgres that accept a connection.
 const TRAITS: [&str; 6] = [
@@ -22,21 +19,11 @@ const TRAITS: [&str; 6] = [
     "SimpleConnection",
 ];
 
-/// Returns a warning for each parameter through which a caller may pass an open transaction.
-pub(crate) fn warnings(sig: &Signature) -> impl Iterator<Item = Warning> {
-    sig.inputs.iter().filter_map(|input| {
-        let FnArg::Typed(param) = input else { return None };
-        let name = name(param).filter(|name| may_be_connection(name, &param.ty, sig))?;
-        Some(Warning {
-            name: EARLY_RELEASE,
-            span: param.ty.span(),
-            message: message(&name),
-            is_deniable: false,
-        })
-    })
-}
+/// The advice for a parameter that [`may_be_connection`].
+pub(super) const HINT: &str = ". A `blocking` function cannot join. For `until_commit`, take diesel's `&mut \
+    PgConnection` and enable zklock's feature `diesel-2`; otherwise lock the function that commits";
 
-fn may_be_connection(name: &str, ty: &Type, sig: &Signature) -> bool {
+pub(super) fn may_be_connection(name: &str, ty: &Type, sig: &Signature) -> bool {
     let Type::Reference(reference) = ungrouped(optional(ty).unwrap_or(ty)) else {
         return hides_connection(ty, sig);
     };
@@ -55,21 +42,14 @@ fn may_be_connection(name: &str, ty: &Type, sig: &Signature) -> bool {
     (is_transaction || has_such_name || has_such_trait) && !has("redis")
 }
 
-fn message(name: &str) -> String {
-    format!(
-        "if `{name}` is inside a transaction, that transaction commits after the lock is released, which loses \
-         updates. For diesel on PostgreSQL, take a `&mut PgConnection`, enable zklock's feature `diesel-2` and \
-         write `until_commit = {name}`; otherwise lock the function that commits. If callers never pass an open \
-         transaction, write `until_commit = false`"
-    )
-}
-
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_usual_spellings_of_a_connection_get_a_warning() {
-        let warns =
-            |param: &str| super::warnings(&syn::parse_str(&format!("fn pay({param})")).unwrap()).count() == 1;
+    fn the_usual_spellings_of_a_connection_are_recognized() {
+        let is_found = |param: &str| {
+            let (name, ty) = param.split_once(": ").unwrap();
+            super::may_be_connection(name, &syn::parse_str(ty).unwrap(), &syn::parse_quote!(fn pay()))
+        };
         for param in [
             "db: &mut diesel::PgConnection",
             "db: &mut PooledConnection<M>",
@@ -83,7 +63,7 @@ mod tests {
             "tx: &Transaction",
             "conn: &mut Db",
         ] {
-            assert!(warns(param), "{param}");
+            assert!(is_found(param), "{param}");
         }
         for param in [
             "db: &Pool<ConnectionManager<PgConnection>>",
@@ -91,7 +71,7 @@ mod tests {
             "conn: &mut redis::Connection",
             "tx: &Sender<u8>",
         ] {
-            assert!(!warns(param), "{param}");
+            assert!(!is_found(param), "{param}");
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Diagnoses parameters that look like connections or transactions but have no `#[tx]`.
+//! Diagnoses parameters that look like connections or transactions but have no `#[tx]` or `until_commit`.
 
-pub(crate) mod blocking;
+mod blocking;
 
-use proc_macro2::Span;
+use proc_macro2::Ident;
 use quote::ToTokens;
 use syn::{
     FnArg, GenericArgument, Pat, PatType, PathArguments, Signature, Type, TypeParamBound, WherePredicate,
-    parse_quote, spanned::Spanned,
+    parse_quote,
 };
 
 use crate::{
-    errors::{Errors, Warning},
+    errors::Errors,
     parse::{
         args::Args,
         sea_orm::{ORM_TRAITS, ORM_TX},
@@ -32,12 +32,8 @@ const CONNECTIONS: [&str; 7] = [
 /// The sqlx traits that accept either a connection or a pool.
 const EXECUTORS: [&str; 5] = ["Acquire", "Executor", "PgExecutor", "MySqlExecutor", "SqliteExecutor"];
 
-/// Whether SeaORM's types are diagnosed. A program without the feature `sea-orm` cannot follow the
-/// advice, and a new warning would break its build under `-D warnings`.
+/// Whether SeaORM's types are diagnosed. A program without the feature `sea-orm` cannot follow the advice.
 const CHECKS_ORM: bool = cfg!(any(test, feature = "sea-orm"));
-
-/// The name under which the compiler shows the warnings of this module.
-const EARLY_RELEASE: &str = "lock_may_be_free_before_the_commit";
 
 /// Reports a `transactional` function whose connection parameter lacks `#[tx]`.
 ///
@@ -76,74 +72,88 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
     }
 }
 
-/// Returns a warning for each connection parameter whose transaction the function does not join.
-///
-/// If `#[zk_lock]` began that transaction, the runtime keeps the lock until the transaction ends.
-/// The runtime cannot track any other transaction, so the caller may commit it after the lock is
-/// released.
-pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> impl Iterator<Item = Warning> {
-    sig.inputs.iter().filter_map(move |input| {
+/// A parameter through which a caller may pass an open transaction that the function does not join.
+pub(super) struct Connection<'a> {
+    name: String,
+    ty: &'a Type,
+    /// What `until_commit` needs for this type, as the end of an error message.
+    hint: &'static str,
+}
+
+pub(super) fn connections<'a>(
+    sig: &'a Signature,
+    args: &Args,
+    is_joined: impl Fn(&str) -> bool,
+) -> Vec<Connection<'a>> {
+    let connection = |input: &'a FnArg| {
         let FnArg::Typed(param) = input else { return None };
         let name = name(param).filter(|name| !is_joined(name))?;
-        let option = format!("write `until_commit = {name}`");
-        let advice = advice(&param.ty, &option, sig);
-        let is_deniable = advice.is_some();
-        let (span, advice) = advice.or_else(|| advice_for_other_library(&param.ty, &option, sig))?;
-        let message = format!(
-            "a transaction on `{name}` that `#[zk_lock]` did not begin may commit after the lock is released; \
-             {advice}. If callers never pass such a transaction, add `#[allow(deprecated)]` to the function"
-        );
-        Some(Warning { name: EARLY_RELEASE, span, message, is_deniable })
-    })
-}
 
-/// Returns how to keep the lock until the commit, if `ty` can have a transaction of sqlx or SeaORM.
-fn advice(ty: &Type, option: &str, sig: &Signature) -> Option<(Span, String)> {
-    if let Some(connection) = mutable_referent(ty).filter(|ty| is_connection(ty)) {
-        return Some((
-            connection.span(),
-            format!("{option}, which needs a feature of zklock unless you use sqlx 0.9"),
-        ));
-    }
-
-    let advice = if CHECKS_ORM && hides_orm_connection(ty, sig) {
-        format!(
-            "on PostgreSQL, take a `&DatabaseTransaction` and {option}. Otherwise take a `&SeaOrmTx`, which keeps \
-             the lock until the calling `transactional` function commits"
-        )
-    } else if hides_connection(ty, sig) {
-        format!("change the parameter to a `&mut` connection, and {option}")
-    } else {
-        return None;
+        let hint = if args.blocking.is_some() {
+            blocking::may_be_connection(&name, &param.ty, sig).then_some(blocking::HINT)
+        } else if is_orm_tx(&param.ty) {
+            // Only a `transactional` call has a `SeaOrmTx`, and it keeps the lock of a function without a transaction.
+            args.transactional.is_some().then_some("")
+        } else {
+            hint(&param.ty, sig)
+        };
+        Some(Connection { name, ty: &param.ty, hint: hint? })
     };
-
-    Some((ty.span(), advice))
+    sig.inputs.iter().filter_map(connection).collect()
 }
 
-/// Does the same as [`advice`] for diesel-async and tokio-postgres.
-fn advice_for_other_library(ty: &Type, option: &str, sig: &Signature) -> Option<(Span, String)> {
+/// Reports the `connections` of a function without `until_commit`. The caller may commit after the lock is released.
+pub(super) fn report_undeclared(connections: &[Connection<'_>], errors: &mut Errors) {
+    for Connection { name, ty, hint } in connections {
+        let message = format!(
+            "`{name}` may be in a transaction that commits after this function returns, so say how long the lock \
+             lasts. Write `until_commit = {name}` to keep it until that commit, `transactional(pool = {name})` to \
+             also run the body in a savepoint, or `until_commit = false` to release it on return{hint}"
+        );
+        errors.at(ty, message);
+    }
+}
+
+/// Returns the [hint](Connection::hint) for `ty`, if that type can have a transaction.
+fn hint(ty: &Type, sig: &Signature) -> Option<&'static str> {
     let referent = if let Type::Reference(reference) = ungrouped(ty) { &reference.elem } else { ty };
     // The lifetime tells the transaction of a database library from an application's own `Transaction`.
     let is_transaction = is_named(referent, "Transaction") && mentions(referent.to_token_stream(), "'");
 
-    let advice = if is_named(referent, "AsyncPgConnection") || has_bound(referent, sig, &["AsyncConnection"])
-    {
-        format!(
-            "take a `&mut AsyncPgConnection`, enable zklock's feature `diesel-async-0_9` or `diesel-async-0_10`, and {option}"
-        )
+    Some(if mutable_referent(ty).is_some_and(is_connection) {
+        ""
+    } else if CHECKS_ORM && is_named(referent, "DatabaseTransaction") {
+        ". For this type, `until_commit` needs PostgreSQL, and `pool` needs a `&mut SeaOrmTx` instead"
+    } else if (CHECKS_ORM && hides_orm_connection(ty, sig)) || hides_connection(ty, sig) {
+        ". For this type, `until_commit` works only inside a `transactional` call, and `pool` needs a `&mut` connection \
+         instead"
+    } else if is_named(referent, "AsyncPgConnection") || has_bound(referent, sig, &["AsyncConnection"]) {
+        ". For `until_commit`, take a `&mut AsyncPgConnection`, and enable zklock's feature `diesel-async-0_9` or \
+         `diesel-async-0_10`"
     } else if is_named(referent, "AsyncMysqlConnection") {
-        "`until_commit` supports diesel-async only on PostgreSQL, so lock the function that commits"
-            .to_owned()
+        ". zklock supports diesel-async only on PostgreSQL, so lock the function that commits"
     } else if (is_transaction && referent != ty) || has_bound(referent, sig, &["GenericClient"]) {
-        format!(
-            "take a `&Transaction`, enable zklock's feature `tokio-postgres-0_7` or `deadpool-postgres-0_15`, and \
-             {option}"
-        )
+        ". For `until_commit`, take a `&Transaction`, and enable zklock's feature `tokio-postgres-0_7` or \
+         `deadpool-postgres-0_15`"
     } else {
         return None;
-    };
+    })
+}
 
-    Some((ty.span(), advice))
+/// Returns whether the parameter `argument` can carry a connection on which zklock can send no statement.
+pub(super) fn is_opaque(argument: &Ident, sig: &Signature) -> bool {
+    let hides = |ty: &Type| {
+        let is_supported = matches!(ungrouped(ty), Type::Reference(to) if is_named(&to.elem, "DatabaseTransaction"))
+            || mentions(sig.to_token_stream(), "SqlTransaction");
+        !is_supported && (hides_connection(ty, sig) || hides_orm_connection(ty, sig) || is_orm_tx(ty))
+    };
+    sig.inputs.iter().any(|input| {
+        matches!(input, FnArg::Typed(param) if name(param).is_some_and(|name| *argument == name) && hides(&param.ty))
+    })
+}
+
+fn is_orm_tx(ty: &Type) -> bool {
+    matches!(ungrouped(optional(ty).unwrap_or(ty)), Type::Reference(reference) if is_named(&reference.elem, ORM_TX))
 }
 
 /// Returns `true` if `ty` can carry a connection indirectly: `Option<&mut PgConnection>`, `impl
@@ -234,25 +244,20 @@ mod tests {
 
     #[test]
     fn the_advice_names_the_feature_of_another_library() {
-        let message = |sig: Signature| warnings(&sig, |_| false).map(|each| each.message).collect::<String>();
+        let message = |sig: Signature| {
+            connections(&sig, &Args::default(), |_| false).iter().map(|each| each.hint).collect::<String>()
+        };
         assert!(message(parse_quote!(fn f(conn: &mut AsyncPgConnection))).contains("diesel-async-0_10"));
         assert!(message(parse_quote!(fn f<C: AsyncConnection>(conn: &mut C))).contains("diesel-async-0_10"));
         assert!(message(parse_quote!(fn f(conn: &mut AsyncMysqlConnection))).contains("only on PostgreSQL"));
         assert!(message(parse_quote!(fn f(tx: &Transaction<'_>))).contains("tokio-postgres-0_7"));
-        assert!(message(parse_quote!(fn f(tx: &impl GenericClient))).contains("until_commit = tx"));
+        assert!(message(parse_quote!(fn f(tx: &impl GenericClient))).contains("tokio-postgres-0_7"));
         assert_eq!(message(parse_quote!(fn f(payment: &Transaction, pool: &Pool<AsyncPgConnection>))), "");
     }
 
     #[test]
-    fn a_new_warning_does_not_break_a_program_that_denies_warnings() {
-        let is_deniable = |sig: Signature| warnings(&sig, |_| false).any(|each| each.is_deniable);
-        assert!(!is_deniable(parse_quote!(fn f(conn: &mut AsyncPgConnection, tx: &Transaction<'_>))));
-        assert!(is_deniable(parse_quote!(fn f(conn: &mut PgConnection))));
-    }
-
-    #[test]
     fn a_sea_orm_connection_is_reported_if_it_can_be_a_transaction_of_sea_orm() {
-        let count = |sig: Signature| warnings(&sig, |_| false).count();
+        let count = |sig: Signature| connections(&sig, &Args::default(), |_| false).len();
         assert_eq!(count(parse_quote!(fn f(db: &impl ConnectionTrait))), 1);
         assert_eq!(count(parse_quote!(fn f(db: &(impl TransactionTrait + Send)))), 1);
         assert_eq!(count(parse_quote!(fn f<C>(db: &C) where C: sea_orm::ConnectionTrait)), 1);

@@ -129,10 +129,6 @@ impl Admission {
         Self { _delays_shutdown: request.locks.delay_shutdown(), request, deadline }
     }
 
-    pub(crate) fn template(&self) -> Option<&'static str> {
-        self.request.written.template
-    }
-
     pub(crate) fn is_try(&self) -> bool {
         self.request.is_try()
     }

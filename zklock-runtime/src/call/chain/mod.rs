@@ -12,21 +12,21 @@
 //!
 //! - `holds` lists the locks of the enclosing calls.
 //! - `boundary` says whether synchronous code may re-enter those locks.
-//! - `open_transaction` has the transaction that a call has begun, and `borrowers` the nested calls that
-//!   use it without a savepoint.
+//! - `open_transaction` has the transaction that a call has begun, and `kept_locks` the inner locks that
+//!   this transaction keeps.
 //! - `inner_commits` records that a nested call may have committed a transaction of its own, and passes
 //!   that fact to the errors of the other nested calls.
 //! - `inner_failure` records that the body may be passing on the error of a nested call.
 //! - `rollback` records whether the writes of a failed body were undone.
 //! - `work_list` has the work that must start after the commit.
 
-#[cfg(feature = "sqlx")]
-pub(crate) mod borrowers;
 mod boundary;
 mod holds;
 mod inner_commits;
 #[cfg(feature = "sqlx")]
 mod inner_failure;
+#[cfg(feature = "sqlx")]
+mod kept_locks;
 mod open_transaction;
 mod polling;
 #[cfg(feature = "sqlx")]
@@ -50,7 +50,7 @@ pub(crate) use self::{
     polling::{Entered, current, scoped_locks},
 };
 #[cfg(feature = "sqlx")]
-pub(crate) use self::{inner_failure::InnerFailure, rollback::Rollback};
+pub(crate) use self::{inner_failure::InnerFailure, kept_locks::BegunBy, rollback::Rollback};
 #[cfg(feature = "sqlx")]
 use self::{inner_failure::InnerFailureCell, rollback::RollbackCell, work_list::WorkList};
 #[cfg(feature = "sqlx")]
@@ -96,9 +96,9 @@ struct Body {
     may_have_committed: AtomicBool,
     /// Set if the call writes in a transaction, whether zklock or the application began that transaction.
     is_transactional: AtomicBool,
-    /// Set if the call has `until_commit = false`, so that no outer transaction keeps its lock.
+    /// Set if the call is `transactional`, and has joined a transaction that the application began.
     #[cfg(feature = "sqlx")]
-    releases_on_return: AtomicBool,
+    joins_application: AtomicBool,
     #[cfg(feature = "sqlx")]
     rollback: RollbackCell,
     #[cfg(feature = "sqlx")]
@@ -223,7 +223,7 @@ impl Body {
             may_have_committed: AtomicBool::new(false),
             is_transactional: AtomicBool::new(false),
             #[cfg(feature = "sqlx")]
-            releases_on_return: AtomicBool::new(false),
+            joins_application: AtomicBool::new(false),
             #[cfg(feature = "sqlx")]
             rollback: RollbackCell::default(),
             #[cfg(feature = "sqlx")]

@@ -4,12 +4,11 @@ use std::{
     any::Any,
     collections::{HashMap, HashSet},
     sync::Arc,
-    time::Duration,
 };
 
-use super::inner_commits::Inside;
 #[cfg(feature = "sqlx")]
-use super::{Frame, borrowers};
+use super::Frame;
+use super::inner_commits::Inside;
 #[cfg(feature = "sqlx")]
 use crate::transaction::{Database, Running};
 use crate::{handle::guard::Guard, hold::Hold, path::LockPath};
@@ -24,20 +23,14 @@ pub(crate) struct OpenTransaction {
     pub(crate) connection: usize,
     /// The name of the function that began the transaction.
     pub(crate) function: &'static str,
-    /// The guards of nested calls that joined this transaction. Their locks must stay held until
+    /// The guards of the inner calls whose locks this transaction keeps. These locks must stay held until
     /// the transaction ends.
     pub(crate) joined: Vec<Guard>,
     /// The locks in `joined`, by the id of their `Locks` and their path. Each grant is listed once,
     /// so only a path with a read lock or a semaphore can have several entries.
     pub(super) kept: HashMap<(u64, LockPath), Vec<Arc<Hold>>>,
-    /// The nested calls that used this transaction's connection directly, without a savepoint of
-    /// their own. Each has a guard in `joined`.
-    #[cfg(feature = "sqlx")]
-    pub(crate) borrowers: Vec<borrowers::Borrower>,
     /// The paths whose fence rows nested calls may have locked. A row can outlast the lock of a failed call.
     pub(crate) inner_paths: HashSet<LockPath>,
-    /// The time that nested calls have spent on checks for open writers.
-    pub(crate) check_time: Duration,
     pub(crate) inside: Inside,
 }
 
@@ -55,9 +48,7 @@ impl Frame {
             function,
             joined: Vec::new(),
             kept: HashMap::new(),
-            borrowers: Vec::new(),
             inner_paths: HashSet::new(),
-            check_time: Duration::ZERO,
             inside,
         };
         *body.transaction.lock() = Some(Box::new(open));
@@ -79,15 +70,6 @@ impl Frame {
     ) -> Option<R> {
         self.bodies()
             .find_map(|body| body.transaction.lock().as_ref().and_then(|open| visit(&body.hold, open)))
-    }
-
-    /// Calls `visit` for each transaction that this call or an enclosing call has open, innermost first.
-    pub(crate) fn for_each_transaction(&self, mut visit: impl FnMut(&OpenTransaction)) {
-        for body in self.bodies() {
-            if let Some(open) = body.transaction.lock().as_deref() {
-                visit(open);
-            }
-        }
     }
 
     /// Returns the transaction that this call or an enclosing call has begun on `connection`.

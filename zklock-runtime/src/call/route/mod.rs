@@ -27,5 +27,5 @@ pub(crate) use self::transactional::{via, via_unevaluated};
 pub(super) use self::{reentry::reenters_until_commit, until_commit::may_lock_directly};
 pub(super) use self::{
     transactional::{Route, unless_overtaking},
-    until_commit::UntilCommitRoute,
+    until_commit::{UntilCommitRoute, has_enclosing_owner},
 };

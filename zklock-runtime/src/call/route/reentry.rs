@@ -15,7 +15,7 @@ use crate::{
 /// no enclosing call holds. If the connection fails, the later steps of the call report that.
 pub(crate) async fn reenters_until_commit(connection: &mut PgConnection, request: &LockRequest) -> bool {
     let LockRequest { locks, paths, options, .. } = request;
-    if !locks.databases().until_commit().is_used() || is_enclosing(connection) {
+    if !locks.databases().until_commit().is_used() || is_enclosing::<sqlx::Postgres>(connection) {
         return false;
     }
     let Some(session) = locks.store().expected(paths) else { return false };

@@ -1,12 +1,15 @@
 //! Chooses how an `until_commit` call gives its lock to the caller's transaction.
 
-use crate::transaction::{Backend, DynTransaction};
+use crate::{
+    call::chain,
+    transaction::{Backend, Database, DynTransaction, connection_id},
+};
 #[cfg(feature = "postgres")]
 use crate::{
-    call::{acquire::LockRequest, admission::room, chain},
+    call::{acquire::LockRequest, admission::room},
     kind::Kind,
     path::list::Paths,
-    transaction::{connection_id, until_commit::held::MOST_HELD},
+    transaction::until_commit::held::MOST_HELD,
 };
 
 /// The way in which an `until_commit` call gives its lock to a transaction.
@@ -30,7 +33,9 @@ impl<'a> UntilCommitRoute<'a> {
     pub(crate) fn choose(tx: &'a mut dyn DynTransaction) -> Self {
         match tx.connection() {
             #[cfg(feature = "postgres")]
-            Backend::Postgres(connection) if is_enclosing(connection) => Self::JoinPostgres(connection),
+            Backend::Postgres(connection) if is_enclosing::<sqlx::Postgres>(connection) => {
+                Self::JoinPostgres(connection)
+            }
             #[cfg(feature = "postgres")]
             Backend::Postgres(_) | Backend::OtherLibrary => Self::TakeOver,
             #[cfg(not(feature = "postgres"))]
@@ -44,10 +49,22 @@ impl<'a> UntilCommitRoute<'a> {
     }
 }
 
+/// Returns whether an enclosing call has begun `tx`.
+pub(crate) fn has_enclosing_owner(tx: &mut dyn DynTransaction) -> bool {
+    match tx.connection() {
+        #[cfg(feature = "postgres")]
+        Backend::Postgres(connection) => is_enclosing::<sqlx::Postgres>(connection),
+        #[cfg(feature = "mysql")]
+        Backend::MySql(connection) => is_enclosing::<sqlx::MySql>(connection),
+        #[cfg(feature = "sqlite")]
+        Backend::Sqlite(connection) => is_enclosing::<sqlx::Sqlite>(connection),
+        Backend::OtherLibrary | Backend::Unsupported(_) => false,
+    }
+}
+
 /// Returns whether an enclosing call has begun the transaction on `connection`.
-#[cfg(feature = "postgres")]
-pub(super) fn is_enclosing(connection: &sqlx::PgConnection) -> bool {
-    let id = connection_id::<sqlx::Postgres>(connection);
+pub(super) fn is_enclosing<DB: Database>(connection: &DB::Connection) -> bool {
+    let id = connection_id::<DB>(connection);
     chain::current().is_some_and(|frame| frame.with_transaction_on(id, |_, _| ()).is_some())
 }
 

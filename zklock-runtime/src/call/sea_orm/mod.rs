@@ -21,9 +21,12 @@ use tokio::sync::{Mutex, oneshot};
 pub use self::backend::{SeaOrmDatabase, sea_orm_pool};
 use self::state::{State, Unusable};
 use crate::{
-    call::{chain, transactional::after_commit::set_orm_savepoint},
+    call::{
+        chain,
+        transactional::{after_commit::set_orm_savepoint, inner_locks::keep_for},
+    },
     error::Error,
-    hold::{Certainty, Hold},
+    hold::Hold,
     transaction::{BoxFuture, Impossible, Tx, TxParam, connection_id, ended, not_committed},
 };
 
@@ -52,8 +55,8 @@ mod state;
 /// }
 /// ```
 ///
-/// The parameter may also be a `&SeaOrmTx`. If a statement runs under a lock that was taken inside the
-/// call, that lock stays held until the transaction ends.
+/// The parameter may also be a `&SeaOrmTx`. If a statement runs inside `Guard::run`, the transaction keeps that
+/// guard's lock like an inner lock, which needs READ COMMITTED.
 ///
 /// # Savepoints
 ///
@@ -101,8 +104,8 @@ impl<DB: SeaOrmDatabase> SeaOrmTx<'_, DB> {
 }
 
 /// Returns the connection for a statement. `owner` is the lock of the call that received the
-/// `SeaOrmTx`. Every lock that was taken inside that call, and under which the statement runs, is
-/// kept until the transaction ends (G4).
+/// `SeaOrmTx`. If the statement runs inside `Guard::run`, the transaction keeps that guard's lock (G4), as it keeps
+/// the lock of an annotated function.
 async fn lend<'s, DB: SeaOrmDatabase>(
     state: &'s mut State<'_, DB>,
     owner: &Arc<Hold>,
@@ -111,13 +114,11 @@ async fn lend<'s, DB: SeaOrmDatabase>(
     let frame = chain::current();
     let id = connection_id::<DB>(connection);
 
-    // If several of these calls share a lock, the outermost one must be recorded as the lock's user,
-    // for which concurrent calls wait. So visit the outermost call first.
-    for call in frame.as_ref().map(|frame| frame.calls_inside(owner)).unwrap_or_default().into_iter().rev() {
-        call.borrow_transaction(id, Certainty::Known);
-        let watched =
-            crate::call::transactional::engine::engine::<DB>().watch_snapshot(connection, call).await;
-        watched.map_err(chain::note_failure)?;
+    // If several of these guards share a lock, the outermost one must be recorded as the lock's user,
+    // for which concurrent calls wait. So visit the outermost guard first.
+    let guards = frame.as_ref().map(|frame| frame.unkept_guards(owner, id)).unwrap_or_default();
+    for guard in guards.into_iter().rev() {
+        Box::pin(keep_for(guard, id)).await.map_err(chain::note_failure)?;
     }
     Ok(connection)
 }

@@ -26,6 +26,9 @@ pub(super) async fn begin_for_body<'a, DB: Database>(
 ) -> Result<Tx<'a, DB>, Error> {
     let mut tx = begin(call, spec, origin, once, AfterConflict::Fail).await?;
     call.frame.mark_as_transactional();
+    if tx.connection_id().is_some_and(|id| call.frame.with_transaction_on(id, |_, _| ()).is_none()) {
+        call.frame.mark_as_joining_application();
+    }
     after_commit::create_list(call, &mut tx, is_nested)?;
     Ok(tx)
 }

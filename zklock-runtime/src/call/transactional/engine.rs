@@ -46,23 +46,6 @@ pub(crate) trait Engine<DB: Database>: Sync {
         Box::pin(begin_for_body(call, spec, origin, once, is_nested))
     }
 
-    fn borrow<'f>(
-        &self,
-        call: &'f mut Call,
-        connection: &'f mut DB::Connection,
-    ) -> BoxFuture<'f, Result<(), Error>> {
-        Box::pin(super::borrow::borrow::<DB>(call, connection))
-    }
-
-    #[cfg(feature = "sea-orm")]
-    fn watch_snapshot<'f>(
-        &self,
-        connection: &'f mut DB::Connection,
-        frame: &'f crate::call::chain::Frame,
-    ) -> BoxFuture<'f, Result<(), Error>> {
-        Box::pin(super::inner_locks::watch_snapshot::<DB>(connection, frame))
-    }
-
     fn find_record<'a>(
         &self,
         locks: Locks,

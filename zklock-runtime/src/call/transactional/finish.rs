@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     after_commit::{self, TakenWork},
-    inner_locks::check_inner_locks,
+    inner_locks::prepare_commit,
     once::{replication_proof, set_replayed},
     rollback_result::{Decision, Ending, Facts, Report},
     step::Step,
@@ -24,7 +24,7 @@ use crate::{
     },
     error::{Cause, Error, Topic},
     handle::guard::Guard,
-    hold::{Certainty, Hold},
+    hold::Hold,
     observe::{self, log},
     transaction::{self, Database, Running, State, Tx, ended, not_committed},
 };
@@ -72,7 +72,7 @@ async fn roll_back<DB: Database>(
     if let Some(running) = running.clone().filter(|running| running.may_have_been_broken())
         && facts.would_report_break()
     {
-        facts.break_error = break_error(running, &call.guard, facts.call_error().cloned()).await;
+        facts.break_error = break_error(running, &call.guard, facts.error.clone()).await;
     }
     let Decision { report, is_undone, rollback } = facts.decide();
 
@@ -117,10 +117,6 @@ async fn roll_back<DB: Database>(
             }
             Step::Done
         }
-        Report::RowChanged => {
-            let error = ended(hold, ROW_CHANGED).after_conflict();
-            fail(call, error, false)
-        }
         Report::EndedEarly => {
             // Only the caller's error changes. To an operator, this is still a failed body with an unknown outcome.
             observe_rollback(&call, Ending::Unknown);
@@ -156,12 +152,6 @@ async fn roll_back_and_collect<DB: Database>(
     let has_ended_in_time = hold.check().is_ok();
     let has_skipped_body = tx.claim().is_some_and(|claim| matches!(claim.state, State::Skipped));
 
-    // A repeated `once` call has read nothing, but needs the check for stale reads too, because the check also
-    // turns MySQL's statement profiling off again. On PostgreSQL, the body's error may be a serialization
-    // failure, which its caller expects to see.
-    let has_stale_snapshot = DB::ENDS_ON_CONFLICT && error.is_none() && tx.has_stale_snapshot();
-    let stale_read = if has_stale_snapshot { tx.undo_and_check_reads().await } else { None };
-
     let (is_undone, error, early_end) = if let Some(error) = error {
         let (is_undone, error) = tx.rollback_after(error).await;
         (is_undone, Some(error), None)
@@ -174,8 +164,6 @@ async fn roll_back_and_collect<DB: Database>(
         end,
         error,
         has_ended_in_time,
-        has_stale_snapshot,
-        stale_read,
         is_undone: is_undone || has_skipped_body,
         early_end,
         inner_failure: None,
@@ -184,10 +172,6 @@ async fn roll_back_and_collect<DB: Database>(
         undoes_all_tables: DB::UNDOES_ALL,
     }
 }
-
-const ROW_CHANGED: &str = "the transaction's snapshot is older than a lock, and MariaDB refused a row that has \
-    changed since, with error 1020; a pool that sets READ COMMITTED in `after_connect` avoids this, and \
-    `retry = 3` on the outer function repeats the transaction";
 
 /// Returns `Error::Lost` in place of `error` if an operator has broken the lock of `guard`.
 async fn break_error<DB: Database>(
@@ -235,8 +219,7 @@ fn is_repeatable<DB: Database>(has_key: bool, running: Option<&Running<DB>>) -> 
 /// Returns the step that releases the lock of a failed call. If nested calls may have committed
 /// transactions of their own, the error claims no rollback and allows no repeat.
 fn fail(call: Call, error: Error, is_repeatable: bool) -> Step<'static> {
-    let is_own_overrun = matches!(error, Error::Overrun { .. }) && !error.is_about(Topic::Guess);
-    let error = if is_own_overrun { error.about(Topic::Transaction) } else { error };
+    let error = if matches!(error, Error::Overrun { .. }) { error.about(Topic::Transaction) } else { error };
 
     let error = if call.frame.may_have_committed() {
         let error = transaction::after_rollback(call.guard.hold(), error, false);
@@ -262,7 +245,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Step<'static> {
     let joined = open.iter().flat_map(|open| &open.joined).map(Guard::hold);
     let hold = call.guard.hold();
 
-    let refused = if let Err(error) = check_inner_locks(&call, &mut tx, open.as_ref()).await {
+    let refused = if let Err(error) = prepare_commit(&call, &mut tx, open.as_ref()).await {
         Some(error)
     } else if hold.is_disconnected() || joined.clone().any(|hold| hold.is_disconnected()) {
         boxed(transaction::reconnected(hold, call.guard.locks().background())).await.err()
@@ -396,7 +379,7 @@ impl Drop for Joining {
         let mut guard = Some(guard);
         frame.with_transaction_on(connection, |outer, open| {
             if let Some(guard) = guard.take() {
-                open.keep(outer, guard, Certainty::Known);
+                open.keep(outer, guard);
             }
         });
         // If the application began the outer transaction itself, zklock cannot tell when it ends,

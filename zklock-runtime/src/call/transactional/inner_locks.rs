@@ -1,90 +1,162 @@
-//! Passes the inner locks of a call chain to the [`Detector`] of stale reads.
+//! Keeps the lock of a call that names no connection until the enclosing transactions end (G4), and advances the fence
+//! rows of such locks before COMMIT. `transaction::inner_locks` has the checks.
 
-use std::{collections::HashSet, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
+use super::errors::before_the_body;
 use crate::{
-    boxed::boxed,
+    boxed::{BoxFuture, boxed},
     call::{
-        chain::{Frame, OpenTransaction, borrowers::SnapshotCheck},
+        chain::{BegunBy, Frame, OpenTransaction},
         granted::Call,
     },
     error::Error,
-    handle::locks::Locks,
-    hold::Certainty,
+    handle::guard::Guard,
+    hold::Hold,
     kind::Kind,
-    transaction::{Database, Detector, Running, Tx, connection_id},
+    options::Keeping,
+    transaction::{Database, Tx, advance_kept_rows, check_unnamed},
 };
 
-/// Prepares to detect outdated reads by the call `frame`, which is about to use `connection`. Does
-/// nothing unless an enclosing call has a transaction on that connection.
-///
-/// If the transaction's snapshot is older than the call's lock, the transaction checks its read
-/// counters before it ends. The nested call cannot make that check, because it hands the connection
-/// to the user's function.
-pub(super) async fn watch_snapshot<DB: Database>(
-    connection: &mut DB::Connection,
-    frame: &Frame,
-) -> Result<(), Error> {
-    let id = connection_id::<DB>(connection);
-    let (Some(outer), Some((hold, locks))) = (frame.transaction_on::<DB>(id), frame.own_lock()) else {
-        return Ok(());
+impl Keeping {
+    /// Returns whether [`keep`] has anything to do for the call `frame`.
+    pub(crate) fn applies_to(self, frame: &Frame) -> bool {
+        self == Self::Required || (self != Self::Never && frame.enclosing_transaction().is_some())
+    }
+}
+
+/// Makes the enclosing transactions keep the lock of the call `frame`, or fails if they cannot.
+pub(crate) fn keep(frame: &Frame, keeping: Keeping) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let Some((hold, _)) = frame.own_lock() else { return Ok(()) };
+
+        let obstacle = match frame.enclosing_transaction() {
+            None => return Err(refusal(hold, OUTSIDE)),
+            Some(BegunBy::Application) => Some(APPLICATION),
+            Some(BegunBy::Zklock) => (keeping == Keeping::Impossible).then_some(BLOCKING),
+        };
+        if let Some(obstacle) = obstacle {
+            // An enclosing call answers for a lock that this call has re-entered.
+            let is_reentry = hold.parts().iter().all(|part| part.is_nested());
+            return if is_reentry { Ok(()) } else { Err(refusal(hold, obstacle)) };
+        }
+
+        // zklock cannot tell in which of the transactions the body writes.
+        for connection in frame.outer_connections() {
+            if !keep_for(frame, connection).await? {
+                break;
+            }
+        }
+        Ok(())
+    })
+}
+
+const OUTSIDE: &str = "zklock cannot use the connection that its `until_commit` names, and no `transactional` call \
+    encloses it. Call it from a `transactional` function, or give it a `&mut` connection and no `transactional`";
+
+const APPLICATION: &str = "the enclosing call has joined a transaction that zklock did not begin. Pass the connection \
+    to the function and write `until_commit = tx`, or write `until_commit = false` if the lock guards nothing that the \
+    transaction writes";
+
+const BLOCKING: &str = "a `blocking` function cannot take part in the enclosing `transactional` call. Make the \
+    function async, or write `until_commit = false` if the lock guards nothing that the transaction writes";
+
+fn refusal(hold: &Hold, reason: &str) -> Error {
+    let function = hold.function();
+    Error::config(format!(
+        "`{function}` cannot keep lock \"{}\" until the commit, because {reason}",
+        hold.path()
+    ))
+}
+
+/// Checks the lock of `frame`, and keeps it for the transaction on `connection`. Returns `false` instead if the call
+/// has only re-entered locks under which that transaction began.
+pub(crate) async fn keep_for(frame: &Frame, connection: usize) -> Result<bool, Error> {
+    let mut is_inner_lock = true;
+    #[cfg(feature = "postgres")]
+    {
+        is_inner_lock &= check::<sqlx::Postgres>(frame, connection).await?;
+    }
+    #[cfg(feature = "mysql")]
+    {
+        is_inner_lock &= check::<sqlx::MySql>(frame, connection).await?;
+    }
+    #[cfg(feature = "sqlite")]
+    {
+        is_inner_lock &= check::<sqlx::Sqlite>(frame, connection).await?;
+    }
+
+    if is_inner_lock {
+        frame.keep_lock_for(connection);
+    }
+    Ok(is_inner_lock)
+}
+
+/// Does the check of [`keep_for`], if the transaction is on a `DB`.
+async fn check<DB: Database>(frame: &Frame, connection: usize) -> Result<bool, Error> {
+    let (Some(outer), Some((hold, locks))) = (frame.transaction_on::<DB>(connection), frame.own_lock())
+    else {
+        return Ok(true);
+    };
+    if hold.parts().iter().all(|part| outer.inner_locks.was_held_at_begin(part)) {
+        return Ok(false);
+    }
+
+    let remaining = frame.with_transaction_on(connection, |owner, _| owner.remaining()).flatten();
+    let may_have_row = |part: &Hold| {
+        let found = frame.find_transaction(|owner, open| {
+            let is_owner = owner.parts().iter().any(|each| each.path() == part.path());
+            (is_owner || open.inner_paths.contains(part.path())).then_some(())
+        });
+        found.is_some()
     };
 
-    // A shared lock waits for a writer's open transaction at every isolation level.
-    if !outer.may_read_stale_data() && (DB::ONE_WRITER || !hold.kind().is_shared()) {
-        return Ok(());
-    }
-
-    frame.borrow_transaction(id, Certainty::Known);
-    if let Some(Some(kept)) =
-        frame.with_borrower(id, |own| (own.snapshot != SnapshotCheck::Settled).then(|| own.kept.clone()))
-    {
-        frame.clear_just_granted();
-        boxed(detector(&outer, locks).before_body(connection, hold, &kept)).await?;
-        frame.with_borrower(id, |own| own.snapshot = SnapshotCheck::Settled);
-    }
-    Ok(())
+    frame.clear_just_granted();
+    let states = locks.databases().pool_states();
+    boxed(check_unnamed(&outer, states, hold, remaining, may_have_row)).await.map_err(before_the_body)?;
+    Ok(true)
 }
 
-pub(super) fn detector<'a, DB: Database>(outer: &'a Running<DB>, locks: &'a Locks) -> Detector<'a, DB> {
-    Detector { outer, states: locks.databases().pool_states(), store: locks.store() }
-}
-
-/// Returns an error if the transaction may have read from a snapshot that is older than an inner lock.
-pub(super) async fn check_inner_locks<DB: Database>(
+/// Advances the fence rows of the exclusive locks that `tx` keeps. Returns an error if `tx` must not commit.
+pub(super) async fn prepare_commit<DB: Database>(
     call: &Call,
     tx: &mut Tx<'_, DB>,
     open: Option<&OpenTransaction>,
 ) -> Result<(), Error> {
     let (Some(running), Some(open)) = (tx.running().cloned(), open) else { return Ok(()) };
-    if open.borrowers.is_empty() && !running.inner_locks.has_pending_checks() {
+    let mut parts: Vec<_> = kept_parts(open).filter(|(_, part)| running.inner_locks.is_due(part)).collect();
+    if parts.is_empty() || DB::is_read_only(&running.identity) {
         return Ok(());
     }
-    if running.may_read_stale_data() {
-        let raised = boxed(raised_semaphores(call, open)).await;
-        running.inner_locks.raised_semaphores.get_or_init(|| raised);
-    }
-    let detector = detector(&running, call.guard.locks());
-    boxed(detector.before_commit(tx, call.guard.hold(), open.unchecked_locks())).await
+
+    let raised = boxed(raised_semaphores(call, &parts)).await;
+    parts.retain(|(_, part)| !raised.contains(&part.root_id()));
+    let parts = parts.into_iter().map(|(_, part)| part.clone()).collect();
+
+    let locks = call.guard.locks();
+    let states = locks.databases().pool_states();
+    boxed(advance_kept_rows(&running, states, locks.store(), tx.connection()?, parts)).await
 }
 
-/// Returns the root ids of the inner semaphores that declare one permit, but have more. One permit can serve as
-/// a mutex, so a semaphore counts as one unless its store answers in time.
-async fn raised_semaphores(call: &Call, open: &OpenTransaction) -> HashSet<u64> {
+fn kept_parts(open: &OpenTransaction) -> impl Iterator<Item = (&Guard, &Arc<Hold>)> {
+    open.joined.iter().flat_map(|guard| guard.hold().parts().iter().map(move |part| (guard, part)))
+}
+
+/// Returns the root ids of the semaphores that declare one permit, but have been given more with `set_permits`. One
+/// permit can serve as a mutex, so a semaphore counts as one unless its store answers in time.
+async fn raised_semaphores(call: &Call, parts: &[(&Guard, &Arc<Hold>)]) -> HashSet<u64> {
     const LONGEST: Duration = Duration::from_secs(5);
 
     let mut asked = HashSet::new();
     let mut raised = HashSet::new();
     let ask = async {
-        for guard in &open.joined {
-            for part in guard.hold().parts() {
-                if part.kind() == Kind::Permit(1)
-                    && asked.insert(part.root_id())
-                    && let Ok(queue) = guard.locks().store().inspect(part.path()).await
-                    && queue.iter().any(|entry| entry.is_holder && entry.permits > Some(1))
-                {
-                    raised.insert(part.root_id());
-                }
+        for (guard, part) in parts {
+            if part.kind() == Kind::Permit(1)
+                && asked.insert(part.root_id())
+                && let Ok(queue) = guard.locks().store().inspect(part.path()).await
+                && queue.iter().any(|entry| entry.is_holder && entry.permits > Some(1))
+            {
+                raised.insert(part.root_id());
             }
         }
     };

@@ -4,13 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     errors::before_the_body,
-    inner_locks::detector,
     nesting::{UNSEEN, check_joining},
     once::note_repeat,
 };
 use crate::{
     background::clock::Tick,
-    boxed::boxed,
     call::{
         admission::{Attempted, Attempts, FirstGrant, Reply},
         chain,
@@ -46,9 +44,8 @@ pub(super) async fn join<'a, DB: Database>(
 
     let states = call.guard.locks().databases().pool_states();
     let own_transaction = call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer));
-    let running = own_transaction.clone().filter(|_| spec.unfenced);
     // On SQLite, zklock's own transactions have the write lock from the start.
-    let waits_for_rows = !spec.unfenced || running.is_some() && call.guard.hold().kind().is_shared();
+    let waits_for_rows = !spec.unfenced || own_transaction.is_some();
     let is_manual = matches!(owner, OuterOwner::Manual(_));
     let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || is_manual);
 
@@ -63,11 +60,13 @@ pub(super) async fn join<'a, DB: Database>(
             return Err(before_the_body(start.give_up(error).await));
         }
     }
-    if let Some(own_transaction) = own_transaction {
-        start.report_settings_to(&own_transaction);
-    }
-    if let Some(running) = &running {
-        start.read_rows(running, false);
+    if !spec.unfenced {
+        // InnoDB keeps the rows locked even if this call fails.
+        call.frame.with_transaction_on(connection, |_, open| {
+            open.inner_paths.extend(call.guard.hold().parts().iter().map(|part| part.path().clone()));
+        });
+    } else if let Some(own_transaction) = own_transaction.clone().filter(|_| !DB::ONE_WRITER) {
+        start.read_rows(own_transaction);
     }
 
     let first = FirstGrant::Granted(call.guard.hold().clone());
@@ -84,17 +83,9 @@ pub(super) async fn join<'a, DB: Database>(
         return Err(before_the_body(error));
     }
 
-    // InnoDB keeps the rows locked even if this call fails.
-    if DB::CHECK_KEEPS_LOCKS && !spec.unfenced {
-        call.frame.with_transaction_on(connection, |_, open| {
-            open.inner_paths.extend(call.guard.hold().parts().iter().map(|part| part.path().clone()));
-        });
-    }
-
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
-    if let Some(running) = running {
-        let detector = detector(&running, call.guard.locks());
-        boxed(detector.defer(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
+    if let Some(own_transaction) = own_transaction.filter(|_| !spec.unfenced && !DB::ONE_WRITER) {
+        call.guard.hold().parts().iter().for_each(|part| own_transaction.inner_locks.note_advanced(part));
     }
 
     if let Some(pool) = &pool {
@@ -113,9 +104,9 @@ pub(super) async fn join<'a, DB: Database>(
 }
 
 /// The attempts of a call that has set its savepoint.
-pub(super) struct JoinAttempts<'s, 'a, DB: Database> {
-    pub(super) call: &'s mut Call,
-    pub(super) start: &'s mut JoinStart<'a, DB>,
+struct JoinAttempts<'s, 'a, DB: Database> {
+    call: &'s mut Call,
+    start: &'s mut JoinStart<'a, DB>,
 }
 
 impl<DB: Database> JoinAttempts<'_, '_, DB> {

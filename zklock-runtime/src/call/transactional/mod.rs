@@ -3,12 +3,12 @@
 //! 1. `call::route` chooses how the call gets its lock and its transaction.
 //! 2. [`acquire`] gets the lock. A transaction lock is taken after BEGIN, so this step then sends BEGIN too.
 //! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. Both
-//!    make their attempts in the loop of `call::admission`. So does `borrow`, for a reader that only receives its
-//!    caller's connection, and `open_writers`, for a call with a bare `until_commit`.
+//!    make their attempts in the loop of `call::admission`.
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12). Before a commit, `inner_locks`
-//!    checks for stale reads. After a rollback, `rollback_result` decides what the caller gets.
+//!    advances the fence rows of the kept locks. After a rollback, `rollback_result` decides what the
+//!    caller gets.
 //! 6. After a commit, `finish` starts the task in which `after_commit` runs the body's registered work.
 //!
 //! `call::closure` runs these steps around a closure. The attribute's generated code calls the same steps
@@ -17,15 +17,13 @@
 
 pub(crate) mod after_commit;
 pub(crate) mod begin;
-pub(crate) mod borrow;
 pub(crate) mod engine;
 pub(crate) mod errors;
 mod finish;
-mod inner_locks;
+pub(crate) mod inner_locks;
 mod join;
 mod nesting;
 pub(crate) mod once;
-pub(crate) mod open_writers;
 mod own;
 mod rollback_result;
 pub(crate) mod step;

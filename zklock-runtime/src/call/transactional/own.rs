@@ -63,17 +63,9 @@ pub(super) async fn begin_own<'a, DB: Database>(
         if running.row.is_some() {
             // The sweep is a task of its own, and keeps running when its handle is dropped.
             drop(locks.databases().pool_states().of(pool).sweep_if_due(pool, locks.store()));
-            // An enclosing transaction that has the same lock must not take this commit for another holder's.
-            call.frame.for_each_transaction(|open| {
-                if let Some(outer) = open.running.downcast_ref::<transaction::Running<DB>>() {
-                    for part in call.guard.hold().parts() {
-                        outer.inner_locks.note_earlier_lock(part);
-                    }
-                }
-            });
         }
 
-        call.frame.each_hold(|hold| running.inner_locks.note_earlier_lock(hold));
+        call.frame.each_hold(|hold| running.inner_locks.note_held_at_begin(hold));
         call.frame.set_transaction(running, connection);
     }
 

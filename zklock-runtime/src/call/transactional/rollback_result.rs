@@ -8,17 +8,12 @@ use crate::{
 };
 
 /// What a call knows after it has rolled back.
-#[expect(clippy::struct_excessive_bools, reason = "the fields record independent facts")]
 pub(super) struct Facts {
     pub(super) end: End,
     /// The error of zklock that caused the rollback, or `None` if the call has a value to return.
     pub(super) error: Option<Error>,
     /// Whether the lock was still held when the rollback began.
     pub(super) has_ended_in_time: bool,
-    /// Whether the transaction's snapshot was older than one of its locks.
-    pub(super) has_stale_snapshot: bool,
-    /// The error for a body that has read from such a snapshot.
-    pub(super) stale_read: Option<Error>,
     /// Whether the rollback has proved that none of the body's writes remains.
     pub(super) is_undone: bool,
     /// Set if the rollback has found that the transaction had already ended.
@@ -45,8 +40,6 @@ pub(super) struct Decision {
 pub(super) enum Report {
     /// The body's own error, or a stored result.
     Value(Ending),
-    /// zklock's error for a stale snapshot, which callers expect even if the server has noticed it first.
-    RowChanged,
     /// zklock's error for a transaction that has ended early, in place of an inner call's error that would hide this.
     EndedEarly,
     Error(Error),
@@ -68,11 +61,8 @@ impl Facts {
             self.is_undone || self.undoes_all_tables && break_error.is_some_and(Error::is_rolled_back);
         let has_conflicted = self.conflict().is_some_and(Conflict::is_confirmed);
 
-        let report = match break_error.or(self.call_error()).or(self.relevant_loss()) {
+        let report = match break_error.or(self.error.as_ref()).or(self.relevant_loss()) {
             Some(error) => Report::Error(error.clone()),
-            None if self.has_stale_snapshot && self.conflict() == Some(Conflict::RowChanged) => {
-                Report::RowChanged
-            }
             None if self.end == End::Repeat => Report::Value(Ending::Repeated),
             None if is_undone => Report::Value(Ending::RolledBack),
             None if has_conflicted => Report::Value(Ending::Conflict),
@@ -110,15 +100,6 @@ impl Facts {
         self.relevant_loss().is_none() && self.end != End::Repeat
     }
 
-    /// Returns the error of the call, regardless of its lock. A stale read replaces the body's own error, which
-    /// the outdated data may have caused. After a conflict, the body's error is the better explanation.
-    pub(super) fn call_error(&self) -> Option<&Error> {
-        match &self.stale_read {
-            Some(stale_read) if self.end != End::Repeat && self.conflict().is_none() => Some(stale_read),
-            _ => self.error.as_ref(),
-        }
-    }
-
     /// Returns a loss of the lock of which the body's error may be a symptom. A `timeout` that has passed during
     /// a slow rollback cannot have caused that error. A stored result proves its commit with or without the lock.
     fn relevant_loss(&self) -> Option<&Error> {
@@ -132,10 +113,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{
-        error::{Cause, LostReason},
-        path::LockPath,
-    };
+    use crate::{error::LostReason, path::LockPath};
 
     /// Returns the facts of a failed body whose rollback is unconfirmed, changed by each of `events`.
     fn facts(events: &[&str]) -> Facts {
@@ -150,8 +128,6 @@ mod tests {
             end: End::RollBack,
             error: None,
             has_ended_in_time: true,
-            has_stale_snapshot: false,
-            stale_read: None,
             is_undone: false,
             early_end: None,
             inner_failure: None,
@@ -165,11 +141,6 @@ mod tests {
                 "repeat" => facts.end = End::Repeat,
                 "error" => facts.error = Some(Error::config("the result cannot be stored")),
                 "late body" => facts.has_ended_in_time = false,
-                "old snapshot" => facts.has_stale_snapshot = true,
-                "stale read" => {
-                    let source = Cause::new("stale");
-                    facts.stale_read = Some(Error::not_committed(path(), source));
-                }
                 "undone" => facts.is_undone = true,
                 "deadlock" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::Deadlock)),
                 "row changed" => facts.early_end = Some(EarlyEnd::Conflict(Conflict::RowChanged)),
@@ -208,10 +179,6 @@ mod tests {
             (&["deadlock"], "Conflict", false, Certain),
             (&["hidden conflict"], "Unknown", false, Unconfirmed),
             (&["row changed"], "Conflict", false, Certain),
-            (&["old snapshot", "row changed"], "RowChanged", false, Certain),
-            (&["old snapshot", "row changed", "lost"], "lost", false, Certain),
-            (&["old snapshot", "stale read", "undone"], "not committed", true, Certain),
-            (&["old snapshot", "stale read", "deadlock"], "Conflict", false, Certain),
             (&["ended"], "Unknown", false, Unconfirmed),
             (&["inner busy"], "Unknown", false, Unconfirmed),
             (&["inner busy", "undone"], "RolledBack", true, Certain),
@@ -235,7 +202,6 @@ mod tests {
             (&["break with rollback", "MySQL"], "lost", false, Unconfirmed),
             (&["break with rollback", "timeout", "late body"], "overrun", false, Unconfirmed),
             (&["repeat", "undone"], "Repeated", true, Certain),
-            (&["repeat", "undone", "old snapshot", "stale read"], "Repeated", true, Certain),
             (&["repeat", "undone", "break"], "Repeated", true, Certain),
             (&["repeat", "undone", "lost"], "Repeated", true, Certain),
             (&["repeat", "undone", "timeout", "late body"], "Repeated", true, Certain),
@@ -245,7 +211,6 @@ mod tests {
             let decision = facts(events).decide();
             let reported = match decision.report {
                 Report::Value(ending) => format!("{ending:?}"),
-                Report::RowChanged => "RowChanged".to_owned(),
                 Report::EndedEarly => "EndedEarly".to_owned(),
                 Report::Error(error) => error.kind().to_owned(),
             };

@@ -11,7 +11,6 @@ use crate::{
         transactional::{acquire, begin::begin},
     },
     error::{Cause, Error},
-    hold::Certainty,
     transaction::{
         AfterConflict, BoxFuture, Database, Impossible, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
         connection_id, failed,
@@ -20,11 +19,6 @@ use crate::{
         no_transaction,
     },
 };
-
-const STALE_SNAPSHOT: &str = "the transaction's snapshot is older than the lock, so it could read stale data. \
-    An earlier read took the snapshot, which can be zklock's own check in an earlier lock of this transaction, \
-    and another holder of the lock has committed since. Run the transaction again. To avoid this, lock all paths \
-    at once with `locks.all` before the first read, or set READ COMMITTED in the pool's `after_connect`";
 
 pub(super) async fn lock<DB: Database>(
     request: LockRequest,
@@ -37,28 +31,21 @@ pub(super) async fn lock<DB: Database>(
     if let Some(admission) = &mut call.admission {
         admission.deadline.extension = Some(std::time::Duration::ZERO);
     }
-    if let Err(error) = advance_fence::<DB>(&mut call, connection).await {
+    if let Err(error) = check_fence::<DB>(&mut call, connection).await {
         return Err(end(call, error).await);
     }
-    call.frame.borrow_transaction(connection_id::<DB>(connection), Certainty::Known);
+    call.frame.keep_lock_for(connection_id::<DB>(connection));
     Ok(call)
 }
 
-async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connection) -> Result<(), Error> {
-    let mut tx = join::<DB>(call, connection, None).await?;
+/// Advances the fence rows of an exclusive lock, and reads those of a shared one.
+async fn check_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connection) -> Result<(), Error> {
+    let tx = join::<DB>(call, connection, None).await?;
     #[cfg(feature = "mysql")]
     if let Some(kill_switch) = tx.kill_switch()
         && let Ok(kill_switch) = (kill_switch as Arc<dyn std::any::Any + Send + Sync>).downcast()
     {
         call.frame.set_kill_switch(kill_switch);
-    }
-
-    if tx.has_stale_snapshot() {
-        // zklock does not see the transaction's later reads, so the call must fail now. `stale_read_error`
-        // only turns off the MySQL profiling with which a joined call detects its body's reads.
-        drop(tx.stale_read_error().await);
-        let error = Error::database(call.guard.path().clone(), Cause::new(STALE_SNAPSHOT));
-        return Err(tx.rollback_after(error).await.1);
     }
     tx.commit().await
 }
@@ -109,6 +96,7 @@ fn join<'f, 'a: 'f, DB: Database>(
     connection: &'a mut DB::Connection,
     once: Option<Arc<Once>>,
 ) -> BoxFuture<'f, Result<Tx<'a, DB>, Error>> {
-    const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
-    Box::pin(begin(call, SPEC, Origin::Outer(connection), once, AfterConflict::End))
+    let spec =
+        TxSpec { isolation: None, unfenced: call.guard.hold().kind().is_shared(), requires_new: false };
+    Box::pin(begin(call, spec, Origin::Outer(connection), once, AfterConflict::End))
 }

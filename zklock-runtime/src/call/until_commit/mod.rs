@@ -22,7 +22,10 @@ use std::time::Duration;
 use crate::{
     background::clock::Tick,
     call::{
-        acquire::LockRequest, chain, granted::Call, route::UntilCommitRoute,
+        acquire::LockRequest,
+        chain,
+        granted::Call,
+        route::{self, UntilCommitRoute},
         transaction_turn::TransactionTurn,
     },
     error::Error,
@@ -60,10 +63,17 @@ pub(crate) fn lock(
     Box::pin(async move {
         let path = request.paths.first();
         let kind = request.options.kind;
-        if !matches!(kind, Kind::Fair | Kind::Unfair | Kind::Write) {
+        if !matches!(kind, Kind::Fair | Kind::Unfair | Kind::Write) && !kind.is_shared() {
             return Err(Error::config(format!(
-                "lock \"{path}\" is {kind}, but `until_commit` needs an exclusive lock that can end with its \
-                 transaction; use a mutex without a `ttl`, or a write lock"
+                "lock \"{path}\" is {kind}, but `until_commit` needs a lock that can end with its transaction; \
+                 remove the `ttl`"
+            )));
+        }
+        if kind.is_shared() && !route::has_enclosing_owner(tx) {
+            return Err(Error::config(format!(
+                "lock \"{path}\" is {kind}, which `until_commit` can keep only in the transaction of an enclosing \
+                 `transactional` call; let such a call begin the transaction, use an exclusive lock, or write \
+                 `until_commit = false` if the lock may end before the commit"
             )));
         }
         chain::check_reentry(&request.locks, &request.paths)?;

@@ -24,7 +24,7 @@ use crate::{
         nested_wait::{self, Wait},
         route,
     },
-    error::Error,
+    error::{Error, Topic, code::pg},
     handle::waiting_room::Caller,
     hold::{Contender, Done, Grant, Hold, Lease},
     observe::Health,
@@ -394,7 +394,9 @@ impl Locking<'_> {
     }
 
     fn failed(&self, error: SqlError) -> Error {
-        error.before_the_body(self.request.paths.first())
+        let is_outdated = error.sqlstate() == Some(pg::SERIALIZATION_FAILURE);
+        let error = error.before_the_body(self.request.paths.first());
+        if is_outdated { error.about(Topic::OutdatedSnapshot) } else { error }
     }
 }
 

@@ -12,14 +12,12 @@ fn overdue(path: &str) -> Arc<Hold> {
 
 #[test]
 fn g06_an_outer_transaction_does_not_revive_an_inner_lock_that_has_overrun() {
-    for certainty in [Certainty::Known, Certainty::Guessed] {
-        let (outer, _) = hold("/outer");
-        let _transaction = attach(&outer);
-        let inner = overdue("/inner");
+    let (outer, _) = hold("/outer");
+    let _transaction = attach(&outer);
+    let inner = overdue("/inner");
 
-        outer.keep(&inner, certainty);
-        assert_eq!(inner.loss(), Some(LostReason::Overrun), "{certainty:?}");
-    }
+    outer.keep(&inner);
+    assert_eq!(inner.loss(), Some(LostReason::Overrun));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! [`Database`] is the sum of those traits. This file has [`Driver`], [`Abort`] and helpers for
 //! sqlx's nested transactions. `fence_table` and `row_locks` declare the statements on fence rows,
 //! `records` those on idempotency keys, `replicas` those that wait for replication, and `snapshots`
-//! those that detect stale reads. `function` has the types for calling zklock's database function.
+//! those that compare a snapshot. `function` has the types for calling zklock's database function.
 //!
 //! # The constants of the dialects
 //!
@@ -30,8 +30,6 @@
 //! | [`RowLocks::CHECK_KEEPS_LOCKS`] | false | true | true |
 //! | [`RowLocks::LOCKS_GAPS`] | false | true | false |
 //! | [`RowLocks::USUAL_WAIT`] | `None` | `Some(50s)` | `Some(5s)` |
-//! | [`Snapshots::OVERWRITES_NEWER_ROWS`] | false | true | false |
-//! | [`Snapshots::SNAPSHOT_TIME`] | `FirstStatement` | `FirstRead` | `FirstStatement` |
 
 pub(super) mod fence_table;
 pub(super) mod function;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use super::{Driver, SqlFuture};
-use crate::transaction::{fence_row::Row, limits::ROW_CHECK_WAIT, pool::state::PoolState};
+use crate::transaction::{fence_row::Row, pool::state::PoolState};
 
 /// The statements that find out whether another transaction has locked a fence row.
 pub trait RowLocks: Driver {
@@ -25,45 +25,38 @@ pub trait RowLocks: Driver {
     /// works inside and outside a transaction.
     fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
 
-    /// Does the same as [`are_free`](Self::are_free) with a brief wait. This tries to avoid a deadlock, even if a row's
-    /// owner is waiting for this transaction.
-    fn are_free_soon(connection: &mut Self::Connection, rows: &[&Row]) -> impl SqlFuture<bool> {
-        Self::are_free(connection, rows, ROW_CHECK_WAIT)
-    }
-
     /// Does the same as [`are_free`](Self::are_free) for a shared lock, whose holders must not block each other.
-    /// If the fence table is missing or inaccessible, the rows count as free.
+    /// A missing fence table has no writers.
     fn await_writers(
         connection: &mut Self::Connection,
         rows: &[&Row],
         limit: Duration,
-    ) -> impl SqlFuture<bool> {
-        Self::are_free(connection, rows, limit)
+    ) -> impl SqlFuture<Writers> {
+        async move { Self::are_free(connection, rows, limit).await.map(Writers::from_reply) }
     }
 
-    /// Returns whether an inner reader must try [`are_free_beside`](Self::are_free_beside) first, because a check in
-    /// its own transaction would disturb other calls. `has_rows` says that its rows are known to exist.
-    fn must_check_beside(_identity: &Self::Identity, _has_rows: bool) -> bool {
-        false
-    }
-
-    /// Returns `true` if a second connection finds that no open transaction has written one of `rows`. The other
-    /// arguments are those of [`create_ahead`](Self::create_ahead).
+    /// Returns `true` if a second connection finds that no open transaction has written one of `rows`. Only a dialect
+    /// whose checks keep locks tries that. The arguments are those of [`create_ahead`](Self::create_ahead).
     fn are_free_beside(
         _connection: &mut Self::Connection,
         _pool: &Pool<Self>,
-        _state: &PoolState,
         _rows: &[Row],
         _remaining: Option<Duration>,
     ) -> impl SqlFuture<bool> {
         async { Ok(false) }
     }
 
-    /// Removes those of `rows` that are missing, if a search for them on `connection` would lock a gap. The other
-    /// arguments are those of [`create_ahead`](Self::create_ahead).
-    fn without_gaps(
+    /// Returns whether the transaction's search for a missing row would disturb the calls on other paths.
+    fn locks_missing_rows(_identity: &Self::Identity) -> bool {
+        false
+    }
+
+    /// Removes those of `rows` that a second connection finds missing. The arguments are those of
+    /// [`create_ahead`](Self::create_ahead).
+    fn without_missing(
         _connection: &mut Self::Connection,
         _pool: &Pool<Self>,
+        _state: &PoolState,
         rows: Vec<Row>,
         _remaining: Option<Duration>,
     ) -> impl SqlFuture<Vec<Row>> {
@@ -121,6 +114,21 @@ pub trait RowLocks: Driver {
 
     /// Returns whether `error` reports the end of a wait that `Limits::row_wait` has limited.
     fn is_wait_over(error: &sqlx::Error) -> bool;
+}
+
+/// The result of [`RowLocks::await_writers`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writers {
+    Ended,
+    Open,
+    /// The connection lacks the right to check the rows.
+    Hidden,
+}
+
+impl Writers {
+    pub(crate) fn from_reply(are_free: bool) -> Self {
+        if are_free { Self::Ended } else { Self::Open }
+    }
 }
 
 /// The result of [`RowLocks::create_ahead`].

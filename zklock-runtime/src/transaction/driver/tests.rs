@@ -1,6 +1,6 @@
 //! Compares the table of constants in the overview of `driver` with the code.
 
-use super::{Database, Driver, FenceTable, Records, RowLocks, Snapshots};
+use super::{Database, Driver, FenceTable, Records, RowLocks};
 
 const OVERVIEW: &str = include_str!("mod.rs");
 
@@ -83,7 +83,5 @@ fn constants<DB: Database>() -> Vec<(&'static str, String)> {
         RowLocks::CHECK_KEEPS_LOCKS,
         RowLocks::LOCKS_GAPS,
         RowLocks::USUAL_WAIT,
-        Snapshots::OVERWRITES_NEWER_ROWS,
-        Snapshots::SNAPSHOT_TIME,
     ]
 }

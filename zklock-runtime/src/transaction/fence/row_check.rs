@@ -1,19 +1,21 @@
 //! Lets a waiting call check its fence rows on a pooled connection, before the call has begun its own
 //! transaction.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use sqlx::Pool;
 use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
 use uuid::Uuid;
 
-use super::row_wait::RowWait;
 use crate::{
     boxed::BoxFuture,
-    error::code::is_interruption,
     hold::Hold,
+    observe::log,
     transaction::{
-        driver::Database,
+        driver::{Database, row_locks::Writers},
         fence_row::Row,
         pool::{
             self,
@@ -67,23 +69,6 @@ pub(crate) async fn wait_until_free<DB: Database>(
     reply.await.map_or(RowStatus::Unknown, RowStatus::from_reply)
 }
 
-/// Returns whether no open transaction has written one of `rows`, or `None` if no second connection replies.
-pub(crate) async fn are_free_now<DB: Database>(pool: &Pool<DB>, rows: &[Row]) -> Option<sqlx::Result<bool>> {
-    let rows: Arc<[Row]> = rows.into();
-    let are_free = second_connection::run(pool, IfPoolIsFull::Connect, None, move |connection| {
-        let rows = rows.clone();
-        Box::pin(async move {
-            match check::<DB>(connection, &rows, true, RowWait::AGAIN.limit).await {
-                Err(error) if is_interruption(&error) => {
-                    end_implicit_transaction::<DB>(connection).await.map(|()| Err(error))
-                }
-                are_free => are_free.map(Ok),
-            }
-        })
-    });
-    are_free.await
-}
-
 /// Returns the fence rows for which a call under `hold` waits. A reader inside a writer does not wait, because
 /// that writer's own transaction may have locked the row.
 pub(crate) fn rows(hold: &Arc<Hold>, state: &PoolState) -> Vec<Row> {
@@ -102,18 +87,34 @@ pub(crate) async fn check<DB: Database>(
 ) -> sqlx::Result<bool> {
     let rows = Vec::from_iter(rows);
     let checked = if is_shared {
-        DB::await_writers(connection, &rows, limit).await
+        DB::await_writers(connection, &rows, limit).await.map(|writers| {
+            if writers == Writers::Hidden {
+                warn_of_hidden_writers(&rows);
+            }
+            writers != Writers::Open
+        })
     } else {
         DB::are_free(connection, &rows, limit).await
     };
 
     let are_free = match checked {
         // The next attempt of a fenced call creates a missing table, or reports the error.
-        Err(error @ sqlx::Error::Database(_)) if !is_shared || DB::is_forbidden(&error) => true,
+        Err(sqlx::Error::Database(_)) if !is_shared => true,
         are_free => are_free?,
     };
 
     end_implicit_transaction::<DB>(connection).await.map(|()| are_free)
+}
+
+/// Warns about the setup of an outermost reader, once for the whole process.
+fn warn_of_hidden_writers(rows: &[&Row]) {
+    static WARNING: Once = Once::new();
+
+    WARNING.call_once(|| {
+        log!(warn: path = rows[0].key, "a reader or permit holder cannot wait for the open transaction of a \
+            writer, because its connection is read-only or lacks the privileges on `zklock_fence`. If a writer \
+            of this path uses `until_commit = tx` or joins your own transaction, give the reader that access");
+    });
 }
 
 /// Runs [`last_writer`] on a connection of `pool`. `may_connect` allows a connection outside a full pool.
@@ -159,7 +160,9 @@ pub(crate) async fn last_writer<DB: Database>(
 }
 
 /// With `autocommit = 0`, every read begins a transaction on MySQL.
-async fn end_implicit_transaction<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<()> {
+pub(crate) async fn end_implicit_transaction<DB: Database>(
+    connection: &mut DB::Connection,
+) -> sqlx::Result<()> {
     if DB::CHECK_KEEPS_LOCKS { DB::plain_rollback(connection).await } else { Ok(()) }
 }
 

@@ -36,7 +36,7 @@
 //! | `Lost` | `TransactionEnded`, final | fail with error 1792 | fails with error 1305 | stops |
 //!
 //! - If the body has failed, the caller gets the body's own error with every fate.
-//! - With `Lost`, a call with `once` and a call that has read stale data can give a final `NotCommitted` instead.
+//! - With `Lost`, a call with `once` can give a final `NotCommitted` instead.
 //! - After `RolledBack`, the next statement fails with a retryable error if a joined call runs in a transaction that
 //!   the application began. Otherwise that statement reaches the server. [`AfterConflict`] explains why.
 //! - Once a call with `until_commit` and `once` has its lock, it never makes the next statement fail, regardless of

@@ -22,7 +22,6 @@ use crate::{
         errors::{IgnoredFailure, ended, interrupted},
         limits,
         own::savepoint::{SavepointState, probe_nested, probe_savepoint, undo_to, undone},
-        stale_reads::stale_read_error,
     },
 };
 
@@ -35,10 +34,6 @@ impl<DB: Database> Joined<'_, DB> {
         // transaction commits.
         if let Err(reason) = hold.check() {
             return Err(hold.error(reason).with_rolled_back(self.roll_back().await));
-        }
-        if let Some(error) = self.stale_read_error().await {
-            let (is_undone, error) = boxed(self.roll_back_after_error(Stage::Finish, error)).await;
-            return Err(if is_undone { error } else { error.with_possible_commits() });
         }
 
         match limits::while_held(&hold, self.release()).await {
@@ -81,18 +76,6 @@ impl<DB: Database> Joined<'_, DB> {
             (_, IgnoredFailure::Error(error)) => interrupted(&hold, error),
             (_, error @ IgnoredFailure::Depth) => ended(&hold, error),
         }
-    }
-
-    /// Returns an error if the body read from a snapshot that is older than its lock.
-    pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
-        let since = self.stale_since?;
-        let error = stale_read_error::<DB>(&mut self.connection, &self.hold, since).await;
-
-        // The end of the lock can cut the check short. The rollback then has to restore the session's settings.
-        if self.hold.check().is_ok() {
-            self.stale_since = None;
-        }
-        error
     }
 
     /// Rolls back to the savepoint, and returns whether all work since then is known to be undone.
@@ -161,9 +144,6 @@ impl<DB: Database> Joined<'_, DB> {
 
         let recover = boxed(async {
             let (fate, early_end) = call.after_lost_savepoint::<DB>(&mut self.connection, reported).await;
-            if self.stale_since.take().is_some() {
-                DB::stop_watching(&mut self.connection).await?;
-            }
 
             let must_fail_next_statement = match fate {
                 Fate::RolledBack => self.after_conflict == AfterConflict::Fail,
@@ -209,9 +189,6 @@ impl<DB: Database> Joined<'_, DB> {
                 DB::replace_transaction(&mut self.connection, Conflict::Unconfirmed, None).await?;
             }
 
-            if state == SavepointState::Intact && self.stale_since.take().is_some() {
-                DB::stop_watching(&mut self.connection).await?;
-            }
             if is_undone && levels == 1 {
                 // A rollback leaves its savepoint open, and SQLite visits every open savepoint at each later write.
                 if DB::IN_PROCESS {
@@ -241,28 +218,6 @@ impl<DB: Database> Joined<'_, DB> {
             return boxed(kill_switch.read_or_kill(replies)).await.is_some();
         }
         have_ended
-    }
-
-    /// Does what `Drop` cannot do for a call that has failed before its body. This ends a connection that is stuck,
-    /// and turns MySQL's `profiling` off unless an outer transaction of zklock will do that.
-    ///
-    /// A rollback would restore the setting too. But its message has several statements, and a `KILL QUERY` between
-    /// them could make the connection hang.
-    pub(super) async fn prepare_drop(&mut self) -> sqlx::Result<()> {
-        let must_restore = DB::ENDS_ON_CONFLICT && self.stale_since.is_some() && self.has_watched.is_none();
-        if must_restore {
-            if !self.read_replies(self.patience.for_pending_reply()).await {
-                return Ok(());
-            }
-            if let Ok(restored) =
-                timeout(limits::RESTORE_TIMEOUT, DB::stop_watching(&mut self.connection)).await
-            {
-                return restored;
-            }
-        }
-
-        self.kill_if_stuck().await;
-        Ok(())
     }
 
     /// Ends the application's connection if it waits for a reply that the server will never send.
@@ -314,9 +269,6 @@ impl<DB: Database> Joined<'_, DB> {
 
 /// Queues the rollback to the savepoint, so that it runs before the outer transaction's next
 /// statement.
-///
-/// The call may have turned `profiling` on. `Drop` cannot turn it off, because sqlx reads all pending replies
-/// before it sends a statement, and a read that ends inside a packet makes it misread every later reply.
 impl<DB: Database> Drop for Joined<'_, DB> {
     fn drop(&mut self) {
         if !self.open {

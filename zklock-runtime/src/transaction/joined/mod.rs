@@ -18,10 +18,7 @@ pub(super) mod sql_transaction;
 mod start;
 mod unfenced;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::Arc;
 
 use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
@@ -29,15 +26,11 @@ use uuid::Uuid;
 
 use self::kill_switch::KillSwitch;
 pub(crate) use self::start::JoinStart;
-pub(super) use self::start::create_ahead;
 use super::{
-    driver::{
-        Database,
-        snapshots::{ReadCounters, Visibility},
-    },
-    errors::failed,
+    driver::{Database, snapshots::Visibility},
+    errors::{failed, outdated_snapshot},
     fence::{self, CreateIn},
-    fence_row::Row,
+    fence_row::{Row, Stored},
     once::{self, Claim},
     once_key::Once,
     own::begin::{not_ready, refused},
@@ -49,7 +42,12 @@ use super::{
     },
     spec::TxSpec,
 };
-use crate::{boxed::boxed, error::Error, hold::Hold, observe::log};
+use crate::{
+    boxed::boxed,
+    error::{Error, Topic},
+    hold::Hold,
+    observe::log,
+};
 
 /// A savepoint in the caller's transaction. The caller controls that transaction's time limits,
 /// isolation level and commit.
@@ -64,10 +62,6 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// `true` while this savepoint is included in sqlx's transaction depth. `Drop` rolls the
     /// savepoint back only in that case.
     open: bool,
-    /// Set if the outer transaction took its snapshot before the previous holder of this lock
-    /// committed. A read from that snapshot could return outdated data. The value is the
-    /// connection's read counters, which are compared later to detect such a read.
-    pub(super) stale_since: Option<ReadCounters>,
     /// The claim on the `once` key, if the call has one. Its record commits with the outer
     /// transaction.
     pub(crate) claim: Option<Claim>,
@@ -87,8 +81,6 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// Whether zklock has begun the outer transaction on `pool`, so that it uses the pool's own tables.
     is_on_pool: bool,
     after_conflict: conflict::AfterConflict,
-    /// Tells an outer transaction of zklock that this call has begun to watch for stale reads.
-    has_watched: Option<Arc<AtomicBool>>,
 }
 
 /// Says who began the outer transaction in which a call runs. This decides how zklock finds the
@@ -210,33 +202,20 @@ impl<'a, DB: Database> Joined<'a, DB> {
 
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
-        let mut stale_since = boxed(self.advance_one(first, table.clone())).await?.then_some(first);
+        boxed(self.advance_one(first, table.clone())).await?;
 
         let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
         let rows: Vec<_> = rows.iter().collect();
         let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;
         for index in remaining.map_err(|error| self.to_error(error))? {
-            let part = &others[index];
-            if boxed(self.advance_one(part, table.clone())).await? {
-                stale_since = Some(part);
-            }
-        }
-
-        if let Some(part) = stale_since
-            && hold.parts().len() > 1
-        {
-            // The transaction's snapshot is outdated for this path. To detect reads from it, zklock
-            // compares the connection's read counters before and after the user's function. Call
-            // `advance_one` again to record the counters now. This leaves out zklock's own reads
-            // for the other paths.
-            boxed(self.advance_one(part, table)).await?;
+            boxed(self.advance_one(&others[index], table.clone())).await?;
         }
         Ok(())
     }
 
-    /// Advances the fence row of one path. Returns whether the transaction's snapshot is older than
+    /// Advances the fence row of one path. Fails if the transaction's snapshot is older than
     /// the commit of that path's previous holder.
-    async fn advance_one(&mut self, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
+    async fn advance_one(&mut self, hold: &Arc<Hold>, table: Arc<str>) -> Result<(), Error> {
         let mut row =
             Row { server_table: self.server_table.clone(), ..Row::new(hold, Uuid::new_v4(), table) };
 
@@ -255,11 +234,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
             )
             .await
             {
-                Ok(Some(Visibility::Current)) => return Ok(false),
-                Ok(Some(Visibility::Stale(reads))) => {
-                    self.start_watching(reads).await?;
-                    return Ok(true);
-                }
+                Ok(Some(Visibility::Current)) => return Ok(()),
+                Ok(Some(Visibility::Outdated)) => return Err(outdated_snapshot(hold)),
                 Ok(None) => {}
                 Err(error)
                     if DB::TRANSACTIONAL_DDL
@@ -293,22 +269,15 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 })?;
             }
         }
-        Ok(false)
+        Ok(())
     }
 
-    /// Starts to watch for reads from the outdated snapshot, which changes a setting of the session on MySQL.
-    ///
-    /// The call can fail, lose its lock or be dropped at any later moment. This method therefore records the
-    /// change before it sends the statement, both for the call's own rollback and for the outer transaction.
-    async fn start_watching(&mut self, counters: ReadCounters) -> Result<(), Error> {
-        self.stale_since = Some(counters);
-        if let Some(has_watched) = &self.has_watched {
-            has_watched.store(true, Ordering::Release);
+    /// Reads a fence row, whose table may be missing. The call must have written nothing since its savepoint.
+    async fn read_row(&mut self, row: &Row) -> Result<Option<Stored>, Error> {
+        match DB::read_row(&mut self.connection, &row.table, &row.key).await {
+            Err(error) if DB::is_missing_table(&error) => self.return_to_savepoint().await.map(|()| None),
+            stored => stored.map_err(|error| self.to_error(error)),
         }
-
-        let counters = DB::start_watching(&mut self.connection, counters).await;
-        self.stale_since = Some(counters.map_err(|error| self.to_error(error))?);
-        Ok(())
     }
 
     /// Creates a table inside the outer transaction, because no other connection is available. Other
@@ -323,6 +292,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
     }
 
     fn to_error(&self, error: sqlx::Error) -> Error {
+        if DB::is_outdated_snapshot(&error) {
+            return failed(&self.hold, error).about(Topic::OutdatedSnapshot);
+        }
+
         let error = if DB::is_missing_table(&error) {
             NotReady::NoTable(Table::Fence, None)
         } else {

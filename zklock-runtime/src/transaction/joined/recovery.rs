@@ -15,21 +15,16 @@ use std::{error::Error as StdError, sync::Arc};
 
 use sqlx::Connection as _;
 use sqlx_core::transaction::TransactionManager;
-use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::conflict::{Facts, Fate, Stage};
 use crate::{
     boxed::boxed,
-    error::{
-        Error,
-        code::{is_interruption, my},
-    },
+    error::code::{is_interruption, my},
     hold::Hold,
     transaction::{
         driver::{CommitOutcome, Conflict, Database, EarlyEnd},
         fence_row::Row,
-        limits::RESTORE_TIMEOUT,
         own::savepoint::{SavepointState, probe_savepoint_with_retries},
     },
 };
@@ -186,16 +181,6 @@ pub(crate) fn may_have_ended_transaction<DB: Database>(error: &(dyn StdError + '
     let is_suspect = |error: &sqlx::Error| error.as_database_error().is_some() && !is_interruption(error);
     let mut sources = std::iter::successors(Some(error), |&error| error.source());
     DB::ENDS_ON_CONFLICT && sources.any(|error| error.downcast_ref().is_some_and(is_suspect))
-}
-
-/// Returns the error for the caller after a statement before a body has failed outside a savepoint.
-pub(crate) async fn explain_failed_start<DB: Database>(
-    connection: &mut DB::Connection,
-    error: Error,
-) -> Error {
-    let call = FailedCall::AT_START;
-    let fate = timeout(RESTORE_TIMEOUT, boxed(call.after_statement::<DB>(connection, &error))).await;
-    fate.unwrap_or_else(|_| call.without_reply(&error)).explain(error)
 }
 
 /// Makes the caller's next statement fail if `error`, which has answered a statement outside a savepoint, has ended

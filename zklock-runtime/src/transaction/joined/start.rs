@@ -28,7 +28,7 @@ use crate::{
         fence_row::Row,
         limits::{self, while_held},
         once_key::Once,
-        own::{running::Running, savepoint::SavepointState},
+        own::{inner_locks::InnerLocks, running::Running, savepoint::SavepointState},
         patience::Patience,
         pool::{
             state::{PoolState, PoolStates},
@@ -53,7 +53,8 @@ pub(crate) struct JoinStart<'a, DB: Database> {
     /// Whether all fence rows are expected to exist. This is set only on MySQL and MariaDB, where the
     /// search for a missing row locks a gap.
     has_rows: bool,
-    unfenced_rows: UnfencedRows,
+    /// Set if the call is unfenced, and joins a transaction of zklock that can have concurrent writers.
+    unfenced_rows: Option<UnfencedRows<DB>>,
 }
 
 impl<'a, DB: Database> JoinStart<'a, DB> {
@@ -83,7 +84,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             hold: hold.clone(),
             outer_depth,
             open: true,
-            stale_since: None,
             claim: None,
             fence_table: None,
             patience,
@@ -92,7 +92,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             may_insert: true,
             is_on_pool: matches!(outer_owner, OuterOwner::Ours(_)),
             after_conflict,
-            has_watched: None,
             state: states.of_joined(pool.as_ref()),
             pool,
         };
@@ -124,7 +123,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             is_advanced: false,
             checked: 0,
             has_rows: false,
-            unfenced_rows: UnfencedRows::default(),
+            unfenced_rows: None,
         };
 
         if DB::LOCKS_GAPS && !spec.unfenced {
@@ -139,7 +138,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Lets the call end a connection of the application that would hang.
     ///
     /// `is_inner_call` says that an enclosing call uses a transaction too. If that call has joined this one, it
-    /// ends the connection itself, and a further statement here would shorten its check for stale reads.
+    /// ends the connection itself.
     pub(crate) async fn add_kill_switch(&mut self, is_inner_call: bool) -> Result<(), Error> {
         let joined = &mut self.joined;
         let is_covered = is_inner_call && joined.outer_depth > 1;
@@ -157,14 +156,9 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         while_held(&joined.hold, identified).await?.map_err(|error| failed(&joined.hold, error))
     }
 
-    /// Lets `outer`, the transaction that the call joins, restore the session's settings however the call ends.
-    pub(crate) fn report_settings_to(&mut self, outer: &Running<DB>) {
-        self.joined.has_watched = Some(outer.inner_locks.watch_flag());
-    }
-
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
-    pub(crate) fn read_rows(&mut self, outer: &Running<DB>, is_before_commit: bool) {
-        self.unfenced_rows = UnfencedRows::new(&self.joined, outer, &self.names.fence, is_before_commit);
+    pub(crate) fn read_rows(&mut self, outer: Arc<Running<DB>>) {
+        self.unfenced_rows = Some(UnfencedRows::new(outer, self.names.fence.clone()));
     }
 
     /// Returns whether all of the call's fence rows are expected to exist now.
@@ -208,19 +202,29 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         Ok(are_free)
     }
 
-    /// Returns `false` if one of the fence rows stays locked for more than a moment.
-    pub(crate) async fn are_rows_free_soon(&mut self) -> Result<bool, Error> {
-        if DB::LOCKS_GAPS && !self.has_rows {
-            return Ok(true);
-        }
-
+    /// Returns `false` if one of the fence rows is still locked after `limit`, or has got another writer than
+    /// the one that `inner_locks` remembers from the grant.
+    pub(crate) async fn are_rows_unchanged(
+        &mut self,
+        inner_locks: &InnerLocks,
+        limit: Duration,
+    ) -> Result<bool, Error> {
         let hold = self.joined.hold.clone();
         let rows = self.all_rows();
+
         let check = async {
-            match DB::are_free_soon(&mut self.joined.connection, &Vec::from_iter(&rows)).await {
-                Ok(are_free) => Ok(are_free),
-                Err(error) => self.recover(error).await.map(|()| true),
+            if !self.lock_rows(&rows, limit).await? {
+                return Ok(false);
             }
+            for (part, row) in hold.parts().iter().zip(&rows) {
+                if let Some(last_writer) = inner_locks.last_writer(part)
+                    && let Some(stored) = self.joined.read_row(row).await?
+                    && last_writer.is_replaced_in(&stored, part)
+                {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
         };
         while_held(&hold, check).await?
     }
@@ -322,15 +326,12 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     async fn check(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
-        let checked = if self.spec.unfenced {
-            self.unfenced_rows.await_writers(&mut self.joined, limit).await
-        } else {
-            DB::are_free(&mut self.joined.connection, &Vec::from_iter(rows), limit).await
-        };
-        match checked {
+        if let Some(unfenced_rows) = &mut self.unfenced_rows {
+            return unfenced_rows.await_writers(&mut self.joined, limit).await;
+        }
+
+        match DB::are_free(&mut self.joined.connection, &Vec::from_iter(rows), limit).await {
             Ok(are_free) => Ok(are_free),
-            // No later statement of an unfenced call would wait for the rows, or report the error.
-            Err(error) if self.spec.unfenced && !DB::is_forbidden(&error) => Err(self.joined.to_error(error)),
             Err(error) => self.recover(error).await.map(|()| true),
         }
     }
@@ -387,23 +388,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Dropping `self` would only queue a rollback to the savepoint, which fails if the transaction has ended. On
     /// PostgreSQL, the savepoints of many calls that got `Busy` would pile up.
     pub(crate) async fn give_up(mut self, error: Error) -> Error {
-        let error = if matches!(error, Error::Busy { .. }) || may_have_ended_transaction::<DB>(&error) {
-            error
-        } else {
-            match boxed(self.joined.prepare_drop()).await {
-                // Galera can answer any statement with a conflict.
-                Err(conflict) if may_have_ended_transaction::<DB>(&conflict) => {
-                    self.joined.to_error(conflict)
-                }
-                _ => return error,
-            }
-        };
+        if !matches!(error, Error::Busy { .. }) && !may_have_ended_transaction::<DB>(&error) {
+            // The message of a rollback has several statements, and a `KILL QUERY` between them could make the
+            // connection hang. `Drop` queues a single one instead.
+            boxed(self.joined.kill_if_stuck()).await;
+            return error;
+        }
         boxed(self.joined.roll_back_after_error(Stage::Start, error)).await.1
-    }
-
-    /// Rolls back to the savepoint, after the call has found a fence row locked.
-    pub(crate) async fn roll_back(mut self) {
-        self.joined.roll_back().await;
     }
 
     /// Advances the fence rows, and claims the `once` key.
@@ -432,7 +423,9 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             while_held(hold, locked).await?.map_err(|error| self.joined.to_error(error))?;
         }
 
-        while_held(hold, self.unfenced_rows.compare_snapshot(&mut self.joined)).await??;
+        if let Some(unfenced_rows) = &self.unfenced_rows {
+            while_held(hold, boxed(unfenced_rows.finish(&mut self.joined))).await??;
+        }
 
         let Self { joined, spec, once, names, is_advanced, .. } = self;
         let Names { fence: table, once: records, .. } = names;
@@ -500,7 +493,7 @@ async fn explain_failed_savepoint<DB: Database>(
 
 /// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows
 /// belong to one lock store. Returns whether all of them are expected to exist now.
-pub(crate) async fn create_ahead<DB: Database>(
+async fn create_ahead<DB: Database>(
     connection: &mut DB::Connection,
     pool: &Pool<DB>,
     state: &PoolState,

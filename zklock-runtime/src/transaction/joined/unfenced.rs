@@ -1,4 +1,4 @@
-//! Reads the fence rows of a joined call that does not write them, such as a reader.
+//! Reads the fence rows of a joined call that does not write them before its body, such as a reader.
 //!
 //! The rows still show whether an earlier holder's transaction is open, and whether that holder has committed
 //! since the snapshot of the joined transaction (G2, G4).
@@ -10,124 +10,97 @@ use uuid::Uuid;
 use super::Joined;
 use crate::{
     error::Error,
+    hold::Hold,
     transaction::{
-        driver::{
-            Database,
-            snapshots::{SnapshotTime, Visibility},
-        },
+        driver::{Database, row_locks::Writers, snapshots::Visibility},
+        errors::{no_fence_access, outdated_snapshot},
         fence_row::Row,
-        own::running::Running,
+        own::{inner_locks::LastWriter, running::Running},
     },
 };
 
 /// The fence rows that an unfenced call reads.
-#[derive(Default)]
-pub(super) struct UnfencedRows {
-    rows: Vec<Row>,
-    /// The rows that may exist, once the call has looked for them under its current grant.
+pub(super) struct UnfencedRows<DB: Database> {
+    /// The transaction that the call joins.
+    outer: Arc<Running<DB>>,
+    table: Arc<str>,
+    /// The rows that may exist, once the call has waited for their writers.
     existing: Option<Vec<Row>>,
-    /// Whether the rows are compared with the snapshot. Before a body on `InnoDB`, that could take the snapshot.
-    compares: bool,
-    /// Whether the first check for open writers uses a second connection.
-    checks_beside: bool,
 }
 
-impl UnfencedRows {
-    /// Selects the rows of the paths that were locked after the transaction `outer` began.
-    pub(super) fn new<DB: Database>(
-        joined: &Joined<'_, DB>,
-        outer: &Running<DB>,
-        table: &Arc<str>,
-        is_before_commit: bool,
-    ) -> Self {
-        let parts = joined.hold.parts().iter().filter(|part| !outer.inner_locks.began_under(part));
-        let rows: Vec<_> = parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
-        let compares = outer.may_read_stale_data()
-            && (is_before_commit || DB::SNAPSHOT_TIME == SnapshotTime::FirstStatement);
-        let has_rows = rows.iter().all(|row| joined.state.knows_row(row));
-        let checks_beside = !rows.is_empty() && DB::must_check_beside(&outer.identity, has_rows);
-        Self { rows, existing: None, compares, checks_beside }
+impl<DB: Database> UnfencedRows<DB> {
+    pub(super) fn new(outer: Arc<Running<DB>>, table: Arc<str>) -> Self {
+        Self { outer, table, existing: None }
     }
 
     /// Returns `false` if a transaction that has written one of the rows is still open after `limit`.
-    pub(super) async fn await_writers<DB: Database>(
+    pub(super) async fn await_writers(
         &mut self,
         joined: &mut Joined<'_, DB>,
         limit: Duration,
-    ) -> sqlx::Result<bool> {
-        if let Some(pool) = joined.pool.as_ref()
-            && self.existing.is_none()
-            && self.checks_beside
-            && DB::are_free_beside(
-                &mut joined.connection,
-                pool,
-                &joined.state,
-                &self.rows,
-                joined.hold.remaining(),
-            )
-            .await?
-        {
-            self.existing = Some(self.rows.clone());
+    ) -> Result<bool, Error> {
+        let parts = self.outer.inner_locks.select_unchecked(&joined.hold);
+        if parts.is_empty() {
             return Ok(true);
         }
 
-        let rows = self.existing.insert(self.find(joined).await?);
-        DB::await_writers(&mut joined.connection, &Vec::from_iter(&*rows), limit).await
+        let rows = parts.iter().map(|part| self.row(part)).collect();
+        match self.ask_server(joined, rows, limit).await.map_err(|error| joined.to_error(error))? {
+            Writers::Ended => Ok(true),
+            Writers::Open => Ok(false),
+            Writers::Hidden => Err(no_fence_access(&joined.hold)),
+        }
     }
 
-    /// Records in `joined` whether its snapshot lacks the latest commit to one of the rows.
-    pub(super) async fn compare_snapshot<DB: Database>(
+    async fn ask_server(
         &mut self,
         joined: &mut Joined<'_, DB>,
-    ) -> Result<(), Error> {
-        if !self.compares {
-            return self.await_writers_unless_done(joined).await;
+        mut rows: Vec<Row>,
+        limit: Duration,
+    ) -> sqlx::Result<Writers> {
+        let Joined { connection, state, hold, .. } = joined;
+        let pool = self.outer.pool();
+        let identity = &self.outer.identity;
+
+        let is_first_check = self.existing.is_none();
+        if is_first_check
+            && !DB::has_snapshot(identity)
+            && DB::are_free_beside(connection, pool, &rows, hold.remaining()).await?
+        {
+            return Ok(Writers::Ended);
         }
 
-        let rows = match self.existing.take() {
-            Some(rows) => rows,
-            None => self.find(joined).await.map_err(|error| joined.to_error(error))?,
-        };
+        if DB::locks_missing_rows(identity) && !rows.iter().all(|row| state.knows_row(row)) {
+            rows = DB::without_missing(connection, pool, state, rows, hold.remaining()).await?;
+        }
+        DB::await_writers(connection, &Vec::from_iter(&*self.existing.insert(rows)), limit).await
+    }
 
-        match DB::compare_snapshot(&mut joined.connection, &Vec::from_iter(&rows)).await {
-            Ok(Visibility::Current) => {}
-            Ok(Visibility::Stale(reads)) => joined.start_watching(reads).await?,
-            Err(error) if DB::is_forbidden(&error) => joined.return_to_savepoint().await?,
-            Err(error) => return Err(joined.to_error(error)),
+    /// Fails if the snapshot lacks the latest commit to one of the rows. Otherwise records that the lock has passed
+    /// its check. The call must have waited for the writers under its current grant.
+    pub(super) async fn finish(&self, joined: &mut Joined<'_, DB>) -> Result<(), Error> {
+        let inner_locks = &self.outer.inner_locks;
+        let has_snapshot = DB::has_snapshot(&self.outer.identity);
+
+        if let Some(rows) = self.existing.as_ref().filter(|_| has_snapshot) {
+            let visibility = DB::compare_snapshot(&mut joined.connection, &Vec::from_iter(rows)).await;
+            if visibility.map_err(|error| joined.to_error(error))? == Visibility::Outdated {
+                return Err(outdated_snapshot(&joined.hold));
+            }
+        }
+
+        for part in inner_locks.select_unchecked(&joined.hold) {
+            let last_writer = if has_snapshot || !part.granted_kind().admits_one_holder() {
+                None
+            } else {
+                Some(LastWriter::of(joined.read_row(&self.row(&part)).await?))
+            };
+            inner_locks.note_checked(&part, last_writer);
         }
         Ok(())
     }
 
-    /// Makes a shared lock wait for open writers, unless `await_writers` has already done so.
-    async fn await_writers_unless_done<DB: Database>(
-        &mut self,
-        joined: &mut Joined<'_, DB>,
-    ) -> Result<(), Error> {
-        if DB::ONE_WRITER
-            || self.rows.is_empty()
-            || self.existing.is_some()
-            || !joined.hold.kind().is_shared()
-        {
-            return Ok(());
-        }
-
-        loop {
-            match self.await_writers(joined, Duration::from_mins(1)).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(error) if DB::is_forbidden(&error) => return joined.return_to_savepoint().await,
-                Err(error) => return Err(joined.to_error(error)),
-            }
-        }
-    }
-
-    async fn find<DB: Database>(&self, joined: &mut Joined<'_, DB>) -> sqlx::Result<Vec<Row>> {
-        let rows = self.rows.clone();
-        let Some(pool) = &joined.pool else { return Ok(rows) };
-        if rows.iter().all(|row| joined.state.knows_row(row)) {
-            return Ok(rows);
-        }
-
-        DB::without_gaps(&mut joined.connection, pool, rows, joined.hold.remaining()).await
+    fn row(&self, part: &Hold) -> Row {
+        Row::new(part, Uuid::nil(), self.table.clone())
     }
 }

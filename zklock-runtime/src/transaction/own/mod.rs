@@ -19,6 +19,7 @@ pub(super) mod broken;
 pub(super) mod commit;
 pub(crate) mod commit_work;
 mod conflict;
+pub(super) mod inner_locks;
 pub(super) mod lost_commit;
 pub(crate) mod replication;
 pub(super) mod rollback;

@@ -21,12 +21,12 @@ use crate::{
     transaction::{
         driver::{Database, EarlyEnd, Options},
         fence_row::Row,
+        own::inner_locks::InnerLocks,
         patience::Patience,
         pool::{
             second_connection::{self, IfPoolIsFull},
             state::PoolState,
         },
-        stale_reads::InnerLocks,
     },
 };
 
@@ -126,10 +126,6 @@ impl<DB: Database> Running<DB> {
             Some(rows) => None.into_iter().chain(rows),
             None => self.row.as_ref().into_iter().chain(&self.others),
         }
-    }
-
-    pub(crate) fn may_read_stale_data(&self) -> bool {
-        DB::may_read_stale_data(&self.identity)
     }
 
     /// Records that the transaction has begun, and how long the server took to reply.

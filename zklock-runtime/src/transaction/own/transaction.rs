@@ -148,13 +148,7 @@ impl<DB: Database> OwnTransaction<DB> {
     /// fails.
     pub(crate) async fn give_back(mut self: Box<Self>) {
         let Some(connection) = self.connection.as_deref_mut() else { return };
-        let restore = async {
-            if self.running.inner_locks.may_be_watching() {
-                DB::stop_watching(connection).await?;
-            }
-            DB::restore(connection, &self.running.identity).await
-        };
-
+        let restore = DB::restore(connection, &self.running.identity);
         if let Ok(Ok(())) = tokio::time::timeout(RESTORE_TIMEOUT, restore).await {
             drop(self.connection.take());
         }

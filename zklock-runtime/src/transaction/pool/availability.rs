@@ -18,7 +18,6 @@ pub(crate) struct Availability {
 impl Availability {
     /// Awaits `work` for up to a twentieth of the lock's `remaining` time. After that limit has been
     /// reached, calls return `None` at once for the length of [`PAUSE`].
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) async fn try_briefly<T>(
         &self,
         remaining: Option<Duration>,
@@ -26,15 +25,7 @@ impl Availability {
     ) -> Option<T> {
         const LONGEST_TRY: Duration = Duration::from_secs(2);
 
-        self.try_within(remaining.map_or(LONGEST_TRY, |left| LONGEST_TRY.min(left / 20)), work).await
-    }
-
-    /// Does the same with the given `limit`.
-    pub(crate) async fn try_within<T>(
-        &self,
-        limit: Duration,
-        work: impl Future<Output = Option<T>>,
-    ) -> Option<T> {
+        let limit = remaining.map_or(LONGEST_TRY, |left| LONGEST_TRY.min(left / 20));
         if self.paused_until.lock().is_some_and(|until| Tick::now() < until) {
             return None;
         }

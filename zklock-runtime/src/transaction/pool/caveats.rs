@@ -16,7 +16,6 @@ pub(crate) enum Caveat {
     TooManyPaths,
     HiddenLockTables,
     ReadersAdmitted,
-    WritersUnchecked,
     #[cfg(feature = "postgres")]
     Unencrypted,
 }
@@ -52,11 +51,6 @@ impl Caveat {
                 "this write lock admits readers before the commit, unless they are `transactional` on the same \
                  database and have access to `zklock_fence`; make the writer `transactional`, or store the locks \
                  in the transaction's PostgreSQL database"
-            }
-            Self::WritersUnchecked => {
-                "a call with a bare `until_commit` had no second connection or no time to check for an earlier \
-                 holder's open transaction, so it could overwrite that transaction's update; if this path is also \
-                 locked in transactions that the application begins, write `until_commit = tx` instead"
             }
             #[cfg(feature = "postgres")]
             Self::Unencrypted => crate::store::sql::tls::UNENCRYPTED,

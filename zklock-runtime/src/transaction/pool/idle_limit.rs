@@ -36,8 +36,6 @@ impl IdleLimit for sqlx::Postgres {
 #[cfg(feature = "mysql")]
 impl IdleLimit for sqlx::MySql {
     async fn idle_limit(connection: &mut sqlx::MySqlConnection) -> sqlx::Result<Duration> {
-        // The `/* zklock */` marker tells the check for stale reads that this SELECT does not come
-        // from a body.
         let text = "SELECT /* zklock */ @@wait_timeout /*M!100300 , @@idle_transaction_timeout, \
                     @@idle_write_transaction_timeout */ LIMIT 1";
         let rows = raw_sql(text).fetch_all(connection).await?;

@@ -10,6 +10,7 @@
 //! abandoned safely, and `overload` decides which requests use their turn in the pool's queue.
 
 mod acquire;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
 mod availability;
 pub(crate) mod caveats;
 pub(super) mod create_table;

@@ -47,10 +47,6 @@ pub struct PoolState {
     pub(crate) has_checked_login_path: AtomicBool,
     /// Whether an unfenced call has tried to create `zklock_fence`.
     pub(crate) has_tried_fence_table: AtomicBool,
-    /// Whether an inner lock has found that it cannot write to `zklock_fence`.
-    pub(crate) is_fence_forbidden: AtomicBool,
-    /// Whether an inner lock has warned that its fence row belongs to another lock store.
-    pub(crate) has_reported_foreign_row: AtomicBool,
     /// Whether a call has asked the server if it belongs to a cluster.
     pub(crate) has_checked_cluster: AtomicBool,
     /// Whether the server is a node of Galera, once a transaction has asked.
@@ -63,8 +59,6 @@ pub struct PoolState {
     pub(crate) round_trip: Mutex<std::time::Duration>,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) second_connections: super::availability::Availability,
-    /// Whether calls with a bare `until_commit` get their second connections, for which they wait longer.
-    pub(crate) writer_checks: super::availability::Availability,
     pub(crate) writers: WriterQueue,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) idle_limit: super::idle_limit::KnownLimit,

@@ -524,7 +524,7 @@ async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
         DB::insert(connection(&mut tx), 1).await.unwrap();
         soon(tx.commit()).await.unwrap();
         hold.mark_timeout_as_written();
-        outer_hold.keep(&hold, crate::hold::Certainty::Known);
+        outer_hold.keep(&hold);
         hold.start_joined_commit().unwrap();
         let release = proxy.hold_reply("RELEASE SAVEPOINT zklock_guard", 1);
         let commit = tokio::spawn(outer.commit());

@@ -24,7 +24,6 @@ mod replicas;
 mod second_connection;
 mod several;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-mod stale_reads;
 mod stale_tokens;
 mod sweep;
 #[cfg(any(feature = "postgres", feature = "mysql"))]

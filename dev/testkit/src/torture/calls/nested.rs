@@ -41,7 +41,7 @@ async fn outer(runner: &Runner, work: &Work, task: &str, #[tx] tx: &mut PgConnec
     Ok(())
 }
 
-#[zk_lock(path = path(work), locks = runner.locks, until_commit)]
+#[zk_lock(path = path(work), locks = runner.locks)]
 async fn keep(runner: &Runner, work: &Work) -> Result<(), Error> {
     Ok(())
 }

@@ -5,7 +5,6 @@ SELECT CONCAT(
     ' lock_wait_timeout=', @@lock_wait_timeout,
     ' named_locks=', RELEASE_ALL_LOCKS(),
     ' net_read_timeout=', @@net_read_timeout,
-    ' profiling=', @@profiling,
     ' sql_mode=', @@sql_mode,
     ' sql_select_limit=', @@sql_select_limit,
     ' wait_timeout=', @@wait_timeout,

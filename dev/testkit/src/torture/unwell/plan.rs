@@ -79,10 +79,8 @@ pub(super) enum Inner {
     JoinedOnce,
     UntilCommit,
     UntilCommitOnce,
-    /// The bare `until_commit`, on a function that takes the connection.
-    Bare,
-    /// The bare `until_commit`, on a function whose connection zklock cannot see.
-    BareHidden,
+    /// A lock that names no connection, although its body uses one.
+    Unnamed,
     Reader,
 }
 
@@ -152,7 +150,7 @@ impl Plan {
         // A plain lock need not wait for the application's transaction, so the two never share an account.
         // The same holds for a hidden connection, because a fault can take away the second connection of its check.
         let accounts = match form {
-            Form::Plain | Form::Nested(Inner::BareHidden) => 0..2,
+            Form::Plain | Form::Nested(Inner::Unnamed) => 0..2,
             Form::InApplication(_) => 2..4,
             _ => 0..OCCUPIED,
         };
@@ -180,7 +178,7 @@ impl Plan {
 }
 
 impl Form {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Transactional,
         Self::Plain,
         Self::Reader,
@@ -189,8 +187,7 @@ impl Form {
         Self::Retry,
         Self::Nested(Inner::Joined),
         Self::Nested(Inner::JoinedOnce),
-        Self::Nested(Inner::Bare),
-        Self::Nested(Inner::BareHidden),
+        Self::Nested(Inner::Unnamed),
         Self::Nested(Inner::Reader),
         Self::InApplication(Inner::Joined),
         Self::InApplication(Inner::JoinedOnce),

@@ -19,6 +19,7 @@ use crate::{
         driver::{
             Driver,
             fence_table::{FenceTable, Old},
+            snapshots::Visibility,
         },
         fence::{next_page, unused},
         fence_row::{FLOOR, Row, Stored},
@@ -170,7 +171,7 @@ impl FenceTable for MySql {
         let mut indices = Vec::new();
         let mut current = Vec::new();
         for (index, (row, pair)) in rows.iter().zip(replies.chunks(2)).enumerate() {
-            if is_current(row, pair)? {
+            if is_current(pair)? {
                 indices.push(index);
                 current.push(*row);
             }
@@ -385,15 +386,9 @@ fn delete_unlocked(table: &str, keys: &[String], condition: &str) -> String {
     text
 }
 
-/// Returns whether the transaction's snapshot includes the last commit to `row`. `replies` are the
+/// Returns whether a fence row exists, and the transaction's snapshot includes its last commit. `replies` are the
 /// results of [`read_twice`].
-///
-/// Returns `false` if the session variable `@zklock_behind` lists the row. An earlier call has then
-/// found the snapshot outdated.
-fn is_current(row: &Row, replies: &[Reply]) -> sqlx::Result<bool> {
+fn is_current(replies: &[Reply]) -> sqlx::Result<bool> {
     let [committed, shown] = replies else { return Ok(false) };
-    let Some(committed) = committed.rows.first() else { return Ok(false) };
-    let stale_paths = committed.try_get::<Option<Vec<u8>>, _>(1)?.unwrap_or_default();
-    let is_listed = String::from_utf8_lossy(&stale_paths).contains(&Hex(row.key.as_bytes()).to_string());
-    Ok(!is_listed && committed.try_get::<Vec<u8>, _>(0)? == snapshot::writer(shown)?)
+    Ok(!committed.rows.is_empty() && snapshot::visibility(committed, shown)? == Visibility::Current)
 }

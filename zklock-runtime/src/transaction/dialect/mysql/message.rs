@@ -3,7 +3,7 @@
 //! With `innodb_snapshot_isolation`, its default since 11.6.2, MariaDB rolls back a transaction that locks a
 //! row which is newer than its snapshot. Every holder of a path writes the fence row, so that would end most
 //! transactions that read before they lock. zklock therefore turns the setting off for each of its own
-//! statements in such a transaction, and `snapshot` detects stale reads. The body keeps the setting.
+//! statements in such a transaction, and `snapshot` compares the fence row instead. The body keeps the setting.
 //!
 //! In MariaDB 10.11, `lock_clust_rec_read_check_and_lock` makes that check.
 //! `tests/databases/mysql/conflicts.rs` runs with the setting on.
@@ -19,8 +19,7 @@ use sqlx::{AssertSqlSafe, Either, MySqlConnection, mysql::MySqlRow, raw_sql};
 use super::{IDENTIFY, Identity, ServerInfo};
 use crate::{background::clock::Tick, error::code::my};
 
-/// Distinguishes one of zklock's own SELECTs from the body's in `SHOW PROFILES`. No other kind of statement may
-/// have this marker, because it would hide one of the body's SELECTs.
+/// Distinguishes zklock's own SELECTs from the body's in the server's logs and process list.
 pub(super) const MARKER: &str = "/* zklock */ ";
 
 /// The prefix that turns `innodb_snapshot_isolation` off for one statement. Only the functions of this module

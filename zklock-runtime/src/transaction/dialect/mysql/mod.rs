@@ -3,7 +3,7 @@
 //! A transaction is identified by its connection id, which `abort` kills (G6). Timeouts are session
 //! variables, so `settings` restores them afterwards. DDL and conflicts end a transaction implicitly, and
 //! writes to non-transactional tables survive a rollback; both cases are detected and reported
-//! (G12). `snapshot` detects stale reads in joined transactions, and `message` keeps MariaDB from ending
+//! (G12). `snapshot` finds an outdated snapshot in a joined transaction, and `message` keeps MariaDB from ending
 //! such a transaction because of zklock's own rows. `echo` detects a connection that misreads its replies.
 //! `cluster` turns `autocommit` off on a node of Galera.
 //!
@@ -46,7 +46,6 @@ mod cluster;
 mod conflict;
 mod echo;
 mod fence;
-mod locking_read;
 mod message;
 mod new_rows;
 mod once;
@@ -68,8 +67,6 @@ pub struct Identity {
     /// The assignments that release the `GET_LOCK` locks on which other calls wait for this
     /// transaction's paths, to be appended to `RESTORE`. See `transaction_lock`.
     release_gates: Mutex<String>,
-    /// Whether `snapshot::start_counting` has turned statement profiling on.
-    is_profiling: Mutex<bool>,
     /// Whether zklock may have turned `autocommit` off.
     has_suspended_autocommit: Mutex<bool>,
     /// The value of [`Limits::row_wait`].
@@ -95,6 +92,8 @@ struct ServerInfo {
     since: Tick,
     /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
     is_read_only: bool,
+    /// Whether the transaction runs above READ COMMITTED.
+    has_snapshot: bool,
 }
 
 impl Driver for MySql {
@@ -149,7 +148,6 @@ impl Driver for MySql {
             origin: Mutex::new(None),
             delete_labels: Mutex::default(),
             release_gates: Mutex::default(),
-            is_profiling: Mutex::default(),
             has_suspended_autocommit: Mutex::default(),
             row_wait: Mutex::new(None),
             needs_replica: Mutex::default(),
@@ -323,8 +321,7 @@ impl Driver for MySql {
     async fn restore(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
         let autocommit = if *identity.has_suspended_autocommit.lock() { RESTORE_AUTOCOMMIT } else { "" };
         let text = format!("{RESTORE}{autocommit}{}", identity.release_gates.lock());
-        raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
-        if *identity.is_profiling.lock() { snapshot::stop_counting(connection).await } else { Ok(()) }
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
     fn is_read_only(identity: &Identity) -> bool {
@@ -381,8 +378,9 @@ fn has_no_table(error: &sqlx::Error) -> bool {
     MySql::is_missing_table(error) || MySql::is_forbidden(error)
 }
 
-const IDENTIFY: &str =
-    "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), UUID_SHORT()";
+/// The start of the query for a [`ServerInfo`]. `settings` has set `@zklock_isolation` if zklock began the transaction.
+const IDENTIFY: &str = "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), \
+    UUID_SHORT(), COALESCE(@zklock_isolation NOT LIKE 'READ%', TRUE)";
 
 /// An expression that identifies the connection's server and its current database. The server's start
 /// time (see [`ServerInfo::started`]) separates servers that have the same name.
@@ -439,6 +437,7 @@ impl ServerInfo {
             database: row.try_get(1)?,
             server: row.try_get(2)?,
             short_id: row.try_get(3)?,
+            has_snapshot: row.try_get_unchecked(4)?,
             since,
             is_read_only: row.try_get("is_read_only").unwrap_or(false),
         })

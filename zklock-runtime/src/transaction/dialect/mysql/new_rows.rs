@@ -22,7 +22,6 @@ use super::{
     has_no_table,
     message::{MARKER, NO_SNAPSHOT_CHECK, no_snapshot_check_within, replies, reply},
     settings::locks_gaps,
-    snapshot::transaction_id,
 };
 use crate::transaction::{
     driver::{fence_table::FenceTable, row_locks::Creation},
@@ -75,16 +74,23 @@ pub(super) async fn create_ahead(
     Ok(created.unwrap_or(Creation::Failed))
 }
 
-/// Removes those of `rows` that a second connection finds missing, if the transaction on `connection` locks gaps.
-pub(super) async fn without_gaps(
+/// Returns a text that distinguishes the open transaction from the other transactions of its session. It has the
+/// numbers of BEGIN, COMMIT and ROLLBACK statements, which change only when a transaction begins or ends.
+async fn transaction_id(connection: &mut MySqlConnection) -> sqlx::Result<String> {
+    let text = "SHOW SESSION STATUS WHERE Variable_name IN ('Com_begin', 'Com_commit', 'Com_rollback')";
+    let rows = raw_sql(text).fetch_all(connection).await?;
+    let counts = rows.iter().map(|row| row.try_get(1)).collect::<sqlx::Result<Vec<String>>>()?;
+    Ok(counts.join("/"))
+}
+
+/// Removes those of `rows` that a second connection finds missing.
+pub(super) async fn without_missing(
     connection: &mut MySqlConnection,
     pool: &MySqlPool,
     rows: Vec<Row>,
     remaining: Option<Duration>,
 ) -> sqlx::Result<Vec<Row>> {
-    let Settings { location, locks_gaps: true, .. } = read_settings(connection).await? else {
-        return Ok(rows);
-    };
+    let location = read_settings(connection).await?.location;
     let job = Arc::new((location, rows.clone()));
     let existing = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
         let job = job.clone();
@@ -117,24 +123,18 @@ pub(super) struct Settings {
     pub(super) location: Vec<u8>,
     /// Whether the open transaction's level is above READ COMMITTED.
     pub(super) locks_gaps: bool,
-    /// Whether `sql_select_limit` would cut off the result of `SHOW PROFILES`.
-    pub(super) hides_profiles: bool,
     /// The last transaction whose second connection has failed to create a row.
     failed_in: Option<Vec<u8>>,
 }
 
 pub(super) async fn read_settings(connection: &mut MySqlConnection) -> sqlx::Result<Settings> {
-    let read = format!(
-        "SELECT /* zklock */ {LOCATION}, {}, @zklock_failed_in, @@sql_select_limit < 100 LIMIT 1",
-        locks_gaps()
-    );
+    let read = format!("SELECT /* zklock */ {LOCATION}, {}, @zklock_failed_in LIMIT 1", locks_gaps());
     let settings = raw_sql(AssertSqlSafe(read)).fetch_all(connection).await?;
     let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
     Ok(Settings {
         location: settings.try_get_unchecked(0)?,
         locks_gaps: settings.try_get_unchecked(1)?,
         failed_in: settings.try_get_unchecked(2)?,
-        hides_profiles: settings.try_get_unchecked(3)?,
     })
 }
 

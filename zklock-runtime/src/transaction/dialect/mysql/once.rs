@@ -68,8 +68,7 @@ impl Records for MySql {
         bind(connection, once, "").await?;
 
         // Query the connection id, which is needed to kill the transaction later. If `identity` is
-        // `None`, the transaction belongs to the caller and is never killed. Skip the query then,
-        // because the check for stale reads would count it as a read by the user's function.
+        // `None`, the transaction belongs to the caller and is never killed.
         let mut text = identity.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
         // Writing to a `String` cannot fail.
         if let Some(row) = row {
@@ -375,8 +374,6 @@ async fn store_on_galera(
 /// Writes a large result to the record. The size is checked first, because the server closes a
 /// connection that sends too large a packet.
 async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str) -> sqlx::Result<()> {
-    // The `/* zklock */` marker tells the check for stale reads that this SELECT does not come from
-    // the user's function.
     let limit = raw_sql("SELECT /* zklock */ @@max_allowed_packet").fetch_one(&mut *connection).await?;
     let limit: u64 = limit.try_get_unchecked(0)?;
     if answer.len() as u64 + PACKET_RESERVE > limit {

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 
 use super::{
-    Hex, Identity, LOCATION, has_no_table,
+    Hex, Identity, LOCATION,
     message::{self, MARKER, NO_SNAPSHOT_CHECK, no_snapshot_check_within},
     new_rows::{self, COMMIT, IS_PLACEHOLDER},
     quiet_wait::share_quietly,
@@ -18,11 +18,11 @@ use crate::{
     transaction::{
         driver::{
             Driver as _,
-            row_locks::{Creation, RowLocks},
+            row_locks::{Creation, RowLocks, Writers},
+            snapshots::Snapshots as _,
         },
         fence::list::ROWS_PER_MESSAGE,
         fence_row::Row,
-        limits::ROW_CHECK_WAIT,
         pool::{
             second_connection::{self, IfPoolIsFull},
             state::PoolState,
@@ -43,54 +43,25 @@ impl RowLocks for MySql {
         lock_all(connection, None, rows, Some(limit), Mode::Exclusive).await
     }
 
-    /// `InnoDB` reports a deadlock as soon as a statement begins to wait, so this polls instead.
-    async fn are_free_soon(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<bool> {
-        // With this setting, a failure of NOWAIT would roll back the whole transaction.
-        let read = format!("{MARKER}SELECT 1 FROM DUAL WHERE @@innodb_rollback_on_timeout LIMIT 1");
-        if !raw_sql(AssertSqlSafe(read)).fetch_all(&mut *connection).await?.is_empty() {
-            return Self::are_free(connection, rows, ROW_CHECK_WAIT).await;
-        }
-
-        for rows in rows.chunks(ROWS_PER_MESSAGE) {
-            let try_row = |row: &&Row| lock(NO_SNAPSHOT_CHECK, row, None, Mode::Exclusive, "1") + " NOWAIT";
-            let text = rows.iter().map(try_row).collect::<Vec<_>>().join("; ");
-
-            let mut pauses = 0..ROW_CHECK_WAIT.as_millis() / 10;
-            while let Err(error) = message::send(connection, &text, &mut Vec::new()).await {
-                if !my::is_locked(&error) {
-                    return Err(error);
-                } else if pauses.next().is_none() {
-                    return Ok(false);
-                }
-                raw_sql("DO SLEEP(0.01)").execute(&mut *connection).await?;
-            }
-        }
-        Ok(true)
-    }
-
     async fn await_writers(
         connection: &mut MySqlConnection,
         rows: &[&Row],
         limit: Duration,
-    ) -> sqlx::Result<bool> {
+    ) -> sqlx::Result<Writers> {
         let is_quiet = connection.is_in_transaction() && !rows.is_empty() && is_mariadb(connection).await?;
         let mode = if is_quiet { Mode::QuietlyShared } else { Mode::Shared };
         match lock_all(connection, None, rows, Some(limit), mode).await {
-            Err(error) if has_no_table(&error) => Ok(true),
-            are_free => are_free,
+            Err(error) if Self::is_missing_table(&error) => Ok(Writers::Ended),
+            Err(error) if Self::is_forbidden(&error) => Ok(Writers::Hidden),
+            are_free => are_free.map(Writers::from_reply),
         }
     }
 
     /// The lock of a check in the transaction would outlast a reader that fails. If the caller then asked for the
     /// write lock, it would deadlock with other callers that do the same.
-    fn must_check_beside(_: &Identity, _: bool) -> bool {
-        true
-    }
-
     async fn are_free_beside(
         connection: &mut MySqlConnection,
         pool: &MySqlPool,
-        _: &PoolState,
         rows: &[Row],
         remaining: Option<Duration>,
     ) -> sqlx::Result<bool> {
@@ -103,13 +74,18 @@ impl RowLocks for MySql {
         Ok(are_free.await == Some(true))
     }
 
-    async fn without_gaps(
+    fn locks_missing_rows(identity: &Identity) -> bool {
+        Self::has_snapshot(identity)
+    }
+
+    async fn without_missing(
         connection: &mut MySqlConnection,
         pool: &MySqlPool,
+        _: &PoolState,
         rows: Vec<Row>,
         remaining: Option<Duration>,
     ) -> sqlx::Result<Vec<Row>> {
-        new_rows::without_gaps(connection, pool, rows, remaining).await
+        new_rows::without_missing(connection, pool, rows, remaining).await
     }
 
     /// This frees row locks only if the transaction had used no `InnoDB` table before `savepoint`.

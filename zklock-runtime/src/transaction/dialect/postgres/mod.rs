@@ -99,7 +99,8 @@ pub struct Identity {
     commits_locally: AtomicBool,
     /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
     is_read_only: AtomicBool,
-    is_repeatable_read: AtomicBool,
+    /// Whether the transaction runs above READ COMMITTED.
+    has_snapshot: AtomicBool,
     is_serializable: AtomicBool,
     /// A time before the transaction began. A server event that is older cannot have affected it.
     since: Tick,
@@ -205,7 +206,7 @@ impl Driver for Postgres {
             commits_locally: AtomicBool::new(false),
             undone: AtomicBool::new(false),
             is_read_only: AtomicBool::new(false),
-            is_repeatable_read: AtomicBool::new(false),
+            has_snapshot: AtomicBool::new(false),
             is_serializable: AtomicBool::new(false),
             since: Tick::now(),
             pool_state: state.clone(),
@@ -511,7 +512,7 @@ async fn begin(
 
 impl Identity {
     fn set_level(&self, isolation: &str) {
-        self.is_repeatable_read.store(isolation == "repeatable read", Ordering::Relaxed);
+        self.has_snapshot.store(!isolation.starts_with("read "), Ordering::Relaxed);
         self.is_serializable.store(isolation == "serializable", Ordering::Relaxed);
     }
 

@@ -1,10 +1,7 @@
 //! Limits the wait for a locked fence row on PostgreSQL, with `lock_timeout`.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -13,9 +10,11 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool, Postgres, Row a
 use super::{Identity, fence::Text, join};
 use crate::{
     error::code::pg,
-    observe::log,
     transaction::{
-        driver::row_locks::RowLocks,
+        driver::{
+            fence_table::FenceTable as _,
+            row_locks::{RowLocks, Writers},
+        },
         fence_row::Row,
         pool::{
             second_connection::{self, IfPoolIsFull},
@@ -36,44 +35,34 @@ impl RowLocks for Postgres {
         connection: &mut PgConnection,
         rows: &[&Row],
         limit: Duration,
-    ) -> sqlx::Result<bool> {
-        // The warning is about the setup, so one for the whole process is enough.
-        static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-        let state = wait(connection, rows, limit, Waiter::Reader).await?;
-        if state == RowState::Forbidden && !HAS_WARNED.swap(true, Ordering::Relaxed) {
-            log!(warn: path = rows[0].key, "a reader or permit holder cannot wait for the open transaction of a \
-                writer, because its connection is read-only or may not insert into `zklock_fence`. If a writer \
-                of this path uses `until_commit = tx` or joins your own transaction, give the reader that access");
-        }
-        Ok(state != RowState::Locked)
+    ) -> sqlx::Result<Writers> {
+        Ok(match wait(connection, rows, limit, Waiter::Reader).await? {
+            RowState::Free | RowState::Changed => Writers::Ended,
+            RowState::Locked => Writers::Open,
+            RowState::Forbidden => Writers::Hidden,
+        })
     }
 
     /// At SERIALIZABLE, both a search for a missing row and its insert would conflict with other calls.
-    fn must_check_beside(identity: &Identity, has_rows: bool) -> bool {
-        !has_rows && identity.is_serializable.load(Ordering::Relaxed)
+    fn locks_missing_rows(identity: &Identity) -> bool {
+        identity.is_serializable.load(Ordering::Relaxed)
     }
 
-    async fn are_free_beside(
+    async fn without_missing(
         connection: &mut PgConnection,
         pool: &PgPool,
         state: &PoolState,
-        rows: &[Row],
+        rows: Vec<Row>,
         remaining: Option<Duration>,
-    ) -> sqlx::Result<bool> {
-        let Some(table) = table_id(connection, &rows[0]).await? else { return Ok(false) };
+    ) -> sqlx::Result<Vec<Row>> {
+        let Some(table) = table_id(connection, &rows[0]).await? else { return Ok(rows) };
 
-        let job = Arc::new((table, rows.to_vec()));
-        let are_free = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
+        let job = Arc::new((table, rows.clone()));
+        let existing = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
             let job = job.clone();
-            Box::pin(async move {
-                let table = &job.0;
-                let rows = Vec::from_iter(&job.1);
-                Ok(table_id(second, rows[0]).await?.as_ref() == Some(table)
-                    && wait(second, &rows, Duration::ZERO, Waiter::Reader).await? == RowState::Free)
-            })
+            Box::pin(async move { existing_rows(second, &job.0, &job.1).await })
         });
-
-        Ok(state.second_connections.try_briefly(remaining, are_free).await == Some(true))
+        Ok(state.second_connections.try_briefly(remaining, existing).await.unwrap_or(rows))
     }
 
     async fn may_deadlock(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<bool> {
@@ -100,6 +89,24 @@ impl RowLocks for Postgres {
     fn is_wait_over(error: &sqlx::Error) -> bool {
         pg::is(error, &[pg::LOCK_NOT_AVAILABLE])
     }
+}
+
+/// Returns those of `rows` that exist. Returns them all if `connection` does not lead to `table`, or if an open
+/// transaction may have inserted one.
+async fn existing_rows(connection: &mut PgConnection, table: &str, rows: &[Row]) -> sqlx::Result<Vec<Row>> {
+    if table_id(connection, &rows[0]).await?.as_deref() != Some(table)
+        || wait(connection, &Vec::from_iter(rows), Duration::ZERO, Waiter::Reader).await? != RowState::Free
+    {
+        return Ok(rows.to_vec());
+    }
+
+    let mut existing = Vec::new();
+    for row in rows {
+        if Postgres::read_row(connection, &row.table, &row.key).await?.is_some() {
+            existing.push(row.clone());
+        }
+    }
+    Ok(existing)
 }
 
 /// Returns a text that identifies the server, the database and the table of `row`, unless that table is missing.

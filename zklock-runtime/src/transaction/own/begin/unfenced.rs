@@ -41,7 +41,7 @@ impl<DB: Database> Begin<DB> {
         Ok(())
     }
 
-    /// Tries once per pool to create the fence table on MySQL, where inner locks need it to detect stale reads. A
+    /// Tries once per pool to create the fence table on MySQL, where inner locks need it for their checks. A
     /// transaction can neither create a table there, nor read one that is newer than its snapshot.
     async fn create_fence_table(
         &self,

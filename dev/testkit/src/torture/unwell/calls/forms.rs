@@ -125,8 +125,7 @@ macro_rules! forms {
                 Inner::JoinedOnce => joined_once(call, tx).await,
                 Inner::UntilCommit => until_commit(call, tx).await,
                 Inner::UntilCommitOnce => until_commit_once(call, tx).await,
-                Inner::Bare => bare(call, tx).await,
-                Inner::BareHidden => bare_hidden(call, tx).await,
+                Inner::Unnamed => unnamed(call, tx).await,
                 Inner::Reader => inner_reader(call, tx).await,
             };
             call.go_on(inner, result).await
@@ -174,18 +173,8 @@ macro_rules! forms {
             call.increment(tx, guard).await
         }
 
-        #[allow(deprecated, reason = "it only gets transactions that zklock has begun")]
         #[zk_lock(
-            path = "/accounts/{call.plan.account}", until_commit,
-            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
-        )]
-        async fn bare(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
-            call.increment(tx, guard).await
-        }
-
-        #[allow(deprecated, reason = "it only gets transactions that zklock has begun")]
-        #[zk_lock(
-            path = "/accounts/{call.plan.account}", read, until_commit,
+            path = "/accounts/{call.plan.account}", read, until_commit = tx,
             wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
         )]
         async fn inner_reader(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
@@ -207,10 +196,10 @@ async fn plain(call: &Call, #[guard] guard: &Guard) -> Reply {
 }
 
 #[zk_lock(
-    path = "/accounts/{call.plan.account}", until_commit,
+    path = "/accounts/{call.plan.account}",
     wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
 )]
-async fn bare_hidden(call: &Call, tx: &mut dyn Sql, #[guard] guard: &Guard) -> Reply {
+async fn unnamed(call: &Call, tx: &mut dyn Sql, #[guard] guard: &Guard) -> Reply {
     call.increment(tx, guard).await
 }
 
