@@ -6,5 +6,6 @@ mod groups;
 mod hosted;
 mod maintenance;
 mod mysql;
+mod owners;
 mod postgres;
 mod sqlite;

@@ -93,7 +93,7 @@ impl Shop {
         self.run(steps, tx).await
     }
 
-    #[zk_lock(path = "/items/0", once = "{key}", keep = "1h", locks = self.locks, transactional(pool = source))]
+    #[zk_lock(path = "/items/0", locks = self.locks, transactional(pool = source), once(name = "once", key = "{key}", keep = "1h", skip(source)))]
     async fn once(
         &self,
         source: impl Source<'_, MySql>,
@@ -103,7 +103,7 @@ impl Shop {
         self.run(&[LOG], tx).await
     }
 
-    #[zk_lock(path = "/items/0", once, locks = self.locks, until_commit = tx)]
+    #[zk_lock(path = "/items/0", locks = self.locks, until_commit = tx, once(name = "sell_until_commit", skip(tx)))]
     async fn sell_until_commit(&self, tx: &mut MySqlConnection) -> Result<()> {
         self.run(&[READ, SELL], tx).await
     }

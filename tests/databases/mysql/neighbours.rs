@@ -40,7 +40,7 @@ mod mariadb {
         Ok(())
     }
 
-    #[zk_lock(path = "/orders/{id}", once = "{id}", locks = locks, transactional(pool = source))]
+    #[zk_lock(path = "/orders/{id}", locks = locks, transactional(pool = source), once(name = "place_once", key = "{id}", skip(locks, source)))]
     async fn place_once(
         locks: &Locks,
         source: impl Source<'_, MySql>,
@@ -50,7 +50,7 @@ mod mariadb {
         Ok(id)
     }
 
-    #[zk_lock(path = "/orders/{id}", once = "{id}", locks = locks, until_commit = tx)]
+    #[zk_lock(path = "/orders/{id}", locks = locks, until_commit = tx, once(name = "debit_once", key = "{id}", skip(locks, tx)))]
     async fn debit_once(locks: &Locks, tx: &mut MySqlConnection, id: u32) -> Result<u32> {
         Ok(id)
     }

@@ -84,7 +84,7 @@ async fn export(locks: &Locks, here: Option<Pause>) -> Result<Duration, Problem>
         .ok_or(Error::for_test("closed"))?)
 }
 
-#[zk_lock(path = "/exports", permits = 3, once = "{key}", timeout = limit, locks = locks, transactional(unfenced))]
+#[zk_lock(path = "/exports", permits = 3, timeout = limit, locks = locks, transactional(unfenced), once(name = "under_permit", key = "{key}", skip(locks, limit, here)))]
 async fn under_permit(
     locks: &Locks,
     key: u64,

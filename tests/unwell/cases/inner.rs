@@ -71,7 +71,7 @@ async fn joined(order: Order<'_>, outer: &mut Connection, #[tx] tx: &mut Connect
     order.run(tx).await
 }
 
-#[zk_lock(path = "/inner/{order.name}", once = "{order.id}", wait = "0s", locks = order.locks, transactional(pool = outer))]
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional(pool = outer), once(name = "joined_once", key = "{order.id}", skip(outer)))]
 async fn joined_once(
     order: Order<'_>,
     outer: &mut Connection,
@@ -85,7 +85,7 @@ async fn until_commit(order: Order<'_>, tx: &mut Connection) -> Result<()> {
     order.run(tx).await
 }
 
-#[zk_lock(path = "/inner/{order.name}", once = "{order.id}", wait = "0s", locks = order.locks, until_commit = tx)]
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, until_commit = tx, once(name = "until_commit_once", key = "{order.id}", skip(tx)))]
 async fn until_commit_once(order: Order<'_>, tx: &mut Connection) -> Result<()> {
     order.run(tx).await
 }

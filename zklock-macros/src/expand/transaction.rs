@@ -85,11 +85,11 @@ impl Expansion<'_> {
         let run = if self.plan.once.is_some() {
             let kept = local("answers");
             quote! {
-                match #rt::earlier(&#call, &mut #tx, &#kept) {
+                match #rt::stored_result(&#call, &mut #tx, &#kept) {
                     #core::option::Option::Some(#out) => #out,
                     #core::option::Option::None => {
                         let #out = #run;
-                        #rt::note(&#call, &mut #tx, &#kept, #out).await
+                        #rt::store_result(&#call, &mut #tx, &#kept, #out).await
                     }
                 }
             }
@@ -166,7 +166,7 @@ impl Expansion<'_> {
         // defines `own_locks` under the name `clone_locks`.
         let cloned_locks = local("cloned_locks");
         let bind_cloned_locks = (plan.once.is_some() && transaction.source.joins())
-            .then(|| quote!(let #cloned_locks = #rt::own_locks(#locks);));
+            .then(|| quote!(let #cloned_locks = #rt::clone_locks(#locks);));
 
         quote!(let #via = #chosen; #bind_cloned_locks)
     }

@@ -96,7 +96,6 @@ impl Hold {
             return true;
         }
         if self.state() == State::Released {
-            self.warn_of_guess(reason);
             self.stop_keepers(reason);
         }
         self.end_period_if_lost(reason);
@@ -122,13 +121,12 @@ impl Hold {
     /// the function stops. It also starts a grace period, after which the lock is released by
     /// force.
     pub(super) fn announce_end(self: &Arc<Self>) {
-        if let State::Ended(reason) = self.state() {
-            self.warn_of_guess(reason);
-            // If the call has returned and left its lock to an outer transaction, stop that
-            // transaction's body. A call that is still running returns the error to that body itself.
-            if self.is_given_away() {
-                self.stop_keepers(reason);
-            }
+        // If the call has returned and left its lock to an outer transaction, stop that
+        // transaction's body. A call that is still running returns the error to that body itself.
+        if let State::Ended(reason) = self.state()
+            && self.is_given_away()
+        {
+            self.stop_keepers(reason);
         }
         self.notify();
         if let Some(overseer) = self.overseer() {
@@ -139,17 +137,14 @@ impl Hold {
     /// Builds the error that the caller gets when its lock ended for `reason`.
     pub(crate) fn error(&self, reason: LostReason) -> Error {
         let inner = self.inner_loss(reason);
-        let (path, held, is_guessed) = match &inner {
-            Some(inner) => (&inner.path, inner.held, inner.is_guessed),
-            None => (self.part_that_ended().path(), self.held_for(), self.is_kept_on_guess()),
+        let (path, held) = match &inner {
+            Some(inner) => (inner.path.clone(), inner.held),
+            None => (self.part_that_ended().path().clone(), self.held_for()),
         };
-        // The path may come from another call's error, whose mark "safe to repeat" does not apply here.
-        let path = path.clone();
-        let error = match reason {
+        match reason {
             LostReason::Overrun => Error::Overrun { path, held, rolled_back: false, outcome: Outcome::PLAIN },
             reason => Error::lost(path, reason),
-        };
-        error.with_guess(is_guessed)
+        }
     }
 }
 

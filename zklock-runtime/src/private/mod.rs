@@ -41,19 +41,14 @@ pub use self::{
 pub use self::{
     inner_lock::keep_for_enclosing,
     once::{
-        Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, equal, is_busy, once,
-        once_all, path_of, paths_of, returns, same, with_keep, with_name, without_lock,
+        Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, clone_locks, equal,
+        is_busy, once, once_all, path_of, paths_of, returns, same, store_result, stored_result, with_keep,
+        with_name, without_lock,
     },
     transaction::{
-        Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,
-        enter_joining, enter_transaction, finish, open, param, request, via, via_unevaluated,
+        Installed, Isolation, Source, Tx, TxParam, TxSpec, Verdict, abandon, begin, close, enter_joining,
+        enter_transaction, finish, open, param, request, via, via_unevaluated,
     },
-};
-
-// The generated code knows these items by the names on the right.
-#[cfg(feature = "sqlx")]
-pub use self::once::{
-    ResultCodec as Answers, clone_locks as own_locks, store_result as note, stored_result as earlier,
 };
 
 #[cfg(feature = "sqlx")]

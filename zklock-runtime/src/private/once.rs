@@ -7,7 +7,7 @@ pub mod same;
 
 use std::{fmt::Display, marker::PhantomData, sync::Arc};
 
-use super::{Call, Limit, transaction::Connections};
+use super::{Call, Limit, transaction::Source};
 use crate::{
     boxed::BoxFuture,
     call::transactional::{
@@ -97,7 +97,7 @@ pub fn begin_once<'f, 'a: 'f, T, S>(
 ) -> BoxFuture<'f, Result<Tx<'a, T::Database>, Error>>
 where
     T: TxParam,
-    S: Connections<'a, T::Database>,
+    S: Source<'a, T::Database>,
 {
     match once {
         Ok(once) => engine().begin(call, *spec, source.origin(), Some(once), T::IS_NESTED),
@@ -130,7 +130,7 @@ pub fn without_lock<'f, 'a: 'f, T, S, R: 'f>(
 ) -> BoxFuture<'f, Result<R, Error>>
 where
     T: TxParam,
-    S: Connections<'a, T::Database>,
+    S: Source<'a, T::Database>,
 {
     replay_without_lock::<T::Database, R>(locks, source.origin(), once, codec, busy)
 }

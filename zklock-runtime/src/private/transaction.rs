@@ -22,7 +22,7 @@ use crate::{
 };
 pub use crate::{
     call::transactional::{engine::finish, verdict::Verdict},
-    transaction::{Installed, Isolation, Source as Connections, Tx, TxParam, TxSpec},
+    transaction::{Installed, Isolation, Source, Tx, TxParam, TxSpec},
 };
 
 /// Returns how a call whose connection comes from `source` should acquire its lock.
@@ -35,7 +35,7 @@ pub fn via<'a, T, S>(
 ) -> Via
 where
     T: TxParam,
-    S: Connections<'a, T::Database>,
+    S: Source<'a, T::Database>,
 {
     // If there is no `Locks`, `enter_transaction` reports that.
     let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok);
@@ -86,7 +86,7 @@ pub fn enter_joining<'f, 'a, T, S>(
 ) -> BoxFuture<'f, Result<Call, Error>>
 where
     T: TxParam,
-    S: Connections<'a, T::Database>,
+    S: Source<'a, T::Database>,
 {
     match request.0 {
         Ok(request) => acquire_in::<T::Database>(request, via, source.outer_connection()),
@@ -103,7 +103,7 @@ pub fn begin<'f, 'a: 'f, T, S>(
 ) -> BoxFuture<'f, Result<Tx<'a, T::Database>, Error>>
 where
     T: TxParam,
-    S: Connections<'a, T::Database>,
+    S: Source<'a, T::Database>,
 {
     engine().begin(call, *spec, source.origin(), None, T::IS_NESTED)
 }

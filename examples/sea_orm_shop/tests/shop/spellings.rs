@@ -104,7 +104,7 @@ impl<DB: Tested> Service<DB> {
     }
 }
 
-#[zk_lock(path = "/accounts/{id}", timeout = "60s", once, transactional(pool = pool))]
+#[zk_lock(path = "/accounts/{id}", timeout = "60s", transactional(pool = pool), once(name = "given", key = "{id}", skip(pool)))]
 async fn given<DB: Tested>(
     id: i64,
     pool: Arc<DatabaseConnection>,

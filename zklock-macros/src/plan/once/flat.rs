@@ -26,15 +26,15 @@ pub(super) fn report(
     sig: &Signature,
     injected: &Injected,
     errors: &mut Errors,
-) -> Option<Once> {
+) {
     let flat = &args.flat_once;
     let Some(span) = flat.span else {
         for (option, _) in &flat.beside {
             errors.at(option, misplaced(option));
         }
-        return None;
+        return;
     };
-    let path = path?;
+    let Some(path) = path else { return };
 
     let mut once = Once::new(span, &flat.values, sig, injected, errors);
     once.scope = match path.without_values() {
@@ -42,11 +42,7 @@ pub(super) fn report(
         _ => Scope::Path,
     };
     let skip = parameters::uncompared(&once, args, path, sig);
-    if errors.is_empty() {
-        return Some(once);
-    }
     errors.on(span, message(flat, &once.scope, &skip, &sig.ident));
-    None
 }
 
 /// Returns the `once(..)` that reads and writes the same records as `flat`.

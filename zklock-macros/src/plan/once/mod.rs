@@ -44,9 +44,7 @@ pub(super) fn plan(
     injected: &Injected,
     errors: &mut Errors,
 ) -> Option<Once> {
-    if let Some(once) = flat::report(args, path, sig, injected, errors) {
-        return Some(once);
-    }
+    flat::report(args, path, sig, injected, errors);
     let (span, written) = args.once.as_ref()?;
 
     if !written.name_seen {

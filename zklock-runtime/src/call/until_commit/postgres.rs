@@ -31,6 +31,7 @@ use crate::{
     options::LockOptions,
     path::{LockPath, list::Paths},
     store::Expected,
+    token::Ensemble,
     transaction::{
         DynTransaction, RowStatus, RowWait, SqlError,
         until_commit::{
@@ -39,7 +40,7 @@ use crate::{
             held::{self, Entry, MOST_HELD},
             holder,
             install::{InstallOutcome, install},
-            outside,
+            outside, owner,
             watch::{Watched, last_writer, may_deadlock, watch},
         },
     },
@@ -104,7 +105,7 @@ impl Locking<'_> {
 
         let starts_directly =
             !locks.databases().until_commit().needs_survey() && self.purpose != Purpose::BodyWithKey;
-        if starts_directly && let Some(parts) = self.take_directly(paths).await? {
+        if starts_directly && let Some(parts) = self.take_directly(paths, None).await? {
             return Ok(Hold::several(&parts));
         }
 
@@ -139,7 +140,7 @@ impl Locking<'_> {
             self.until = outer.shorten(self.until, written.wait_is_default, self.asked);
 
             let has_tried = starts_directly && listed.is_empty();
-            parts = match if has_tried { None } else { self.take_directly(&missing).await? } {
+            parts = match if has_tried { None } else { self.take_directly(&missing, Some(&survey)).await? } {
                 Some(parts) => parts,
                 None => self.queue(&missing, &survey).await?,
             };
@@ -187,7 +188,13 @@ impl Locking<'_> {
     }
 
     /// Tries to take transaction locks without a queue entry. Returns `None` if the call must queue.
-    async fn take_directly(&mut self, paths: &Paths) -> Result<Option<Vec<Arc<Hold>>>, Error> {
+    ///
+    /// A call has no `survey` only after an earlier call has been accepted by the same fence table.
+    async fn take_directly(
+        &mut self,
+        paths: &Paths,
+        survey: Option<&Survey>,
+    ) -> Result<Option<Vec<Arc<Hold>>>, Error> {
         let LockRequest { locks, options, .. } = self.request;
         if !route::may_lock_directly(self.request, paths) {
             return Ok(None);
@@ -201,6 +208,10 @@ impl Locking<'_> {
 
         while let Some(session) = self.session(paths) {
             let ensemble = session.ensemble;
+            if let Some(survey) = survey {
+                self.claim_table(survey, ensemble, None).await?;
+            }
+
             let attempt = Uuid::new_v4();
             let target =
                 |path| Target { path, fence_key: locks.store().fence_key(path), token: None, attempt };
@@ -311,6 +322,9 @@ impl Locking<'_> {
         };
 
         let ensemble = hold.token().ensemble();
+        let alias = hold.parts().first().and_then(|part| part.ensemble_alias());
+        self.claim_table(survey, ensemble, alias).await?;
+
         // Without a session, the database function takes no advisory lock on the paths, as if the
         // locks were stored elsewhere.
         let session = if locks.databases().allows_transaction_locks() { self.session(paths) } else { None };
@@ -325,7 +339,7 @@ impl Locking<'_> {
         let arguments = Arguments {
             targets: hold.parts().iter().map(|part| target(part)).collect(),
             ensemble,
-            alias: hold.parts().first().and_then(|part| part.ensemble_alias()),
+            alias,
             known_floor,
             has_room,
             session,
@@ -355,8 +369,23 @@ impl Locking<'_> {
             }
             Outcome::Busy(path) => Ok(Some(path)),
             Outcome::Queue => Ok(Some(paths.first().clone())),
-            Outcome::Refused(error) => Err(error),
+            Outcome::Refused(error) => {
+                owner::forget_tables(locks.databases());
+                Err(error)
+            }
         }
+    }
+
+    /// Fails if the transaction's fence table belongs to another lock store.
+    async fn claim_table(
+        &mut self,
+        survey: &Survey,
+        ensemble: Ensemble,
+        alias: Option<Ensemble>,
+    ) -> Result<(), Error> {
+        let LockRequest { locks, paths, .. } = self.request;
+        let claimed = boxed(owner::claim_table(self.tx, locks.databases(), survey, ensemble, alias)).await;
+        claimed.map_err(|error| self.failed(error))?.map_err(|foreign| foreign.to_error(paths.first()))
     }
 
     /// Returns the session of this process, if its locks are stored in PostgreSQL.

@@ -9,7 +9,7 @@ pub use self::body_error::{Described, Returned, is_retryable, methods};
 pub use self::pool_exit::check_exit;
 use super::{
     Call, Locks, Via,
-    transaction::{Connections, Request, Tx, TxParam},
+    transaction::{Request, Source, Tx, TxParam},
 };
 use crate::{
     boxed::BoxFuture,
@@ -115,7 +115,7 @@ impl<T: Clone> RepeatableArgument for T {
 pub struct AnySource<'a, DB: Database>(Origin<'a, DB>);
 
 /// Converts a generic `pool` argument for the database of the `#[tx]` type `T`.
-pub fn any_source<'a, T: TxParam, S: Connections<'a, T::Database>>(source: S) -> AnySource<'a, T::Database> {
+pub fn any_source<'a, T: TxParam, S: Source<'a, T::Database>>(source: S) -> AnySource<'a, T::Database> {
     AnySource(source.origin())
 }
 
@@ -136,7 +136,7 @@ impl<DB: Database> AnySource<'_, DB> {
 
 #[doc(hidden)]
 #[diagnostic::do_not_recommend]
-impl<'a, DB: Database> Connections<'a, DB> for AnySource<'a, DB> {
+impl<'a, DB: Database> Source<'a, DB> for AnySource<'a, DB> {
     fn origin(self) -> Origin<'a, DB> {
         self.0
     }

@@ -60,7 +60,8 @@ macro_rules! forms {
         }
 
         #[zk_lock(
-            path = "/accounts/{call.plan.account}", transactional, once = "{call.plan.key}",
+            path = "/accounts/{call.plan.account}", transactional,
+            once(name = "pay", key = "{call.plan.key}"),
             wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
         )]
         async fn once(call: &Call, #[tx] tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
@@ -145,7 +146,8 @@ macro_rules! forms {
         }
 
         #[zk_lock(
-            path = "/accounts/{call.plan.account}", transactional(pool = outer), once = "{call.plan.key}",
+            path = "/accounts/{call.plan.account}", transactional(pool = outer),
+            once(name = "pay", key = "{call.plan.key}"),
             wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
         )]
         async fn joined_once(
@@ -166,7 +168,8 @@ macro_rules! forms {
         }
 
         #[zk_lock(
-            path = "/accounts/{call.plan.account}", until_commit = tx, once = "{call.plan.key}",
+            path = "/accounts/{call.plan.account}", until_commit = tx,
+            once(name = "pay", key = "{call.plan.key}"),
             wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
         )]
         async fn until_commit_once(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {

@@ -2,14 +2,54 @@
 
 use sqlx::Postgres;
 
-use crate::transaction::{
-    driver::{
-        DialectName,
-        statements::{Statement, Statements},
+use super::{Survey, outside};
+use crate::{
+    token::Ensemble,
+    transaction::{
+        driver::{
+            DialectName,
+            statements::{Statement, Statements},
+        },
+        fence::owner::{Claimant, ForeignTable},
+        joined::sql_transaction::{DynTransaction, SqlError},
+        pool::{databases::Databases, tables::TABLE},
     },
-    joined::sql_transaction::{DynTransaction, SqlError},
-    pool::databases::Databases,
 };
+
+/// Claims the fence table for the store with the id `ensemble`, and the second id `alias`.
+/// The inner error is a refusal.
+pub(crate) async fn claim_table(
+    tx: &mut dyn DynTransaction,
+    databases: &Databases,
+    survey: &Survey,
+    ensemble: Ensemble,
+    alias: Option<Ensemble>,
+) -> Result<Result<(), ForeignTable>, SqlError> {
+    let state = databases.pool_states().of_joined(databases.pool::<Postgres>().as_ref());
+    let location = format!("{} {}", survey.login, survey.search_path);
+    if state.owners.has_accepted(&location, ensemble.to_bytes()) {
+        return Ok(Ok(()));
+    }
+
+    let claimant = Claimant { table: TABLE.into(), ensemble, alias, server_table: None, may_write: true };
+
+    let mut verdict = claimant.peek(&mut OnTransaction(tx)).await?;
+    if verdict.is_none() {
+        verdict = outside::within_time_limit(async {
+            let mut own = outside::begin(databases, survey).await?;
+            let verdict = claimant.claim(&mut OnTransaction(&mut *own)).await.ok()?;
+            own.commit().await.ok().map(|()| verdict.committed())
+        })
+        .await;
+    }
+    let verdict = match verdict {
+        Some(verdict) => verdict,
+        None => claimant.claim(&mut OnTransaction(tx)).await?,
+    };
+
+    let pool = outside::pool_for_sweeps(databases);
+    Ok(state.record_verdict(&location, &claimant, verdict, pool.as_ref()))
+}
 
 /// Makes the next call check its fence table again, which is new or has rejected a token.
 pub(crate) fn forget_tables(databases: &Databases) {
