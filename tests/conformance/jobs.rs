@@ -122,7 +122,7 @@ pub(crate) async fn a_late_outcome_is_stored_unless_another_run_has_started(worl
                 Outcome::Ok(())
             })
         });
-        let error = late.await?.unwrap_err();
+        let error = late.await?.expect_err("the job has outlasted its lock");
         assert!(error.to_string().contains("timeout"), "{error}");
         assert_eq!(locks.admin().job(path).await?.map(|record| record.outcome), Some(expected));
     }

@@ -152,13 +152,13 @@ pub(crate) async fn g10_a_deadlock_between_a_list_and_single_locks_is_detected(w
 /// A long list tells the deadlock detector about its locks only after it has waited for a moment.
 pub(crate) async fn g10_a_deadlock_with_a_long_list_is_detected(world: World) -> Outcome {
     let locks = world.locks().await?;
-    let last = locks.mutex("/99").acquire().await?;
+    let holder = locks.mutex("/99").acquire().await?;
     let list = tokio::spawn(locks.all((50..100).map(|number| format!("/{number}"))).acquire());
     queued(&locks, "/99", 2).await?;
 
     // The call that registers its wait last gets the error.
-    let against = soon("an answer", last.run(locks.mutex("/50").acquire())).await?.map(drop);
-    last.release().await?;
+    let against = soon("an answer", holder.run(locks.mutex("/50").acquire())).await?.map(drop);
+    holder.release().await?;
     let list = soon("the end of the list", list).await?.map(drop);
     assert!(matches!(
         (&against, &list),

@@ -91,6 +91,7 @@ async fn g14_a_skipped_field_is_compared_in_every_form_of_result() -> Result<()>
                 $result
             }
 
+            #[allow(clippy::unnecessary_wraps, reason = "`on_error` must return the type of the function")]
             fn failed(error: Error) -> Result<$value, $failure> {
                 FAILURES.lock().unwrap().push(error.to_string());
                 let $receipt = Receipt { fee: 0 };

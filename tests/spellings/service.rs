@@ -125,7 +125,7 @@ macro_rules! service {
                 }
 
                 #[zk_lock(
-                    path = "/orders/{order}", once = "{request.key}",
+                    path = "/orders/{order}", once(name = "once", key = "{order} {request.key}"),
                     locks = self.locks, wait = request.wait, timeout = request.timeout, transactional
                 )]
                 async fn once(&self, request: &Request, order: i64, #[tx] tx: &mut Connection) -> Result<i64> {
@@ -250,7 +250,8 @@ macro_rules! service {
                 }
 
                 #[zk_lock(
-                    path = "/orders/{order}", transactional(pool = outer), once = "{request.key} {step}",
+                    path = "/orders/{order}", transactional(pool = outer),
+                    once(name = "joined", key = "{order} {request.key} {step}"),
                     locks = self.locks, wait = request.wait, timeout = request.timeout
                 )]
                 async fn joined_once(
@@ -281,7 +282,8 @@ macro_rules! service {
                 }
 
                 #[zk_lock(
-                    path = "/orders/{order}", until_commit = tx, once = "{request.key} {step}",
+                    path = "/orders/{order}", until_commit = tx,
+                    once(name = "until commit", key = "{order} {request.key} {step}"),
                     locks = self.locks, wait = request.wait, timeout = request.timeout
                 )]
                 async fn until_commit_once(

@@ -195,12 +195,10 @@ impl Position {
             Form::Transactional | Form::Begin => self.owner.is_none(),
             // reference/attribute.md: `requires_new` "fails on SQLite".
             Form::RequiresNew => self.owner.is_some() && self.setup.dialect() != Dialect::Sqlite,
-            // guides/nested-locks.md: an unfenced call "can join only a transaction that zklock began".
-            Form::Joined if !call.is_fenced() => is_in_locked_call,
-            // guides/nested-locks.md: in a transaction that you begin, "only an exclusive lock that names the connection
-            // lasts until the commit".
+            // In a transaction that the application has begun, only a fenced lock that names the connection can last
+            // until the commit.
             Form::Unnamed => is_in_locked_call,
-            Form::UntilCommit if !call.is_fenced() => is_in_locked_call,
+            Form::Joined | Form::UntilCommit if !call.is_fenced() => is_in_locked_call,
             Form::Joined | Form::UntilCommit | Form::Savepoint => self.has_connection,
             Form::Plain => true,
         }

@@ -203,7 +203,7 @@ async fn g02_of_two_stores_whose_instances_start_at_once_exactly_one_writes() ->
         match result {
             Ok(()) => commits[store] += 1,
             Err(error) => {
-                assert!(matches!(error.downcast_ref(), Some(Error::ForeignFence { .. })), "{error}")
+                assert!(matches!(error.downcast_ref(), Some(Error::ForeignFence { .. })), "{error}");
             }
         }
     }

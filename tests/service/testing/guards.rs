@@ -21,8 +21,8 @@ async fn g01_a_guard_keeps_its_lock_until_it_is_dropped() -> Outcome {
         assert_eq!(guard.remaining(), None);
 
         // Neither a finished run nor a cancelled one leaves its deadline behind.
-        guard.run(sleep(DEFAULT - SECOND)).await?;
-        guard.run(sleep(DEFAULT - SECOND)).await?;
+        guard.run(sleep(DEFAULT.saturating_sub(SECOND))).await?;
+        guard.run(sleep(DEFAULT.saturating_sub(SECOND))).await?;
         assert!(timeout(SECOND, guard.run(pending::<()>())).await.is_err());
         sleep(HOUR).await;
 

@@ -25,7 +25,6 @@ impl Billing {
     }
 }
 
-#[expect(clippy::unused_async, reason = "a job's body is async")]
 async fn report(_: &Guard) -> Result<(), Error> {
     Ok(())
 }

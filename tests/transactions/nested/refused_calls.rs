@@ -15,7 +15,7 @@ use zklock::{
 use zklock_fixtures::{Outcome, PATIENCE, Problem, patient, soon, with_long_limits};
 use zklock_testkit::{Proxy, Request};
 
-use super::{Called, declared, mariadb_url};
+use super::{Called, mariadb_url, unnamed};
 
 /// The assignment that makes a fence row look as if a newer holder had written it.
 const NEWER_HOLDER: &str = "token = REPEAT(X'fe', 14)";
@@ -136,14 +136,14 @@ async fn g12_an_inner_call_that_loses_its_lock_reports_an_earlier_fee() -> Outco
     Ok(())
 }
 
-/// zklock writes the fence row of a bare `until_commit` just before COMMIT. `Fenced` would wrongly tell the caller
-/// that the body has not run.
+/// zklock writes the fence row of a lock that names no connection just before COMMIT. `Fenced` would wrongly tell
+/// the caller that the body has not run.
 #[tokio::test]
 async fn g02_a_token_that_is_refused_just_before_commit_commits_no_order() -> Outcome {
     for (assignment, kind) in [(NEWER_HOLDER, "not committed"), (OTHER_STORE, "foreign fence")] {
         let shop = Shop::open().await?;
         shop.change_inner_row(assignment).await?;
-        shop.check(kind, async || declared(&shop.locks).await).await?;
+        shop.check(kind, async || unnamed(&shop.locks).await).await?;
     }
     Ok(())
 }
@@ -171,7 +171,7 @@ impl RepeatedOrder {
     async fn place(&self, #[tx] _tx: &mut MySqlConnection) -> anyhow::Result<()> {
         if self.is_repeat.swap(true, Ordering::SeqCst) {
             self.shop.charge_fee().await?;
-            declared(&self.shop.locks).await?;
+            unnamed(&self.shop.locks).await?;
         } else {
             self.proxy.drop_request(Request::Commit, 1);
             self.proxy.refuse();

@@ -54,7 +54,7 @@ async fn g12_writes_are_refused_after_an_overrun_whose_rollback_is_interrupted()
         let interrupt = async {
             replaced.fired().await?;
             let rules = (1..=interruptions).map(|nth| shop.proxy.interrupt("SAVEPOINT", nth, 0));
-            Outcome::Ok(Vec::from_iter(rules))
+            Outcome::Ok(rules.collect::<Vec<_>>())
         };
 
         let (result, rules) = tokio::join!(shop.call(form, &mut outer, 1, Then::Hang), interrupt);

@@ -5,16 +5,10 @@ use zklock::{
     sqlx::{self, Row as _},
     zk_lock,
 };
-use zklock_fixtures::{
-    Outcome, Problem, empty::mariadb as empty_database, patient, soon, until, with_long_limits,
-};
+use zklock_fixtures::{Outcome, Problem, empty::mariadb as empty_database, patient, soon, until};
 use zklock_testkit::{Direction, MariaDb as Server, Request};
 
-use self::{
-    failed_checks::{READ, commit_other_holder},
-    inner::{Inner, Order, create_tables},
-    shop::{Form, LONG, Shop, Then, number, run, write},
-};
+use self::shop::{LONG, Shop, Then, number, run, write};
 
 mod abandoned;
 mod blocked_repeats;
@@ -88,7 +82,7 @@ async fn g12_retry_replays_a_killed_commit_only_after_the_wait_for_a_replica() -
 
 /// zklock cannot look up the outcome of an unfenced call, so only the next attempt finds its commit.
 #[zk_lock(
-    path = "/account", once = "{id}", retry = 1, timeout = LONG, locks = shop.locks,
+    path = "/account", once(name = "pay", key = "{id}"), retry = 1, timeout = LONG, locks = shop.locks,
     transactional(pool = shop.pool, unfenced)
 )]
 async fn pay_once_with_retry(shop: &Shop, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {

@@ -41,9 +41,6 @@ impl Expansion<'_> {
             Path::Template(_) | Path::Expression(_) => (quote!(#rt::once), quote!(#path)),
         };
 
-        let rename = name.is_empty().then(|| {
-            quote!(let #binding = #rt::with_name(#binding, { fn here() {} #core::any::type_name_of_val(&here) });)
-        });
         let set_keep = matches!(keep, Limit::Expression(_)).then(|| {
             let keep = self.limit(keep);
             quote!(let #binding = #rt::with_keep(#binding, #keep);)
@@ -73,7 +70,6 @@ impl Expansion<'_> {
                 #key_values,
                 #same_values,
             );
-            #rename
             #set_keep
             let #answers = #codec;
             #with_equality

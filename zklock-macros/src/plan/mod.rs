@@ -103,7 +103,7 @@ impl<'a> Plan<'a> {
         };
 
         conflicts::once(&args, errors);
-        let once = once::plan(&args, path.as_ref(), sig, injected, errors);
+        let once = once::plan(&args, path.as_ref(), function, injected, errors);
 
         conflicts::kind(&args, errors);
         let shape = shape::plan(function, &args, errors);

@@ -131,7 +131,7 @@ fn g04_a_joined_lock_is_kept_until_the_outer_transaction_has_ended() {
     let (joined, released) = hold("/joined");
     let entered_again = Hold::nested(&joined, options());
     let transaction = attach(&outer);
-    outer.keep(&entered_again, Certainty::Known);
+    outer.keep(&entered_again);
     for each in [&entered_again, &joined, &outer] {
         each.release();
     }
@@ -151,7 +151,7 @@ fn g07_a_lock_that_joined_twice_or_was_released_does_not_prevent_the_commit() {
     let below = Hold::nested(&around, options());
     let transaction = attach(&outer);
     for each in [&joined, &again, &below] {
-        outer.keep(each, Certainty::Known);
+        outer.keep(each);
     }
     around.release();
     for each in [&joined, &again, &below] {
@@ -177,7 +177,7 @@ fn g07_outer_bodies_can_be_stopped_after_a_commit_without_a_reply() {
     let (outer, _) = hold("/outer");
     let joined = Hold::nested(&around, options());
     let transaction = attach(&outer);
-    outer.keep(&joined, Certainty::Known);
+    outer.keep(&joined);
     joined.start_joined_commit().unwrap();
     outer.start_commit().unwrap();
     assert!(!around.end(LostReason::Closed), "taken with a COMMIT on its way");
@@ -194,7 +194,7 @@ fn g07_no_commit_starts_after_a_joined_hold_has_ended() {
     let (outer, _) = hold("/outer");
     let (joined, _) = hold("/joined");
     let _transaction = attach(&outer);
-    outer.keep(&joined, Certainty::Known);
+    outer.keep(&joined);
     joined.end(LostReason::NodeGone);
     assert_eq!(joined.start_joined_commit(), Err(LostReason::NodeGone));
     let loss: Vec<_> = outer.under_commit().iter().filter_map(|hold| hold.loss()).collect();
@@ -232,7 +232,7 @@ mod cut_off {
             });
             let transaction = attach(&holds[0]);
             holds[1].mark_timeout_as_written();
-            holds[0].keep(&holds[1], Certainty::Known);
+            holds[0].keep(&holds[1]);
             Self { background: Background::start().unwrap(), sessions, holds, _transaction: transaction }
         }
 

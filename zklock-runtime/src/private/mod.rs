@@ -43,7 +43,7 @@ pub use self::{
     once::{
         Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, clone_locks, equal,
         is_busy, once, once_all, path_of, paths_of, returns, same, store_result, stored_result, with_keep,
-        with_name, without_lock,
+        without_lock,
     },
     transaction::{
         Installed, Isolation, Source, Tx, TxParam, TxSpec, Verdict, abandon, begin, close, enter_joining,

@@ -8,6 +8,7 @@ pub mod same;
 use std::{fmt::Display, marker::PhantomData, sync::Arc};
 
 use super::{Call, Limit, transaction::Source};
+pub(super) use crate::call::transactional::once::ResultCodec;
 use crate::{
     boxed::BoxFuture,
     call::transactional::{
@@ -22,7 +23,7 @@ use crate::{
 pub use crate::{
     call::transactional::{
         engine::store_result,
-        once::{ResultCodec, answers, stored_result},
+        once::{answers, stored_result},
     },
     transaction::{Once, OnceSpec, Replay},
 };
@@ -58,15 +59,6 @@ pub struct Same<'a, T: ?Sized>(pub &'a T);
 /// Stands for the return type `R` in the traits in [`returns`] and [`equal`].
 #[derive(Debug)]
 pub struct Returns<R>(pub PhantomData<R>);
-
-/// Stores the name of the function around the item `name` with a key that [`once`] or [`once_all`] has just built.
-pub fn with_name(mut once: Result<Arc<Once>, Error>, name: &str) -> Result<Arc<Once>, Error> {
-    // The `Arc` has not been cloned yet, so `get_mut` succeeds.
-    if let Some(once) = once.as_mut().ok().and_then(Arc::get_mut) {
-        once.rename_after(name);
-    }
-    once
-}
 
 /// Applies a `keep` that is an expression to a key that [`once`] or [`once_all`] has just built.
 pub fn with_keep(once: Result<Arc<Once>, Error>, keep: Limit) -> Result<Arc<Once>, Error> {

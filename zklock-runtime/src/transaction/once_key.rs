@@ -127,11 +127,6 @@ impl Once {
         self.function = stored(name);
     }
 
-    /// Stores the name of the function that contains `item`.
-    pub(crate) fn rename_after(&mut self, item: &str) {
-        self.rename(&function_around(item));
-    }
-
     /// Returns the key as error messages show it. For a call without a key, that is its scope.
     pub(crate) fn shown_key(&self) -> &str {
         if self.key.is_empty() { &self.template } else { &self.key }
@@ -184,17 +179,6 @@ impl Once {
             first_path: paths.first().clone(),
         }
     }
-}
-
-/// Returns the name of the function that contains `item`. To keep the name stable, this strips the
-/// closures that other attributes wrap around the body, and the lifetimes that only some compiler
-/// versions print.
-fn function_around(item: &str) -> String {
-    let mut function = item.rsplit_once("::").map_or(item, |(around, _)| around);
-    while let Some((around, _)) = function.rsplit_once("::").filter(|(_, last)| last.starts_with('{')) {
-        function = around;
-    }
-    function.replace("'_, ", "").replace("<'_>", "")
 }
 
 fn blank(key: String, argument: &str) -> Error {

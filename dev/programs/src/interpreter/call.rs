@@ -12,7 +12,7 @@ use zklock::{Error, Guard, Lock, Locks, sqlx};
 
 use super::{Context, Planned, TIMEOUT, WAIT, functions};
 use crate::database::{Connection, Pool};
-use crate::exclusions::{Owner, Setback, Severity, uses_callers_connection};
+use crate::exclusions::{Setback, Severity, uses_callers_connection};
 use crate::history::{Effect, EffectKind, Failure, Outcome, Replay, ScopeId, Tick};
 use crate::language::{Call, Cancel, CommitIf, Form, OnError, Step, contains};
 use crate::setups::Dialect;

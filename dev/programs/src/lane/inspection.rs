@@ -25,9 +25,7 @@ pub(super) async fn inspect(lane: &Lane, stage: &Stage) -> Result<Vec<Violation>
     let mut found = Vec::new();
     let distinct = if stage.setup.has_locks_in_memory() { 1 } else { 2 };
     for instance in &lane.instances[..distinct] {
-        found.extend(
-            check_connections(lane, stage, &instance.pool).await.map_err(broken(Rule::UncleanConnection))?,
-        );
+        found.extend(check_connections(lane, &instance.pool).await.map_err(broken(Rule::UncleanConnection))?);
     }
     check_paths(lane, stage).await?;
 
@@ -51,7 +49,7 @@ async fn check_data(lane: &Lane, stage: &Stage, mut facts: Facts) -> Vec<Violati
 }
 
 /// Checks that every connection returns to the pool, with no transaction, lock or changed setting.
-pub(super) async fn check_connections(lane: &Lane, stage: &Stage, pool: &Pool) -> Result<Vec<Violation>> {
+pub(super) async fn check_connections(lane: &Lane, pool: &Pool) -> Result<Vec<Violation>> {
     let is_idle = async || pool.is_idle().then_some(()).context("a connection has not returned to its pool");
     eventually(lane.patience, is_idle).await?;
 

@@ -67,23 +67,21 @@ async fn a_connection_that_does_not_return_is_found() {
     let mut lane = lane("sqlite", Panics::default()).await;
     lane.patience = SHORT;
 
-    let stage = lane.next_stage();
     let pool = &lane.instances[0].pool;
     let _connection = pool.acquire().await.unwrap();
-    assert!(check_connections(&lane, &stage, pool).await.is_err());
+    assert!(check_connections(&lane, pool).await.is_err());
 }
 
 async fn each_statement_leaves_an_unclean_connection(setup: &str, statements: &[&str]) {
     let mut lane = lane(setup, Panics::default()).await;
-    let stage = lane.next_stage();
     let pool = &lane.instances[0].pool;
 
     for statement in statements {
-        assert_eq!(rules(&check_connections(&lane, &stage, pool).await.unwrap()), [], "before {statement}");
+        assert_eq!(rules(&check_connections(&lane, pool).await.unwrap()), [], "before {statement}");
         // The manual's hook for MariaDB closes a connection that replies late, so the statement may need a repeat.
         let found = super::eventually(lane.patience, async || {
             pool.script(statement).await?;
-            let found = check_connections(&lane, &stage, pool).await?;
+            let found = check_connections(&lane, pool).await?;
             anyhow::ensure!(!found.is_empty(), "{statement} has not been noticed");
             Ok(found)
         });

@@ -7,13 +7,14 @@
 use std::fmt::Write as _;
 
 use proc_macro2::Ident;
-use syn::{Signature, ext::IdentExt};
+use syn::ext::IdentExt;
 
 use super::{Once, parameters};
 use crate::{
     errors::Errors,
     parse::{
         args::Args,
+        function::Function,
         injected::Injected,
         once::{Scope, flat::FlatOnce, misplaced},
     },
@@ -23,7 +24,7 @@ use crate::{
 pub(super) fn report(
     args: &Args,
     path: Option<&Path>,
-    sig: &Signature,
+    function: &Function,
     injected: &Injected,
     errors: &mut Errors,
 ) {
@@ -36,13 +37,13 @@ pub(super) fn report(
     };
     let Some(path) = path else { return };
 
-    let mut once = Once::new(span, &flat.values, sig, injected, errors);
+    let mut once = Once::new(span, &flat.values, &function.sig, injected, errors);
     once.scope = match path.without_values() {
         Some(template) if flat.values.key.is_some() => Scope::Template(template),
         _ => Scope::Path,
     };
-    let skip = parameters::uncompared(&once, args, path, sig);
-    errors.on(span, message(flat, &once.scope, &skip, &sig.ident));
+    let skip = parameters::uncompared(&once, args, path, function);
+    errors.on(span, message(flat, &once.scope, &skip, &function.sig.ident));
 }
 
 /// Returns the `once(..)` that reads and writes the same records as `flat`.

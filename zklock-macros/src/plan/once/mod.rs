@@ -17,6 +17,7 @@ use crate::{
     errors::Errors,
     parse::{
         args::Args,
+        function::Function,
         injected::Injected,
         once::{OnceArgs, Scope},
         values::Limit,
@@ -40,11 +41,11 @@ pub(crate) struct Once {
 pub(super) fn plan(
     args: &Args,
     path: Option<&Path>,
-    sig: &Signature,
+    function: &Function,
     injected: &Injected,
     errors: &mut Errors,
 ) -> Option<Once> {
-    flat::report(args, path, sig, injected, errors);
+    flat::report(args, path, function, injected, errors);
     let (span, written) = args.once.as_ref()?;
 
     if !written.name_seen {
@@ -54,8 +55,8 @@ pub(super) fn plan(
              name that no other operation has, and never change it",
         );
     }
-    let once = Once::new(*span, written, sig, injected, errors);
-    parameters::check_skip(&written.skip, sig, injected, errors);
+    let once = Once::new(*span, written, &function.sig, injected, errors);
+    parameters::check_skip(&written.skip, function, injected, errors);
 
     // After an error, a value may be missing only because it could not be parsed.
     let path = path.filter(|_| errors.is_empty())?;
@@ -68,7 +69,7 @@ pub(super) fn plan(
         return None;
     }
 
-    for name in parameters::uncompared(&once, args, path, sig) {
+    for name in parameters::uncompared(&once, args, path, function) {
         if !written.skip.contains(&name) {
             errors.at(
                 &name,

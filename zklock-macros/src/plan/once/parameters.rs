@@ -2,20 +2,22 @@
 //! parameter look like one, so the user must list it in `skip(..)`.
 
 use proc_macro2::Ident;
-use syn::{Expr, Signature};
+use quote::ToTokens;
+use syn::{Expr, Stmt};
 
 use super::Once;
 use crate::{
     errors::{Errors, suggestion},
-    parse::{args::Args, injected::Injected, once::Scope, until_commit::UntilCommitArg},
+    parse::{args::Args, function::Function, injected::Injected, once::Scope, until_commit::UntilCommitArg},
     plan::{
         Path,
+        boxed::Boxed,
         template::{self, Part},
     },
 };
 
 /// Returns the parameters that are neither compared nor exempt, in the order of the signature.
-pub(super) fn uncompared(once: &Once, args: &Args, path: &Path, sig: &Signature) -> Vec<Ident> {
+pub(super) fn uncompared(once: &Once, args: &Args, path: &Path, function: &Function) -> Vec<Ident> {
     // With `scope = path`, the values in the path select the record just as those in the key do.
     let in_scope = if matches!(once.scope, Scope::Path) { argument_parts(path) } else { Vec::new() };
     let values = once.key.iter().chain(&once.same).chain(in_scope).filter_map(|part| match part {
@@ -30,14 +32,14 @@ pub(super) fn uncompared(once: &Once, args: &Args, path: &Path, sig: &Signature)
     };
     let covered: Vec<_> = values.chain(&args.locks).chain(pool).chain(transaction).filter_map(root).collect();
 
-    let mut names = template::names(sig);
+    let mut names = written_names(function);
     names.retain(|name| name != "self" && !covered.contains(&name));
     names
 }
 
 /// Reports each name in `skip` that is not a parameter.
-pub(super) fn check_skip(skip: &[Ident], sig: &Signature, injected: &Injected, errors: &mut Errors) {
-    let names: Vec<_> = template::names(sig).iter().map(Ident::to_string).collect();
+pub(super) fn check_skip(skip: &[Ident], function: &Function, injected: &Injected, errors: &mut Errors) {
+    let names: Vec<_> = written_names(function).iter().map(Ident::to_string).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
 
     for name in skip {
@@ -47,6 +49,27 @@ pub(super) fn check_skip(skip: &[Ident], sig: &Signature, injected: &Injected, e
             errors.at(name, format!("unknown parameter `{name}` in `skip`{advice}"));
         }
     }
+}
+
+/// Returns the names of the parameters as the user has written them.
+///
+/// `#[async_trait]` replaces a pattern by a name such as `__arg2`, and moves the pattern to a `let` in the body.
+fn written_names(function: &Function) -> Vec<Ident> {
+    let (generated, mut names): (Vec<_>, Vec<_>) =
+        template::names(&function.sig).into_iter().partition(|name| name.to_string().starts_with("__arg"));
+    let body = function.body.as_ref().filter(|_| !generated.is_empty());
+    let boxed = body.and_then(|body| Boxed::recognize(&function.sig.output, &body.tokens));
+
+    for statement in boxed.iter().flat_map(|boxed| &boxed.inner.block.stmts) {
+        if let Stmt::Local(local) = statement
+            && let Some(Expr::Block(value)) = local.init.as_ref().map(|init| &*init.expr)
+            && let Some(last) = value.block.stmts.last()
+            && generated.iter().any(|name| *name == last.to_token_stream().to_string())
+        {
+            template::bindings(&local.pat, &mut names);
+        }
+    }
+    names
 }
 
 /// Returns the parts of the templates in `path`. A template with `for` is left out, because its

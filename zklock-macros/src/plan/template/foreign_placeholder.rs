@@ -18,12 +18,12 @@ pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<String> {
     let unused: Vec<_> = names.iter().map(Ident::to_string).filter(|name| !is_used(name)).collect();
 
     let mut parts = segments.iter().flat_map(|segment| segment.iter().enumerate());
-    let named = parts.find_map(|(index, part)| match part {
+    let marked = parts.find_map(|(index, part)| match part {
         Part::Text(text) => marked_argument(text, index == 0, &unused),
         Part::Value { .. } => None,
     });
 
-    let (written, advice) = if let Some((written, value)) = named {
+    let (written, advice) = if let Some((written, value)) = marked {
         (written, format!("write `{{{value}}}`"))
     } else {
         // A route may call a value `:id` although the argument is `order_id` or `order`.

@@ -392,7 +392,7 @@ pub(crate) fn names(sig: &Signature) -> Vec<Ident> {
     names
 }
 
-fn bindings(pat: &Pat, names: &mut Vec<Ident>) {
+pub(super) fn bindings(pat: &Pat, names: &mut Vec<Ident>) {
     match pat {
         Pat::Ident(pat) => {
             names.push(pat.ident.clone());

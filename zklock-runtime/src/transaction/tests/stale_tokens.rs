@@ -78,14 +78,12 @@ enum Statement {
     List,
     JoinedList,
     IfFree,
-    FreeRows,
 }
 
 impl Statement {
     fn all_of<DB: TestDatabase>() -> Vec<Self> {
         let mut all = vec![Self::Single, Self::Joined, Self::List, Self::JoinedList];
         all.extend(DB::HAS_FUNCTION.then_some(Self::IfFree));
-        all.extend(DB::LOCKS_GAPS.then_some(Self::FreeRows));
         all
     }
 
@@ -97,7 +95,6 @@ impl Statement {
             Self::List => DB::advance_rows(tx, None, &[row]).await.unwrap() == [true],
             Self::JoinedList => DB::advance_current_rows(tx, &[row]).await.unwrap() == [true],
             Self::IfFree => DB::advance_if_free(tx, row).await.unwrap(),
-            Self::FreeRows => DB::advance_free_rows(tx, std::slice::from_ref(row)).await.unwrap(),
         }
     }
 }

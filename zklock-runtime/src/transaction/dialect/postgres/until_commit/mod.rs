@@ -119,6 +119,7 @@ impl Context {
 
 /// The state of the caller's transaction.
 #[derive(Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields are independent facts from `survey.sql`")]
 pub(crate) struct Survey {
     /// Whether the function and the needed tables are on the search path.
     pub(crate) is_installed: bool,
