@@ -73,7 +73,7 @@ async fn a_connection_that_does_not_return_is_found() {
 }
 
 async fn each_statement_leaves_an_unclean_connection(setup: &str, statements: &[&str]) {
-    let mut lane = lane(setup, Panics::default()).await;
+    let lane = lane(setup, Panics::default()).await;
     let pool = &lane.instances[0].pool;
 
     for statement in statements {
