@@ -349,7 +349,8 @@ async fn each_repeat_is_logged_with_its_number_and_cause() -> Outcome {
     if alone() {
         log::start_at(Level::INFO);
         Shop::open().await?.take("1", Duration::ZERO, 0).await?;
-        let count = |number| log::count(&["retrying", "/a/1", "::take", "/inner", number]);
+        let cause = "newer holder";
+        let count = |number| log::count(&["retrying", "/a/1", "::take", cause, number]);
         assert_eq!(["retry=1", "retry=2", "retry=3"].map(count), [1, 1, 0]);
     }
     Ok(())

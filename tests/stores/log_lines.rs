@@ -52,7 +52,7 @@ async fn a_wait_for_a_connection_is_not_blamed_on_the_body() -> Outcome {
     let pool = PgPoolOptions::new().max_connections(1).connect(&empty::postgres().await?.0).await?;
     let locks = Locks::builder("memory:").pool(pool.clone()).default_timeout(10 * SHORT).await?;
     let _connection = pool.acquire().await?;
-    let _guard = locks.mutex("/overdue/guard").acquire().await?;
+    let _guard = locks.mutex("/overdue/guard").timeout(10 * SHORT).acquire().await?;
 
     // The call is polled only once, so that the reaper is the first to notice its deadline.
     let call = locks.mutex("/overdue/call").transaction(async |_: &mut PgConnection| Ok::<_, Error>(()));

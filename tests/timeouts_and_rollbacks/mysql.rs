@@ -72,9 +72,11 @@ async fn reports_writes_that_survive_a_rollback(url: &str) -> Outcome {
         let rows: i64 = query_scalar("SELECT COUNT(*) FROM log").fetch_one(&pool).await?;
         assert_eq!((rows == 1, error.is_retryable()), (is_kept, !is_kept), "{engine}: {error}");
         let result = soon("an answer", log_and_forget(&over(&pool).await?)).await;
-        let Err(Problem::Lock(error @ Error::NotCommitted { .. })) = &result else { panic!("{result:?}") };
+        let Err(Problem::Lock(error @ Error::NotCommitted { rolled_back, .. })) = &result else {
+            panic!("{result:?}")
+        };
         let rows: i64 = query_scalar("SELECT COUNT(*) FROM log").fetch_one(&pool).await?;
-        assert_eq!((rows == 2, error.is_retryable()), (is_kept, !is_kept), "{engine}: {error}");
+        assert_eq!((rows == 2, *rolled_back), (is_kept, !is_kept), "{engine}: {error}");
     }
     Ok(())
 }

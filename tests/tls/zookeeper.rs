@@ -95,7 +95,7 @@ async fn mistakes_are_named(zookeeper: &SecuredZooKeeper) {
         expect_mistake(&url, cause).await;
     }
     let error = expect_mistake(&format!("zk://localhost:{}/shop", zookeeper.port()), "expects TLS").await;
-    assert_eq!(error.kind(), "unavailable");
+    assert_eq!(error.kind(), "config");
 }
 
 #[test]

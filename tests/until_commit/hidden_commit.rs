@@ -6,7 +6,8 @@ use zklock::{Error, is_retryable, may_have_committed};
 use zklock_fixtures::patient;
 use zklock_testkit::Postgres;
 
-/// `until_commit` refuses a read lock before it sends anything, so that error knows nothing of the transaction.
+/// `until_commit` refuses a lock with a `ttl` before it sends anything, so that error knows nothing of the
+/// transaction.
 #[tokio::test]
 async fn g12_a_refused_call_does_not_hide_an_early_commit() -> Result<()> {
     let server = Postgres::shared().await?;
@@ -16,7 +17,8 @@ async fn g12_a_refused_call_does_not_hide_an_early_commit() -> Result<()> {
 
     let body = async |tx: &mut PgConnection| {
         sqlx::raw_sql("INSERT INTO payments VALUES (1); COMMIT").execute(&mut *tx).await?;
-        let refusal = locks.read("/report").until_commit(tx).await.unwrap_err();
+        let refusal =
+            locks.mutex("/report").ttl(zklock_fixtures::PATIENCE).until_commit(tx).await.unwrap_err();
         assert_eq!(refusal.kind(), "config");
         Result::<()>::Err(refusal.into())
     };

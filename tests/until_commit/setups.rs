@@ -255,6 +255,8 @@ async fn g01_transactions_with_separate_schemas_exclude_each_other() {
         let tenant = builder(&world.address).connect().await.unwrap();
         let (mut usual, mut separate) = (world.begin().await, world.begin().await);
         separate.run(r#"SET search_path = "it's $$""#).await;
+        separate.run(zklock::fence_table_sql::<zklock::sqlx::Postgres>()).await;
+        separate.commit().await;
         lock(&tenant, "/a", &mut separate).await;
         separate.commit().await;
         lock(&tenant, "/a", &mut separate).await;

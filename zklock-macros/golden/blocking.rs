@@ -30,10 +30,13 @@ impl Service {
         let out = match blocking
             .enter(
                 ::zklock::__private::blocking::Reentry::Refused,
-                ::zklock::__private::enter(
-                    spec,
-                    ::zklock::__private::core::option::Option::None,
-                    path,
+                ::zklock::__private::enter_keeping(
+                    ::zklock::__private::enter(
+                        spec,
+                        ::zklock::__private::core::option::Option::None,
+                        path,
+                    ),
+                    ::zklock::__private::Keeping::Impossible,
                 ),
             )
         {

@@ -89,47 +89,28 @@ impl Service {
                                     let lent = &mut slot;
                                     let out = ::zklock::__private::run(
                                             &call,
-                                            {
-                                                use ::zklock::__private::NotWatched as _;
-                                                ::zklock::__private::Returning::<
-                                                    Result<(), AppError>,
-                                                >::watched(async move {
-                                                    {
-                                                        if let ::zklock::__private::core::option::Option::Some(
-                                                            ret,
-                                                        ) = ::zklock::__private::core::option::Option::None::<
-                                                            Result<(), AppError>,
-                                                        > {
-                                                            return ret;
-                                                        }
-                                                        {
-                                                            use ::zklock::__private::Fallback as _;
-                                                            ::zklock::__private::keep_lock(
-                                                                &[
-                                                                    ::zklock::__private::Argument::of_type::<
-                                                                        &Self,
-                                                                    >(::zklock::__private::Probe::<&Self>::IS_READ_ONLY),
-                                                                ],
-                                                            );
-                                                        }
-                                                        ::zklock::__private::Returning::<
-                                                            Result<(), AppError>,
-                                                        >::start_watching()
-                                                            .await;
-                                                        let tx: &mut PgConnection = ::zklock::__private::param::<
-                                                            PgConnection,
-                                                        >(lent);
-                                                        #[allow(unused_braces)]
-                                                        {
-                                                            let __self = self;
-                                                            let id = id;
-                                                            let __ret: Result<(), AppError> = {
-                                                                __self.charge(id, tx).await
-                                                            };
-                                                            __ret
-                                                        }
+                                            async move {
+                                                {
+                                                    if let ::zklock::__private::core::option::Option::Some(
+                                                        ret,
+                                                    ) = ::zklock::__private::core::option::Option::None::<
+                                                        Result<(), AppError>,
+                                                    > {
+                                                        return ret;
                                                     }
-                                                })
+                                                    let tx: &mut PgConnection = ::zklock::__private::param::<
+                                                        PgConnection,
+                                                    >(lent);
+                                                    #[allow(unused_braces)]
+                                                    {
+                                                        let __self = self;
+                                                        let id = id;
+                                                        let __ret: Result<(), AppError> = {
+                                                            __self.charge(id, tx).await
+                                                        };
+                                                        __ret
+                                                    }
+                                                }
                                             },
                                         )
                                         .await;

@@ -118,7 +118,7 @@ impl Service {
                     .await
                 {
                     ::zklock::__private::core::result::Result::Ok(mut tx) => {
-                        let out = match ::zklock::__private::earlier(
+                        let out = match ::zklock::__private::stored_result(
                             &call,
                             &mut tx,
                             &answers,
@@ -170,7 +170,12 @@ impl Service {
                                         ::zklock::__private::core::result::Result::Err(error)
                                     }
                                 };
-                                ::zklock::__private::note(&call, &mut tx, &answers, out)
+                                ::zklock::__private::store_result(
+                                        &call,
+                                        &mut tx,
+                                        &answers,
+                                        out,
+                                    )
                                     .await
                             }
                         };

@@ -40,43 +40,21 @@ impl Service {
             ::zklock::__private::core::result::Result::Ok(call) => {
                 let out = ::zklock::__private::run(
                         &call,
-                        {
-                            use ::zklock::__private::NotWatched as _;
-                            ::zklock::__private::Returning::<
-                                Result<Receipt, AppError>,
-                            >::watched(async move {
-                                {
-                                    if let ::zklock::__private::core::option::Option::Some(
-                                        ret,
-                                    ) = ::zklock::__private::core::option::Option::None::<
-                                        Result<Receipt, AppError>,
-                                    > {
-                                        return ret;
-                                    }
-                                    {
-                                        use ::zklock::__private::Fallback as _;
-                                        ::zklock::__private::keep_lock(
-                                            &[
-                                                ::zklock::__private::Argument::of_type::<
-                                                    &Self,
-                                                >(::zklock::__private::Probe::<&Self>::IS_READ_ONLY),
-                                                ::zklock::__private::Argument::of_type::<
-                                                    &Order,
-                                                >(::zklock::__private::Probe::<&Order>::IS_READ_ONLY),
-                                            ],
-                                        );
-                                    }
-                                    ::zklock::__private::Returning::<
-                                        Result<Receipt, AppError>,
-                                    >::start_watching()
-                                        .await;
-                                    #[allow(unused_braces)]
-                                    {
-                                        charge(id).await?;
-                                        Ok(Receipt)
-                                    }
+                        async move {
+                            {
+                                if let ::zklock::__private::core::option::Option::Some(
+                                    ret,
+                                ) = ::zklock::__private::core::option::Option::None::<
+                                    Result<Receipt, AppError>,
+                                > {
+                                    return ret;
                                 }
-                            })
+                                #[allow(unused_braces)]
+                                {
+                                    charge(id).await?;
+                                    Ok(Receipt)
+                                }
+                            }
                         },
                     )
                     .await;

@@ -83,39 +83,20 @@ impl Service {
                                                 let note = ::zklock::__private::retry::RepeatableArgument::for_attempt(
                                                     &note,
                                                 );
-                                                {
-                                                    use ::zklock::__private::NotWatched as _;
-                                                    ::zklock::__private::Returning::<
-                                                        Result<(), AppError>,
-                                                    >::watched(async move {
-                                                        {
-                                                            if let ::zklock::__private::core::option::Option::Some(
-                                                                ret,
-                                                            ) = ::zklock::__private::core::option::Option::None::<
-                                                                Result<(), AppError>,
-                                                            > {
-                                                                return ret;
-                                                            }
-                                                            {
-                                                                use ::zklock::__private::Fallback as _;
-                                                                ::zklock::__private::keep_lock(
-                                                                    &[
-                                                                        ::zklock::__private::Argument::of_type::<
-                                                                            &mut Self,
-                                                                        >(::zklock::__private::Probe::<Self>::IS_READ_ONLY),
-                                                                    ],
-                                                                );
-                                                            }
-                                                            ::zklock::__private::Returning::<
-                                                                Result<(), AppError>,
-                                                            >::start_watching()
-                                                                .await;
-                                                            let tx: &mut PgConnection = ::zklock::__private::param::<
-                                                                PgConnection,
-                                                            >(lent);
-                                                            #[allow(unused_braces)] { self_.charge(note, tx).await }
+                                                async move {
+                                                    {
+                                                        if let ::zklock::__private::core::option::Option::Some(
+                                                            ret,
+                                                        ) = ::zklock::__private::core::option::Option::None::<
+                                                            Result<(), AppError>,
+                                                        > {
+                                                            return ret;
                                                         }
-                                                    })
+                                                        let tx: &mut PgConnection = ::zklock::__private::param::<
+                                                            PgConnection,
+                                                        >(lent);
+                                                        #[allow(unused_braces)] { self_.charge(note, tx).await }
+                                                    }
                                                 }
                                             },
                                         )

@@ -110,7 +110,7 @@ impl Service {
                     .await
                 {
                     ::zklock::__private::core::result::Result::Ok(mut tx) => {
-                        let out = match ::zklock::__private::earlier(
+                        let out = match ::zklock::__private::stored_result(
                             &call,
                             &mut tx,
                             &answers,
@@ -126,39 +126,20 @@ impl Service {
                                         let lent = &mut slot;
                                         let out = ::zklock::__private::run(
                                                 &call,
-                                                {
-                                                    use ::zklock::__private::NotWatched as _;
-                                                    ::zklock::__private::Returning::<
-                                                        Result<(), AppError>,
-                                                    >::watched(async move {
-                                                        {
-                                                            if let ::zklock::__private::core::option::Option::Some(
-                                                                ret,
-                                                            ) = ::zklock::__private::core::option::Option::None::<
-                                                                Result<(), AppError>,
-                                                            > {
-                                                                return ret;
-                                                            }
-                                                            {
-                                                                use ::zklock::__private::Fallback as _;
-                                                                ::zklock::__private::keep_lock(
-                                                                    &[
-                                                                        ::zklock::__private::Argument::of_type::<
-                                                                            &[u64],
-                                                                        >(::zklock::__private::Probe::<&[u64]>::IS_READ_ONLY),
-                                                                    ],
-                                                                );
-                                                            }
-                                                            ::zklock::__private::Returning::<
-                                                                Result<(), AppError>,
-                                                            >::start_watching()
-                                                                .await;
-                                                            let tx: &mut PgConnection = ::zklock::__private::param::<
-                                                                PgConnection,
-                                                            >(lent);
-                                                            #[allow(unused_braces)] { charge(to, tx).await }
+                                                async move {
+                                                    {
+                                                        if let ::zklock::__private::core::option::Option::Some(
+                                                            ret,
+                                                        ) = ::zklock::__private::core::option::Option::None::<
+                                                            Result<(), AppError>,
+                                                        > {
+                                                            return ret;
                                                         }
-                                                    })
+                                                        let tx: &mut PgConnection = ::zklock::__private::param::<
+                                                            PgConnection,
+                                                        >(lent);
+                                                        #[allow(unused_braces)] { charge(to, tx).await }
+                                                    }
                                                 },
                                             )
                                             .await;
@@ -177,7 +158,12 @@ impl Service {
                                         ::zklock::__private::core::result::Result::Err(error)
                                     }
                                 };
-                                ::zklock::__private::note(&call, &mut tx, &answers, out)
+                                ::zklock::__private::store_result(
+                                        &call,
+                                        &mut tx,
+                                        &answers,
+                                        out,
+                                    )
                                     .await
                             }
                         };

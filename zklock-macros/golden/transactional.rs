@@ -90,16 +90,6 @@ impl Service {
                                                 > {
                                                     return ret;
                                                 }
-                                                {
-                                                    use ::zklock::__private::Fallback as _;
-                                                    ::zklock::__private::keep_lock(
-                                                        &[
-                                                            ::zklock::__private::Argument::of_type::<
-                                                                &Self,
-                                                            >(::zklock::__private::Probe::<&Self>::IS_READ_ONLY),
-                                                        ],
-                                                    );
-                                                }
                                                 let tx: &mut Transaction<'_, Postgres> = ::zklock::__private::param::<
                                                     Transaction<'_, Postgres>,
                                                 >(lent);

@@ -118,7 +118,7 @@ impl Service {
                         .await
                     {
                         ::zklock::__private::core::result::Result::Ok(mut tx) => {
-                            let out = match ::zklock::__private::earlier(
+                            let out = match ::zklock::__private::stored_result(
                                 &call,
                                 &mut tx,
                                 &answers,
@@ -142,51 +142,21 @@ impl Service {
                                                         let payment = ::zklock::__private::retry::RepeatableArgument::for_attempt(
                                                             &payment,
                                                         );
-                                                        {
-                                                            use ::zklock::__private::NotWatched as _;
-                                                            ::zklock::__private::Returning::<
-                                                                Result<Json<Receipt>, PaymentError>,
-                                                            >::watched(async move {
-                                                                {
-                                                                    if let ::zklock::__private::core::option::Option::Some(
-                                                                        ret,
-                                                                    ) = ::zklock::__private::core::option::Option::None::<
-                                                                        Result<Json<Receipt>, PaymentError>,
-                                                                    > {
-                                                                        return ret;
-                                                                    }
-                                                                    {
-                                                                        use ::zklock::__private::Fallback as _;
-                                                                        ::zklock::__private::keep_lock(
-                                                                            &[
-                                                                                ::zklock::__private::Argument::of_type::<
-                                                                                    State<Locks>,
-                                                                                >(::zklock::__private::Probe::<State<Locks>>::IS_READ_ONLY),
-                                                                                ::zklock::__private::Argument::of_type::<
-                                                                                    Path<i64>,
-                                                                                >(::zklock::__private::Probe::<Path<i64>>::IS_READ_ONLY),
-                                                                                ::zklock::__private::Argument::of_type::<
-                                                                                    IdempotencyKey,
-                                                                                >(
-                                                                                    ::zklock::__private::Probe::<IdempotencyKey>::IS_READ_ONLY,
-                                                                                ),
-                                                                                ::zklock::__private::Argument::of_type::<
-                                                                                    Json<Payment>,
-                                                                                >(::zklock::__private::Probe::<Json<Payment>>::IS_READ_ONLY),
-                                                                            ],
-                                                                        );
-                                                                    }
-                                                                    ::zklock::__private::Returning::<
-                                                                        Result<Json<Receipt>, PaymentError>,
-                                                                    >::start_watching()
-                                                                        .await;
-                                                                    let tx: &mut PgConnection = ::zklock::__private::param::<
-                                                                        PgConnection,
-                                                                    >(lent);
-                                                                    #[allow(unused_braces)]
-                                                                    { withdraw(account, payment.cents, tx).await }
+                                                        async move {
+                                                            {
+                                                                if let ::zklock::__private::core::option::Option::Some(
+                                                                    ret,
+                                                                ) = ::zklock::__private::core::option::Option::None::<
+                                                                    Result<Json<Receipt>, PaymentError>,
+                                                                > {
+                                                                    return ret;
                                                                 }
-                                                            })
+                                                                let tx: &mut PgConnection = ::zklock::__private::param::<
+                                                                    PgConnection,
+                                                                >(lent);
+                                                                #[allow(unused_braces)]
+                                                                { withdraw(account, payment.cents, tx).await }
+                                                            }
                                                         }
                                                     },
                                                 )
@@ -206,7 +176,12 @@ impl Service {
                                             ::zklock::__private::core::result::Result::Err(error)
                                         }
                                     };
-                                    ::zklock::__private::note(&call, &mut tx, &answers, out)
+                                    ::zklock::__private::store_result(
+                                            &call,
+                                            &mut tx,
+                                            &answers,
+                                            out,
+                                        )
                                         .await
                                 }
                             };

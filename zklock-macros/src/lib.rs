@@ -78,7 +78,7 @@ use crate::{
 /// | `transactional` | Runs the body in a [transaction](../zklock/manual/reference/attribute/index.html#transactions). | |
 /// | `retry = 3` | With `transactional`, [runs the function again](../zklock/manual/guides/retries/index.html) after a conflict, up to this many times. It may be a `u32` expression. | one attempt |
 /// | `retry_if = function` | With `retry`, decides which errors of the body are worth another attempt. | `zklock::is_retryable` |
-/// | `until_commit = false` | Releases the lock on return, even [inside a `transactional` call](../zklock/manual/guides/nested_locks/index.html#the-three-rules). | kept until that call's transaction ends |
+/// | `until_commit`, `until_commit = false` | Says whether [an enclosing `transactional` call keeps the lock](../zklock/manual/guides/nested_locks/index.html#how-long-an-inner-lock-is-held) until it ends. | guessed from the arguments' types |
 /// | `until_commit = tx` | Gives the lock to [the caller's transaction](../zklock/manual/guides/other_libraries/index.html), which is an argument or a field of one. [Plain locks may not wait for it](../zklock/manual/guides/other_libraries/index.html#plain-locks-on-the-same-path). | |
 /// | `once(name = "pay", key = "{user} {key}")` | Commits the body at most once per [idempotency key](../zklock/manual/guides/once/index.html). Its further options are `same = "{amount}"`, `skip(trace_id)`, `keep = "24h"` and `scope`. | |
 /// | `read`, `write`, `permits = 3` | Takes a [read-write lock or a semaphore](../zklock/manual/guides/shared_locks/index.html). `permits` may be a `u32` expression. | a mutex |

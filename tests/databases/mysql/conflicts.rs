@@ -279,14 +279,14 @@ async fn g12_the_caller_cannot_commit_after_a_body_has_removed_its_savepoint() -
 }
 
 #[tokio::test]
-async fn g12_a_conflict_beside_a_committed_write_is_not_retryable() -> Result<()> {
+async fn g12_the_caller_cannot_commit_after_a_conflict_beside_a_committed_write() -> Result<()> {
     let shop = Shop::open("DO 0").await?;
     for steps in [&[READ, LOG, "COMMIT", "BEGIN", READ, SELL][..], &[READ, SELL, LOG]] {
         let mut tx = shop.pool.begin().await?;
         shop.fall_behind(1..2, &mut tx).await?;
-        let error = shop.call(Inner::Connection, steps, &mut tx).await.unwrap_err();
-        assert!(!zklock::is_retryable(&*error), "{steps:?}: {error}");
-        assert!(tx.commit().await.is_err(), "{steps:?}");
+        assert!(shop.call(Inner::Connection, steps, &mut tx).await.is_err(), "{steps:?}");
+        let refusal = tx.commit().await.unwrap_err();
+        assert!(!zklock::is_retryable(&refusal), "{steps:?}: {refusal}");
     }
     Ok(())
 }

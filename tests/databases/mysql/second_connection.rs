@@ -65,6 +65,7 @@ mod mariadb {
         assert!(is_created_ahead(&url, &locks, "/b", &mut *pool.begin().await?).await?);
         raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&pool).await?;
         assert!(is_created_ahead(&url, &locks, "/c", &mut *pool.begin().await?).await?);
+        sql(&url, "DELETE FROM zklock_fence").await?;
         let new_store = patient("memory:").pool(pool.clone()).await?;
         assert!(is_created_ahead(&url, &new_store, "/d", &mut *pool.begin().await?).await?);
         Ok(())

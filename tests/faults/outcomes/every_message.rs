@@ -58,11 +58,14 @@ struct Victim {
 
 /// Runs the test. `inject` applies a fault to the given server connections, and returns when the
 /// server accepts connections again.
-pub(super) async fn check(urls: &Urls, inject: impl AsyncFn(Fault, &[i64]) -> Outcome) -> Outcome {
-    let writer = tokio::spawn(keep_writing(urls.direct.clone()));
+///
+/// A fence table has one store, so the calls need two databases on that server. The locks of the first are in memory.
+pub(super) async fn check(urls: &[Urls; 2], inject: impl AsyncFn(Fault, &[i64]) -> Outcome) -> Outcome {
+    let writer = tokio::spawn(keep_writing(urls[0].direct.clone()));
     let points = points(urls).await?;
     // All calls share these connections for their checks. The pool replaces those that a fault breaks.
-    let observer = PoolOptions::<Database>::new().max_connections(2).connect_lazy(&urls.direct)?;
+    let observe = |urls: &Urls| PoolOptions::<Database>::new().max_connections(2).connect_lazy(&urls.direct);
+    let observers = [observe(&urls[0])?, observe(&urls[1])?];
     // zklock may keep trying to abort a transaction through its proxy. The proxies therefore keep
     // their ports until the end, so that these attempts cannot reach a later proxy.
     let mut finished = Vec::new();
@@ -74,11 +77,11 @@ pub(super) async fn check(urls: &Urls, inject: impl AsyncFn(Fault, &[i64]) -> Ou
             // A crash kills the first backend, so that one must still be in its transaction.
             victims.sort_by_key(|victim| victim.point.message);
             inject(fault, &victims.iter().map(|victim| victim.backend).collect::<Vec<_>>()).await?;
-            take_freed_paths(&urls.direct, &victims).await?;
+            take_freed_paths(&urls[1].direct, &victims).await?;
             finished.extend(victims.iter().map(|victim| victim.shop.clone()));
             let resumed = Instant::now();
             let succeeded =
-                all(victims.into_iter().map(|victim| victim.finish(fault, observer.clone()))).await?;
+                all(victims.into_iter().map(|victim| victim.finish(fault, observers.clone()))).await?;
             // A server ignores a cancellation between two statements. Other tests cancel running ones.
             assert!(succeeded.contains(&false) || fault == Fault::Cancel, "{fault:?} hit no call");
             if succeeded.contains(&true) {
@@ -126,7 +129,7 @@ async fn keep_writing(url: String) {
 }
 
 /// Counts the messages of each kind of call, and returns two points for each message.
-async fn points(urls: &Urls) -> Outcome<Vec<Point>> {
+async fn points(urls: &[Urls; 2]) -> Outcome<Vec<Point>> {
     let mut points = Vec::new();
     for (has_key, in_database) in [(false, false), (false, true), (true, false), (true, true)] {
         let point = Point { has_key, in_database, message: 0, is_executed: false };
@@ -155,7 +158,8 @@ async fn points(urls: &Urls) -> Outcome<Vec<Point>> {
 }
 
 impl Point {
-    async fn open(self, urls: &Urls) -> Outcome<Arc<Shop>> {
+    async fn open(self, urls: &[Urls; 2]) -> Outcome<Arc<Shop>> {
+        let urls = &urls[usize::from(self.in_database)];
         let store = if self.in_database { urls.direct.as_str() } else { "memory:" };
         Ok(Arc::new(Shop::open(store, &urls.calls).await?))
     }
@@ -169,7 +173,7 @@ impl Point {
 }
 
 impl Victim {
-    async fn start(urls: Urls, point: Point, name: String) -> Outcome<Self> {
+    async fn start(urls: [Urls; 2], point: Point, name: String) -> Outcome<Self> {
         let shop = point.open(&urls).await?;
         let (sender, armed) = oneshot::channel();
         let in_body = shop.clone();
@@ -187,16 +191,17 @@ impl Victim {
         Ok(Self { point, name, shop, call, backend, rule })
     }
 
-    /// Lets the call continue, and compares its result with what `observer` sees. Returns whether
-    /// the call succeeded.
-    async fn finish(self, fault: Fault, observer: Pool<Database>) -> Outcome<bool> {
+    /// Lets the call continue, and compares its result with what the observer of its database sees.
+    /// Returns whether the call succeeded.
+    async fn finish(self, fault: Fault, observers: [Pool<Database>; 2]) -> Outcome<bool> {
         let Self { point, name, shop, call, rule, .. } = self;
+        let observer = &observers[usize::from(point.in_database)];
         if fault == Fault::Cut {
             shop.proxy.cut();
         }
         rule.release();
         let result = soon("the call", call).await?;
-        let payments = stored(&observer, &name).await?;
+        let payments = stored(observer, &name).await?;
         let context = format!("{fault:?} at {point:?} stored {payments} payments and returned {result:?}");
         match &result {
             Ok(_) => assert_eq!(payments, 1, "{context}"),
@@ -211,7 +216,7 @@ impl Victim {
         if point.has_key {
             let repeat = soon("the repeat", repeat(&shop, &name)).await;
             assert!(result.as_ref().map_or(true, |first| repeat == *first), "{context}");
-            assert_eq!(stored(&observer, &name).await?, 1, "{context}");
+            assert_eq!(stored(observer, &name).await?, 1, "{context}");
         }
         shop.locks.close().await;
         shop.pool.close().await;

@@ -48,7 +48,8 @@ async fn g12_a_fault_at_any_message_gives_a_true_result() -> Outcome {
         }
         Ok(())
     };
-    every_message::check(&Urls { direct: url.clone(), calls: url.clone() }, inject).await
+    let urls = [url.clone(), create(&server).await?].map(|url| Urls { direct: url.clone(), calls: url });
+    every_message::check(&urls, inject).await
 }
 
 /// A backup blocks the COMMIT, so that `KILL QUERY` hits it while it runs.

@@ -57,19 +57,22 @@ async fn crash(server: &Postgres, backend: i64) -> Outcome {
 #[tokio::test]
 async fn g12_a_fault_at_any_message_gives_a_true_result() -> Outcome {
     let server = Postgres::start().await?;
-    let url = create(&server).await?;
-    let urls = Urls { direct: url.clone(), calls: url };
+    let databases = [create(&server).await?, create(&server).await?];
+    let urls = databases.map(|url| Urls { direct: url.clone(), calls: url });
     every_message::check(&urls, async |fault, backends| inject(&server, fault, backends).await).await
 }
 
 #[tokio::test]
 async fn g12_a_fault_at_any_message_gives_a_true_result_through_pgbouncer() -> Outcome {
     let server = Postgres::start().await?;
-    let (direct, pooler) = (create(&server).await?, PgBouncer::start(&server, 80).await?);
-    let database = direct.rsplit('/').next().unwrap_or_default();
-    let calls =
-        format!("postgres://postgres@127.0.0.1:{}/{database}?statement-cache-capacity=0", pooler.port());
-    let urls = Urls { direct, calls };
+    let databases = [create(&server).await?, create(&server).await?];
+    let pooler = PgBouncer::start(&server, 80).await?;
+    let urls = databases.map(|direct| {
+        let database = direct.rsplit('/').next().unwrap_or_default();
+        let calls =
+            format!("postgres://postgres@127.0.0.1:{}/{database}?statement-cache-capacity=0", pooler.port());
+        Urls { direct, calls }
+    });
     every_message::check(&urls, async |fault, backends| inject(&server, fault, backends).await).await
 }
 

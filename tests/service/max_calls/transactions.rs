@@ -24,12 +24,12 @@ macro_rules! on_database {
             use super::*;
 
             #[zk_lock(
-                                                                path = "/a",
-                                                                once(name = "own", key = "{key}"),
-                                                                retry = 3,
-                                                                locks = locks,
-                                                                transactional
-                                                            )]
+                                                                        path = "/a",
+                                                                        once(name = "own", key = "{key}"),
+                                                                        retry = 3,
+                                                                        locks = locks,
+                                                                        transactional
+                                                                    )]
             async fn own(locks: &Locks, key: u32, #[tx] _tx: &mut $connection) -> Result<(), Error> {
                 Ok(())
             }

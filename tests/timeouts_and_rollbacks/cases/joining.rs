@@ -189,7 +189,7 @@ async fn g04_a_joined_lock_is_kept_after_its_call_is_dropped() -> Outcome {
 }
 
 /// Holds `/other` until `go_on` fires.
-#[zk_lock(path = "/other", timeout = "60s", locks = shop.locks)]
+#[zk_lock(path = "/other", timeout = "60s", locks = shop.locks, until_commit = false)]
 async fn wait_elsewhere(shop: Arc<Shop>, go_on: oneshot::Receiver<()>) -> Result<(), Problem> {
     let _ = go_on.await;
     Ok(())
@@ -343,7 +343,8 @@ async fn take_by_and_wait(
 /// it.
 #[tokio::test]
 async fn g13_close_does_not_wait_for_an_outer_body_of_another_handle() -> Outcome {
-    let (shop, locks) = (Arc::new(Shop::open(1).await?), Locks::memory());
+    let shop = Arc::new(Shop::open(1).await?);
+    let locks = shop.another_handle().await?;
     let ((joined, has_joined), (go_on, resumed)) = (oneshot::channel(), oneshot::channel());
     let call = tokio::spawn({
         let (shop, locks) = (shop.clone(), locks.clone());

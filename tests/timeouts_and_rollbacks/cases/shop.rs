@@ -2,7 +2,7 @@ use std::{sync::mpsc, time::Duration};
 
 use tokio::sync::oneshot;
 use zklock::{
-    Locks,
+    Locks, LocksBuilder,
     sqlx::{self, AssertSqlSafe, Connection as _, Pool, pool::PoolOptions},
     zk_lock,
 };
@@ -36,6 +36,15 @@ pub(super) enum Then {
     Panic,
 }
 
+/// Selects the lock store. It bypasses the test's proxy, whose rules are meant for the transactions.
+fn store(options: &Options) -> LocksBuilder {
+    if are_locks_in_database() {
+        Locks::database(pool(options.clone(), 1))
+    } else {
+        Locks::builder("memory:")
+    }
+}
+
 impl Shop {
     /// Opens a shop on a new database, with a pool of `connections` connections.
     pub(super) async fn open(connections: u32) -> Outcome<Self> {
@@ -54,15 +63,14 @@ impl Shop {
             .execute(&mut *connection)
             .await?;
         drop(connection);
-        // The lock store bypasses the test's proxy, whose rules are meant for the transactions.
-        let locks = if are_locks_in_database() {
-            Locks::database(super::pool(options.clone(), 1))
-        } else {
-            Locks::builder("memory:")
-        };
-        let locks = locks.grace(grace).default_timeout(None).default_wait(None).pool(pool.clone());
+        let locks = store(&options).grace(grace).default_timeout(None).default_wait(None).pool(pool.clone());
         let observer = PoolOptions::<Database>::new().max_connections(1).connect_lazy_with(options.clone());
         Ok(Self { locks: locks.connect().await?, pool, observer, options })
+    }
+
+    /// Connects a second `Locks` that may write to the same fence table.
+    pub(super) async fn another_handle(&self) -> Outcome<Locks> {
+        Ok(store(&self.options).connect().await?)
     }
 
     /// Writes order 1, signals `written`, and then does `then`, usually until it overruns `limit`.

@@ -21,18 +21,12 @@ use super::{
 pub(super) enum By {
     /// Reads the balance with a plain SELECT, then writes that value plus one.
     Reading,
-    #[allow(dead_code, reason = "the tests on SQLite do not use it")]
-    ReadingLocked,
     Adding,
 }
 
 async fn add(tx: &mut Connection, by: By) -> Result<(), Problem> {
     let balance = match by {
         By::Reading => writer(tx, 1).await?.unwrap_or(0).to_string(),
-        By::ReadingLocked => {
-            let text = format!("SELECT CAST(written_by AS {INTEGER}) FROM orders WHERE id = 1 FOR UPDATE");
-            query_scalar::<_, i64>(AssertSqlSafe(text)).fetch_one(&mut *tx).await?.to_string()
-        }
         By::Adding => "written_by".to_owned(),
     };
     sqlx::query(AssertSqlSafe(format!("UPDATE orders SET written_by = {balance} + 1 WHERE id = 1")))

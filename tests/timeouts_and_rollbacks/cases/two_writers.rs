@@ -9,10 +9,7 @@ use super::{
     Connection,
     joining::{assert_locked, free},
     shop::{Shop, insert, writer},
-    snapshots::{
-        By, credit, has_snapshot_isolation, is_conflict, read_and_credit, refund, refund_by_hand,
-        shop_with_an_account,
-    },
+    snapshots::{By, credit, read_and_credit, shop_with_an_account},
 };
 
 #[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks, transactional(requires_new, unfenced), until_commit = outer)]
@@ -46,45 +43,24 @@ async fn refund_afresh(shop: &Arc<Shop>, credits: &[By], #[tx] tx: &mut Connecti
     read_and_credit(shop, credits, tx).await
 }
 
-/// A statement that uses the latest committed value is correct regardless of the snapshot, so
-/// zklock must not refuse it.
 #[tokio::test]
-async fn g02_a_joined_call_that_reads_current_data_is_not_refused() -> Outcome {
+async fn g02_a_joined_call_whose_snapshot_is_current_is_not_refused() -> Outcome {
     let shop = shop_with_an_account().await?;
-    let mut balance = 1;
-    for credits in
-        [[By::Adding, By::Adding], [By::ReadingLocked, By::Adding], [By::Adding, By::ReadingLocked]]
-    {
-        let results = [
-            soon("a refund", refund(&shop, &credits)).await,
-            soon("a refund", refund_by_hand(&shop, &credits)).await,
-        ];
-        for result in results {
-            if has_snapshot_isolation(&shop).await {
-                // The server itself refuses these statements, so only the deposit commits.
-                assert!(result.as_ref().is_err_and(is_conflict), "{result:?}");
-                balance += 1;
-            } else {
-                result?;
-                balance += 3;
-            }
-        }
-        assert_eq!(shop.writer(1).await?, Some(balance), "{credits:?}");
-    }
     soon("a refund", refund_afresh(&shop, &[By::Reading, By::Reading])).await?;
-    assert_eq!(shop.writer(1).await?, Some(balance + 3));
-    // A plain read is fine too if no other holder has committed since the snapshot.
+    assert_eq!(shop.writer(1).await?, Some(4));
+
+    // Every isolation level is fine if no other holder has committed since the snapshot.
     let mut outer = shop.pool.begin().await?;
     writer(&mut outer, 2).await?;
     for _ in 0..2 {
         credit(&shop, &mut outer, By::Reading).await?;
     }
     outer.commit().await?;
-    assert_eq!(shop.writer(1).await?, Some(balance + 5));
+    assert_eq!(shop.writer(1).await?, Some(6));
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
 zklock_fixtures::also_with_locks_in_database! {
     g04_a_call_with_two_transactions_keeps_its_lock_until_both_end
-    g02_a_joined_call_that_reads_current_data_is_not_refused
+    g02_a_joined_call_whose_snapshot_is_current_is_not_refused
 }

@@ -48,15 +48,13 @@ async fn g12_a_long_list_that_joins_cannot_read_from_a_stale_snapshot() -> Outco
     let mut outer = site.pool.begin().await?;
     sqlx::query("SELECT COUNT(*) FROM zklock_once").execute(&mut *outer).await?;
     site.settle(paths(20).skip(12).take(1), "commits after the snapshot").await?;
-    for key in ["finds the path stale", "remembers the stale path"] {
+
+    // The first refusal must not hide the newer commit from the second call.
+    for key in ["first", "second"] {
         let joined = site.locks.all(paths(20)).once("settle", key);
-        joined.run(&mut outer, async |_: &mut Connection| Ok::<_, Problem>(())).await?;
+        let refused = joined.run(&mut outer, async |_: &mut Connection| Ok::<_, Problem>(())).await;
+        let Err(Problem::Lock(error @ Error::Database { .. })) = refused else { panic!("{refused:?}") };
+        assert!(error.is_retryable() && error.to_string().contains("/accounts/0012"), "{error}");
     }
-    let reads = async |tx: &mut Connection| {
-        sqlx::query("SELECT COUNT(*) FROM zklock_once").execute(tx).await?;
-        Ok::<_, Problem>(())
-    };
-    let refused = site.locks.all(paths(20)).once("settle", "reads").run(&mut outer, reads).await;
-    assert!(matches!(refused, Err(Problem::Lock(Error::NotCommitted { .. }))), "{refused:?}");
     Ok(outer.rollback().await?)
 }

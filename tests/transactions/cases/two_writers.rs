@@ -13,7 +13,9 @@ use super::{
 
 /// Returns locks in memory, so that the result of a try does not depend on the speed of a store.
 async fn in_memory(site: &Site) -> Outcome<Locks> {
-    Ok(patient("memory:").pool(site.pool.clone()).await?)
+    let locks = patient("memory:").pool(site.pool.clone()).await?;
+    locks.adopt_fence(&site.pool, None).await?;
+    Ok(locks)
 }
 
 #[zk_lock(path = "/seat", wait = "0s", once(name = "try_once", key = "{key}"), locks = locks, transactional)]

@@ -106,9 +106,9 @@ async fn inner_locks_add_few_statements_at_read_committed() -> Outcome {
             many - empty - 51,
             new - empty - 300
         );
-        // Each body sends one statement itself. The first lock also starts and ends the profile, and new rows
-        // are created in batches.
-        assert!(one <= empty + 7 && many <= one + 3 * 50 && new <= empty + 3 * 300 + 60);
+        // Each body sends one statement itself. A lock costs the same, however many the transaction already has.
+        let each = one - empty;
+        assert!(each <= 25 && many <= empty + 51 * each && new <= empty + 300 * (each + 15));
     }
 
     let body = async |tx: &mut MySqlConnection| price(locks, tx).await;

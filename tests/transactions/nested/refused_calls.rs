@@ -15,7 +15,7 @@ use zklock::{
 use zklock_fixtures::{Outcome, PATIENCE, Problem, patient, soon, with_long_limits};
 use zklock_testkit::{Proxy, Request};
 
-use super::{Called, mariadb_url, unnamed};
+use super::{Called, mariadb_url, read_committed, unnamed};
 
 /// The assignment that makes a fence row look as if a newer holder had written it.
 const NEWER_HOLDER: &str = "token = REPEAT(X'fe', 14)";
@@ -37,7 +37,7 @@ impl Shop {
 
     async fn with_grace(grace: Duration) -> Outcome<Self> {
         let url = mariadb_url().await?;
-        let pool = MySqlPool::connect(&url).await?;
+        let pool = read_committed::connect(&url).await?;
         sqlx::raw_sql("CREATE TABLE fees (id int); CREATE TABLE orders (id int)").execute(&pool).await?;
         let locks = with_long_limits(&url).grace(grace).pool(pool.clone()).await?;
 

@@ -154,7 +154,9 @@ async fn check(failure: Failure) -> Result<()> {
                 let result = payment.call(outer, &pool).await;
                 let copies = copies(&pool, id).await?;
 
-                if !is_true(&result, failure, before, copies) {
+                // A transaction of the application cannot keep a lock that writes no fence row.
+                let is_refused = matches!((outer, inner), (Outer::Joined, Inner::Reader | Inner::Unfenced));
+                if !is_true(&result, failure, before, copies, is_refused) {
                     let result = result.map_err(|error| error.to_string());
                     wrong.push(format!("{outer:?}, {before:?}, {inner:?}: {copies} copies, {result:?}"));
                 }
@@ -167,20 +169,21 @@ async fn check(failure: Failure) -> Result<()> {
 }
 
 /// Returns whether `result` is right for a payment of which the database has `copies`.
-fn is_true(result: &Result<()>, failure: Failure, before: Before, copies: usize) -> bool {
-    let Err(error) = result else { return before == Before::Nothing && copies == 1 };
+fn is_true(result: &Result<()>, failure: Failure, before: Before, copies: usize, is_refused: bool) -> bool {
+    let Err(error) = result else { return before == Before::Nothing && copies == 1 && !is_refused };
     if before != Before::Nothing {
         return copies == 1 && may_have_committed(&**error) && !is_retryable(&**error);
     }
 
+    let found = error.downcast_ref().map(zklock::Error::kind);
     let kind = match failure {
+        _ if is_refused && found == Some("config") => "config",
         Failure::None => return false,
         Failure::LockHeld | Failure::OpenWriter => "busy",
         Failure::LocksClosed => "closed",
         Failure::InvalidPath => "invalid path",
     };
-    let is_unchanged = error.downcast_ref().map(zklock::Error::kind) == Some(kind);
-    copies == 0 && is_unchanged && !may_have_committed(&**error)
+    copies == 0 && found == Some(kind) && !may_have_committed(&**error)
 }
 
 #[tokio::test]

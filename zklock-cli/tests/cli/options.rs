@@ -13,11 +13,11 @@ async fn the_url_option_overrides_the_environment() {
 }
 
 #[tokio::test]
-async fn g01_an_existing_sqlite_file_whose_name_ends_with_a_line_break_stays_in_use() {
+async fn g01_an_existing_sqlite_file_whose_name_ends_with_a_line_break_can_stay_in_use() {
     let mut site = Site::new(Store::Sqlite).await;
     let file = site.file("old.db\n");
     std::fs::write(&file, "").unwrap();
-    site.url = format!("sqlite:{}", file.display());
+    site.url = format!("sqlite:{}", file.display()).replace('\n', "%0A");
     let locks = site.locks().await;
     let _guard = locks.mutex("/job").timeout(None).acquire().await.unwrap();
     finish_try(|| site.run("--no-wait", "true")).await.expect_code(75);

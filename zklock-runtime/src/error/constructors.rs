@@ -98,6 +98,14 @@ impl Error {
         Self::Closed { outcome: Outcome::PLAIN }
     }
 
+    /// Logs a state that zklock considers impossible, and builds the error with which the call fails instead of panicking.
+    #[cold]
+    pub(crate) fn internal(state: impl Into<String>) -> Self {
+        let error = Self::Internal { reason: state.into(), outcome: Outcome::PLAIN };
+        crate::logging::log!(error: %error, "a call has failed because of a bug in zklock");
+        error
+    }
+
     pub(crate) fn config(reason: impl Into<String>) -> Self {
         Self::Config { reason: reason.into(), outcome: Outcome::PLAIN }
     }

@@ -150,8 +150,6 @@ pub(crate) enum Impossible {
 impl From<Impossible> for Error {
     #[cold]
     fn from(state: Impossible) -> Self {
-        let error = Self::Internal { reason: format!("{state:?}"), outcome: Outcome::PLAIN };
-        log!(error: %error, "a call has failed because of a bug in zklock");
-        error
+        Self::internal(format!("{state:?}"))
     }
 }

@@ -13,7 +13,8 @@ pub enum Request {
     /// SQL statements that contain this text, ignoring case.
     Sql(String),
     /// A COMMIT statement, unless the same message also begins a transaction. The string `"COMMIT"`
-    /// would match such a message too, as well as `READ COMMITTED`.
+    /// would match such a message too, as well as `READ COMMITTED`. The COMMITs of a pool's first
+    /// check of the fence table's owner do not match either.
     ///
     /// On MySQL, this also matches the background sweep that a `once` call with `keep` starts.
     Commit,
@@ -41,7 +42,7 @@ impl Request {
             (Self::Any, Seen::Sql(_)) => true,
             (Self::Op(wanted), Seen::Op(op)) => wanted == op,
             (Self::Sql(wanted), Seen::Sql(text)) => contains(text, wanted),
-            (Self::Commit, Seen::Sql(text)) => ends_by(text, "COMMIT"),
+            (Self::Commit, Seen::Sql(text)) => ends_by(text, "COMMIT") && !contains(text, "sql_big_selects"),
             (Self::Rollback, Seen::Sql(text)) => ends_by(text, "ROLLBACK"),
             _ => false,
         }

@@ -10,11 +10,6 @@ async fn given(_tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", until_commit, at_least = "30s")]
-async fn enclosing() -> Result<(), Error> {
-    Ok(())
-}
-
 #[zk_lock(path = "/a", at_least = 30)]
 async fn no_unit() -> Result<(), Error> {
     Ok(())

@@ -50,8 +50,8 @@ async fn once() -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once_per = "5m", timeout = "4m", until_commit)]
-async fn until_commit() -> Result<(), Error> {
+#[zk_lock(path = "/a", once_per = "5m", timeout = "4m", until_commit = _tx)]
+async fn until_commit(_tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 

@@ -1,4 +1,5 @@
 //! A function that takes a connection must say how long its lock lasts.
+#![allow(unused_variables)]
 use zklock::{
     Error,
     sqlx::{Acquire, PgConnection, PgExecutor, Postgres, Transaction},

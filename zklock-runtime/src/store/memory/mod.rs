@@ -202,7 +202,7 @@ impl Shared {
 
         let State { queues, last_waiter, .. } = &mut *state;
         // The queue exists, because `take` has just found the lock taken.
-        let queue = queues.get_mut(path).ok_or_else(Error::closed)?;
+        let queue = queues.get_mut(path).ok_or_else(|| Error::internal("a taken lock has no queue"))?;
         if request.wait_until <= now {
             return Ok(Tried::Busy(queue.describe_holder(&self.identity)));
         }

@@ -157,10 +157,17 @@ async fn after_adoption_the_old_ensemble_is_refused_on_new_paths<DB: TestDatabas
     }
 }
 
+/// Lets store 7 own the fence table, and gives the row of `path` to another store.
+async fn leave_foreign_row<DB: TestDatabase>(lab: &Lab<DB>, path: &str) {
+    let (hold, _) = lab.granted(path, None, ensemble(7), Lease::unlimited());
+    soon(lab.begin(&hold).await.unwrap().commit()).await.unwrap();
+    assert_eq!(soon(adopt(&lab.pool, ensemble(6), Some(path))).await.unwrap(), 1);
+}
+
 async fn adoption_of_one_path_leaves_the_others<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
-    pass(&lab, "/a").await;
-    pass(&lab, "/b").await;
+    leave_foreign_row(&lab, "/a").await;
+    leave_foreign_row(&lab, "/b").await;
     assert_eq!(soon(adopt(&lab.pool, ensemble(7), Some("/a"))).await.unwrap(), 1);
     for (path, passes) in [("/a", true), ("/b", false)] {
         let (hold, _) = lab.granted(path, None, ensemble(7), Lease::unlimited());
@@ -171,7 +178,7 @@ async fn adoption_of_one_path_leaves_the_others<DB: TestDatabase>() {
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 async fn adoption_does_not_wait_for_a_transaction_on_an_own_row<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
-    pass(&lab, "/a").await;
+    leave_foreign_row(&lab, "/a").await;
     let under = |path| lab.granted(path, None, ensemble(7), Lease::unlimited()).0;
     let mut tx = lab.begin(&under("/b")).await.unwrap();
     DB::insert(connection(&mut tx), 2000).await.unwrap();

@@ -67,8 +67,8 @@ async fn call(lab: &Lab<Postgres>, context: &Context, arguments: Arguments<'_>) 
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_a_direct_lock_ignores_only_the_entries_that_its_own_session_has_released() {
     let lab = Lab::<Postgres>::new().await;
-    let ensemble = create_store(&lab).await;
     create_function(&lab).await;
+    let ensemble = create_store(&lab).await;
     let path = LockPath::new("/a").unwrap();
     let session = |released: &[i64]| Some(Expected { session: OURS, ensemble, leaving: released.to_vec() });
 

@@ -1,7 +1,7 @@
 //! Today's code continues from the committed dumps.
 
 use tokio::time::timeout;
-use zklock::sqlx::{self, PgPool};
+use zklock::sqlx::{self, MySqlPool, PgPool};
 use zklock_testkit::ZooKeeper;
 
 use super::{
@@ -80,6 +80,11 @@ async fn continue_from_data_and_records<New: FullService>(
     site: &Site,
     last_token: (String, String),
 ) -> Outcome {
+    if site.database.starts_with("mysql:") {
+        // The dump's unused row comes from `memory:`, whose rows any other store adopts, with or without the mark.
+        let give_away = "UPDATE zklock_fence SET ensemble = REPEAT(X'07', 16) WHERE writer = 'unused'";
+        sqlx::raw_sql(give_away).execute(&MySqlPool::connect(&site.database).await?).await?;
+    }
     continue_from_data::<New>(site, last_token).await?;
 
     let new = New::connect(site, "new").await?;

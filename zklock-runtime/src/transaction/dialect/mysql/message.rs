@@ -26,6 +26,10 @@ pub(super) const MARKER: &str = "/* zklock */ ";
 /// may send such a statement, and the statements before the first one in its message must be safe to repeat.
 pub(super) const NO_SNAPSHOT_CHECK: &str = "/*M!100618 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ ";
 
+/// [`NO_SNAPSHOT_CHECK`] for a statement that may search a whole table, which `max_join_size` would forbid.
+pub(super) const UNLIMITED_SEARCH: &str =
+    "/*M! SET STATEMENT sql_big_selects = 1 */ /*M!100618 , innodb_snapshot_isolation = OFF */ /*M! FOR */ ";
+
 /// Returns [`NO_SNAPSHOT_CHECK`] combined with a time limit. MariaDB would ignore the first of two prefixes.
 pub(super) fn no_snapshot_check_within(limit: Duration) -> String {
     format!(

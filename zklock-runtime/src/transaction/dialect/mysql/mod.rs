@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 pub(crate) use self::once::release_and_store;
 use self::{
-    message::NO_SNAPSHOT_CHECK,
+    message::{NO_SNAPSHOT_CHECK, UNLIMITED_SEARCH},
     settings::{RESTORE, RESTORE_AUTOCOMMIT, SUSPEND_AUTOCOMMIT},
 };
 use crate::{
@@ -125,12 +125,12 @@ impl Driver for MySql {
         let text = match statement {
             // With `autocommit = 0`, every statement begins a transaction.
             Statement::Read(text) | Statement::Write(text) if !connection.is_in_transaction() => {
-                format!("{text}; {}", new_rows::COMMIT)
+                format!("{UNLIMITED_SEARCH}{text}; {}", new_rows::COMMIT)
             }
             Statement::Read(text) => {
-                format!("{}{NO_SNAPSHOT_CHECK}{text} LOCK IN SHARE MODE", message::MARKER)
+                format!("{}{UNLIMITED_SEARCH}{text} LOCK IN SHARE MODE", message::MARKER)
             }
-            Statement::Write(text) => format!("{NO_SNAPSHOT_CHECK}{text}"),
+            Statement::Write(text) => format!("{UNLIMITED_SEARCH}{text}"),
         };
 
         let replies = message::replies(connection, text).await?;
