@@ -39,19 +39,14 @@ pub mod concepts {
 pub mod guides {
     pages! {
         transactions: "guides/transactions.md",
-        nested_locks: "guides/nested-locks.md" ["mysql"],
         once: "guides/once.md",
         retries: "guides/retries.md",
-        servers: "guides/servers.md",
+        nested_locks: "guides/nested-locks.md" ["mysql"],
         jobs: "guides/jobs.md",
-        tenants: "guides/tenants.md",
-        blocking: "guides/blocking.md" ["_all-tests", "diesel-2"],
-        leaders: "guides/leaders.md",
-        shared_locks: "guides/shared-locks.md",
-        fencing: "guides/fencing.md",
+        other_locks: "guides/other-locks.md",
+        integrations: "guides/integrations.md" ["_all-tests", "sea-orm", "diesel-2", "diesel-async-0_10"],
         testing: "guides/testing.md",
-        sea_orm: "guides/sea-orm.md" ["_all-tests", "sea-orm"],
-        other_libraries: "guides/other-libraries.md" ["_all-tests", "diesel-async-0_10"],
+        tenants: "guides/tenants.md",
         moving: "guides/moving.md" ["_all-tests", "mysql"],
     }
 }
@@ -74,23 +69,17 @@ pub mod operating {
         migrations: "operating/migrations.md",
         monitoring: "operating/monitoring.md" ["metrics"],
         runbook: "operating/runbook.md",
-        failovers: "operating/failovers.md",
-        restoring_and_moving: "operating/restoring-and-moving.md",
-        upgrading: "operating/upgrading.md",
+        recovery: "operating/recovery.md",
+        secrets: "operating/secrets.md",
     }
 }
 
-/// The attribute, the errors, the rules for rare cases, the command and the performance.
+/// The attribute, the settings, the errors, the command, the limits and the performance.
 pub mod reference {
     pages! {
         attribute: "reference/attribute.md",
         settings: "reference/settings.md",
-        bodies: "reference/bodies.md",
         errors: "reference/errors.md",
-        retry_rules: "reference/retry-rules.md",
-        at_least: "reference/at-least.md",
-        nested_failures: "reference/nested-failures.md",
-        blocking_calls: "reference/blocking-calls.md",
         command: "reference/command.md",
         limits: "reference/limits.md",
         performance: "reference/performance.md",
