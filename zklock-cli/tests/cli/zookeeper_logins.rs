@@ -1,4 +1,4 @@
-//! Digest logins and ACLs in a protected chroot, with the steps of docs/stores/zookeeper.md.
+//! Digest logins and ACLs in a protected chroot, with the steps of docs/operating/secrets.md.
 
 use std::fmt::Write as _;
 

@@ -139,7 +139,8 @@ impl Expansion<'_> {
     }
 
     /// Makes a `blocking` body check its transaction's connection afterwards. A body that could keep the
-    /// argument with that transaction stays as it is.
+    /// argument with that transaction stays as it is. If such a body overruns, nothing is committed, but diesel's
+    /// `transaction` can return the error of its ROLLBACK instead of `Overrun`.
     pub(super) fn checking_connection(&self, brace: Brace, body: &TokenStream) -> TokenStream {
         let Self { plan, rt, sig, .. } = self;
         let (Some(_), Some(UntilCommit::Given(given))) = (plan.blocking, &plan.until_commit) else {

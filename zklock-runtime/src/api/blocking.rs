@@ -34,6 +34,7 @@ use crate::{
 /// inside one `wait(async { .. })`.
 ///
 /// In async code, use `.await` instead, because this function keeps the other tasks of its thread from running.
+/// If a task passes a `FuturesUnordered` whose futures yield, as sqlx does at a login, those futures hang.
 ///
 /// # Panics
 ///

@@ -188,7 +188,12 @@ impl Lock {
     /// and 30 days. The TTL is renewed for as long as the guard exists.
     ///
     /// Only a fair mutex on ZooKeeper can have a TTL. In all other cases,
-    /// [`acquire`](Self::acquire) returns [`Error::Config`].
+    /// [`acquire`](Self::acquire) returns [`Error::Config`]. Every server needs `extendedTypesEnabled=true`.
+    ///
+    /// The lock outlives its guard only if the process dies or calls [`Guard::detach`]. Dropping the guard,
+    /// [`Locks::close`] and `timeout` all release it. Await `close` before the process exits, or an interrupted
+    /// release leaves the lock taken. Give every user of the path a TTL, because other waiters depend on the
+    /// server to remove expired nodes.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         match self.options.kind {
             Kind::Fair | Kind::Ttl(_) => self.options.kind = Kind::ttl(ttl),

@@ -35,6 +35,9 @@ use crate::{handle::mixed_use::MixedUse, transaction::own::commit_work::WorkLedg
 ///
 /// When a Tokio runtime that has used the `Locks` ends, it waits up to one second for the releases that the
 /// store has not confirmed yet. A program that returns from `main` therefore leaves no released lock taken.
+/// That wait does not cover an unfinished transaction, a guard that outlives the runtime, or a call that is still
+/// waiting on ZooKeeper. It needs one idle task in each such runtime, so await `close` before you check for leaked
+/// tasks with `num_alive_tasks`.
 ///
 /// If the session expires, `Locks` opens a new one, and waiting calls rejoin their queues. Locks
 /// that were held at the time are lost. The builder's `session_timeout` determines how long an

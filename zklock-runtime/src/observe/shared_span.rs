@@ -99,7 +99,8 @@ impl SharedSpan {
 }
 
 /// Returns whether the span `id` or one of its parents belongs to `after_commit` work. Only a subscriber that is
-/// built on a [`Registry`] reveals the parents.
+/// built on a [`Registry`] reveals the parents. Under another subscriber, work that spawns its successor nests its
+/// spans without a limit, unless the application gives the spawned task a span with `parent: None`.
 #[cfg(feature = "sqlx")]
 fn is_inside_after_commit(id: &tracing::Id, subscriber: &Dispatch) -> bool {
     use tracing_subscriber::registry::LookupSpan as _;

@@ -220,11 +220,23 @@ impl LocksBuilder {
     /// only a free permit, so readers cannot keep it out. Other calls fail at once with
     /// [`Error::Overloaded`](crate::Error::Overloaded). Inner calls, `after_commit` work, leaders, jobs with
     /// `once_per` and resumed locks are neither counted nor refused.
-    /// The callers that wait for a crowded inner path can therefore take all permits, unless the outermost
-    /// call lists that path too. The manual has
-    /// [the exact rules](../zklock/manual/reference/settings/index.html#the-rules-of-max_calls), and says how
-    /// to choose the limit.
+    ///
+    /// Four times the size of the pool suits short transactions. Add the number of slow calls and long-lived
+    /// guards, because those keep their permits too. If your code begins the transactions, use the size of the
+    /// pool, and also limit the requests in your server, because they queue for the pool before zklock sees them.
     /// With a limit of zero, connecting fails with [`Error::Config`](crate::Error::Config).
+    ///
+    /// - A list of paths takes one permit, and all attempts of `retry` share one. A repeat of a `once` call can be
+    ///   refused like any other call.
+    /// - Only the paths of the outermost call count. The callers that wait for a crowded inner path can therefore
+    ///   take all permits, unless the outermost call lists that path too.
+    /// - All pools of the `Locks` share the permits, so one database that is down can take them all.
+    /// - A call in a spawned task needs a permit, even if a job or another body has spawned that task. Await such
+    ///   calls in the body instead.
+    /// - A task that holds a [`Guard`](crate::Guard), or has locked a path in its own transaction, can be refused
+    ///   another path. Lock all paths as one list, or make the call inside [`Guard::run`](crate::Guard::run).
+    /// - A task is normally not refused a path that its own transaction already holds. zklock remembers the last
+    ///   1,000 such paths, and those that have waiters.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {

@@ -20,6 +20,9 @@ use crate::{
 };
 
 /// The name of the child. Curator takes every child for a contender, and sorts this one last.
+///
+/// The child is persistent, so neither the job's path nor an ancestor can have an unfair lock until an operator
+/// deletes it.
 pub(super) const NODE: &str = "_c_job";
 
 /// The number of requests for records that may be in flight. Heartbeats share their connection, and

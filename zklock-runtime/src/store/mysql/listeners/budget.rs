@@ -5,6 +5,9 @@
 //! the server's limit is unused. Two figures must stay within the other half: the full pools and all of zklock's
 //! connections in the processes that use these lock tables, and the most connections that the server has ever
 //! had, which includes other databases and programs. The second figure includes listeners, so the first must too.
+//!
+//! The second figure is `Max_used_connections`, which only rises until an operator runs `FLUSH STATUS`. The first
+//! time that a server fills up, listeners that are already open can still cause a refused connection.
 
 use sqlx::{Row as _, mysql::MySqlRow};
 

@@ -274,6 +274,9 @@ fn decode(text: &str) -> Result<String, String> {
 
 /// Returns the address of the server that `source` has named. It uses TLS if `source` does. An
 /// empty host stands for the host of `source`.
+///
+/// Under `cluster-preferred-endpoint-type unknown-endpoint`, no redirect has a host. If the nodes share a port
+/// number, each listed node then seems to name itself, and several listed nodes never form a majority.
 pub(super) fn named_by(source: &ConnectionAddr, new_host: &str, new_port: u16) -> ConnectionAddr {
     let mut server = source.clone();
     if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } = &mut server {
