@@ -1,8 +1,18 @@
-# Prometheus rules for zklock. Add this file to `rule_files` as it is.
-# docs/operating/monitoring.md#alert-rules explains the rules, and when to adjust them.
+# Prometheus rules for zklock, which docs/operating/monitoring.md#alert-rules explains. Add this file to `rule_files`,
+# check it with `promtool check config /etc/prometheus/prometheus.yml`, and reload Prometheus.
+#
+# Adjust the rules in these cases:
+#
+# - If a function is meant to get `Busy`, as with `wait = "0s"`, add a matcher such as `function!="shop::refresh"`
+#   beside `outcome!~` in ZklockCallsAreFailing and ZklockFewCallsSucceed.
+# - With `retry`, each attempt counts as a call. If a function regularly needs several attempts, raise the 5 % of
+#   ZklockCallsAreFailing.
+# - The labels `job` and `namespace` tell services apart. If another label separates staging from production, replace
+#   `namespace` with that label throughout. Otherwise a success in staging hides a failure in production.
 groups:
   - name: zklock
     rules:
+      # A process is also not ready while the fence table belongs to another lock store.
       - alert: ZklockStoreUnreachable
         expr: zklock_ready == 0
         for: 2m
@@ -44,7 +54,8 @@ groups:
 
       # A counter first appears with a value, which `increase` leaves out. The next two rules therefore count
       # a new counter in full. A counter is new if it did not exist in the hour before the window, or if a
-      # scrape in the window had `zklock_ready` but not the counter, as after a restart.
+      # scrape in the window had `zklock_ready` but not the counter, as after a restart. They miss the
+      # failures before a restarted process's first scrape if the old process had counted exactly as many.
       - record: zklock:calls:increase10m
         expr: >
           zklock_calls_total and (
@@ -94,7 +105,7 @@ groups:
 
       - alert: ZklockSetupIsWrong
         expr: >
-          zklock:calls:increase10m{outcome=~"foreign fence|refused|config|backend|fence table|wrong kind|nested transaction|not installed"} > 0
+          zklock:calls:increase10m{outcome=~"foreign fence|refused|config|backend|fence table|wrong kind|nested transaction|not installed|internal"} > 0
         labels:
           severity: warning
         annotations:
@@ -128,7 +139,9 @@ groups:
             or label_replace(zklock_job_last_success_timestamp_seconds{template=""}, "template", "$1", "function", "(.*)")
           )
 
-      # A process forgets the last success when it restarts, so this rule remembers it.
+      # A process forgets the last success when it restarts, so this rule remembers it, for 35 days or for
+      # Prometheus's retention if that is shorter. A monthly job needs a retention of more than a month. When you
+      # retire a job, delete its limit, and silence its alerts for that long.
       - record: zklock:job_last_success_seconds
         expr: max_over_time(zklock:job_reported_success_seconds[35d])
 
@@ -146,7 +159,8 @@ groups:
           summary: "The job {{ $labels.template }} last succeeded {{ $value | humanizeDuration }} ago."
           runbook: docs/operating/runbook.md#a-job-does-not-run
 
-      # The second half catches a job that has a limit, but that no process has called.
+      # The second half catches a job that has a limit, but that no process has called. Silence this alert for a
+      # new job until its first run should have ended.
       - alert: ZklockJobHasNeverSucceeded
         expr: >
           zklock:job_last_success_seconds == 0
