@@ -28,6 +28,9 @@ use self::{
 };
 
 /// Runs commands under distributed locks, and manages the locks of services that use zklock.
+///
+/// Durations look like 250ms, 1h30m or 2d. Except for `run`, the exit code is 0 for success, 1 for
+/// a failure, and 2 for an invalid command line.
 #[derive(Parser)]
 #[command(name = "zklock", version)]
 struct Cli {

@@ -17,6 +17,9 @@ use crate::failure::Failure;
 #[derive(clap::Args)]
 pub(crate) struct Output {
     /// Print results and errors as JSON, one value per line
+    ///
+    /// Warnings stay text. An error is the last line of standard error, and has the fields `error`
+    /// and `message`.
     #[arg(long, global = true)]
     pub(crate) json: bool,
 }

@@ -15,16 +15,21 @@ use crate::{
     store::{Database, Dialect},
 };
 
-/// Assign the rows of the fence table to this lock store
+/// Assign the fence table and its rows to this lock store
 ///
-/// Run this command once after the locks have moved to another store, or after the store has lost
-/// its data. Processes that still use the old store can no longer commit afterwards.
+/// A fence table belongs to the first lock store that writes to it, and the calls of other stores
+/// fail with `ForeignFence`. The chroots of one ensemble count as one store, and so do all Redis
+/// servers.
+///
+/// Run this command once for each database after the locks have moved to another store, or after
+/// the store has lost its data. Processes that still use the old store can no longer commit
+/// afterwards, so first check that this is the address that your services should use.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The address of the database that has the fence table [default: the lock store]
     #[arg(long, value_name = "URL", env = "ZKLOCK_DATABASE_URL", hide_env_values = true)]
     database: Option<String>,
-    /// Adopt only the row of this lock
+    /// Adopt only the row of this lock, which helps only if this store owns the table
     #[arg(long)]
     path: Option<String>,
     /// Do not ask for confirmation

@@ -13,9 +13,17 @@ use super::Context;
 use crate::{duration, failure::Failure, output, spelling, table};
 
 /// List the locks that are held, with their holders
+///
+/// REQUESTED is when the holder asked for the lock, by the store's clock. For an unfair lock,
+/// WAITING counts processes instead of calls, and is always 0 on ZooKeeper. A holder that has died
+/// stays in the list until its session is removed.
+///
+/// On PostgreSQL, a transaction lock on a new path may be listed as a hash, and only if you give no
+/// prefix. On MariaDB and MySQL, this command tests every path that was used in the last day, so
+/// give it a prefix if there are millions.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// List only the paths that start with this text
+    /// List only the paths that start with this text, which has no wildcards
     #[arg(default_value = "/")]
     prefix: String,
     /// The maximum number of locks to list

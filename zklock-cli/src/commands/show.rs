@@ -12,6 +12,9 @@ use super::Context;
 use crate::{failure::Failure, output::escape, spelling, table};
 
 /// Show the holders and the waiters of one lock, and the last run of its job
+///
+/// The list ends after 1000 waiters. A run without a stored outcome is running while its lock has a
+/// live holder, and interrupted otherwise.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The path of the lock, or the hash that `zklock ls` prints in its place

@@ -16,14 +16,14 @@ use crate::store::{Database, Dialect, Store};
 
 const ADOPT_THEM: &str = "Transactions fail with `ForeignFence`. If the locks have moved to this \
                           store for good, stop every process that uses the old store, and run `zklock adopt` with \
-                          the same options as this command. If they have not moved, read \"Restoring and moving\" \
-                          in the manual.";
+                          the same options as this command. If they have not moved, compare the addresses of all \
+                          services, as the runbook describes.";
 
 /// An adoption through one chroot would shut out the chroots that have another id.
 const ADOPT_ON_ZOOKEEPER: &str = "Transactions fail with `ForeignFence`. If the locks have moved to \
     this ensemble for good, stop every process that uses the old store, and run `zklock adopt` with the same \
     options as this command. If several chroots use this database, first stop their services and delete the copy \
-    of `_c_zklock_ensemble` in each chroot. \"Restoring and moving\" in the manual has the commands.";
+    of `_c_zklock_ensemble` in each chroot. \"Restoring ZooKeeper\" in the manual has the commands.";
 
 /// The id that all Redis servers share as lock stores.
 const REDIS_ID: &[u8; 16] = b"zklock: redis v1";

@@ -37,7 +37,13 @@ const TIME_LIMIT: Duration = Duration::from_mins(1);
 /// Check the lock store for dangerous settings and leftovers
 ///
 /// Run this command with the same address as your services, so that it checks their rights. It
-/// changes nothing, and exits with 1 if it reports a warning or an error.
+/// changes nothing, and exits with 1 if it reports a warning or an error. Read the notes too. They
+/// do not change the exit code, because zklock cannot know whether they matter to your service.
+///
+/// The checks find servers that are unreachable, too old or not the primary, commits that wait for
+/// a standby, missing or locked tables, missing privileges, and settings that lose locks or slow
+/// calls down. They also find a fence table of another lock store, second sets of tables, other
+/// roles that can use the tables, and the leftovers of dead processes and restores.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The address of the database that has the fence table [default: the lock store]

@@ -11,7 +11,11 @@ use crate::failure::Failure;
 /// List the last run of each scheduled job, or reset a job so that it runs again
 ///
 /// The list has every job that has started with `once_per` or --once-per. The outcome is running,
-/// succeeded, failed, interrupted, reset or damaged.
+/// succeeded, failed, interrupted, reset or damaged. A failed job does not change the exit code.
+/// The list does not show when a job last succeeded, so it cannot replace an alert.
+///
+/// On ZooKeeper, the list omits the nodes that the login may not read. With --json, the field
+/// `unreadable` names those nodes, so a script should check that this field is missing.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// List only the paths that start with this text
@@ -20,7 +24,7 @@ pub(crate) struct Args {
     /// Forget the last run of the job with exactly this path, unless the job is running
     ///
     /// The next call then runs the job, even if it has already succeeded in this period. zklock does
-    /// not make that call.
+    /// not make that call. A reset takes the job's lock, so it needs a service's privileges.
     #[arg(long, value_name = "PATH", conflicts_with = "prefix")]
     reset: Option<String>,
     /// Do not ask for confirmation of --reset

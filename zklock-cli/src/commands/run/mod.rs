@@ -41,7 +41,7 @@ use crate::{
     store::Store,
 };
 
-const EXAMPLES_AND_EXIT_CODES: &str = "\
+const FURTHER_HELP: &str = "\
 Examples:
   Wait for the lock, and then run a script:
     zklock run /jobs/backup -- ./backup.sh
@@ -52,12 +52,28 @@ Examples:
   Run at most three exports at a time:
     zklock run /jobs/export --permits 3 -- ./export
 
+Environment of the command:
+  ZKLOCK_PATH          the path of the lock
+  ZKLOCK_TOKEN         the fencing token
+  ZKLOCK_ENSEMBLE      the id of the lock store that issued the token
+  ZKLOCK_PERIOD_START  with --once-per, the start of the period, in seconds since 1970
+The command also inherits ZKLOCK_URL and ZKLOCK_ZOOKEEPER_AUTH, unless `env -u` removes them.
+
+Signals:
+  zklock forwards SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM and SIGWINCH to
+  the command's process group. While zklock waits for the lock, all but SIGWINCH make it exit.
+  The first four also end --at-least early. With --once-per, they make the run count as
+  interrupted, even if the command then exits with 0. Ctrl-Z has no lasting effect.
+
+  Once the command has prompted on the terminal, only the command receives Ctrl-C. It should
+  then die of SIGINT, or the calling script continues.
+
 Exit codes:
   0      the command succeeded, or with --once-per had already succeeded in this period
   75     the lock was not granted in time (see --busy-exit-code)
   122    with --once-per, earlier runs have used up this period's attempts without success
   123    the lock was lost, and the command was killed
-  124    the command exceeded --timeout
+  124    the command exceeded --timeout, or with --once-per its leftover processes were stopped
   125    zklock failed, for example because it could not connect
   126    the command could not be executed
   127    the command was not found
@@ -69,9 +85,10 @@ Any other code is that of the command, or 2 for an invalid command line.";
 /// zklock waits for the lock, runs the command without a shell, and returns the command's exit
 /// code. The lock is released when the command and all other processes in its process group have
 /// exited. If the lock is lost, or if zklock itself is killed, the command and its
-/// descendants are killed.
+/// descendants are killed. A command that calls `zklock run` with its own path waits for itself.
+/// On Linux, zklock needs /proc.
 #[derive(clap::Args)]
-#[command(after_long_help = EXAMPLES_AND_EXIT_CODES)]
+#[command(after_long_help = FURTHER_HELP)]
 pub(crate) struct Args {
     /// The path of the lock, such as /jobs/backup
     path: String,
@@ -91,13 +108,14 @@ pub(crate) struct Args {
     ///
     /// The periods are counted from 1970 in UTC, by the lock store's clock. The other hosts wait for
     /// the result, and exit with 0 if the command has succeeded. zklock does not schedule the command.
-    /// The command gets the start of its period in `ZKLOCK_PERIOD_START`, in seconds since 1970.
+    /// The period can be from 1s to 366d. If the store is down at the start, zklock gives up after
+    /// --connect-timeout, so raise that limit for a rare job.
     #[arg(long, value_name = "DURATION", value_parser = period::parse)]
     once_per: Option<Duration>,
     /// How often all hosts together may start the command in one period [default: 1]
     ///
     /// Each `zklock run` starts the command at most once, so a further attempt needs another host or
-    /// a later call.
+    /// a later call. A command that cannot be started also uses up an attempt.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=99))]
     attempts: Option<u32>,
     /// Keep the lock for this long even if the command ends earlier
