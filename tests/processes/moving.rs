@@ -1,4 +1,4 @@
-//! Moves a service's locks into its database, following the steps in `docs/operating/restoring-and-moving.md`.
+//! Moves a service's locks into its database, following the steps in `docs/operating/recovery.md`.
 
 use std::{env, time::Duration};
 

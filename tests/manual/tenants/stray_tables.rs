@@ -8,9 +8,17 @@ use zklock::{Locks, zk_lock};
 use zklock_fixtures::{Outcome, PATIENCE, log};
 use zklock_testkit::Postgres;
 
-use super::{blocks, migrated, transaction_tables};
+use super::{migrated, transaction_tables};
 
-const UPGRADING: &str = include_str!("../../../docs/operating/upgrading.md");
+const MERGE_TENANTS: &str = include_str!("../../../docs/operating/merge-tenants.sql");
+const CONVERT_KEYS: &str = include_str!("../../../docs/operating/convert-tenant-keys.sql");
+
+/// Runs the script's two statements one by one, as `psql --file` does, and returns the keys that it prints.
+async fn merge_tenants(server: &Postgres, url: &str) -> Outcome<String> {
+    let (merge, find_doubles) = MERGE_TENANTS.split_at(MERGE_TENANTS.rfind("\n\n").unwrap());
+    server.sql(url, merge).await?;
+    Ok(server.sql(url, find_doubles).await?)
+}
 
 tokio::task_local! {
     /// The `search_path` that the pool's hooks set for the current request.
@@ -77,10 +85,8 @@ async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged()
     tokio::join!(one.close(), other.close());
 
     // The second run stands for a repeat after an interruption.
-    let [_, _, merge, find_doubles] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
-    server.sql(&url, merge).await?;
-    server.sql(&url, merge).await?;
-    let doubles = server.sql(&url, find_doubles).await?;
+    merge_tenants(server, &url).await?;
+    let doubles = merge_tenants(server, &url).await?;
     assert!(doubles.lines().count() == 1 && doubles.contains("tenant_a twice"), "{doubles}");
 
     let [one, other] = [instance_with_hooks(&url).await?, instance_with_hooks(&url).await?];
@@ -144,9 +150,8 @@ async fn a_tenant_with_all_tables_of_its_own_keeps_its_converted_keys_and_its_jo
     Box::pin(bill(&old, &mut runs)).await?;
     old.close().await;
 
-    let [_, convert, merge, _] = blocks(UPGRADING, "sql")[..] else { panic!("the page has other SQL") };
-    server.sql(&url, convert).await?;
-    server.sql(&url, merge).await?;
+    server.sql(&url, CONVERT_KEYS).await?;
+    merge_tenants(server, &url).await?;
 
     let new = connect("tenant_7,public").await?;
     assert_eq!(Box::pin(new_pay(&new, 7, 1, key)).await?, 1);

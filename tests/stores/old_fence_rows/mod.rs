@@ -11,13 +11,6 @@ use zklock::{
 use zklock_fixtures::{Outcome, empty, log, soon, until, with_long_limits};
 use zklock_testkit::Proxy;
 
-#[test]
-fn the_manual_shows_the_tested_cleanup() -> Outcome {
-    let (_, code) = include_str!("recipe.rs").split_once("\n\n").ok_or("the recipe has no heading")?;
-    assert!(include_str!("../../../docs/operating/migrations.md").contains(code));
-    Ok(())
-}
-
 #[tokio::test]
 async fn a_running_instance_deletes_its_old_rows_despite_a_broken_connection() -> Outcome {
     log::start();

@@ -1,4 +1,4 @@
-//! The cleanup of `docs/operating/migrations.md`.
+//! The regular cleanup that `docs/operating/migrations.md` asks for.
 
 use std::time::Duration;
 

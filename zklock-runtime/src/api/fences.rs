@@ -24,7 +24,9 @@ impl Locks {
     ///
     /// A background sweep already does this if the locks are stored in a database or in Redis. On
     /// ZooKeeper, the sweep keeps every row that was written since the oldest running instance
-    /// connected, so call this method regularly if your service keeps locking new paths.
+    /// connected, so call this method regularly if your service keeps locking new paths. There is no
+    /// sweep at all if the locks are in memory, or if ZooKeeper has `extendedTypesEnabled`, restricts
+    /// CREATE on `/_c_zklock_ensemble`, or has lost that node.
     ///
     /// Deleting rows does not let stale tokens in, because zklock keeps a minimum token that new
     /// rows must exceed. As a consequence, a holder that acquired its lock before the cleanup and
@@ -67,7 +69,7 @@ impl Locks {
     ///
     /// After all rows have been adopted, the other ensembles are refused on every path, including
     /// new paths and regardless of their chroot, until one of them adopts the rows back.
-    /// [The manual](../zklock/manual/operating/restoring_and_moving/index.html) describes the
+    /// [The manual](../zklock/manual/operating/recovery/index.html) describes the
     /// steps of a move.
     ///
     /// Call this method from a one-off program. A service that adopts the rows at every start would

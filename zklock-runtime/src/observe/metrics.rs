@@ -25,19 +25,24 @@ const JOB_SUCCESS: &str = "zklock_job_last_success_timestamp_seconds";
 /// An [`Observer`] that records to the `metrics` crate, version 0.25. It needs the cargo feature
 /// `metrics`.
 ///
-/// | metric | type | labels |
-/// |---|---|---|
-/// | `zklock_calls_total` | counter | `function`, `template`, `outcome` |
-/// | `zklock_wait_seconds`, `zklock_hold_seconds` | histogram | `function`, `template` |
-/// | `zklock_waiting`, `zklock_held` | gauge | `function`, `template` |
-/// | `zklock_sessions_lost_total` | counter | |
-/// | `zklock_ready` | gauge | |
-/// | `zklock_leader` | gauge | `function` |
-/// | `zklock_job_last_success_timestamp_seconds` | gauge | `function`, `template` |
+/// | metric | type | labels | meaning |
+/// |---|---|---|---|
+/// | `zklock_calls_total` | counter | `function`, `template`, `outcome` | Calls that asked for a lock and have ended. |
+/// | `zklock_wait_seconds` | histogram | `function`, `template` | How long calls waited, including those that gave up. |
+/// | `zklock_hold_seconds` | histogram | `function`, `template` | How long calls held their lock. |
+/// | `zklock_waiting`, `zklock_held` | gauge | `function`, `template` | Calls that wait for a lock, or hold one. |
+/// | `zklock_sessions_lost_total` | counter | | Sessions that ended unexpectedly, with all their locks. |
+/// | `zklock_ready` | gauge | | 1 if at least one `Locks` is open, and all open ones are ready. |
+/// | `zklock_leader` | gauge | `function` | The elections that this process leads. |
+/// | `zklock_job_last_success_timestamp_seconds` | gauge | `function`, `template` | The start of a job's last successful run on any instance, or 0 until this process has seen one. |
 ///
-/// [The manual](../zklock/manual/operating/monitoring/index.html) explains the metrics, and has
-/// alert rules for them. Give each `Locks` its own observer or its own clone, so that `zklock_ready` can
-/// tell them apart.
+/// `template` is the attribute's path as it was written, such as `/orders/{id}`, so the number of series does
+/// not grow with your data. Without the attribute, `template` is empty, and `function` is the kind of lock
+/// unless you set [`Lock::function`](crate::Lock::function). The calls of leaders have `function="lead"`. They
+/// have no time limits, so exclude them from alerts on durations.
+///
+/// [The manual](../zklock/manual/operating/monitoring/index.html) lists the outcomes, and has alert rules.
+/// Give each `Locks` its own observer or its own clone, so that `zklock_ready` can tell them apart.
 ///
 /// A thread writes the gauges four times a second, so that an exporter does not drop them as idle.
 ///

@@ -1,4 +1,5 @@
-# The settings of one node, with placeholders for `format!`. docs/operating/failovers.md quotes some of them.
+# The settings of one node, with placeholders for `format!`. docs/operating/recovery.md recommends those under
+# `bootstrap.dcs`. The others are for tests only, and are unsafe in production.
 scope: shop
 name: {name}
 etcd3:
@@ -13,6 +14,7 @@ bootstrap:
     ttl: 30
     loop_wait: 2
     retry_timeout: 10
+    # A primary that has no standby left commits without one, unless you add `synchronous_mode_strict: true`.
     synchronous_mode: true
     postgresql:
       use_pg_rewind: true
