@@ -58,7 +58,7 @@ pub mod stores {
         mysql: "stores/mysql.md" ["mysql"],
         sqlite: "stores/sqlite.md",
         redis: "stores/redis.md",
-        zookeeper: "stores/zookeeper.md" ["mysql", "zookeeper"],
+        zookeeper: "stores/zookeeper.md",
     }
 }
 
