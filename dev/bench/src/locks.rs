@@ -1,5 +1,9 @@
 //! Compares plain locks with `rslock` on Redis, and with Curator on ZooKeeper. One call acquires a
 //! lock and releases it at once.
+//!
+//! zklock uses fair mutexes and drops its guards, as the attribute does. The baselines and the blocking workloads
+//! wait for each release. `rslock` has no queue, so it is not measured with many tasks on one key. Curator has one
+//! thread and one `InterProcessMutex` for each task, and both contestants first load the server to warm up the JVMs.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Measures zklock beside the code that it replaces, and prints the figures of the manual as
-//! Markdown tables. `docs/internals/benchmarks.md` describes the method.
+//! Markdown tables. Each module describes its method. The servers share the machine with the benchmark.
+//! The databases and ZooKeeper flush every commit to disk, and Redis does not.
 //!
 //! `payment` compares `transactional` calls with hand-written locking on a database. `locks`
 //! compares plain locks with `rslock` on Redis and with Curator on ZooKeeper. Both run their rounds
@@ -44,7 +45,7 @@ struct Args {
     /// The payments to measure on each database, separated by commas. `2x4x1` means 2 instances, 4
     /// tasks in each, and 1 key. With 0 keys, each call has a new key. Append `t` for transfers, `o`
     /// for `once`, `u` for `fair = false`, `c` for `until_commit`, `g` for a guard around a bare
-    /// transaction, `n` for nested calls, or `s` for a body of 10 ms.
+    /// transaction, `n` for nested calls, `r` for `retry`, or `s` for a body of 10 ms.
     /// `crowd` measures other keys while one key is crowded.
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<Workload>,

@@ -1,4 +1,8 @@
 //! Runs zklock and a baseline in alternating rounds.
+//!
+//! The contestants take turns at going first, and an extra first round is discarded. A ratio is formed within a
+//! round, and the tables show medians, so a ratio can differ from the quotient of two cells. Each task begins its
+//! next call when the last one has returned, and only calls that end within the run count towards the throughput.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,8 @@
 //! One service with the pool that the checklist recommends, and the load that it gets.
+//!
+//! Each call locks a new path, inserts a row and sleeps, and the baseline does the same without a lock. The calm
+//! rate is measured with as many open calls as the pool has connections. Calls then start at a multiple of that
+//! rate, however many are open. The benchmark fails if the rows contradict the calls' results.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},

@@ -2,6 +2,10 @@
 //!
 //! Each instance has one task, and all tasks pay to one account, call one job or wait to read. If every waiter made
 //! work for the store at every handover, the rates would fall as instances are added.
+//!
+//! Each rate is a single run on a new database, after a warm-up that lets the queue reach its steady state. Beside
+//! a job or readers, one more task makes hand-written payments, and the figure is its rate relative to the rate
+//! while the instances are idle. A run with 100 instances may need more than 1,024 open files (`ulimit -n`).
 
 use std::{
     ops::Range,

@@ -4,6 +4,11 @@
 //! and `instance` makes them. `on_zookeeper` compares the same payments with Curator and JDBC instead.
 //! `many_instances` lets a growing number of instances wait for one key. In `arrivals`, the calls
 //! arrive at a steady rate, and one of them is slow.
+//!
+//! An instance is a `Locks` with its own pool, and all instances run in this process. The baseline locks the rows
+//! of a transfer in ascending order, uses `BEGIN IMMEDIATE` on SQLite, and never has an idempotency key. After each
+//! run, the sum of the accounts must match the payments. Beside the crowded key, so few hand-written calls finish
+//! that their p99 is the slowest call.
 
 pub(crate) mod arrivals;
 mod instance;

@@ -1,5 +1,8 @@
 //! Compares payments under a fair ZooKeeper lock with Curator and JDBC. The accounts are in PostgreSQL
 //! or MariaDB.
+//!
+//! The baseline has one Curator client for each instance. It has no fence row and no time limit, and does not test
+//! a connection before using it. Both contestants first load the servers to warm up the JVMs.
 
 use std::time::Duration;
 

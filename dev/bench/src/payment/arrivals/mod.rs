@@ -3,6 +3,10 @@
 //! The callers of the other workloads wait for their last call, so they slow down with the service and
 //! never build a backlog. Here, `traffic` plans the calls in advance, `run` makes them, and `search`
 //! chooses the rates.
+//!
+//! Ten instances get calls for 6 s. After 1 s, one call holds the busiest account for a second. A run has recovered
+//! if that account's median latency is at most 50 ms in the last second. The first run of a row also opens the
+//! pools' connections, and often fails for that reason, so use three or more rounds.
 
 mod run;
 mod search;
