@@ -183,7 +183,7 @@ impl Pool {
     }
 }
 
-/// The check that stores/mysql.md recommends against the replies to dropped queries.
+/// Detects a connection that still has the replies of a dropped query.
 async fn is_usable(connection: &mut sqlx::MySqlConnection) -> sqlx::Result<bool> {
     let check = async {
         connection.ping().await?;

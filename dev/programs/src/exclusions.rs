@@ -1,4 +1,4 @@
-//! What a program may not do, with the sentence of the manual that forbids it.
+//! What a program may not do, with the reason for each rule.
 //!
 //! The generator consults these rules to choose useful steps. The interpreter consults them again and skips
 //! a forbidden step, so the shrinker may remove any part of a program.
@@ -104,8 +104,8 @@ impl Position {
             inner.keys.clear();
         }
 
-        // guides/nested-locks.md: with `until_commit = false`, a lock ends "when the function returns".
-        // Such a body therefore gets no connection.
+        // With `until_commit = false`, a lock ends when its function returns. Such a body therefore gets no
+        // connection.
         inner.has_connection &= call.form != Form::Plain;
         inner.keys.extend(call.key);
         inner.add_locks_of(call);
@@ -130,8 +130,8 @@ impl Position {
         }
 
         if self.unchecked_at_begin.contains(&account) {
-            // guides/nested-locks.md: "The checks cannot see a holder that writes no fence row", and a call that
-            // re-enters such a lock gets no check. "Reentrancy follows `.await` and `join!`", so two branches can share it.
+            // The outer holder has written no fence row, and a call that re-enters its lock gets no check. Two
+            // branches of a `join!` can both re-enter that lock.
             let is_safe = self.reads_latest_commits()
                 && !self.round.has_application_transactions
                 && !self.is_concurrent;
@@ -149,12 +149,12 @@ impl Position {
 
     pub(crate) fn allows(&self, step: &Step) -> bool {
         match step {
-            // reference/limits.md: under a plain `Guard`, "The lock is released before the commit".
+            // A plain `Guard` is released before the commit, so it protects no payment.
             Step::Pay(account) => {
                 self.has_connection && self.payable.iter().any(|(other, _)| other == account)
             }
             Step::Read(_) | Step::Write | Step::Count(_) | Step::AfterCommit => self.has_connection,
-            // stores/mysql.md, on Galera: "Write only to InnoDB tables." No such setup has this table.
+            // Galera supports only InnoDB tables, so its setups lack this table.
             Step::WriteMyIsam => self.has_connection && self.setup.has_myisam_table(),
             // reference/nested-failures.md: an inner error can hide a commit if "You began the transaction".
             // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Programs do so all the same in
@@ -162,8 +162,8 @@ impl Position {
             Step::Commit | Step::Rollback | Step::Ddl => {
                 self.has_connection && self.owner != Some(Owner::Application)
             }
-            // stores/mysql.md: in a transaction that you begin, "In rare cases, the server drops a conflict that
-            // falls between two statements of one message, and the later writes commit."
+            // Galera can drop a conflict that falls between two statements of one message. The later writes of the
+            // application's own transaction then commit.
             Step::Migrate => self.setup.is_galera() && !self.round.has_application_transactions,
             Step::CutRequest { .. } | Step::CutCommit(_) => self.setup.has_proxy,
             Step::CutStatement(_) => self.setup.has_proxy && self.has_connection,
@@ -174,8 +174,7 @@ impl Position {
     }
 
     fn allows_lock(&self, kind: Kind, account: Account) -> bool {
-        // reference/limits.md: if "A path has an unfair lock, on ZooKeeper or in memory", "Other kinds of lock on
-        // that path, and all locks below it, fail with `WrongKind`."
+        // On ZooKeeper and in memory, the path of an unfair lock refuses other kinds of lock with `WrongKind`.
         kind != Kind::Unfair || UNFAIR.contains(&account) || self.setup.mixes_fair_and_unfair()
     }
 
@@ -184,21 +183,20 @@ impl Position {
             return false;
         }
 
-        // reference/limits.md: if "A body calls itself with the same key in one transaction", "The inner call fails."
+        // A call fails if an enclosing call has claimed its key in the same transaction.
         if !call.form.begins_transaction() && call.key.is_some_and(|key| self.keys.contains(&key)) {
             return false;
         }
 
         let is_in_locked_call = self.has_connection && self.owner != Some(Owner::Application);
         match call.form {
-            // guides/nested-locks.md: "An inner `transactional` call that does not join fails".
+            // Inside a transaction, a `transactional` call must join it or have `requires_new`.
             Form::Transactional | Form::Begin => self.owner.is_none(),
-            // reference/attribute.md: `requires_new` "fails on SQLite".
+            // SQLite has one writer, so `requires_new` would wait for its own caller.
             Form::RequiresNew => self.owner.is_some() && self.setup.dialect() != Dialect::Sqlite,
-            // guides/nested-locks.md: an unfenced call "can join only a transaction that zklock began".
+            // Only a transaction that zklock began can keep the lock of an unfenced call.
             Form::Joined if !call.is_fenced() => is_in_locked_call,
-            // guides/nested-locks.md: in a transaction that you begin, "only an exclusive lock that names the connection
-            // lasts until the commit".
+            // The application's own transaction keeps only an exclusive lock that names its connection.
             Form::Unnamed => is_in_locked_call,
             Form::UntilCommit if !call.is_fenced() => is_in_locked_call,
             Form::Joined | Form::UntilCommit | Form::Savepoint => self.has_connection,
@@ -214,49 +212,47 @@ impl Position {
         if !uses_callers_connection(call) {
             return true;
         }
-        // reference/nested-failures.md: "A joined call's conflict fails only one statement. If you ignore the error
-        // of a query and then commit, COMMIT reports success although your writes are gone."
+        // A joined call's conflict fails only the next statement. If the program ignores that error too, its COMMIT
+        // succeeds although the writes are gone.
         if failure.follows_ignored_error && (is_application || failure.severity != Severity::Harmless) {
             return false;
         }
 
         match (failure.severity, call.form) {
             (Severity::Harmless, _) => true,
-            // stores/mysql.md: "a body that cancels its own query [..] must return an error without using the
-            // connection again."
+            // On MySQL, a cancelled query can leave replies that sqlx takes for those of later statements.
+            // `transaction/dialect/mysql/echo.rs` in the runtime explains this.
             (Severity::Cancelled, Form::Joined) => !is_mysql,
-            // stores/mysql.md: in a transaction that you have begun, "Drop the transaction after such a failure".
+            // A stopped body has the same effect, and zklock cannot close the application's connection.
             (Severity::Stopped, Form::Joined) if is_mysql && is_application => false,
-            // reference/nested-failures.md: "after a write to a non-transactional table, they can commit one by one."
+            // After a conflict that follows a write to a non-transactional table, later writes may commit one by
+            // one.
             (_, Form::Joined) => !failure.follows_myisam_write,
-            // CHANGELOG.md promises that a later write fails after a conflict at the key of this form.
+            // After a conflict at the key of this form, zklock makes the later writes fail.
             (Severity::Other, Form::UntilCommit) => call.key.is_some() && !failure.has_body_started,
-            // guides/other-libraries.md: after `Busy`, the transaction stays usable. "Roll back after any other error."
-            // guides/transactions.md: "Always propagate the error of a failed statement".
+            // Any other error may have ended the transaction, so the program must pass it on.
             _ => false,
         }
     }
 }
 
-/// Returns `true` if zklock accepts the options of `call` together. The quotations without a page are the macro's
-/// error messages. [`Kind`] has no unfair reader, writer or permit, because such a lock "is always fair".
+/// Returns `true` if zklock accepts the options of `call` together. [`Kind`] has no unfair reader, writer or
+/// permit, because those locks are always fair.
 fn compiles(call: &Call) -> bool {
     let is_transactional = call.form.is_transactional();
     let begins_transaction = is_transactional && call.form.begins_transaction();
     let has_option_of_transactional = call.is_unfenced || call.commit_if.is_some();
 
     let conflicts = [
-        // reference/attribute.md lists these under "option of `transactional(..)`".
+        // These are options of `transactional(..)`.
         has_option_of_transactional && !is_transactional,
-        // "the isolation level of a joined transaction cannot be changed"
+        // A joined transaction already has its isolation level.
         call.isolation.is_some() && !begins_transaction,
-        // reference/retry-rules.md, on a joined call: "The compiler refuses `retry` on such a function, and
-        // together with `until_commit` or `commit_if`."
+        // `retry` needs a transaction of its own, which every error rolls back.
         call.has_retry && (!begins_transaction || call.commit_if.is_some()),
-        // guides/once.md: "`once` requires `transactional` or `until_commit = tx`."
+        // The record of `once` needs a transaction.
         call.key.is_some() && !is_transactional && call.form != Form::UntilCommit,
-        // guides/shared-locks.md, on readers and permit holders: "They must use `transactional(unfenced)`, which
-        // the compiler checks."
+        // Readers and permit holders share their path, so they cannot advance its fence row.
         call.is_fenced() && !call.kind.is_exclusive(),
         call.is_method && !has_method(call),
     ];
@@ -265,8 +261,8 @@ fn compiles(call: &Call) -> bool {
 
 /// Returns `true` if `Lock` has a method for `call`.
 ///
-/// guides/retries.md: "A closure has no `retry`". `Lock` also lacks the options inside `transactional(..)`, a key
-/// for `until_commit`, and lists of other locks than mutexes.
+/// `Lock` lacks `retry`, the options inside `transactional(..)`, a key for `until_commit`, and lists of other locks
+/// than mutexes.
 fn has_method(call: &Call) -> bool {
     let has_form = match call.form {
         Form::Transactional | Form::Joined => true,
@@ -304,16 +300,16 @@ impl OuterTransactions {
             // Only a call that shares with its caller has the short `timeout` that a wait for that caller needs.
             (false, _) => !uses_any(&self.paths.all),
             (true, false) => true,
-            // reference/attribute.md: `requires_new` fails "if both calls fence the same path". The other branch of
-            // a `join!` may fence a path at any time.
+            // `requires_new` is refused on a path that its caller has fenced. The other branch of a `join!` may
+            // fence a path at any time.
             (true, true) => {
                 !uses_any(if position.is_concurrent { &self.paths.all } else { &self.paths.fenced })
             }
         }
     }
 
-    /// guides/nested-locks.md: "a second transaction would not see the writes of the first." A lock that both
-    /// transactions hold does not protect their payments from each other.
+    /// A second transaction does not see the first one's writes, so a lock that both hold does not protect their
+    /// payments from each other.
     pub(crate) fn allow_payment(&self, account: Account) -> bool {
         !self.paths.all.contains(&account)
     }

@@ -1,8 +1,36 @@
 //! Generates small programs from zklock's features, runs them on real servers, and checks their results.
 //!
-//! The `generator` turns a seed into a round of programs in the `language`, within the `exclusions` of the
-//! manual. A `lane` lets the `interpreter` run that round on one of the `setups`, and the `checks` compare the
+//! The `generator` turns a seed into a round of programs in the `language`, within the `exclusions`.
+//! A `lane` lets the `interpreter` run that round on one of the `setups`, and the `checks` compare the
 //! recorded `history` with the database. A `campaign` plays many rounds, and gives a failure to the `shrinker`.
+//!
+//! A *round* has two to four programs, which run at the same time on two instances of a service. The seed and
+//! the setup determine those programs, but not the order of their events. A slow machine excuses no failure,
+//! because the checks compare the order of events and accept every time limit's error.
+//!
+//! Only `exclusions` and `checks::known_faults` may accept a failure, and each says why in its own words.
+//!
+//! # Adding a step
+//!
+//! 1. Add a variant to `Step`, or a field to `Call`, in `language`. Let `shrinker` remove a new field.
+//! 2. Say in `exclusions` where the step is allowed.
+//! 3. Run the step in `interpreter`, and record it in the history. A new option of the attribute also needs a
+//!    word in `interpreter::attribute`, and a row in the table of `interpreter::functions`.
+//! 4. Let `generator` choose the step, and add it to the test there.
+//! 5. If no rule covers the wrong result, add one to `checks`, with a test in which it fails.
+//! 6. Run the generator without your fix, and see it find the fault.
+//!
+//! A change to the generator changes the round of every seed, so a seed is no regression test.
+//!
+//! # What is not generated
+//!
+//! - `ttl`, `at_least`, downgrades, jobs, leaders and blocking calls
+//! - `SeaOrmTx`, diesel and tokio-postgres
+//! - `same`, `keep`, `impl Source`, `try_acquire`, `try_until_commit`, and a `Guard` on several paths
+//! - an error that `commit_if` commits and `once` stores
+//! - `isolation` with most other options, because each combination needs a function of its own
+//! - a payment in a `requires_new` call into an account whose path its caller has asked for
+//! - full pools, connection poolers, several nodes of a cluster, and faults of Redis or ZooKeeper
 
 mod campaign;
 mod checks;

@@ -39,8 +39,8 @@ fn describe(hold: &Hold) -> String {
 
 /// Returns `true` if the database cannot have freed the lock of `hold` early.
 ///
-/// reference/limits.md: if "A transaction lock's connection breaks, or its transaction ends early", "The lock is
-/// free at once". Any hold in a transaction may have re-entered such a lock, so that transaction must have committed.
+/// A transaction lock is free as soon as its connection breaks or its transaction ends. Any hold in a transaction
+/// may have re-entered such a lock, so that transaction must have committed.
 fn is_proven(history: &History, hold: &Hold) -> bool {
     let scopes = [hold.scope, history.holds[hold.root].scope];
     let mut enclosing = scopes.into_iter().flatten().flat_map(|scope| history.enclosing(scope));
@@ -64,8 +64,8 @@ fn excludes_until(history: &History, hold: &Hold, other: &Hold) -> Tick {
         return hold.until;
     };
 
-    // guides/other-libraries.md: a plain lock "waits for your transaction only if the locks are stored in that
-    // transaction's PostgreSQL database. Otherwise it is granted as soon as the `until_commit` call has returned."
+    // An unfenced lock does not check the fence row, so it can be granted as soon as the call in the application's
+    // transaction has returned.
     let transaction = history.transaction_of(scope);
     if transaction.form == Form::Begin && !other.is_fenced {
         return hold.until;

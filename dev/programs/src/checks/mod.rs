@@ -20,25 +20,42 @@ pub(crate) struct Violation {
     pub(crate) details: String,
 }
 
-/// The ways in which a round can fail. README.md says what each one means.
+/// The ways in which a round can fail.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Rule {
+    /// An account's balance differs from the number of its payments.
     LostUpdate,
+    /// A call has succeeded without its row, or an unknown outcome has committed only some rows.
     MissingWrite,
+    /// A row has outlasted the failure of its call or of its transaction.
     SurvivingWrite,
+    /// A call has returned `Ok` after its body's own COMMIT, ROLLBACK or DDL.
     FalseSuccess,
+    /// The `after_commit` work of a committed transaction has not run.
     MissingWork,
+    /// Such work has run twice, before its commit, or without one.
     MisplacedWork,
+    /// A correct program has got an error such as `Config` or `Backend`.
     UnexpectedError,
+    /// Two bodies have committed with one key of `once`.
     DoubledKey,
+    /// A stored result does not come from the body that committed its key.
     FalseReplay,
+    /// `retry` has repeated a body, or an error invites a repeat, although a write of that body has survived.
     UnsafeRepeat,
+    /// `may_have_committed` is false although a write has survived.
     HiddenCommit,
+    /// A call with `once` and `retry` was not repeated after its connection broke under the body.
     MissingRepeat,
+    /// A path has had more holders than its kind of lock admits.
     SecondHolder,
+    /// A program or one of its transactions has not ended.
     Hang,
+    /// A connection has not returned to its pool, or has kept a transaction, a lock or a setting.
     UncleanConnection,
+    /// A path has stayed taken after its round.
     LeftoverLock,
+    /// A task has panicked without being told to, even if that panic was caught.
     Panic,
 }
 

@@ -35,7 +35,7 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
         (has_early_end && kind == "config" && message.contains("is in no transaction"))
             // The calls of a round share their keys, whichever paths they lock.
             || (kind == "key reused" && message.contains("under another path"))
-            // guides/nested-locks.md: "A lock that names no connection needs READ COMMITTED."
+            // An inner lock that names no connection is refused above READ COMMITTED.
  || (history.may_refuse_unnamed_lock && kind == "config" && message.contains("above READ COMMITTED"))
             || known_faults::may_refuse_requires_new(history, kind, message)
     };
@@ -48,7 +48,7 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
 
 /// Each payment adds one row and one to the balance, so the two must be equal.
 fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<Violation> {
-    // guides/shared-locks.md: if an unfenced call loses its lock, "nothing rejects a COMMIT that it has already sent."
+    // Nothing rejects the COMMIT that an unfenced call has sent before it loses its lock.
     let may_have_committed_late = history.unfenced_payments.iter().any(|(other, scope)| {
         let transaction = history.transaction_of(*scope);
         *other == account && (transaction.has_slow_commit || transaction.outcome == Outcome::Unknown)
@@ -60,8 +60,7 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
     let has_committed_early =
         payments().any(|(tag, _)| history.transaction_of(history.effects[*tag].scope).early_commit.is_some());
 
-    // reference/limits.md: if "A path also has holders without a fence, such as plain guards, `unfenced` calls or
-    // Curator", "An older fenced holder can still commit after them."
+    // An unfenced holder leaves the older token in the fence row, so an older fenced holder can still commit.
     let may_have_overtaken = history.accounts_of_unfenced_calls.contains(&account)
         && payments().any(|(tag, _)| {
             let transaction = history.transaction_of(history.effects[*tag].scope);
@@ -104,7 +103,7 @@ fn check_work(history: &History, facts: &Facts, tag: Tag, effect: &Effect) -> Op
     let describe = |problem| format!("work {tag} of scope {} {problem}", effect.scope);
 
     let Some((_, tick)) = facts.work.iter().find(|(other, _)| *other == tag) else {
-        // guides/transactions.md: "A crash or an unknown outcome skips them".
+        // zklock skips the work if the outcome is unknown.
         let is_due = must_survive(history, facts, effect.scope) && !transaction.may_have_unknown_outcome();
         return is_due.then(|| Rule::MissingWork.because(describe("has not run")));
     };

@@ -33,8 +33,7 @@ fn check_keys(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
         let scope = &history.scopes[*id];
         let is_atomic = scope.transaction == *id || history.transaction_of(*id).early_commit.is_none();
 
-        // reference/limits.md: if "A body with `once` continues after its own ROLLBACK or a deadlock", "Its later
-        // statements commit without the record, and a repeat runs them again."
+        // After a body's own ROLLBACK, its later statements commit without the record, so a repeat runs them again.
         let has_record = rows_left(history, facts, *id).any(|row| !row.follows_rollback);
         scope.key.is_some() && is_atomic && has_record
     };
@@ -111,8 +110,7 @@ fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
 
 /// Returns `true` if `retry` has repeated scope `id` after a broken connection, which has hidden its body's ROLLBACK.
 ///
-/// reference/limits.md, on a body with `once` that continues after its own ROLLBACK: "If the connection is lost too,
-/// the error may still be retryable". Since release 0.1.12, that sentence adds: "and `retry` may repeat the body."
+/// Only the connection could reveal that ROLLBACK, and a call with a key is repeated without such a proof.
 fn is_repeated_after_own_rollback(history: &History, id: ScopeId, survivor: Survivor) -> bool {
     let scope = &history.scopes[id];
     survivor == Survivor::RowAfterRollback && scope.is_repeated && scope.key.is_some() && history.cuts > 0
@@ -151,16 +149,14 @@ fn is_documented_limit(history: &History, id: ScopeId, failure: Failure, survivo
         // reference/nested-failures.md: an inner error can hide an early commit if "The connection fails before
         // the rollback".
         Survivor::EarlyCommit => failure.is_passed_on && history.cuts > 0,
-        // reference/nested-failures.md: an inner error can also hide such a row if "The body ignores a conflict or
-        // runs ROLLBACK itself, and then writes again."
-        // reference/limits.md, on a body with `once` that continues after its own ROLLBACK: "If the connection is
-        // lost too, the error may still be retryable."
+        // An inner call's error knows nothing of the writes that follow an outer body's ROLLBACK. With a key, a
+        // broken connection invites a repeat even if it hides that ROLLBACK.
         Survivor::RowAfterRollback => {
             let may_invite_repeat = history.scopes[id].key.is_some() && history.cuts > 0;
             failure.is_passed_on || (may_invite_repeat && failure.may_have_committed)
         }
-        // reference/retry-rules.md: "zklock cannot check whether an unreachable server has non-transactional
-        // tables, and does not check in an `unfenced` call. The error is then retryable."
+        // An `unfenced` call that has lost its connection does not look for non-transactional tables, so its error
+        // stays retryable.
         Survivor::MyIsamRow => history.cuts > 0 && !history.scopes[id].is_fenced,
         Survivor::SeparateCommit | Survivor::OwnCommit => false,
     }

@@ -217,7 +217,7 @@ impl Running {
                     scope,
                     should_commit: self.call.commit_if != Some(CommitIf::RollsBackOk),
                 })),
-                // guides/once.md: a committed error must implement `Serialize`, which anyhow's does not.
+                // `once` stores a committed error, which must implement `Serialize`. anyhow's does not.
                 Err(error)
                     if self.call.key.is_some() && matches!(error.downcast_ref(), Some(Planned::Declined)) =>
                 {

@@ -268,8 +268,8 @@ impl Context {
                 tag.get_or_init(|| number);
                 Ok(())
             }
-            // guides/transactions.md: "Registering fails with `Error::Config` in a transaction or savepoint that
-            // you began, and under `until_commit` with `once`."
+            // zklock refuses the work where it cannot see the commit: in a transaction or savepoint that the
+            // program began, and under `until_commit` with `once`.
             Err(Error::Config { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }

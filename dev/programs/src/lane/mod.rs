@@ -177,7 +177,7 @@ async fn connect(setup: &Setup, url: &str, store: Option<&str>) -> Result<Instan
 fn schema(setup: &Setup) -> String {
     const EFFECTS: &str = "(round bigint, tag bigint, account bigint, PRIMARY KEY (round, tag))";
 
-    // stores/mysql.md asks for zklock's tables to exist before a transaction needs them.
+    // On MySQL, DDL would commit an open transaction, so zklock's tables must exist beforehand.
     let (first, fence, once) = match setup.dialect() {
         Dialect::Postgres => ("", fence_table_sql::<Postgres>(), once_table_sql::<Postgres>()),
         Dialect::MySql => ("", fence_table_sql::<MySql>(), once_table_sql::<MySql>()),
