@@ -1,4 +1,12 @@
 //! Today's code continues from the committed dumps.
+//!
+//! Each dump is named after the commit of its release. That of 0.1.0 has fence rows and ZooKeeper's nodes, and that
+//! of 0.1.1 adds each store's tables and a record of `once`. Releases 0.1.2 to 0.1.4 each add a version of the
+//! PostgreSQL function. The dump of 0.1.12 also has job records, every form of record of `once`, the mark `unused`,
+//! the copy of ZooKeeper's id, and Redis keys with a prefix.
+//!
+//! A restore moves job records into the current period, and makes ZooKeeper's stamp and the keys of Redis name the
+//! running server, so that the data looks as it would during an upgrade.
 
 use tokio::time::timeout;
 use zklock::sqlx::{self, PgPool};
