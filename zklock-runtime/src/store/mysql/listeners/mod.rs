@@ -7,6 +7,9 @@
 //! A wakeup only makes the driver ask for the waiter's status. A listener that fails therefore costs only
 //! time. This file assigns the listeners, `task` does their I/O, and `budget` keeps them from taking
 //! connections that the application needs.
+//!
+//! `KILL QUERY` could wake a waiter too, but a proxy that renumbers connections could pass that signal to
+//! another statement.
 
 mod budget;
 mod task;
