@@ -49,18 +49,18 @@
 //!   the same way within one process.
 //! - [`once`](manual::guides::once) adds an idempotency key. The body commits at most once per key,
 //!   and a repeated call returns the stored result.
-//! - [`until_commit`](manual::guides::other_libraries) holds a lock until the end of a transaction that
-//!   you begin and commit yourself, with sqlx or another library.
+//! - [Three rules](manual::guides::nested_locks) say how long a lock lasts inside a transaction, including one
+//!   that you commit yourself.
 //! - [`Lock::transaction`](manual::guides::transactions) runs a closure under a lock and inside a
 //!   transaction, without the attribute.
 //! - [`once_per`](manual::guides::jobs) runs a scheduled job on one instance in each period.
-//! - [`blocking`](manual::guides::blocking) locks a plain `fn`, without an async runtime.
+//! - [`blocking`](manual::guides::integrations) locks a plain `fn`, without an async runtime.
 //! - [`Locks::lead`] elects one instance to run some work, and another instance if the first fails.
 //! - [`Locks::read`], [`Locks::write`] and [`Locks::semaphore`] are locks with several holders.
 //! - [`Guard`] represents a held lock, for code that does not use the attribute.
 //! - [`Error`] says why a call failed. Some writes may have been committed after
 //!   [`Error::CommitUnknown`], [`Error::TransactionEnded`] and any error with `rolled_back: false`.
-//! - [`FencingToken`] protects [writes outside the transaction](manual::guides::fencing).
+//! - [`FencingToken`] protects [writes outside the transaction](manual::guides::other_locks).
 //! - [`Locks::health`], [`Observer`] and a `tracing` span per call serve
 //!   [monitoring](manual::operating::monitoring).
 //!
@@ -77,7 +77,7 @@
 //! | `sqlx-tls` | TLS for PostgreSQL and MySQL, with rustls | |
 //! | `redis` | locks in Redis and Valkey | |
 //! | `sea-orm` | SeaORM 2 in transactions, together with a database feature | `SeaOrmTx`, `sea_orm_pool`, `Error::from_db_err` |
-//! | `sqlx-0_8`, `diesel-2`, `diesel-async-0_9`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` | [`until_commit`](manual::guides::other_libraries) in the PostgreSQL transactions of that library | |
+//! | `sqlx-0_8`, `diesel-2`, `diesel-async-0_9`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` | [`until_commit`](manual::guides::integrations) in the PostgreSQL transactions of that library | |
 //! | `metrics` | recording to the `metrics` crate | `MetricsObserver` |
 //! | `axum` | axum's types in annotated handlers | `IdempotencyKey`, `IntoResponse` for [`Error`] |
 //!

@@ -31,216 +31,92 @@ use crate::{
 
 // The following text is copied from docs/reference/attribute.md. Edit that page, and then run
 // `UPDATE_GOLDEN=1 cargo test -p zklock-macros --lib`.
-/// `#[zk_lock]` runs an async function under a distributed lock, and optionally inside a database
-/// transaction.
+/// `#[zk_lock]` runs a function under a distributed lock, and optionally in a database transaction. `#[lock]` is another
+/// name for it.
 ///
 /// ```rust,no_run
-/// use zklock::{Locks, sqlx::{self, PgConnection, PgPool}, zk_lock};
-///
-/// #[zk_lock(path = "/orders/{id}", fair = true, timeout = "5s", transactional)]
-/// async fn pay(id: i64, cents: u32, #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {
-///     let update = sqlx::query("UPDATE orders SET paid = paid + $1 WHERE id = $2");
-///     let updated = update.bind(i64::from(cents)).bind(id).execute(tx).await?;
-///     anyhow::ensure!(updated.rows_affected() == 1, "no such order");
-///     Ok(())
-/// }
-///
-/// async fn start(pool: PgPool) -> anyhow::Result<()> {
-///     Locks::database(pool).await?.install(); // once, when the service starts
-///     pay(42, 100).await // the attribute supplies `tx`
-/// }
-/// ```
-///
-/// Each call goes through these steps:
-///
-/// 1. It acquires the lock. If the lock is not granted, the body does not run.
-/// 2. It begins the transaction, if the function is `transactional`.
-/// 3. It runs the body.
-/// 4. It commits if the body returned `Ok`, and rolls back otherwise.
-/// 5. It releases the lock and returns the body's result.
-///
-/// The transaction is also rolled back, and the lock released, if the body panics, exceeds its
-/// `timeout` or is dropped. `#[lock]` is another name for the attribute.
-///
-/// # Arguments
-///
-/// Only `path` is required.
-///
-/// | argument | meaning | default |
-/// |---|---|---|
-/// | `path = "/orders/{id}"` | Names the lock. Calls with the same [path](../zklock/manual/reference/attribute/index.html#paths) exclude each other. | |
-/// | `wait = "2s"` | Limits the wait for the lock. `"0s"` tries once, and `"none"` waits forever. A `transactional` call [can wait longer](../zklock/manual/concepts/promises/index.html) (G13). | 30 s |
-/// | `timeout = "5s"` | Limits how long the lock is held before the body is stopped. `"none"` removes the limit. | 5 s |
-/// | `once_per = "5m"` | Runs a [scheduled job](../zklock/manual/guides/jobs/index.html) once in each period, however many instances call it. It needs an explicit `timeout`, and `wait` defaults to the period plus one `timeout` for each attempt. It takes one fair mutex, and cannot be combined with the options for transactions. | |
-/// | `attempts = 3` | With `once_per`, limits how often the job starts in one period, from 1 to 99. It may be a `u32` expression. | 1 |
-/// | `at_least = "30s"` | [Keeps the lock taken](../zklock/manual/reference/at_least/index.html) this long from the grant, even beyond `timeout`. A call that re-enters the lock does not extend that time. It needs an explicit `wait`, and `transactional` and `until_commit` refuse it. | |
-/// | `blocking`, `blocking(reentrant)` | Locks a [plain `fn`](../zklock/manual/guides/blocking/index.html), which zklock cannot stop. It needs an explicit `timeout`, and refuses `transactional` and `retry`. | an `async fn` |
-/// | `transactional` | Runs the body in a [transaction](../zklock/manual/reference/attribute/index.html#transactions). | |
-/// | `retry = 3` | With `transactional`, [runs the function again](../zklock/manual/guides/retries/index.html) after a conflict, up to this many times. It may be a `u32` expression. | one attempt |
-/// | `retry_if = function` | With `retry`, decides which errors of the body are worth another attempt. | `zklock::is_retryable` |
-/// | `until_commit = false` | Releases the lock on return, even [inside a `transactional` call](../zklock/manual/guides/nested_locks/index.html#the-three-rules). | kept until that call's transaction ends |
-/// | `until_commit = tx` | Gives the lock to [the caller's transaction](../zklock/manual/guides/other_libraries/index.html), which is an argument or a field of one. [Plain locks may not wait for it](../zklock/manual/guides/other_libraries/index.html#plain-locks-on-the-same-path). | |
-/// | `once(name = "pay", key = "{user} {key}")` | Commits the body at most once per [idempotency key](../zklock/manual/guides/once/index.html). Its further options are `same = "{amount}"`, `skip(trace_id)`, `keep = "24h"` and `scope`. | |
-/// | `read`, `write`, `permits = 3` | Takes a [read-write lock or a semaphore](../zklock/manual/guides/shared_locks/index.html). `permits` may be a `u32` expression. | a mutex |
-/// | `fair = false` | Serves waiters in order only within each process, which reduces traffic to the store. | `true` |
-/// | `ttl = "30s"` | On ZooKeeper, lets the lock [outlive its process](../zklock/manual/stores/zookeeper/index.html#locks-with-a-ttl). | |
-/// | `locks = self.locks` | Selects a `Locks`, a reference to one, or an `Arc` of one. | that of `locks.scope(..)`, or else the installed one |
-/// | `on_error = function` | Converts a `zklock::Error` into the [return type](../zklock/manual/reference/attribute/index.html#return-types). | `From` |
-/// | `crate = path` | Names the zklock crate, for macros that re-export it. | `::zklock` |
-///
-/// Durations have the units `ms`, `s`, `m`, `h` and `d`, as in `"0.5s"`, `"1m 30s"` or, without quotes,
-/// `5s`. `ttl` and `once_per` also accept an expression of type `Duration`. So do `timeout`, `wait`,
-/// `at_least` and `keep`, which also take an `Option<Duration>`, where `None` turns the limit or
-/// the minimum time off. Each call evaluates its path first and then these expressions, which may use the function's
-/// arguments.
-///
-/// # Examples
-///
-/// ## Time limits and the guard
-///
-/// This call waits up to two seconds for its lock. The [`#[guard]` parameter](../zklock/manual/reference/attribute/index.html#the-guard), which
-/// callers do not pass, lets the body move its deadline.
-///
-/// ```rust,no_run
-/// use std::time::Duration;
-/// use zklock::{Guard, zk_lock};
-///
-/// #[zk_lock(path = "/imports/{shop}", wait = "2s", timeout = "1m")]
-/// async fn import(shop: u32, files: &[&str], #[guard] guard: &Guard) -> anyhow::Result<()> {
-///     for file in files {
-///         guard.extend(Duration::from_mins(1))?;
-///         println!("importing {file}");
-///     }
-///     Ok(())
-/// }
-/// ```
-///
-/// ## Several paths, with retries
-///
-/// A list locks all its paths or none. `retry` runs the function again after a conflict in the
-/// database.
-///
-/// ```rust,no_run
-/// use zklock::{sqlx::PgConnection, zk_lock};
-///
-/// #[zk_lock(path = ["/accounts/{from}", "/accounts/{to}"], transactional, retry = 3)]
-/// async fn transfer(from: i64, to: i64, #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {
-///     todo!("update both accounts through `tx`")
-/// }
-/// ```
-///
-/// ## An idempotency key
-///
-/// A repeated call with the same `name` and `key` gets the stored result of the first call. If its
-/// amount differs, it fails with `Error::KeyReused`. Each parameter must appear in `key`, `same` or `skip`.
-///
-/// ```rust,no_run
-/// use zklock::{sqlx::PgConnection, zk_lock};
+/// use zklock::{Error, Guard, Locks, sqlx::PgConnection, zk_lock};
 ///
 /// #[zk_lock(path = "/accounts/{id}", transactional, once(name = "pay", key = "{id} {key}", same = "{cents}"))]
 /// async fn pay(id: i64, key: &str, cents: u32, #[tx] tx: &mut PgConnection) -> anyhow::Result<i64> {
 ///     todo!("insert the payment, and return its id")
 /// }
-/// ```
-///
-/// ## A transaction that the caller commits
-///
-/// With `until_commit = tx`, other calls with that option or with `transactional` wait until the caller's
-/// transaction has ended. [A plain lock may not wait](../zklock/manual/guides/other_libraries/index.html#plain-locks-on-the-same-path).
-///
-/// ```rust,no_run
-/// use zklock::{sqlx::{PgConnection, PgPool}, zk_lock};
 ///
 /// #[zk_lock(path = "/stock/{item}", until_commit = tx, timeout = "30s")]
 /// async fn reserve(tx: &mut PgConnection, item: i64) -> anyhow::Result<()> {
-///     todo!("read and write through `tx`")
+///     todo!("write through the caller's transaction")
 /// }
 ///
-/// async fn check_out(pool: &PgPool) -> anyhow::Result<()> {
-///     let mut tx = pool.begin().await?;
-///     reserve(&mut tx, 7).await?;
-///     Ok(tx.commit().await?) // the next call of `reserve` can now run
-/// }
-/// ```
-///
-/// ## A scheduled job
-///
-/// Every instance calls this function from its own scheduler, and one of them runs the body.
-///
-/// ```rust,no_run
-/// #[zklock::zk_lock(path = "/jobs/report", once_per = "5m", timeout = "4m")]
+/// #[zk_lock(path = "/jobs/report", once_per = "5m", timeout = "4m")]
 /// async fn report() -> anyhow::Result<()> {
-///     todo!("build and send the report")
-/// }
-/// ```
-///
-/// ## Locks with several holders
-///
-/// ```rust,no_run
-/// use zklock::zk_lock;
-///
-/// #[zk_lock(path = "/prices/{list}", read)]
-/// async fn quote(list: u32) -> anyhow::Result<i64> {
-///     todo!("read beside other readers, while no `write` call runs")
+///     todo!("send the report from one instance")
 /// }
 ///
-/// #[zk_lock(path = "/exports", permits = 3, timeout = "10m")]
-/// async fn export() -> anyhow::Result<()> {
-///     todo!("run beside at most two other exports")
-/// }
-/// ```
-///
-/// ## Synchronous code
-///
-/// zklock cannot stop a thread, so this function keeps its lock until it returns.
-///
-/// ```rust,no_run
-/// #[zklock::zk_lock(path = "/images/{id}", timeout = "none", blocking)]
-/// fn resize(id: u64) -> anyhow::Result<()> {
-///     todo!("work on the calling thread")
-/// }
-/// ```
-///
-/// ## A method with its own `Locks` and return type
-///
-/// ```rust,no_run
-/// use zklock::{Error, Locks, zk_lock};
-///
-/// struct Cache {
-///     locks: Locks,
+/// #[zk_lock(path = "/imports/{shop}", wait = "2s", timeout = "1m")]
+/// async fn import(shop: u32, #[guard] guard: &Guard) -> anyhow::Result<()> {
+///     todo!("call `guard.extend` between batches")
 /// }
 ///
-/// impl Cache {
-///     #[zk_lock(path = "/cache", wait = "0s", locks = self.locks, on_error = log)]
-///     async fn refresh(&self) {}
-/// }
+/// #[zk_lock(path = "/cache", wait = "0s", locks = locks, on_error = log)]
+/// async fn refresh(locks: &Locks) {}
 ///
 /// fn log(error: Error) {
 ///     eprintln!("the cache was not refreshed: {error}");
 /// }
 /// ```
 ///
+/// # Options
+///
+/// Only `path` is required.
+///
+/// | option | meaning |
+/// |---|---|
+/// | `path = "/orders/{id}"` | Names the lock. Calls with the same [path](../zklock/manual/reference/attribute/index.html#paths) exclude each other. |
+/// | `wait = "2s"` | Limits the wait, to 30 s by default. `"0s"` tries once, and `"none"` waits forever. |
+/// | `timeout = "1m"` | Stops the body after this time, by default 5 s. `"none"` removes the limit. |
+/// | `transactional` | Runs the body in a [transaction](../zklock/manual/reference/attribute/index.html#transactions). |
+/// | `until_commit = tx` | Holds the lock until the caller's transaction `tx` ends. `tx` is an argument or its field. |
+/// | `until_commit = false` | Releases an [inner lock](../zklock/manual/reference/attribute/index.html#inner-locks) on return. |
+/// | `once(name = .., key = ..)` | Commits at most once per [key](../zklock/manual/guides/once/index.html). It also takes `same`, `skip`, `keep` and `scope`. |
+/// | `retry = 3`, `retry_if = function` | [Repeats](../zklock/manual/guides/retries/index.html) a `transactional` call after a conflict. |
+/// | `once_per = "5m"`, `attempts = 3` | Runs a [job](../zklock/manual/guides/jobs/index.html) once per period. It needs a `timeout`, and has no transaction. |
+/// | `at_least = "30s"` | Keeps the lock this long from its grant. It needs a `wait`, and has no transaction. |
+/// | `read`, `write`, `permits = 3` | Takes a [read-write lock or semaphore](../zklock/manual/guides/other_locks/index.html). |
+/// | `fair = false` | Orders waiters only within each process, which reduces traffic. |
+/// | `ttl = "30s"` | Lets a lock on [ZooKeeper](../zklock/manual/stores/zookeeper/index.html) outlive its process. |
+/// | `blocking`, `blocking(reentrant)` | Locks a [plain `fn`](../zklock/manual/guides/integrations/index.html). It needs a `timeout`, and refuses `transactional`. |
+/// | `locks = self.locks` | Selects the `Locks`, instead of that of `locks.scope(..)` or the installed one. |
+/// | `on_error = function` | Converts a `zklock::Error` into the [return type](../zklock/manual/reference/attribute/index.html#return-types). |
+/// | `crate = path` | Names the zklock crate, for macros that re-export it. |
+///
+/// Durations have the units `ms`, `s`, `m`, `h` and `d`, as in `"1m 30s"`. Durations and counts may also be expressions of
+/// type `Duration` and `u32`, which can use the arguments. `timeout`, `wait`, `at_least` and `keep` accept an `Option` too.
+///
 /// # Transactions
 ///
-/// One parameter is marked `#[tx]`, and callers do not pass it. Its type selects the database:
-/// `&mut PgConnection`, `&mut MySqlConnection`, `&mut SqliteConnection`, `&mut Transaction<'_, DB>` or
-/// [`SeaOrmTx<'_, DB>`](../zklock/manual/guides/sea_orm/index.html) behind `&` or `&mut`.
+/// The call commits if the body returns `Ok`, and only then releases its lock. Callers do not pass the `#[tx]` parameter. Its
+/// type is a `&mut` connection or `Transaction` of sqlx, or a reference to a `SeaOrmTx`.
 ///
 /// | option of `transactional(..)` | meaning |
 /// |---|---|
-/// | `pool = self.db` | Uses this pool, or this SeaORM `DatabaseConnection`, instead of the pool of the `Locks`. |
-/// | `pool = outer` | [Joins the transaction](../zklock/manual/guides/nested_locks/index.html#joining-a-transaction) of `outer`, which is a `&mut` connection, transaction or `SeaOrmTx`. |
-/// | `pool = db` | Accepts a pool or a transaction to join, if the parameter is `db: impl zklock::Source<'_, Postgres>`. |
-/// | `isolation = "serializable"` | Sets the isolation level. The others are `"repeatable read"`, `"read committed"` and `"read uncommitted"`. SQLite is always serializable. |
-/// | `unfenced` | Skips the fence row, so a call that has lost its lock without noticing can still commit. |
-/// | `requires_new` | Begins a separate transaction although the caller has one open in the same database. The call fails on SQLite. A fenced call also fails on a path that the outer call has locked. |
-/// | `commit_if = function` | Decides from the return value whether to commit, with a `fn(&R) -> bool`. Without it, only `Ok` commits. `once` can [store a committed `Err`](../zklock/manual/guides/once/index.html#stored-results). |
+/// | `pool = self.db` | Uses this pool instead of the one in the `Locks`. |
+/// | `pool = outer` | Joins the transaction on the `&mut` argument `outer`. An `impl zklock::Source<'_, Postgres>` accepts a transaction or a pool. |
+/// | `isolation = "serializable"` | Sets the level. The others are `"repeatable read"`, `"read committed"` and `"read uncommitted"`. |
+/// | `unfenced` | Skips the fence, as `read` and `permits` must. **A holder that has lost its lock can then still commit.** |
+/// | `requires_new` | Begins a separate transaction inside another one. |
+/// | `commit_if = function` | Lets a `fn(&R) -> bool` decide from the result whether to commit. |
 ///
-/// A call gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html#two-forms-of-lock-in-a-database)
-/// only for a mutex on up to 16 paths, and not inside another lock. Another pool, an `isolation` other
-/// than `"read committed"`, `unfenced` and `requires_new` all make the call wait in the
-/// store's queue instead. So does a computed pool,
-/// such as `pool = self.shard(id)` or `self.pool()`, which is evaluated under the lock.
+/// Only an outermost mutex on up to 16 paths gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html). Another or a
+/// computed pool, a level above READ COMMITTED, `unfenced` and `requires_new` all use the queue.
+///
+/// # Inner locks
+///
+/// A function that takes a connection needs `transactional(pool = tx)`, `until_commit = tx` or `until_commit = false`.
+/// [Three rules](../zklock/manual/guides/nested_locks/index.html#the-three-rules) then apply:
+///
+/// 1. Inside a `transactional` call, a lock lasts until that transaction ends, unless it has `until_commit = false`.
+/// 2. A lock that names its connection fails with a retryable error if another holder has committed since the snapshot.
+/// 3. Any other kept lock needs READ COMMITTED, or it fails with `Error::Config`.
 ///
 /// # Further details
 ///

@@ -1,4 +1,4 @@
-//! Tests the cures of `docs/reference/bodies.md`, most of them beside the difference that they cure.
+//! Tests the advice for SQL in a body, from `docs/guides/transactions.md`, beside the differences that it cures.
 
 mod mariadb;
 mod postgres;

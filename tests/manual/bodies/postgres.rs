@@ -34,8 +34,7 @@ async fn a_trigger_that_compares_xmin_needs_until_commit() -> Result<()> {
 
 #[tokio::test]
 async fn the_trigger_of_the_page_stores_only_committed_balances() -> Result<()> {
-    let page = include_str!("../../../docs/reference/bodies.md");
-    let trigger = page.split("```").find_map(|block| block.strip_prefix("sql\n")).unwrap();
+    let trigger = include_str!("../../../docs/guides/history-trigger.sql");
     let shop = Shop::open().await?;
     shop.pool.execute(trigger).await?;
 

@@ -1,5 +1,5 @@
-//! Runs the recipes of docs/start/spring.md on ZooKeeper and MariaDB. Each module starts with the
-//! code of one recipe, and ends with its tests.
+//! Runs the advice of docs/start/spring.md on ZooKeeper and MariaDB. Each module starts with the code
+//! that follows one piece of advice, and ends with its tests.
 #![allow(missing_docs)]
 
 mod cooldown;
@@ -22,16 +22,9 @@ fn the_page_shows_the_tested_code() {
     let page = include_str!("../../../docs/start/spring.md");
     let blocks: Vec<_> =
         page.split("```rust,no_run").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-    let modules = [
-        include_str!("nested.rs"),
-        include_str!("retry.rs"),
-        include_str!("fallback.rs"),
-        include_str!("cooldown.rs"),
-    ];
-    assert_eq!(blocks.len(), modules.len());
-    for (block, module) in blocks.into_iter().zip(modules) {
-        assert!(compact(module).starts_with(&compact(block)), "this recipe differs from its test: {block}");
-    }
+    let [block] = blocks[..] else { panic!("each recipe of the page needs a test: {blocks:?}") };
+    let module = include_str!("cooldown.rs");
+    assert!(compact(module).starts_with(&compact(block)), "this recipe differs from its test: {block}");
 }
 
 /// Two instances of a service, which share a new database and a new chroot.

@@ -113,7 +113,7 @@ pub(crate) const OPTIONS: &[Definition<Args>] = &[
     },
     Definition {
         name: "until_commit",
-        summary: "Gives the lock to the caller's transaction, as in `until_commit = tx`.",
+        summary: "Holds the lock until the transaction `tx` ends (`= tx`), or releases it on return (`= false`).",
         parse: |args, key, input, _| set(&mut args.until_commit, UntilCommitArg::parse(key, input)?),
     },
     Definition {

@@ -18,6 +18,9 @@ use crate::error::{Error, KEY_HEADER};
 ///
 /// An `Option<IdempotencyKey>` is `None` if the header is missing. It still rejects an invalid header.
 ///
+/// A repeat that arrives while the first request is running waits for the lock, and then gets the stored result. To
+/// respond with 409 instead, set `wait = "0s"` and map [`Error::Busy`] to that status.
+///
 /// A test that calls a handler directly can parse a key:
 ///
 /// ```

@@ -35,6 +35,12 @@ impl Error {
     /// A body can pass on the error of a nested call as its own. Such an error is therefore not retryable once a
     /// transactional call around it has committed something, as with `requires_new`. The function
     /// [`is_retryable`](crate::is_retryable) gives the same result, and also accepts errors of other types.
+    /// The error learns of a later commit only while it is an `Error`, so convert it to a response after the outer
+    /// call has returned.
+    ///
+    /// zklock cannot ask an unreachable MariaDB or MySQL server for non-transactional tables, and does not ask in an
+    /// `unfenced` call. The error is then retryable. The option `retry` asks before it runs the body again, but
+    /// **a repeat by your own code or by a client writes to such a table a second time.**
     ///
     /// Retry only a few times, with a pause between attempts, because zklock cannot recognize every
     /// permanent cause. After

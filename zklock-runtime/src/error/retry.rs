@@ -17,6 +17,9 @@ use super::FailedAttempt;
 /// the `retry_if` of a call with `once` does this function also accept the errors of a failover, because the key
 /// makes that call safe to repeat.
 ///
+/// diesel drops error codes, so this function recognizes its deadlocks and lock timeouts only if the server's
+/// messages are in English.
+///
 /// Prefer the attribute's option `retry`, which also knows what the body has committed. In a loop of your own,
 /// repeat exactly one transaction, and stop at an error that [may have committed](may_have_committed),
 /// because the error of a later attempt would hide that outcome.
