@@ -1,6 +1,8 @@
-//! Tests of the manual's pages on production and on tenants, and of its advice for bodies, grants and tests.
+//! Tests of the manual's examples, of its pages on production and on tenants, and of its advice for bodies, grants
+//! and tests.
 
 mod bodies;
+mod examples;
 mod production;
 mod sqlx_test;
 mod tenants;
