@@ -46,11 +46,11 @@ struct Payment {
     cents: u32,
 }
 
-/// Records a payment once per user and key. Without the user in the path, a second user who sent the
-/// same key would receive the first user's result. `wait = "0s"` makes a repeat fail immediately with
-/// `Error::Busy` while the first request is still running.
+/// Records a payment once per user and key. Without the user in `key`, two users who sent the same key would collide.
+/// The key stays out of the path, because paths appear in spans and logs. `wait = "0s"` makes a request fail
+/// immediately with `Error::Busy` while another payment of that user is running.
 #[zk_lock(
-    path = "/payments/{payment.user}/{key}",
+    path = "/payments/{payment.user}",
     once(name = "pay", key = "{payment.user} {key}", same = "{payment.account} {payment.cents}", keep = "24h"),
     timeout = "30s",
     wait = "0s",
@@ -90,7 +90,7 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         match self {
             Self::Lock(Error::Busy { .. }) => {
-                (StatusCode::CONFLICT, "the first request with this key is still running").into_response()
+                (StatusCode::CONFLICT, "an earlier payment is still running").into_response()
             }
             Self::Lock(error) => error.into_response(),
             Self::Query(error) => {
