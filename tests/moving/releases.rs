@@ -74,7 +74,7 @@ impl Instance {
             OldLock::AdvisoryTransaction | OldLock::AdvisorySession => {
                 recipes::advisory::transfer(self.postgres(), PAYER, id).await
             }
-            OldLock::Plain => recipes::plain::import(self.postgres(), id).await,
+            OldLock::Plain => recipes::session_lock::import(self.postgres(), id).await,
             OldLock::GetLock => recipes::get_lock::pay(self.mysql(), id).await,
             OldLock::SetNx => recipes::set_nx::pay(&mut self.redis.clone(), id).await,
         }

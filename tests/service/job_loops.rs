@@ -1,4 +1,4 @@
-//! Runs the two loops of the guide on jobs under failures.
+//! Runs the loop of the guide on jobs, and the recipe for a list of tenants, under failures.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -7,6 +7,11 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use zklock::{Error, Locks, TestClock, zk_lock};
 use zklock_fixtures::alone;
+
+use self::recipe::bill_all;
+
+#[path = "../../examples/recipes/tenants/jobs.rs"]
+mod recipe;
 
 async fn keep_calling<F: Future<Output = Result<()>> + Send + 'static>(job: impl Fn() -> F) {
     loop {
@@ -20,28 +25,11 @@ async fn keep_calling<F: Future<Output = Result<()>> + Send + 'static>(job: impl
     }
 }
 
-#[zk_lock(path = "/jobs/bill/{tenant}", once_per = "1d", timeout = "2h")]
-async fn bill(tenant: u32) -> Result<()> {
-    send_invoice(tenant).await
-}
-
-async fn bill_all(tenants: Vec<u32>) {
-    for tenant in tenants {
-        match tokio::spawn(bill(tenant)).await.unwrap_or_else(|panic| Err(panic.into())) {
-            Err(error) if matches!(error.downcast_ref(), Some(Error::Closed { .. })) => return,
-            Err(error) => eprintln!("billing tenant {tenant} has failed: {error:#}"),
-            Ok(()) => {}
-        }
-    }
-}
-
 #[test]
 fn the_guide_has_the_tested_code() {
     let guide = include_str!("../../docs/guides/jobs.md");
-    let items = include_str!("job_loops.rs").split("\n\n").skip_while(|item| !item.starts_with("async fn"));
-    for item in items.take(3) {
-        assert!(guide.contains(item), "{item}");
-    }
+    let code = include_str!("job_loops.rs").split("\n\n").find(|item| item.starts_with("async fn")).unwrap();
+    assert!(guide.contains(code), "{code}");
 }
 
 thread_local! {

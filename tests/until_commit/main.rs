@@ -10,6 +10,7 @@ mod joined;
 mod libraries;
 mod limits;
 mod mixed_use;
+#[path = "../../examples/recipes/sql_transaction.rs"]
 mod own_type;
 mod process;
 mod reentry;

@@ -242,11 +242,6 @@ async fn a_connection_outside_a_transaction_and_a_shared_lock_are_refused() {
     is_refused(lock().until_commit(&mut tx).await, "only on PostgreSQL");
 }
 
-#[test]
-fn the_guide_shows_the_tested_adapter() {
-    assert!(include_str!("../../docs/guides/other-libraries.md").contains(include_str!("own_type.rs")));
-}
-
 #[tokio::test]
 async fn g01_transactions_with_separate_schemas_exclude_each_other() {
     for store in STORES {

@@ -12,7 +12,14 @@ use uuid::Uuid;
 /// transactions check the token in this way. For other systems, send [`to_bytes`](Self::to_bytes)
 /// or the `Display` form. Both sort in the same order as the tokens.
 ///
-/// Tokens are comparable only if they come from the same [`ensemble`](Self::ensemble).
+/// Tokens are comparable only if they come from the same [`ensemble`](Self::ensemble), so the resource
+/// should store that id beside the token, and reject writes with another id.
+///
+/// - A database stores the token as `bytea`, `binary(14)` or `char(28)`, and compares it in the UPDATE.
+/// - An HTTP service receives both values as headers, and responds with 412 to a lower token.
+/// - A message carries both values, and its consumer checks them when it writes.
+/// - For an object store, read both values from the object's metadata, give up if they are newer or foreign, and
+///   write yours with `If-Match`. If that write is rejected, start again.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {

@@ -1,6 +1,12 @@
 //! A payment service on actix-web that stops without losing a payment or a receipt.
 //!
-//! docs/guides/servers.md explains this program. A test checks that the page shows the same code.
+//! actix-web drops a worker's runtime as soon as the worker has answered its last request. That would end the work of
+//! `after_commit`, and break each pooled connection that the worker has opened. The handlers therefore pass every
+//! call and every query to `MainRuntime`. Health checks and middleware must do the same, and jobs start from `main`.
+//!
+//! After SIGTERM, running requests get `shutdown_timeout`, and `shutdown` then waits for the remaining calls and
+//! receipts. Keep the sum of both limits below the time after which the process is killed. After SIGINT or SIGQUIT,
+//! actix-web drops the handlers at once, but `shutdown` still waits for their calls.
 //!
 //! ```sh
 //! DATABASE_URL=postgres://localhost/shop cargo run -p actix_service
@@ -71,6 +77,9 @@ struct MainRuntime {
 
 impl MainRuntime {
     /// Runs the future of `work` to its end, even if the handler is dropped. A panic becomes an error.
+    ///
+    /// Pass only the outermost call, because an inner call in its own task could not re-enter its caller's locks. A
+    /// task does not inherit `Locks::scope` either.
     async fn run<T, F>(&self, work: impl FnOnce(PgPool) -> F) -> anyhow::Result<T>
     where
         T: Send + 'static,

@@ -85,16 +85,6 @@ async fn a_client_that_has_disconnected_can_repeat_its_request_but_not_change_it
     Ok(())
 }
 
-/// The doctests of the manual cannot use actix-web, so they skip this program.
-#[test]
-fn the_manual_shows_this_program() -> Outcome {
-    let (_header, program) = include_str!("../src/main.rs").split_once("\n\n").ok_or("no header")?;
-    let blocks = include_str!("../../../docs/guides/servers.md").split("```");
-    let shown: Vec<_> = blocks.filter_map(|block| block.strip_prefix("rust,ignore\n")).collect();
-    assert!(shown == [program], "copy src/main.rs, without its header, into docs/guides/servers.md");
-    Ok(())
-}
-
 struct Service {
     process: Child,
     address: String,

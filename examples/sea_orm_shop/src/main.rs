@@ -1,5 +1,9 @@
 //! Runs a few payments through the shop. The only argument is the URL of an empty database, and the
-//! default is a temporary SQLite file.
+//! default is a temporary SQLite file. `lib.rs` has the service.
+//!
+//! ```sh
+//! cargo run -p sea_orm_shop
+//! ```
 
 use std::sync::Arc;
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod migration;
 mod overrun;
+#[path = "../../../examples/recipes/diesel/payment.rs"]
 mod recipe;
 
 use std::sync::Barrier;
@@ -18,14 +19,6 @@ use zklock_testkit::{Direction, Postgres, Proxy};
 
 use self::recipe::{Db, accounts};
 use crate::on_threads;
-
-#[test]
-fn the_guide_shows_the_tested_recipes() {
-    for recipe in [include_str!("recipe.rs"), include_str!("migration/recipe.rs")] {
-        let (_, code) = recipe.split_once("\n\n").unwrap();
-        assert!(include_str!("../../../docs/guides/blocking.md").contains(code));
-    }
-}
 
 #[tokio::test]
 async fn a_task_connects_and_pays_with_a_password() -> Outcome {

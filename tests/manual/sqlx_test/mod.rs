@@ -9,12 +9,10 @@ use zklock_fixtures::Outcome;
 use zklock_testkit::{Folder, MariaDb, Postgres};
 
 #[test]
-fn the_guide_shows_the_tested_recipes() -> Outcome {
-    for recipe in [include_str!("recipe.rs"), include_str!("rollback_recipe.rs")] {
-        let (_, code) = recipe.split_once("\n\n").ok_or("the recipe has no heading")?;
-        let shown: String = code.split_inclusive('\n').filter(|line| !line.starts_with("#[ignore")).collect();
-        assert!(include_str!("../../../docs/guides/testing.md").contains(&shown));
-    }
+fn the_guide_shows_the_tested_recipe() -> Outcome {
+    let (_, code) = include_str!("recipe.rs").split_once("\n\n").ok_or("the recipe has no heading")?;
+    let shown: String = code.split_inclusive('\n').filter(|line| !line.starts_with("#[ignore")).collect();
+    assert!(include_str!("../../../docs/guides/testing.md").contains(&shown));
     Ok(())
 }
 

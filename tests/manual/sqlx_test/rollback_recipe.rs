@@ -1,4 +1,4 @@
-//! The guide's test with a `TestTransaction`. The guide omits this heading and the attribute `ignore`.
+//! The guide's test, with a `TestTransaction`.
 
 use sqlx::{PgConnection, PgPool};
 use zklock::{Locks, TestTransaction, zk_lock};

@@ -1,5 +1,6 @@
 //! Runs the three services of `docs/guides/tenants.md`, each as two instances.
 
+#[path = "../../../examples/recipes/tenants/service.rs"]
 mod recipe;
 mod stray_tables;
 
@@ -13,19 +14,6 @@ use zklock_fixtures::{Outcome, log, soon, until};
 use zklock_testkit::{Direction, Postgres, Proxy, Shutdown};
 
 use self::recipe::{Tenant, bill, connect, deposit_in_row, deposit_in_schema, sign_up};
-
-const GUIDE: &str = include_str!("../../../docs/guides/tenants.md");
-
-/// Returns the blocks of code that `page` has in one language.
-fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
-    page.split("```").filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
-}
-
-#[test]
-fn the_guide_shows_the_tested_code() {
-    let (_header, code) = include_str!("recipe.rs").split_once("\n\n").unwrap();
-    assert_eq!(blocks(GUIDE, "rust,ignore").join("\n"), code.replace("pub(crate) ", ""));
-}
 
 fn transaction_tables() -> String {
     format!("{}; {};", zklock::fence_table_sql::<Pg>(), zklock::once_table_sql::<Pg>())
@@ -146,7 +134,7 @@ async fn every_tenant_is_billed_once_even_if_another_has_been_dropped() -> Outco
 async fn row_level_security_keeps_rows_and_results_apart_when_a_commit_gets_no_reply() -> Outcome {
     let server = Postgres::shared().await?;
     let url = migrated(server).await?;
-    server.sql(&url, &blocks(GUIDE, "sql").concat()).await?;
+    server.sql(&url, include_str!("../../../examples/recipes/tenants/row_security.sql")).await?;
     let setup = "INSERT INTO accounts VALUES (1, 1, 100), (2, 1, 200); CREATE ROLE tenant_service LOGIN; \
         GRANT ALL ON ALL TABLES IN SCHEMA public TO tenant_service; GRANT USAGE ON zklock_ticket TO tenant_service";
     server.sql(&url, setup).await?;

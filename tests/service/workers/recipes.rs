@@ -1,4 +1,4 @@
-//! The advice of docs/guides/servers.md, without a web server.
+//! The advice of docs/guides/integrations.md, without a web server.
 
 use std::sync::mpsc;
 

@@ -1,4 +1,4 @@
-//! The recipe in docs/guides/jobs.md#jobs-that-cron-starts, from the crontab to the alert.
+//! The recipe in `examples/recipes/cron`, from the crontab to the alert.
 
 use std::{
     fs,
@@ -11,12 +11,9 @@ use tokio::process::Command;
 
 use crate::support::{BINARY, Site, Store, finish};
 
-/// Returns the recipe's block of code in `language`.
-fn block(language: &str) -> &'static str {
-    let (_, recipe) =
-        include_str!("../../../docs/guides/jobs.md").split_once("## Jobs that cron starts").unwrap();
-    recipe.split("```").find_map(|block| block.strip_prefix(language)).unwrap().trim_start()
-}
+const SCRIPT: &str = include_str!("../../../examples/recipes/cron/zklock-job");
+const CRONTAB: &str = include_str!("../../../examples/recipes/cron/crontab");
+const LIMITS: &str = include_str!("../../../examples/recipes/cron/limits.yml");
 
 /// A host on which the recipe is installed. One folder stands for all folders of the recipe.
 struct Host(Site);
@@ -26,7 +23,7 @@ impl Host {
         let host = Self(Site::new(Store::Sqlite).await);
         fs::write(host.0.file("shop.db"), "").unwrap();
         symlink(BINARY, host.0.file("zklock")).unwrap();
-        host.install("zklock-job", block("sh")).await;
+        host.install("zklock-job", SCRIPT).await;
         host
     }
 
@@ -42,7 +39,7 @@ impl Host {
         self.install("report", &format!("#!/bin/sh\n{script}\n")).await;
 
         let home = self.0.file("").display().to_string();
-        let mut crontab = block("text").replace("redis://10.0.0.7", &self.0.url);
+        let mut crontab = CRONTAB.replace("redis://10.0.0.7", &self.0.url);
         for folder in ["/usr/local/bin", "/var/lib/prometheus/node-exporter", "/opt/shop"] {
             crontab = crontab.replace(folder, &home);
         }
@@ -91,7 +88,7 @@ impl Host {
             }],
         });
         fs::write(self.0.file("alerts.yml"), include_str!("../../../docs/operating/alerts.yml")).unwrap();
-        fs::write(self.0.file("limits.yml"), block("yaml")).unwrap();
+        fs::write(self.0.file("limits.yml"), LIMITS).unwrap();
         fs::write(self.0.file("test.yml"), test.to_string()).unwrap();
 
         let mut promtool = self.0.command("promtool");

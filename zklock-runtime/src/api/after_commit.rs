@@ -30,7 +30,7 @@ use crate::{
 ///
 /// **The work runs on the Tokio runtime of the call, and is lost if that runtime ends first,** as a
 /// worker of actix-web does.
-/// [The guide to servers](../zklock/manual/guides/servers/index.html#actix-web) shows how to avoid that.
+/// [The guide to servers](../zklock/manual/guides/integrations/index.html#web-servers) shows how to avoid that.
 /// zklock logs such a loss as an error with the lock's path, and `shutdown` then returns `false`. The
 /// same applies to work that an unknown outcome has skipped.
 ///

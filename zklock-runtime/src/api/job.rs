@@ -66,7 +66,12 @@ impl Lock {
     /// The request must be for one fair [`mutex`](crate::Locks::mutex), with a
     /// [`timeout`](Self::timeout), and without `ttl` or `at_least`. [`wait`](Self::wait) defaults to
     /// the period plus one timeout for each attempt, so other callers stand by while the job runs.
-    /// `outage_wait` does not shorten this default.
+    /// `outage_wait` does not shorten this default. Callers that stand by take the lock one after another, so a
+    /// `wait` of your own should exceed the run by a second or more.
+    ///
+    /// A period that is shorter than the gap between two scheduled calls can repeat a run, and a longer one skips
+    /// runs. Periods ignore the calendar: seven days begin on a Thursday, and 30 days can contain the first of two
+    /// months. Give a weekly or monthly job a period of one day. A run that outlasts its period delays the next run.
     #[track_caller]
     pub fn once_per(self, period: Duration) -> OncePerJob {
         OncePerJob { lock: self, period, attempts: 1, created_at: Location::caller() }
@@ -78,7 +83,10 @@ impl OncePerJob {
     /// default is 1.
     ///
     /// One call runs the body at most once, so a further attempt needs another call. Interrupted runs
-    /// count too, and the next attempt may repeat their effects.
+    /// count too, and the next attempt may repeat their effects. To pause between tries, loop inside the body.
+    ///
+    /// If a run fails after its period has ended, the next attempt counts in the new period, and gets that period's
+    /// [`Guard::period_start`].
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts;
         self

@@ -41,6 +41,14 @@ impl Lock {
     /// The wait for a further lock ends before those limits do. Inside a
     /// `transactional` call, the limits of that call apply instead.
     ///
+    /// Each later statement may take `timeout`. The server ends a transaction that is idle for `timeout` plus
+    /// `grace` plus 0.5 seconds, and from version 17 on, also a busy one that has held the lock for that long. A
+    /// further lock lowers these limits only if it has an explicit `timeout`. On other databases, nothing ends a hung
+    /// transaction.
+    ///
+    /// Waiters are served nearly in order. On SQLite, they are served in any order and wait for every other writer,
+    /// so `wait` should exceed your longest transaction.
+    ///
     /// # Errors
     ///
     /// - [`Error::Busy`] if the lock was not granted within `wait`. The transaction stays usable. Roll

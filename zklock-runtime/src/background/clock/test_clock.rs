@@ -12,6 +12,10 @@ use super::Tick;
 /// [`advance`](Self::advance). It therefore also follows Tokio's paused time. Clones share one
 /// clock.
 ///
+/// Give the same clock to every `Locks` in a test, and let only one time limit expire per `advance`. The clock does
+/// not affect fencing tokens or the `keep` of `once`. Such a `Locks` has no background thread, so a body that blocks
+/// past its `timeout` keeps its transaction open, although it cannot commit.
+///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
 /// # use zklock_runtime as zklock;

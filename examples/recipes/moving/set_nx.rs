@@ -1,8 +1,14 @@
+//! Takes a Redis key and zklock's lock, during a move to zklock. See `docs/guides/moving.md`.
+//!
+//! The key must not expire during the call, so give it well over `wait` plus twice the `timeout`. A dropped call
+//! leaves the key to expire. If the key also rejects duplicates, add `once`, because after step 2 a second click waits
+//! for the lock and pays again.
+
 use redis::aio::MultiplexedConnection;
 use sqlx::PgConnection;
 use zklock::zk_lock;
 
-use crate::work::deposit;
+use crate::work::deposit; // your work
 
 #[zk_lock(path = "/accounts/{id}", wait = "15s", timeout = "15s", transactional)]
 async fn locked(id: i64, #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {

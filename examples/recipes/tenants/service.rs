@@ -1,4 +1,11 @@
-//! The code of `docs/guides/tenants.md`. Only the visibility differs.
+//! The three layouts of `docs/guides/tenants.md`: a schema per tenant, row-level security, and a database per tenant.
+//!
+//! An administrator first creates zklock's tables in `public`, and grants them to the service's role. For `sign_up`,
+//! that role also needs `GRANT CREATE ON DATABASE`.
+//!
+//! To remove a tenant, stop its requests and jobs, and then drop its schema or database. Refuse the requests of an
+//! unknown tenant before the call, because a client can take the body's database error for a temporary one. A repeat
+//! still gets its stored result until `keep` has passed, and another `sign_up` returns `Ok` without creating anything.
 
 use std::time::Duration;
 
@@ -85,10 +92,13 @@ pub(crate) async fn deposit_in_row(
     add(tx, account, cents).await
 }
 
+/// A tenant with its own database. To evict it, close its pool. Its keys stay in its database, so it can be opened
+/// again at any time.
 pub(crate) struct Tenant {
     pub(crate) id: u32,
     pub(crate) pool: PgPool,
-    /// Limits the tenant's open calls.
+    /// Limits the tenant's open calls. A repeat after a refusal is safe, so respond with 429 or 503. If you also set
+    /// `max_calls`, make it several times as large as this limit.
     pub(crate) permits: Semaphore,
 }
 

@@ -1,7 +1,16 @@
+//! Claims a job's row in the old lock table before the call, during a move to zklock. See `docs/guides/moving.md`.
+//!
+//! The claim must last longer than `wait` plus `timeout`. With the claim in the body, zklock would record a skipped run
+//! as a success.
+//!
+//! The claim commits only when the body starts. An instance that is shutting down starts no job, so its claim rolls
+//! back, and an instance that waits for the row runs the job. An old instance that claims with `SKIP LOCKED` or
+//! `NOWAIT` does not wait, so in that case, do not deploy while the job is due.
+
 use sqlx::PgPool;
 use zklock::zk_lock;
 
-use crate::work::write_report;
+use crate::work::write_report; // your work
 
 #[zk_lock(path = "/jobs/report", once_per = "1h", wait = "10m", timeout = "10m")]
 async fn report(pool: &PgPool, claim: sqlx::PgTransaction<'_>) -> anyhow::Result<()> {

@@ -1,4 +1,14 @@
-//! The payment of `docs/guides/blocking.md`.
+//! A payment with synchronous diesel on PostgreSQL. It needs zklock's feature `diesel-2`.
+//!
+//! Every error of `debit` must roll the transaction back, as it does in `pay`. If `zklock::is_retryable(&*error)`
+//! reports a conflict, you can call `pay` again. After a broken connection, only the same `key` makes a repeat safe.
+//!
+//! Run the transaction at READ COMMITTED. At a higher level, the snapshot precedes the wait, so most contended calls
+//! fail with a conflict. Before version 17, PostgreSQL does not end a transaction that keeps sending statements, so
+//! call `guard.check()?` in long loops.
+//!
+//! To keep zklock's tables out of `schema.rs`, put `filter = { except_tables = ["^zklock_"] }` under `[print_schema]`
+//! in `diesel.toml`.
 
 use diesel::{
     prelude::*,

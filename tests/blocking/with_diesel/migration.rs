@@ -1,5 +1,6 @@
-//! The guide's migration, after an instance that was killed or has vanished.
+//! The recipe for a migration, after an instance that was killed or has vanished.
 
+#[path = "../../../examples/recipes/diesel/migration.rs"]
 mod recipe;
 
 use std::{thread, time::Duration};
@@ -51,8 +52,7 @@ fn a_migration_gives_up_behind_a_vanished_host_until_its_connection_is_ended() -
     let error = create(Duration::from_millis(100)).unwrap_err();
     assert!(error.to_string().contains("advisory lock 7001"), "{error}");
 
-    let guide = include_str!("../../../../docs/guides/blocking.md");
-    let remedy = guide.split("```").find_map(|block| block.strip_prefix("sql")).unwrap();
+    let remedy = include_str!("../../../examples/recipes/diesel/end_abandoned_migration.sql");
     PgConnection::establish(&url)?.batch_execute(remedy)?;
     Ok(create(PATIENCE)?)
 }

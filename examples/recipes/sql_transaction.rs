@@ -1,3 +1,7 @@
+//! Lets `until_commit` use a PostgreSQL transaction of a type that zklock does not know.
+//!
+//! zklock does not make concurrent calls on such a transaction wait for each other, so await them one by one.
+
 use tokio_postgres::types::{ToSql, Type};
 use zklock::{SqlError, SqlTransaction};
 
