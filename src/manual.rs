@@ -47,7 +47,7 @@ pub mod guides {
         integrations: "guides/integrations.md" ["_all-tests", "sea-orm", "diesel-2", "diesel-async-0_10"],
         testing: "guides/testing.md",
         tenants: "guides/tenants.md",
-        moving: "guides/moving.md" ["_all-tests", "mysql"],
+        moving: "guides/moving.md",
     }
 }
 
