@@ -194,11 +194,9 @@ impl Position {
             Form::Transactional | Form::Begin => self.owner.is_none(),
             // SQLite has one writer, so `requires_new` would wait for its own caller.
             Form::RequiresNew => self.owner.is_some() && self.setup.dialect() != Dialect::Sqlite,
-            // Only a transaction that zklock began can keep the lock of an unfenced call.
-            Form::Joined if !call.is_fenced() => is_in_locked_call,
-            // The application's own transaction keeps only an exclusive lock that names its connection.
+            // The application's own transaction keeps only a fenced lock that names its connection.
             Form::Unnamed => is_in_locked_call,
-            Form::UntilCommit if !call.is_fenced() => is_in_locked_call,
+            Form::Joined | Form::UntilCommit if !call.is_fenced() => is_in_locked_call,
             Form::Joined | Form::UntilCommit | Form::Savepoint => self.has_connection,
             Form::Plain => true,
         }

@@ -7,7 +7,8 @@ pub mod same;
 
 use std::{fmt::Display, marker::PhantomData, sync::Arc};
 
-use super::{Call, Limit, transaction::Connections};
+use super::{Call, Limit, transaction::Source};
+pub(super) use crate::call::transactional::once::ResultCodec;
 use crate::{
     boxed::BoxFuture,
     call::transactional::{
@@ -22,7 +23,7 @@ use crate::{
 pub use crate::{
     call::transactional::{
         engine::store_result,
-        once::{ResultCodec, answers, stored_result},
+        once::{answers, stored_result},
     },
     transaction::{Once, OnceSpec, Replay},
 };
@@ -59,15 +60,6 @@ pub struct Same<'a, T: ?Sized>(pub &'a T);
 #[derive(Debug)]
 pub struct Returns<R>(pub PhantomData<R>);
 
-/// Stores the name of the function around the item `name` with a key that [`once`] or [`once_all`] has just built.
-pub fn with_name(mut once: Result<Arc<Once>, Error>, name: &str) -> Result<Arc<Once>, Error> {
-    // The `Arc` has not been cloned yet, so `get_mut` succeeds.
-    if let Some(once) = once.as_mut().ok().and_then(Arc::get_mut) {
-        once.rename_after(name);
-    }
-    once
-}
-
 /// Applies a `keep` that is an expression to a key that [`once`] or [`once_all`] has just built.
 pub fn with_keep(once: Result<Arc<Once>, Error>, keep: Limit) -> Result<Arc<Once>, Error> {
     let mut once = once?;
@@ -97,7 +89,7 @@ pub fn begin_once<'f, 'a: 'f, T, S>(
 ) -> BoxFuture<'f, Result<Tx<'a, T::Database>, Error>>
 where
     T: TxParam,
-    S: Connections<'a, T::Database>,
+    S: Source<'a, T::Database>,
 {
     match once {
         Ok(once) => engine().begin(call, *spec, source.origin(), Some(once), T::IS_NESTED),
@@ -130,7 +122,7 @@ pub fn without_lock<'f, 'a: 'f, T, S, R: 'f>(
 ) -> BoxFuture<'f, Result<R, Error>>
 where
     T: TxParam,
-    S: Connections<'a, T::Database>,
+    S: Source<'a, T::Database>,
 {
     replay_without_lock::<T::Database, R>(locks, source.origin(), once, codec, busy)
 }
