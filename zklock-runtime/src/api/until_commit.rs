@@ -36,6 +36,11 @@ impl Lock {
     /// excludes plain guards if the locks are stored in the PostgreSQL database of `tx`, for up to 16
     /// paths per transaction. **Otherwise a plain lock does not wait for the commit, and can lose an update.**
     ///
+    /// The lock follows [the rules of inner locks](../zklock/manual/guides/nested_locks/index.html#the-three-rules).
+    /// If another holder has committed since the transaction's snapshot, the call fails with a retryable error, even
+    /// if the transaction would read nothing. READ COMMITTED avoids that. In the transaction of a `transactional` call,
+    /// the lock may also be a read lock or a semaphore.
+    ///
     /// On PostgreSQL, [`timeout`](Self::timeout) (5 seconds by default) sets the server's time limits
     /// for the rest of the transaction, so zklock logs a warning if you have not chosen it.
     /// The wait for a further lock ends before those limits do. Inside a
