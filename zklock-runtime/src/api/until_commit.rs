@@ -36,10 +36,23 @@ impl Lock {
     /// excludes plain guards if the locks are stored in the PostgreSQL database of `tx`, for up to 16
     /// paths per transaction. **Otherwise a plain lock does not wait for the commit, and can lose an update.**
     ///
+    /// The lock follows [the rules of inner locks](../zklock/manual/guides/nested_locks/index.html#the-three-rules).
+    /// If another holder has committed since the transaction's snapshot, the call fails with a retryable error, even
+    /// if the transaction would read nothing. READ COMMITTED avoids that. In the transaction of a `transactional` call,
+    /// the lock may also be a read lock or a semaphore.
+    ///
     /// On PostgreSQL, [`timeout`](Self::timeout) (5 seconds by default) sets the server's time limits
     /// for the rest of the transaction, so zklock logs a warning if you have not chosen it.
     /// The wait for a further lock ends before those limits do. Inside a
     /// `transactional` call, the limits of that call apply instead.
+    ///
+    /// Each later statement may take `timeout`. The server ends a transaction that is idle for `timeout` plus
+    /// `grace` plus 0.5 seconds, and from version 17 on, also a busy one that has held the lock for that long. A
+    /// further lock lowers these limits only if it has an explicit `timeout`. On other databases, nothing ends a hung
+    /// transaction.
+    ///
+    /// Waiters are served nearly in order. On SQLite, they are served in any order and wait for every other writer,
+    /// so `wait` should exceed your longest transaction.
     ///
     /// # Errors
     ///
