@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use zklock::{
     Error,
-    sqlx::{self, AssertSqlSafe, query_scalar},
+    sqlx::{self, AssertSqlSafe},
     zk_lock,
 };
 use zklock_fixtures::{Outcome, Problem, soon};
 
 use super::{
-    Connection, INTEGER, WRITES_SIDE_BY_SIDE,
+    Connection, WRITES_SIDE_BY_SIDE,
     shop::{Shop, insert, writer},
 };
 

@@ -107,8 +107,7 @@ async fn inner_locks_add_few_statements_at_read_committed() -> Outcome {
             new - empty - 300
         );
         // Each body sends one statement itself. A lock costs the same, however many the transaction already has.
-        let each = one - empty;
-        assert!(each <= 25 && many <= empty + 51 * each && new <= empty + 300 * (each + 15));
+        assert!(one <= empty + 14 && many <= one + 10 * 50 && new <= empty + 20 * 300 + 60);
     }
 
     let body = async |tx: &mut MySqlConnection| price(locks, tx).await;

@@ -3,9 +3,8 @@
 use std::fmt;
 
 use crate::{
-    error::{Cause, Error, Outcome, Topic, code::pg},
+    error::{Cause, Error, Topic, code::pg},
     hold::Hold,
-    logging::log,
 };
 
 /// Returns the error for a statement that has failed before the body of the call under `hold`.
