@@ -26,6 +26,8 @@ pub(crate) struct History {
     pub(crate) accounts_of_unfenced_calls: BTreeSet<Account>,
     /// Whether a lock that names no connection was requested in a round that may run above READ COMMITTED.
     pub(crate) may_refuse_unnamed_lock: bool,
+    /// Whether a shared lock that names no connection was requested. It cannot wait for an open transaction.
+    pub(crate) has_unnamed_shared_lock: bool,
     /// The paths of each fenced `requires_new` call that has asked for a path of an enclosing `unfenced` call.
     pub(crate) paths_fenced_in_unfenced_calls: BTreeSet<String>,
     /// The kind and the message of each error of zklock.

@@ -356,8 +356,15 @@ async fn g13_close_does_not_wait_for_an_outer_body_of_another_handle() -> Outcom
     drop(go_on);
     let result = soon("the call", call).await?;
     // A database store ends the lock together with the session that `close` has ended.
-    let expected = if zklock_fixtures::are_locks_in_database() { LostReason::SessionExpired } else { LostReason::Closed };
-    assert!(matches!(result, Err(Problem::Lock(Error::Lost { reason, .. })) if reason == expected), "{result:?}");
+    let expected = if zklock_fixtures::are_locks_in_database() {
+        LostReason::SessionExpired
+    } else {
+        LostReason::Closed
+    };
+    assert!(
+        matches!(result, Err(Problem::Lock(Error::Lost { reason, .. })) if reason == expected),
+        "{result:?}"
+    );
     assert_eq!(shop.writer(1).await?, None);
     soon("a clean pool", shop.pool_is_clean()).await
 }

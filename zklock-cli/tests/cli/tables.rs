@@ -22,12 +22,12 @@ macro_rules! database_tests {
             use super::*;
 
             #[zk_lock(
-                                                                path = "/orders/{id}",
-                                                                once(name = "pay", key = "{id}"),
-                                                                timeout = "1m",
-                                                                locks = locks,
-                                                                transactional
-                                                            )]
+                                                                        path = "/orders/{id}",
+                                                                        once(name = "pay", key = "{id}"),
+                                                                        timeout = "1m",
+                                                                        locks = locks,
+                                                                        transactional
+                                                                    )]
             async fn pay(locks: &Locks, id: u32, #[tx] _tx: &mut $connection) -> Result<(), Error> {
                 Ok(())
             }

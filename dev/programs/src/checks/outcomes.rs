@@ -32,11 +32,12 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
     // rightly refuses.
     let has_early_end = history.scopes.iter().any(Scope::has_ended_early);
     let is_explained = |kind: &str, message: &str| {
-        (has_early_end && kind == "config" && message.contains("is in no transaction"))
+        let is_config = |text| kind == "config" && message.contains(text);
+        (has_early_end && is_config("is in no transaction"))
             // The calls of a round share their keys, whichever paths they lock.
             || (kind == "key reused" && message.contains("under another path"))
-            // An inner lock that names no connection is refused above READ COMMITTED.
- || (history.may_refuse_unnamed_lock && kind == "config" && message.contains("above READ COMMITTED"))
+            || (history.may_refuse_unnamed_lock && is_config("above READ COMMITTED"))
+            || (history.has_unnamed_shared_lock && is_config("locks the same template with `until_commit`"))
             || known_faults::may_refuse_requires_new(history, kind, message)
     };
     let unexpected =

@@ -346,6 +346,7 @@ impl Context {
         }
         history.may_refuse_unnamed_lock |=
             call.form == Form::Unnamed && !self.position.reads_latest_commits();
+        history.has_unnamed_shared_lock |= call.form == Form::Unnamed && !call.kind.is_exclusive();
 
         let has_unfenced_path = call.paths.iter().any(|account| self.unfenced_paths.contains(account));
         if call.form == Form::RequiresNew && call.is_fenced() && has_unfenced_path {
