@@ -44,7 +44,7 @@ fn the_tutorial_and_the_example_services_have_the_settings_of_the_page() {
     ];
 
     for setting in settings {
-        let line = PAGE.lines().map(str::trim).find(|line| line.starts_with(setting)).unwrap();
+        let line = PAGE[PAGE.find(setting).unwrap()..].lines().next().unwrap();
         for (name, program) in programs {
             assert!(program.contains(line), "{name} lacks `{line}`");
         }

@@ -15,7 +15,7 @@ const CONVERT_KEYS: &str = include_str!("../../../docs/operating/convert-tenant-
 
 /// Runs the script's two statements one by one, as `psql --file` does, and returns the keys that it prints.
 async fn merge_tenants(server: &Postgres, url: &str) -> Outcome<String> {
-    let (merge, find_doubles) = MERGE_TENANTS.split_at(MERGE_TENANTS.rfind("\n\n").unwrap());
+    let (merge, find_doubles) = MERGE_TENANTS.rsplit_once("\n\n").ok_or("the script has one part")?;
     server.sql(url, merge).await?;
     Ok(server.sql(url, find_doubles).await?)
 }
