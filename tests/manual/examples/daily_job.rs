@@ -61,7 +61,10 @@ async fn runs(schedule: &Schedule, start: &str) -> Outcome<Vec<String>> {
 }
 
 async fn take_billed(pool: &PgPool) -> Vec<String> {
-    sqlx::query_scalar("DELETE FROM billing_runs RETURNING day::text").fetch_all(pool).await.unwrap()
+    sqlx::query_scalar("DELETE FROM billing_runs RETURNING day::text")
+        .fetch_all(pool)
+        .await
+        .expect("the table exists")
 }
 
 #[tokio::test]

@@ -28,7 +28,10 @@ fn spawn_sender(locks: &Locks, pool: &PgPool, receiver: &Remote) {
 }
 
 async fn unsent(pool: &PgPool) -> Vec<String> {
-    sqlx::query_scalar("SELECT body FROM outbox ORDER BY body").fetch_all(pool).await.unwrap()
+    sqlx::query_scalar("SELECT body FROM outbox ORDER BY body")
+        .fetch_all(pool)
+        .await
+        .expect("the table exists")
 }
 
 #[tokio::test]

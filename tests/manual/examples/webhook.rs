@@ -99,7 +99,7 @@ impl Server {
         let (started, handlers) = mpsc::unbounded_channel();
         let watch = move |request: Request, next: Next| {
             let (alive, handler) = mpsc::channel(1);
-            started.send(handler).unwrap();
+            started.send(handler).expect("the test is running");
             async move {
                 let _alive = alive;
                 next.run(request).await
