@@ -2,7 +2,7 @@
 //!
 //! A killed client's statement keeps running after its lock is free, so the next instance could apply the migration a
 //! second time. The advisory lock prevents that, because it lasts until the server closes `db`. Use a number that
-//! nothing else locks, and connect without a pool or PgBouncer. On MariaDB and MySQL, use `GET_LOCK`.
+//! nothing else locks, and connect without a pool or a pooler. On MariaDB and MySQL, use `GET_LOCK`.
 //!
 //! The server can keep the connection of a vanished host for hours, so the loop fails after `patience`. Once you know
 //! that the host is gone, run `end_abandoned_migration.sql`.

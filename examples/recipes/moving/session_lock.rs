@@ -1,7 +1,7 @@
 //! Takes a session lock inside zklock's lock, for work with several transactions or none.
 //!
 //! The server keeps the session lock until the connection's last statement has ended. The next holder therefore cannot
-//! run beside a statement that a killed or stopped holder has left running. Bypass PgBouncer, whose connection would
+//! run beside a statement that a killed or stopped holder has left running. Bypass any pooler, whose connection would
 //! keep the lock. The wait for the session lock counts towards `timeout`.
 //!
 //! During a move to zklock, use this recipe in every function that takes the key, because the other recipes of
