@@ -54,12 +54,13 @@ async fn a_lock_that_cannot_exclude_plain_guards_is_reported() -> Result<()> {
     let list = |name: &str, count| locks.all((0..count).map(|nth| format!("/guards/{name}{nth}")));
     list("a", 16).until_commit(&mut pool.begin().await?).await?;
     locks.write("/guards/write").until_commit(&mut pool.begin().await?).await?;
-    locks.mutex("/guards/elsewhere").until_commit(&mut postgres().await?.begin().await?).await?;
+    let elsewhere = postgres().await?;
+    raw_sql("DELETE FROM zklock_fence").execute(&elsewhere).await?;
+    locks.mutex("/guards/elsewhere").until_commit(&mut elsewhere.begin().await?).await?;
     assert_warnings("guards", &[]);
     let fence = zklock::fence_table_sql::<zklock::sqlx::Postgres>();
     let tenant = format!("CREATE SCHEMA tenant; SET LOCAL search_path = tenant; {fence}");
     raw_sql(zklock::sqlx::AssertSqlSafe(tenant)).execute(&pool).await?;
-    let memory = Locks::builder("memory:").default_timeout(LONG).await?;
     for name in ["b", "c"] {
         list(name, 17).until_commit(&mut pool.begin().await?).await?;
         let tenant = Locks::database(pool.clone()).default_timeout(LONG).await?;
@@ -68,9 +69,8 @@ async fn a_lock_that_cannot_exclude_plain_guards_is_reported() -> Result<()> {
         tenant.mutex(format!("/hidden-{name}/b")).until_commit(&mut tx).await?;
         assert_warnings(&format!("hidden-{name}"), &["`search_path`"]);
         tx.rollback().await?;
-        memory.write(format!("/guards/{name}")).until_commit(&mut postgres().await?.begin().await?).await?;
     }
-    assert_warnings("guards", &["more than 16 paths", "admits readers"]);
+    assert_warnings("guards", &["more than 16 paths"]);
     Ok(())
 }
 
@@ -95,6 +95,6 @@ async fn a_timeout_that_cannot_free_a_transaction_is_reported() -> Result<()> {
     }
     let mut tx = SqlitePool::connect("sqlite::memory:").await?.begin().await?;
     Locks::memory().write("/hung/sqlite").timeout(LONG).until_commit(&mut tx).await?;
-    assert_warnings("hung", &["a hung transaction", "admits readers", "a hung transaction"]);
+    assert_warnings("hung", &["a hung transaction", "a hung transaction"]);
     Ok(())
 }

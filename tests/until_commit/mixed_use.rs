@@ -93,6 +93,36 @@ async fn a_plain_lock_is_refused_only_if_the_transactions_database_does_not_keep
 }
 
 #[tokio::test]
+async fn g15_a_plain_lock_is_refused_once_a_call_has_joined_a_transaction_of_the_application() -> Result<()> {
+    #[zk_lock(path = "/mixed/{id}", locks = locks, transactional(pool = outer))]
+    async fn debit(
+        locks: &Locks,
+        id: &str,
+        outer: &mut PgConnection,
+        #[tx] _tx: &mut PgConnection,
+    ) -> Result<()> {
+        Ok(())
+    }
+    #[zk_lock(path = "/orders", locks = locks, transactional)]
+    async fn order(locks: &Locks, #[tx] tx: &mut PgConnection) -> Result<()> {
+        debit(locks, "a", tx).await
+    }
+
+    let (url, _) = empty::postgres().await?;
+    let pool = PgPool::connect(&url).await?;
+    let locks = with_long_limits(&url).pool(pool.clone()).await?;
+
+    // A transaction of zklock keeps the queue entry, for which a plain lock waits.
+    order(&locks).await?;
+    plain(&locks, "a").await?;
+
+    let mut tx = pool.begin().await?;
+    debit(&locks, "a", &mut tx).await?;
+    assert_refused(plain(&locks, "a").await, "::plain", "`transactional`");
+    Ok(())
+}
+
+#[tokio::test]
 async fn calls_that_cannot_overwrite_the_transaction_are_not_refused() -> Result<()> {
     #[zk_lock(path = "/mixed/{id}", locks = locks, until_commit = false)]
     async fn around_debit(locks: &Locks, id: &str, pool: &PgPool) -> Result<()> {

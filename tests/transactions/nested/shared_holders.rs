@@ -7,7 +7,7 @@ use zklock::{
     sqlx::{self, MySqlConnection, MySqlPool, PgConnection, PgPool, postgres::PgConnectOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, alone, empty, log, patient, queued, soon};
+use zklock_fixtures::{Outcome, empty, patient, queued, soon};
 use zklock_testkit::{PgBouncer, Postgres, Proxy, Redis};
 
 use super::{Called, mariadb_url, postgres_url};
@@ -120,22 +120,25 @@ async fn g04_a_reader_on_postgres_waits_for_the_first_writer_of_a_path() -> Outc
 }
 
 #[tokio::test]
-async fn a_reader_that_cannot_wait_for_writers_warns_once_or_fails_as_an_inner_call() -> Outcome {
-    if !alone() {
-        return Ok(());
+async fn g04_a_read_only_reader_fails_as_an_inner_call_or_beside_a_writer_with_until_commit() -> Outcome {
+    #[zk_lock(path = "/prices/{id}", locks = locks, write, until_commit = tx)]
+    async fn reprice(locks: &Locks, id: u32, tx: &mut PgConnection) -> Called {
+        Ok(())
     }
-    log::start();
+
     let url = postgres_url().await?;
-    let (locks, _pool) = postgres_at(&url, LEVELS[0]).await?;
+    let (_, pool) = postgres_at(&url, LEVELS[0]).await?;
     let options = url.parse::<PgConnectOptions>()?.options([("default_transaction_read_only", "on")]);
     let read_only = patient("memory:").pool(PgPool::connect_with(options).await?).await?;
-    for (locks, warnings) in [(&locks, 0), (&read_only, 1), (&read_only, 1)] {
-        quote(locks, 0).await?;
-        assert_eq!(log::count(&["/prices/0", "cannot wait for"]), warnings);
-    }
+    quote(&read_only, 0).await?;
 
     let refused = report(&read_only, 0).await;
     assert!(format!("{refused:?}").contains("cannot check the inner lock"), "{refused:?}");
+
+    let mut writer = pool.begin().await?;
+    reprice(&read_only, 0, &mut writer).await?;
+    let refused = quote(&read_only, 0).await;
+    assert!(format!("{refused:?}").contains("cannot wait for that transaction"), "{refused:?}");
     Ok(())
 }
 

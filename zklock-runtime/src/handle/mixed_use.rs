@@ -1,7 +1,8 @@
-//! Refuses a plain lock on a template that another function locks with `until_commit` (G15).
+//! Refuses a lock that would not wait for a transaction of the application on the same template (G15).
 //!
-//! Unless the transaction's PostgreSQL database stores the locks, only the fence row is locked between the
-//! return of an `until_commit` call and its commit. A plain lock ignores that row, so it can lose an update.
+//! Between the return of a joined or `until_commit` call and the application's commit, only the fence row is locked,
+//! unless `until_commit` runs in the PostgreSQL database that stores the locks. A plain lock ignores that row, so it
+//! can lose an update. A reader whose connection may not check that row can see the data change.
 //!
 //! zklock does not learn when the application's transaction ends, so a template stays refused for the life of
 //! the `Locks`. That also makes the mistake fail every time, and not only when two calls overlap.
@@ -40,12 +41,21 @@ impl MixedUse {
 
     /// Fails if the open transaction of another function may still own a path of the plain lock `hold`.
     pub(crate) fn check(&self, hold: &Arc<Hold>, template: Option<&str>) -> Result<(), Error> {
-        let Some(template) = template else { return Ok(()) };
+        self.rival_of(hold, template).map_or(Ok(()), |fenced| Err(refusal(hold, fenced)))
+    }
+
+    /// Does the same for a `transactional` reader or permit holder that could not check its fence rows. Without a
+    /// known rival such a call runs, because a reader on a replica is a correct program.
+    pub(crate) fn check_reader(&self, hold: &Arc<Hold>, template: Option<&str>) -> Result<(), Error> {
+        self.rival_of(hold, template).map_or(Ok(()), |fenced| Err(reader_refusal(hold, fenced)))
+    }
+
+    /// Returns the name of a function whose open transaction may own a path of `hold`.
+    fn rival_of(&self, hold: &Arc<Hold>, template: Option<&str>) -> Option<&'static str> {
+        let template = template?;
         let mut functions = std::iter::successors(self.first.get(), |function| function.next.get());
-        match functions.find(|function| share_a_template(function.template, template)) {
-            Some(fenced) if has_own_grant(hold) => Err(refusal(hold, fenced.name)),
-            _ => Ok(()),
-        }
+        let fenced = functions.find(|function| share_a_template(function.template, template))?;
+        has_own_grant(hold).then_some(fenced.name)
     }
 }
 
@@ -61,10 +71,21 @@ fn refusal(hold: &Hold, fenced: &str) -> Error {
         ("overwrite that transaction's update", "`until_commit = tx` or `transactional`")
     };
     Error::config(format!(
-        "`{plain}` cannot lock \"{path}\", because `{fenced}` locks the same template with `until_commit`. A plain \
-         lock does not wait for that function's transaction, so `{plain}` could {harm}; give it {cure}, or \
-         `until_commit = false` if it does not use that data itself",
+        "`{plain}` cannot lock \"{path}\", because `{fenced}` locks the same template in a transaction that the \
+         application commits. A plain lock does not wait for that transaction, so `{plain}` could {harm}; give it \
+         {cure}, or `until_commit = false` if it does not use that data itself",
         plain = hold.function(),
+        path = hold.path(),
+    ))
+}
+
+fn reader_refusal(hold: &Hold, fenced: &str) -> Error {
+    Error::config(format!(
+        "`{reader}` cannot lock \"{path}\", because `{fenced}` locks the same template in a transaction that the \
+         application commits, and `{reader}` cannot wait for that transaction; give `{reader}` a writable connection \
+         with SELECT and INSERT on `zklock_fence`, or let a `transactional` function begin the transaction of \
+         `{fenced}`",
+        reader = hold.function(),
         path = hold.path(),
     ))
 }

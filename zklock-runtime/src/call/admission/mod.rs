@@ -133,6 +133,10 @@ impl Admission {
         self.request.is_try()
     }
 
+    pub(crate) fn template(&self) -> Option<&'static str> {
+        self.request.written.template
+    }
+
     /// Repeats the attempts of `route` until one is admitted, and returns the grant of that attempt.
     pub(crate) async fn run(self, first: FirstGrant, route: &mut dyn Attempts) -> Result<Arc<Hold>, Error> {
         let mut steps = Steps::new(self, first, route);

@@ -69,6 +69,7 @@ pub(super) async fn join<'a, DB: Database>(
         start.read_rows(own_transaction);
     }
 
+    let template = call.admission.as_ref().and_then(|admission| admission.template());
     let first = FirstGrant::Granted(call.guard.hold().clone());
     if let Some(admission) = call.take_admission::<DB>()
         && may_be_blocked
@@ -86,6 +87,10 @@ pub(super) async fn join<'a, DB: Database>(
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
     if let Some(own_transaction) = own_transaction.filter(|_| !spec.unfenced && !DB::ONE_WRITER) {
         call.guard.hold().parts().iter().for_each(|part| own_transaction.inner_locks.note_advanced(part));
+    }
+
+    if is_manual && !spec.unfenced {
+        call.guard.locks().mixed_use().on_fence_only(call.guard.hold(), template);
     }
 
     if let Some(pool) = &pool {

@@ -1,6 +1,9 @@
 //! Takes a connection, and begins a call's own transaction on it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use sqlx::{Pool, pool::PoolConnection};
 use tokio::{sync::OwnedSemaphorePermit, time::sleep};
@@ -42,6 +45,7 @@ pub(super) async fn begin_own<'a, DB: Database>(
     let locks = call.guard.locks().clone();
     let first = FirstGrant::Granted(call.guard.hold().clone());
     let admission = call.take_admission::<DB>().ok_or(Impossible::NoAdmission)?;
+    let template = admission.template();
     let mut attempts =
         OwnAttempts { call, spec, pool, once, is_try: admission.is_try(), kept: None, tx: None };
     admission.run(first, &mut attempts).await?;
@@ -57,6 +61,13 @@ pub(super) async fn begin_own<'a, DB: Database>(
     if let Some(leftover) = tx.claim().and_then(|claim| claim.leftover_error()) {
         tx.rollback().await;
         return Err(leftover);
+    }
+
+    if tx.running().is_some_and(|running| running.has_hidden_writers.load(Ordering::Relaxed))
+        && let Err(refusal) = locks.mixed_use().check_reader(call.guard.hold(), template)
+    {
+        tx.rollback().await;
+        return Err(refusal);
     }
 
     if let (Some(running), Some(connection)) = (tx.running().cloned(), tx.connection_id()) {

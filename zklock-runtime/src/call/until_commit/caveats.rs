@@ -1,24 +1,18 @@
-//! Warns about the promises that `until_commit` cannot keep on MySQL and SQLite.
+//! Warns that the `timeout` of `until_commit` cannot end a transaction on MySQL and SQLite.
 
 use crate::{
     call::granted::Call,
     error::Error,
-    kind::Kind,
     transaction::{Backend, DynTransaction, connection_id, pool::caveats::Caveat},
 };
 
-/// Logs the warnings for a `call` that has given its locks to `tx`. `has_timeout` says that the user has
+/// Logs the warning for a `call` that has given its locks to `tx`. `has_timeout` says that the user has
 /// written a `timeout` other than "none".
 ///
 /// Fails if the recovery from a failed read of the server's limit is still running `RESTORE_TIMEOUT` after the lock
 /// has ended.
 #[cfg_attr(not(feature = "mysql"), expect(clippy::unused_async, reason = "only MySQL has a limit to read"))]
-pub(super) async fn warn(
-    call: &Call,
-    tx: &mut dyn DynTransaction,
-    has_timeout: bool,
-    template: Option<&'static str>,
-) -> Result<(), Error> {
+pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: bool) -> Result<(), Error> {
     let caveats = call.guard.locks().databases().caveats();
     let path = call.guard.path();
     let connection = match tx.connection() {
@@ -32,11 +26,6 @@ pub(super) async fn warn(
     // An enclosing call that has begun the transaction keeps the lock, and enforces its own `timeout`.
     if call.frame.with_transaction_on(connection, |_, _| ()).is_some() {
         return Ok(());
-    }
-
-    call.guard.locks().mixed_use().on_fence_only(call.guard.hold(), template);
-    if call.guard.hold().kind() == Kind::Write {
-        caveats.warn(Caveat::ReadersAdmitted, path);
     }
 
     if !has_timeout || !caveats.is_open(Caveat::TimeoutCannotFree) {

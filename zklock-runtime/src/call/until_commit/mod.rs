@@ -85,8 +85,6 @@ pub(crate) fn lock(
 
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
         let has_timeout = !request.written.timeout_is_default && request.options.timeout.is_some();
-        #[cfg(any(feature = "mysql", feature = "sqlite"))]
-        let template = request.written.template;
         let call = match UntilCommitRoute::choose(tx) {
             #[cfg(feature = "postgres")]
             UntilCommitRoute::TakeOver => postgres::lock(request, tx, purpose).await,
@@ -109,7 +107,7 @@ pub(crate) fn lock(
         }
         call.frame.mark_as_transactional();
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
-        if let Err(error) = caveats::warn(&call, tx, has_timeout, template).await {
+        if let Err(error) = caveats::warn(&call, tx, has_timeout).await {
             return Err(crate::call::granted::end(call, error).await);
         }
         Ok(call)

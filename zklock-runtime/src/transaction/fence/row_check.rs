@@ -1,10 +1,7 @@
 //! Lets a waiting call check its fence rows on a pooled connection, before the call has begun its own
 //! transaction.
 
-use std::{
-    sync::{Arc, Once},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use sqlx::Pool;
 use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
@@ -13,7 +10,6 @@ use uuid::Uuid;
 use crate::{
     boxed::BoxFuture,
     hold::Hold,
-    observe::log,
     transaction::{
         driver::{Database, row_locks::Writers},
         fence_row::Row,
@@ -66,7 +62,7 @@ pub(crate) async fn wait_until_free<DB: Database>(
     let reply = on_connection(pool, move |connection| {
         Box::pin(async move { check::<DB>(connection, &rows, is_shared, limit).await })
     });
-    reply.await.map_or(RowStatus::Unknown, RowStatus::from_reply)
+    reply.await.map_or(RowStatus::Unknown, |writers| RowStatus::from_reply(writers != Writers::Open))
 }
 
 /// Returns the fence rows for which a call under `hold` waits. A reader inside a writer does not wait, because
@@ -84,37 +80,21 @@ pub(crate) async fn check<DB: Database>(
     rows: &[Row],
     is_shared: bool,
     limit: Duration,
-) -> sqlx::Result<bool> {
+) -> sqlx::Result<Writers> {
     let rows = Vec::from_iter(rows);
     let checked = if is_shared {
-        DB::await_writers(connection, &rows, limit).await.map(|writers| {
-            if writers == Writers::Hidden {
-                warn_of_hidden_writers(&rows);
-            }
-            writers != Writers::Open
-        })
+        DB::await_writers(connection, &rows, limit).await
     } else {
-        DB::are_free(connection, &rows, limit).await
+        DB::are_free(connection, &rows, limit).await.map(Writers::from_reply)
     };
 
-    let are_free = match checked {
+    let writers = match checked {
         // The next attempt of a fenced call creates a missing table, or reports the error.
-        Err(sqlx::Error::Database(_)) if !is_shared => true,
-        are_free => are_free?,
+        Err(sqlx::Error::Database(_)) if !is_shared => Writers::Ended,
+        writers => writers?,
     };
 
-    end_implicit_transaction::<DB>(connection).await.map(|()| are_free)
-}
-
-/// Warns about the setup of an outermost reader, once for the whole process.
-fn warn_of_hidden_writers(rows: &[&Row]) {
-    static WARNING: Once = Once::new();
-
-    WARNING.call_once(|| {
-        log!(warn: path = rows[0].key, "a reader or permit holder cannot wait for the open transaction of a \
-            writer, because its connection is read-only or lacks the privileges on `zklock_fence`. If a writer \
-            of this path uses `until_commit = tx` or joins your own transaction, give the reader that access");
-    });
+    end_implicit_transaction::<DB>(connection).await.map(|()| writers)
 }
 
 /// Runs [`last_writer`] on a connection of `pool`. `may_connect` allows a connection outside a full pool.

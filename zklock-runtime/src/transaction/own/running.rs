@@ -3,7 +3,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -50,6 +50,8 @@ pub(crate) struct Running<DB: Database> {
     /// This field is set before the body runs.
     pub(crate) rows_with_stored_ids: OnceLock<Vec<Row>>,
     pub(crate) inner_locks: InnerLocks,
+    /// Whether the call has a shared lock, and its connection was not allowed to wait at the fence rows.
+    pub(crate) has_hidden_writers: AtomicBool,
     /// Whether the transaction has acquired its lock itself.
     has_transaction_lock: bool,
     patience: Mutex<Patience>,
@@ -113,6 +115,7 @@ impl<DB: Database> Running<DB> {
             others: rows.collect(),
             rows_with_stored_ids: OnceLock::new(),
             inner_locks: InnerLocks::default(),
+            has_hidden_writers: AtomicBool::new(false),
             has_transaction_lock,
             patience: Mutex::new(Patience::new(Duration::ZERO)),
             end: Mutex::default(),

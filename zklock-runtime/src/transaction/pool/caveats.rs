@@ -15,7 +15,6 @@ pub(crate) enum Caveat {
     TimeoutCannotFree,
     TooManyPaths,
     HiddenLockTables,
-    ReadersAdmitted,
     #[cfg(feature = "postgres")]
     Unencrypted,
 }
@@ -46,11 +45,6 @@ impl Caveat {
                 "the transaction's `search_path` or role hides the lock tables of its database, so \
                  `until_commit` does not exclude plain guards until the commit; put the schema of the lock \
                  tables on the `search_path`, and grant the role access to them"
-            }
-            Self::ReadersAdmitted => {
-                "this write lock admits readers before the commit, unless they are `transactional` on the same \
-                 database and have access to `zklock_fence`; make the writer `transactional`, or store the locks \
-                 in the transaction's PostgreSQL database"
             }
             #[cfg(feature = "postgres")]
             Self::Unencrypted => crate::store::sql::tls::UNENCRYPTED,

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Begin, errors::NotBegun};
 use crate::transaction::{
-    driver::Database,
+    driver::{Database, row_locks::Writers},
     fence::{row_check, row_wait::RowWait},
     own::{
         running::Running,
@@ -32,10 +32,14 @@ impl<DB: Database> Begin<DB> {
             && self.hold.kind().is_shared()
         {
             let rows = row_check::rows(&self.hold, &self.state);
-            let are_free = row_check::check::<DB>(connection, &rows, true, wait.limit).await;
-            if !are_free.map_err(|error| self.to_error(error))? {
-                transaction.enter(Phase::Idle);
-                return Err(NotBegun::Blocked);
+            let writers = row_check::check::<DB>(connection, &rows, true, wait.limit).await;
+            match writers.map_err(|error| self.to_error(error))? {
+                Writers::Ended => {}
+                Writers::Hidden => running.has_hidden_writers.store(true, Ordering::Relaxed),
+                Writers::Open => {
+                    transaction.enter(Phase::Idle);
+                    return Err(NotBegun::Blocked);
+                }
             }
         }
         Ok(())

@@ -191,7 +191,7 @@ forms!(postgres, PgConnection, PgPool);
 forms!(mysql, MySqlConnection, MySqlPool);
 
 #[zk_lock(
-    path = "/accounts/{call.plan.account}",
+    path = "/accounts/{call.plan.account}", until_commit = false,
     wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
 )]
 async fn plain(call: &Call, #[guard] guard: &Guard) -> Reply {

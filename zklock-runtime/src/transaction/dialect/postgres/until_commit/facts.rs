@@ -2,7 +2,7 @@
 //! without a further round trip.
 
 use super::{Context, function::Arguments};
-use crate::{kind::Kind, transaction::pool::caveats::Caveat};
+use crate::transaction::pool::caveats::Caveat;
 
 /// What the transaction was like before the call. All fields are false if the call did not query
 /// them, because they could not lead to a warning.
@@ -46,12 +46,11 @@ impl Facts {
     /// Logs the warnings for a call that has got its locks. `is_local` says whether its transaction has
     /// found the lock tables.
     pub(super) fn warn(self, arguments: &Arguments<'_>, is_local: bool, context: &Context) {
-        let Arguments { has_room, session, options, timeout_is_default, .. } = arguments;
+        let Arguments { has_room, session, timeout_is_default, .. } = arguments;
         for (caveat, applies) in [
             (Caveat::DefaultTimeout, *timeout_is_default && self.is_first_lock),
             (Caveat::TooManyPaths, is_local && !has_room),
             (Caveat::HiddenLockTables, !is_local && session.is_some() && self.is_store_database),
-            (Caveat::ReadersAdmitted, !is_local && options.kind == Kind::Write),
             (Caveat::Unencrypted, self.offers_tls),
         ] {
             if applies {
