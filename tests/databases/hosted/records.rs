@@ -8,7 +8,7 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool, SqliteConnection, SqlitePool},
     zk_lock,
 };
-use zklock_fixtures::{PATIENCE, alone, log};
+use zklock_fixtures::{PATIENCE, log};
 use zklock_testkit::{Postgres, wait_until};
 
 use super::{connect, database, error_of, in_memory, touch};
@@ -127,16 +127,34 @@ async fn redeem_key(locks: &Locks, key: &str, tx: &mut PgConnection) -> Result<(
 }
 
 #[tokio::test]
-async fn until_commit_reports_a_dropped_table_of_records() -> Result<()> {
-    log::start();
+async fn g14_until_commit_does_not_replace_a_dropped_table_of_records() -> Result<()> {
     let (pool, locks) = shop().await?;
-    let warnings = || log::lines_with(&["`zklock_once` is missing", "/keyed"]).len();
     redeem_key(&locks, "a", &mut *pool.begin().await?).await?;
-    assert_eq!(warnings(), 0);
     sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
+    assert_vanished(&error_of(redeem_key(&locks, "a", &mut *pool.begin().await?).await));
+
+    sqlx::raw_sql(zklock::once_table_sql::<sqlx::Postgres>()).execute(&pool).await?;
     redeem_key(&locks, "a", &mut *pool.begin().await?).await?;
-    assert_eq!(warnings(), 1);
     Ok(())
+}
+
+#[tokio::test]
+async fn until_commit_creates_a_table_of_records_again_after_its_creation_was_rolled_back() -> Result<()> {
+    let (pool, _) = shop().await?;
+    sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
+    let locks = connect(&pool).await?;
+
+    let mut tx = pool.begin().await?;
+    sqlx::raw_sql(zklock::once_table_sql::<sqlx::Postgres>()).execute(&mut *tx).await?;
+    redeem_key(&locks, "a", &mut tx).await?;
+    tx.rollback().await?;
+    redeem_key(&locks, "a", &mut *pool.begin().await?).await?;
+    Ok(())
+}
+
+#[track_caller]
+fn assert_vanished(error: &Error) {
+    assert!(matches!(error, Error::Config { .. }) && error.to_string().contains("has vanished"), "{error}");
 }
 
 #[tokio::test]
@@ -222,18 +240,15 @@ async fn g02_a_policy_that_hides_fence_rows_from_updates_is_noticed() -> Result<
 }
 
 #[tokio::test]
-async fn a_dropped_table_of_records_is_reported() -> Result<()> {
-    // The warning names only the table, which other tests drop too.
-    if !alone() {
-        return Ok(());
-    }
-    log::start();
+async fn g14_a_dropped_table_of_records_is_not_replaced() -> Result<()> {
     let (pool, locks) = shop().await?;
-    let warnings = || log::lines_with(&["has vanished", "public.zklock_once"]).len();
-    assert_eq!(warnings(), 0);
     sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
+    for _ in 0..2 {
+        assert_vanished(&error_of(redeem(&locks, 0, "SELECT").await));
+    }
+
+    sqlx::raw_sql(zklock::once_table_sql::<sqlx::Postgres>()).execute(&pool).await?;
     redeem(&locks, 0, "SELECT").await?;
-    assert_eq!(warnings(), 1);
     Ok(())
 }
 

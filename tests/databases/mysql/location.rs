@@ -80,3 +80,24 @@ async fn a_hook_that_switches_to_another_database_is_logged() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test]
+async fn g14_a_dropped_table_of_records_is_refused_but_a_new_tenant_gets_one() -> Result<()> {
+    #[zklock::zk_lock(path = "/payments", once(name = "pay"), locks = locks, transactional(unfenced))]
+    async fn pay(locks: &Locks, #[tx] _tx: &mut zklock::sqlx::MySqlConnection) -> Result<()> {
+        Ok(())
+    }
+
+    let (home, tenant) = (database().await?, database().await?);
+    let pool = pool_with(&home, "DO 0").await?;
+    let locks = zklock_fixtures::with_long_limits("memory:").pool(pool.clone()).await?;
+    pay(&locks).await?;
+
+    sql(&home, "DROP TABLE zklock_once").await?;
+    let error = pay(&locks).await.unwrap_err();
+    assert!(error.to_string().contains("has vanished"), "{error}");
+
+    let switch = format!("USE {}", tenant.rsplit('/').next().context("no database")?);
+    zklock::sqlx::raw_sql(zklock::sqlx::AssertSqlSafe(switch)).execute(&pool).await?;
+    pay(&locks).await
+}

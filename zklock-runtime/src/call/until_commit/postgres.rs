@@ -158,7 +158,7 @@ impl Locking<'_> {
         let until = self.until.max(self.asked + SETUP_TIME);
         let survey = Survey::read(self.tx, needs_once).await.map_err(|error| self.failed(error))?;
         if needs_once {
-            locks.databases().until_commit().watch_once_table(&survey, paths.first());
+            locks.databases().until_commit().check_once_table(&survey, paths.first())?;
         }
 
         if survey.is_installed {

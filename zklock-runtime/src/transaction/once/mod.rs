@@ -19,7 +19,7 @@ mod result;
 mod round_trip;
 mod stray_table;
 mod sweep;
-mod vanished;
+pub(super) mod vanished;
 
 pub use self::result::Replay;
 pub(crate) use self::{

@@ -24,7 +24,10 @@ use crate::{
             unused,
         },
         fence_row::Row,
-        once::Claim,
+        once::{
+            Claim,
+            vanished::{is_in_usual_database, vanished_table},
+        },
         own::{
             running::Running,
             transaction::{OwnTransaction, Phase},
@@ -98,7 +101,10 @@ impl<DB: Database> Begin<DB> {
                 }
                 Remedy::CreateOnceTable => {
                     if had_once_table {
-                        self.state.report_vanished(records);
+                        let is_same = is_in_usual_database(transaction.connection()?, &self.pool).await;
+                        if is_same.map_err(|error| self.to_error(error))? {
+                            return Err(vanished_table(self.hold.path()).into());
+                        }
                     }
                     self.create_once_table(transaction, records).await?;
                 }

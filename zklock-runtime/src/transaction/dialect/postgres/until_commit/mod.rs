@@ -16,9 +16,13 @@ pub(crate) mod outside;
 pub(crate) mod owner;
 pub(crate) mod watch;
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, AtomicU32, Ordering},
+use std::{
+    collections::HashSet,
+    hash::BuildHasher,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU32, Ordering},
+    },
 };
 
 use serde::{Deserialize, de::DeserializeOwned};
@@ -29,9 +33,11 @@ use crate::{
     observe::log,
     path::LockPath,
     store::sql::tls::lacks_tls,
+    sync::Mutex,
     transaction::{
         fence_row,
         joined::sql_transaction::{DynTransaction, SqlError, no_transaction, unsupported_database},
+        once::vanished::vanished_table,
         pool::caveats::{Caveat, Caveats},
     },
 };
@@ -53,8 +59,8 @@ pub(crate) struct Context {
     /// it too, for example because each tenant has its own schema.
     has_missed_function: AtomicBool,
     is_used: AtomicBool,
-    /// Whether the last call with `once` has found `zklock_once`.
-    had_once_table: AtomicBool,
+    /// The hashes of the logins and search paths with which calls have found a committed `zklock_once`.
+    once_locations: Mutex<HashSet<u64>>,
     has_warned_of_silent_store: AtomicBool,
 }
 
@@ -86,13 +92,18 @@ impl Context {
         self.is_used.load(Ordering::Relaxed)
     }
 
-    /// Logs a warning if a call with `once` on `path` lacks the table that the previous such call has found.
-    pub(crate) fn watch_once_table(&self, survey: &Survey, path: &LockPath) {
-        if self.had_once_table.swap(survey.has_once_table, Ordering::Relaxed) && !survey.has_once_table {
-            log!(warn: path = %path, "the table `zklock_once` is missing, although an earlier call found it. \
-                Unless this call uses a new database or schema, repeats of earlier requests will run again; \
-                restore the table's rows from a backup");
+    /// Fails if a call with `once` on `path` lacks the table that an earlier call has found in the same place.
+    pub(crate) fn check_once_table(&self, survey: &Survey, path: &LockPath) -> Result<(), Error> {
+        let mut locations = self.once_locations.lock();
+        let location = locations.hasher().hash_one((&survey.login, &survey.search_path));
+        if !survey.has_once_table && locations.contains(&location) {
+            return Err(vanished_table(path));
         }
+
+        if survey.is_once_table_committed {
+            locations.insert(location);
+        }
+        Ok(())
     }
 
     /// Warns once that zklock's connection to the lock store gets no replies, although the same
@@ -125,6 +136,8 @@ pub(crate) struct Survey {
     pub(crate) is_installed: bool,
     has_fence_table: bool,
     has_once_table: bool,
+    /// Whether `zklock_once` is older than the transaction's first write, so that no rollback can remove it.
+    is_once_table_committed: bool,
     pub(crate) held: held::HeldPaths,
     /// Of the paths that the transaction has locked, the one that sorts last.
     pub(crate) highest: String,

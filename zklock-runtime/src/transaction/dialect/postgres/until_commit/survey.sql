@@ -3,6 +3,9 @@ SELECT json_build_object(
         AND (NOT $1::text::boolean OR to_regclass('zklock_once') IS NOT NULL),
     'has_fence_table', to_regclass('zklock_fence') IS NOT NULL,
     'has_once_table', to_regclass('zklock_once') IS NOT NULL,
+    'is_once_table_committed', CASE WHEN $1::text::boolean THEN EXISTS (
+        SELECT FROM pg_class WHERE oid = to_regclass('zklock_once') AND age(xmin) > 0
+    ) ELSE false END,
     'held', concat(current_setting('zklock.held', true)),
     'highest', concat(current_setting('zklock.highest', true)),
     'seconds_left', least(
