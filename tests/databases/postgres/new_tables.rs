@@ -132,6 +132,33 @@ async fn g14_a_tenants_request_creates_no_second_table_in_any_spelling() -> Outc
 }
 
 #[tokio::test]
+async fn g14_a_pool_that_has_kept_one_tenants_table_refuses_the_keys_of_another() -> Outcome {
+    let (server, url) = database().await?;
+    let tables =
+        [zklock::fence_table_sql::<sqlx::Postgres>(), zklock::once_table_sql::<sqlx::Postgres>()].join("; ");
+    for tenant in ["acme", "bolt"] {
+        server.sql(&url, &format!("CREATE SCHEMA {tenant}; SET search_path = {tenant}; {tables}")).await?;
+    }
+    let instance =
+        async |default| Outcome::Ok(with_long_limits("memory:").pool(pool_with_hooks(&url, default)?).await?);
+    let first = TENANT.scope("acme", pay(&instance("public").await?, 1)).await?;
+
+    let locks = instance("public").await?;
+    TENANT.scope("bolt", pay(&locks, 2)).await?;
+    for _ in 0..2 {
+        let error = TENANT.scope("acme", pay(&locks, 1)).await.unwrap_err();
+        assert!(matches!(error.downcast_ref(), Some(Error::Config { .. })), "{error}");
+        assert!(error.to_string().contains("bolt.zklock_once"), "{error}");
+    }
+
+    // This pool uses the table that its hook selects outside a request.
+    let locks = instance("acme").await?;
+    pay(&locks, 3).await?;
+    assert_eq!(TENANT.scope("bolt", pay(&locks, 1)).await?, first);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_hook_that_fixes_the_schema_allows_a_second_set() -> Outcome {
     let (server, url) = database().await?;
     server.sql(&url, "CREATE SCHEMA shop; CREATE SCHEMA \"My $zklock$ app\"").await?;

@@ -10,7 +10,7 @@ use futures_util::{FutureExt as _, future::join_all};
 use sqlx::{Connection as _, PgConnection, PgPool, Postgres as Pg};
 use tokio::time::sleep;
 use zklock::Locks;
-use zklock_fixtures::{Outcome, log, soon, until};
+use zklock_fixtures::{Outcome, soon, until};
 use zklock_testkit::{Direction, Postgres, Proxy, Shutdown};
 
 use self::recipe::{Tenant, bill, connect, deposit_in_row, deposit_in_schema, sign_up};
@@ -56,7 +56,6 @@ async fn deposit_on_both(instances: &[(PgPool, Locks); 2], tenant: u32, key: &st
 
 #[tokio::test]
 async fn schemas_keep_exact_sums_through_repeats_restarts_a_new_tenant_and_a_dropped_one() -> Outcome {
-    log::start();
     let server = Postgres::start().await?;
     let url = migrated(&server).await?;
     let mut instances = two_instances(&url).await;
@@ -100,9 +99,6 @@ async fn schemas_keep_exact_sums_through_repeats_restarts_a_new_tenant_and_a_dro
 
     let balances = "SELECT a.cents, b.cents FROM tenant_8.accounts a, tenant_9.accounts b";
     assert_eq!(server.sql(&url, balances).await?, "24|9");
-    for tenant in 7..=9 {
-        assert_eq!(log::count(&["can run twice", &format!("/tenants/{tenant}/")]), 0);
-    }
     Ok(())
 }
 

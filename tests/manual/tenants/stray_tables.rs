@@ -1,11 +1,11 @@
-//! Setups in which instances can keep different `zklock_once` tables, with their warning and their repair.
+//! Setups in which instances can keep different `zklock_once` tables, with their refusal and their repair.
 
 use sqlx::{
     AssertSqlSafe, PgConnection, PgPool,
     postgres::{PgConnectOptions, PgPoolOptions},
 };
 use zklock::{Locks, zk_lock};
-use zklock_fixtures::{Outcome, PATIENCE, log};
+use zklock_fixtures::{Outcome, PATIENCE};
 use zklock_testkit::Postgres;
 
 use super::{migrated, transaction_tables};
@@ -62,13 +62,14 @@ async fn add_tenant(url: &str, tenant: &str, more: &str) -> Outcome {
     Ok(())
 }
 
-fn warnings(tenant: &str) -> Vec<String> {
-    log::lines_with(&["a `once` key can run twice", &format!("/{tenant}/")])
+#[track_caller]
+fn assert_refused(result: &Outcome<i64>, kept_table: &str) {
+    let error = format!("{result:?}");
+    assert!(error.contains(kept_table) && error.contains("the key could run twice"), "{error}");
 }
 
 #[tokio::test]
-async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged() -> Outcome {
-    log::start();
+async fn a_table_for_each_tenant_behind_one_pool_is_refused_and_can_be_merged() -> Outcome {
     let server = Postgres::shared().await?;
     let url = migrated(server).await?;
     for tenant in ["tenant_a", "tenant_b"] {
@@ -78,11 +79,14 @@ async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged()
     let [one, other] = [instance_with_hooks(&url).await?, instance_with_hooks(&url).await?];
     assert_eq!(pay_with_path(&one, "tenant_a", ", public", "twice").await?, 1);
     assert_eq!(pay_with_path(&other, "tenant_b", ", public", "once").await?, 1);
-    assert_eq!(pay_with_path(&other, "tenant_a", ", public", "twice").await?, 2);
-    assert_eq!(pay_with_path(&other, "tenant_a", ", public", "once").await?, 3);
-    let [warning] = &warnings("tenant_a")[..] else { panic!("{:?}", warnings("tenant_a")) };
-    assert!(warning.contains("tenant_b.zklock_once") && warning.contains("`public`"), "{warning}");
-    tokio::join!(one.close(), other.close());
+    assert_refused(&pay_with_path(&other, "tenant_a", ", public", "twice").await, "tenant_b.zklock_once");
+
+    // This instance makes its first call outside a request, and so keeps the table in `public`.
+    let third = instance_with_hooks(&url).await?;
+    third.mutex("/start").transaction(async |_: &mut PgConnection| Outcome::Ok(())).await?;
+    assert_eq!(pay_with_path(&third, "tenant_a", ", public", "twice").await?, 2);
+    assert_eq!(pay_with_path(&third, "tenant_a", ", public", "once").await?, 3);
+    tokio::join!(one.close(), other.close(), third.close());
 
     // The second run stands for a repeat after an interruption.
     merge_tenants(server, &url).await?;
@@ -94,7 +98,6 @@ async fn a_table_for_each_tenant_behind_one_pool_is_reported_and_can_be_merged()
     assert_eq!(pay_with_path(&other, "tenant_a", ", public", "once").await?, 3);
     assert_eq!(pay_with_path(&one, "tenant_a", ", public", "new").await?, 4);
     assert_eq!(pay_with_path(&other, "tenant_a", ", public", "new").await?, 4);
-    assert_eq!(warnings("tenant_a").len(), 1);
     Ok(())
 }
 
@@ -166,7 +169,6 @@ async fn a_tenant_with_all_tables_of_its_own_keeps_its_converted_keys_and_its_jo
 
 #[tokio::test]
 async fn a_hook_that_keeps_public_on_the_path_is_safe_even_if_the_first_tenant_is_dropped() -> Outcome {
-    log::start();
     let server = Postgres::shared().await?;
     let url = migrated(server).await?;
     add_tenant(&url, "leaving", "").await?;
@@ -182,13 +184,11 @@ async fn a_hook_that_keeps_public_on_the_path_is_safe_even_if_the_first_tenant_i
 
     // This path lacks the pool's table, but the login's path leads to it. The body still gets its own path.
     assert_eq!(pay_with_path(&one, "staying", "", "b").await?, 2);
-    assert_eq!([warnings("leaving").len(), warnings("staying").len()], [0, 0]);
     Ok(())
 }
 
 #[tokio::test]
 async fn a_restart_cures_a_pool_whose_tables_were_dropped_with_a_tenant() -> Outcome {
-    log::start();
     let server = Postgres::shared().await?;
     let url = server.create_database("dropped").await?;
     add_tenant(&url, "first", "").await?;
@@ -197,7 +197,6 @@ async fn a_restart_cures_a_pool_whose_tables_were_dropped_with_a_tenant() -> Out
     let locks = instance_with_hooks(&url).await?;
     pay_with_path(&locks, "first", "", "a").await?;
     pay_with_path(&locks, "second", "", "a").await?;
-    assert_eq!(warnings("second").len(), 1);
 
     server.sql(&url, "DROP SCHEMA first CASCADE").await?;
     let error = pay_with_path(&locks, "second", "", "b").await.unwrap_err();
@@ -228,15 +227,13 @@ async fn pay_joined(
 }
 
 #[tokio::test]
-async fn a_joined_call_reports_a_new_table_in_front_of_that_of_its_pool() -> Outcome {
-    log::start();
+async fn a_joined_call_refuses_a_new_table_in_front_of_that_of_its_pool() -> Outcome {
     let url = migrated(Postgres::shared().await?).await?;
     let pool = PgPool::connect(&format!("{url}?options=-c%20search_path=late,public")).await?;
     let locks = Locks::builder("memory:").pool(pool).default_timeout(PATIENCE).await?;
 
     let sign_up =
         format!("CREATE SCHEMA late; CREATE TABLE payments (id bigserial); {}", transaction_tables());
-    assert_eq!(order(&locks, "late", &sign_up).await?, 1);
-    assert_eq!(warnings("late").len(), 1);
+    assert_refused(&order(&locks, "late", &sign_up).await, "public.zklock_once");
     Ok(())
 }

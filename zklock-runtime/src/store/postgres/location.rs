@@ -118,8 +118,7 @@ impl Inventory {
         if self.schema.is_some() || self.is_fixed() {
             return None;
         }
-        let reason =
-            refusal("zklock_server", "locks", self.first_schema.as_ref()?, self.other_schemas.as_ref()?);
+        let reason = refusal("zklock_server", self.first_schema.as_ref()?, self.other_schemas.as_ref()?);
         Some(Error::config(reason))
     }
 }

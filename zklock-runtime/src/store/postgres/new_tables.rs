@@ -57,16 +57,21 @@ pub(crate) fn check_single(table: &str) -> String {
     )
 }
 
-/// Explains why `table` is not created in `schema` while `other_schemas` have one. `kind` is the argument of
-/// `zklock schema --tables` that prints the table.
-pub(crate) fn refusal(table: &str, kind: &str, schema: &str, other_schemas: &str) -> String {
+/// Explains why `table` is not created in `schema` while `other_schemas` have one.
+pub(crate) fn refusal(table: &str, schema: &str, other_schemas: &str) -> String {
+    // A service that lacks one table would be refused at the later ones too.
+    let tables = match table {
+        "zklock_once" => "once",
+        "zklock_fence" => "fence,once",
+        _ => "locks,fence,once",
+    };
     format!(
         "the `search_path` does not lead to the table `{table}` in schema {other_schemas}, and a second one in \
          schema {schema} would share neither locks nor `once` keys with it. If the same data is written, as by \
          another role or for several tenants, keep zklock's tables in one schema, put that schema on every \
          `search_path`, and grant every role access to the schema and the tables. If this is a separate service, \
          fix its `search_path` to one schema with `?options=-c%20search_path=SCHEMA` in its URL, or run the SQL of \
-         `zklock schema postgres --tables {kind}` in schema {schema}"
+         `zklock schema postgres --tables {tables}` in schema {schema}"
     )
 }
 

@@ -8,7 +8,7 @@
 //! `record` claims the key that `once_key` has built, and `in_flight` detects a nested call with
 //! the same key. `digest` hashes the values of `same`, `result` and `round_trip` serialize the
 //! result, and `sweep` deletes expired records. `look_up` reads the record of a call that did not
-//! get its lock. `vanished` reports a dropped table, and `stray_table` a table that other processes
+//! get its lock. `vanished` refuses a dropped table, and `stray_table` a table that other processes
 //! may not use.
 
 mod digest;
@@ -17,7 +17,7 @@ pub(super) mod look_up;
 mod record;
 mod result;
 mod round_trip;
-mod stray_table;
+pub(super) mod stray_table;
 mod sweep;
 pub(super) mod vanished;
 

@@ -108,8 +108,7 @@ pub(crate) enum NotReady {
     /// The table is missing. Either automatic creation is off (`None`), or the database refused it
     /// with this error.
     NoTable(Table, Option<sqlx::Error>),
-    /// The table is missing, and another schema has one of that name. The text explains the cures.
-    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL has schemas"))]
+    /// Another schema has a table of the same name. The text explains the cures.
     SecondTable(String),
     Failed(sqlx::Error),
 }

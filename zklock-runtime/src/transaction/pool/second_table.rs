@@ -16,7 +16,13 @@ use crate::{
         new_tables::{BLOCK_QUOTE, check_single, is_fixed_to, refusal},
         statements::Quoted,
     },
-    transaction::driver::statements::{Statement::Read, Statements},
+    transaction::driver::{
+        Driver,
+        statements::{
+            Statement::{self, Read},
+            Statements,
+        },
+    },
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,25 +47,52 @@ impl PoolState {
             return Ok(Ok(definition));
         }
 
-        let others = format!(
-            "SELECT string_agg(schema, ', ') AS value FROM (SELECT relnamespace::regnamespace::text AS schema \
-             FROM pg_class WHERE relname = '{name}' AND relpersistence <> 't' ORDER BY 1 LIMIT 10) found \
-             WHERE schema <> {} HAVING count(*) > 0",
-            Quoted(schema)
-        );
-        let Some(others) = connection.run(Read(others)).await? else {
+        let Some(others) = connection.run(other_schemas(name, schema)).await? else {
             return Ok(Ok(format!("{definition}; {}", check_single(name))));
         };
 
         let pool_path = match &self.template {
-            Some(template) => template.search_path().await.map_err(S::wrap)?,
+            Some(template) => template.read("SHOW search_path").await.map_err(S::wrap)?,
             None => None,
         };
         if pool_path.is_some_and(|path| is_fixed_to(&path, schema)) {
             return Ok(Ok(definition));
         }
-        Ok(Err(refusal(name, name.trim_start_matches("zklock_"), schema, &others)))
+        Ok(Err(refusal(name, schema, &others)))
     }
+
+    /// Returns the other schemas that have a `zklock_once`, unless a new connection of the pool finds the qualified
+    /// `table`.
+    pub(crate) async fn rivals_of<DB: Driver>(
+        &self,
+        connection: &mut DB::Connection,
+        table: &str,
+    ) -> sqlx::Result<Option<String>> {
+        const SEARCH_PATH: &str = "SELECT current_setting('search_path') AS value";
+        const SCHEMA_AND_PATH: &str = "SELECT concat((SELECT relnamespace::regnamespace FROM pg_class \
+            WHERE oid = to_regclass('zklock_once')), ' ', current_setting('search_path'))";
+
+        let Some((schema, name)) = table.rsplit_once('.') else { return Ok(None) };
+        let others = DB::run_statement(connection, other_schemas(name, schema)).await?;
+        let (Some(_), Some(template)) = (&others, &self.template) else { return Ok(others) };
+
+        let found = template.read(SCHEMA_AND_PATH).await?.unwrap_or_default();
+        let Some(usual_path) = found.strip_prefix(&format!("{schema} ")) else { return Ok(others) };
+
+        // If the same path leads elsewhere on `connection`, its transaction has just created the other table.
+        let own_path = DB::run_statement(connection, Read(SEARCH_PATH.to_owned())).await?;
+        Ok(others.filter(|_| own_path.as_deref() == Some(usual_path)))
+    }
+}
+
+/// Returns a statement that lists the schemas with the table `name`, apart from the quoted `schema`.
+fn other_schemas(name: &str, schema: &str) -> Statement {
+    Read(format!(
+        "SELECT string_agg(schema, ', ') AS value FROM (SELECT relnamespace::regnamespace::text AS schema \
+         FROM pg_class WHERE relname = '{name}' AND relpersistence <> 't' ORDER BY 1 LIMIT 10) found \
+         WHERE schema <> {} HAVING count(*) > 0",
+        Quoted(schema)
+    ))
 }
 
 /// The hooks and the address of a pool, without its connections.
@@ -75,18 +108,18 @@ impl PoolTemplate {
         Some(Self { options: pool.options().clone(), address: pool.connect_options() })
     }
 
-    /// Returns the `search_path` that the pool's `after_connect` hook sets outside any request.
+    /// Returns the text that `query` yields after the pool's `after_connect` hook has run outside any request.
     ///
     /// The hook runs in a task of its own, where it cannot see a tenant in a task-local value. The result is `None`
     /// if the hook panics there.
-    async fn search_path(&self) -> sqlx::Result<Option<String>> {
+    async fn read(&self, query: &'static str) -> sqlx::Result<Option<String>> {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return Ok(None) };
         let options = self.options.clone().min_connections(0).max_connections(1);
         let pool = options.acquire_timeout(CONNECT_TIMEOUT).connect_lazy_with((*self.address).clone());
 
         let read = runtime.spawn(boxed(async move {
             let mut connection = pool.acquire().await?.detach();
-            let row = raw_sql("SHOW search_path").fetch_one(&mut connection).await;
+            let row = raw_sql(query).fetch_one(&mut connection).await;
             let _ = connection.close().await;
             row?.try_get(0)
         }));

@@ -43,8 +43,8 @@ pub struct PoolState {
     pub(super) template: Option<super::second_table::PoolTemplate>,
     /// Whether a call has claimed a `once` key, which shows that `zklock_once` existed.
     pub(crate) had_once_table: AtomicBool,
-    /// Whether a call has asked if the `search_path` of the login leads to `zklock_once`.
-    pub(crate) has_checked_login_path: AtomicBool,
+    /// Whether a call whose `search_path` hides `zklock_once` has found that other processes use that table too.
+    pub(crate) has_checked_once_table: AtomicBool,
     /// Whether an unfenced call has tried to create `zklock_fence`.
     pub(crate) has_tried_fence_table: AtomicBool,
     /// Whether a call has asked the server if it belongs to a cluster.

@@ -8,6 +8,7 @@ use crate::{
         errors::failed,
         fence::owner::ForeignTable,
         fence_row::{CLOSED, Row, Stored},
+        once::stray_table::StrayTable,
         pool::create_table::{NotReady, Table},
     },
 };
@@ -86,9 +87,10 @@ pub(crate) fn not_ready<DB: Database>(hold: &Hold, error: NotReady) -> Error {
         NotReady::SecondTable(reason) => {
             Error::config(format!("the call under lock \"{}\" did not start: {reason}", hold.path()))
         }
-        NotReady::Failed(error) => match ForeignTable::inside(&error) {
-            Some(foreign) => foreign.to_error(hold.path()),
-            None => failed(hold, error),
+        NotReady::Failed(error) => match (ForeignTable::inside(&error), StrayTable::inside(&error)) {
+            (Some(foreign), _) => foreign.to_error(hold.path()),
+            (None, Some(stray)) => not_ready::<DB>(hold, NotReady::SecondTable(stray.to_string())),
+            (None, None) => failed(hold, error),
         },
     }
 }

@@ -43,6 +43,7 @@ use crate::{
         once::{self, Claim},
         once_key::Once,
         pool::{
+            create_table::NotReady,
             run_to_completion::RunToCompletion,
             state::PoolState,
             tables::{Names, Needs},
@@ -237,7 +238,7 @@ impl<DB: Database> Begin<DB> {
         Ok(())
     }
 
-    /// Warns if other processes may store the call's `once` key in another table.
+    /// Fails if other processes may store the call's `once` key in another table.
     async fn check_once_table(&self, transaction: &mut OwnTransaction<DB>) -> Result<(), Error> {
         let (connection, Some(claim)) = transaction.connection_and_claim()? else { return Ok(()) };
         self.state.check_once_table::<DB>(connection, claim).await.map_err(|error| self.to_error(error))
@@ -247,7 +248,7 @@ impl<DB: Database> Begin<DB> {
     /// likely cause, so it is reported instead.
     fn to_error(&self, error: sqlx::Error) -> Error {
         match self.hold.check() {
-            Ok(()) => failed(&self.hold, error),
+            Ok(()) => not_ready::<DB>(&self.hold, NotReady::Failed(error)),
             Err(reason) => self.hold.error(reason),
         }
     }
