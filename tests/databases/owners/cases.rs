@@ -161,6 +161,12 @@ async fn g02_memory_yields_its_rows_to_another_store() -> Result<()> {
 
         site.assert_refused(&memory, spelling, "/a").await;
         site.assert_refused(&memory, spelling, "/b").await;
+
+        let refusal = site.write(&memory, spelling, "/b").await.unwrap_err().to_string();
+        let cure = refusal.rsplit('`').nth(1).unwrap();
+        site.run(cure).await?;
+        site.write(&memory, spelling, "/b").await?;
+        site.write(&site.connect(&site.url).await?, spelling, "/b").await?;
     }
     Ok(())
 }

@@ -284,9 +284,15 @@ fn foreign_fence(f: &mut fmt::Formatter<'_>, path: &LockPath, theirs: &str, ours
         "lock \"{path}\" belongs to another lock store (the table `zklock_fence` records store {theirs}, but \
          this process uses {ours}). Two stores do not exclude each other, so the transaction did not run; \
          connect to the same store as the other processes, or give a separate service or a test its own \
-         database. If no process uses the other store any more, run `zklock adopt` or call \
-         `Locks::adopt_fence`{CHROOT_ADVICE}"
-    )
+         database. If no process uses the other store any more, "
+    )?;
+
+    // The command cannot reach locks in memory, and an adoption would shut out the next store.
+    if ours == "memory" {
+        f.write_str("as in a database for development, run `DELETE FROM zklock_fence`")
+    } else {
+        write!(f, "run `zklock adopt` or call `Locks::adopt_fence`{CHROOT_ADVICE}")
+    }
 }
 
 fn not_committed(
