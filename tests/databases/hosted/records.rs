@@ -260,7 +260,11 @@ async fn a_joined_call_reports_a_missing_table_of_records() -> Result<()> {
     redeem_in(&locks, 404, "SELECT", &mut *pool.begin().await?).await?;
     assert_eq!(warnings(), 0);
     sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
-    redeem_in(&locks, 404, "SELECT", &mut *pool.begin().await?).await?;
+    assert_vanished(&error_of(redeem_in(&locks, 404, "SELECT", &mut *pool.begin().await?).await));
+
+    // In another database, zklock cannot know whether the table is new.
+    let other = PgPool::connect(&database(Postgres::shared().await?, "").await?.1).await?;
+    redeem_in(&locks, 404, "SELECT", &mut *other.begin().await?).await?;
     assert_eq!(warnings(), 1);
     Ok(())
 }

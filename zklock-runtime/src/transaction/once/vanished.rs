@@ -19,6 +19,21 @@ impl PoolState {
     pub(crate) fn record_claim(&self) {
         self.had_once_table.store(true, Ordering::Relaxed);
     }
+
+    /// Returns whether the qualified `table`, which `connection` lacks, is the one in which this pool has stored keys.
+    /// A transaction of the application can be on another database than the pool.
+    #[cfg(feature = "postgres")]
+    pub(crate) async fn has_lost_once_table<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        table: &str,
+    ) -> sqlx::Result<bool> {
+        if !self.had_once_table() || *self.tables.names().once != *table {
+            return Ok(false);
+        }
+        let found = DB::find_tables(connection, None).await?;
+        Ok(found.is_some_and(|found| self.tables.are_in(&found.database)))
+    }
 }
 
 /// Returns whether `connection` looks for the table in the place where the earlier calls on its `pool` did.

@@ -79,6 +79,11 @@ impl Tables {
         self.with(|known| known.function = function);
     }
 
+    #[cfg(feature = "postgres")]
+    pub(crate) fn are_in(&self, database: &str) -> bool {
+        self.with(|known| known.found.database == database) == Some(true)
+    }
+
     pub(crate) fn are_located(&self) -> bool {
         self.0.lock().is_some()
     }
