@@ -33,7 +33,7 @@ pub(super) async fn run(runner: &Runner, work: &Work) -> Result<(), Failure> {
 #[zk_lock(path = "/outer/{task}", timeout = "1500ms", wait = "3s", locks = runner.locks, transactional)]
 async fn outer(runner: &Runner, work: &Work, task: &str, #[tx] tx: &mut PgConnection) -> Result<(), Failure> {
     if work.nesting == Some(Nesting::Reentered) {
-        keep(runner, work).await?;
+        keep(runner, work, tx).await?;
     }
     joined(runner, work, tx).await?;
     // If the inner lock were free by now, the next holder would miss the increment.
@@ -41,8 +41,8 @@ async fn outer(runner: &Runner, work: &Work, task: &str, #[tx] tx: &mut PgConnec
     Ok(())
 }
 
-#[zk_lock(path = path(work), locks = runner.locks)]
-async fn keep(runner: &Runner, work: &Work) -> Result<(), Error> {
+#[zk_lock(path = path(work), locks = runner.locks, until_commit = tx)]
+async fn keep(runner: &Runner, work: &Work, tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
