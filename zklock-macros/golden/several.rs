@@ -170,11 +170,7 @@ impl Service {
                         ::zklock::__private::finish(call, tx, out).await
                     }
                     ::zklock::__private::core::result::Result::Err(error) => {
-                        ::zklock::__private::abandon_once::<
-                            PgConnection,
-                            _,
-                        >(call, error, &answers)
-                            .await
+                        ::zklock::__private::abandon_once(call, error, &answers).await
                     }
                 }
             }

@@ -334,8 +334,8 @@ async fn g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write() -> 
     }
     assert!(repeated.is_empty(), "these conflicts have repeated a write: {repeated:#?}");
 
-    // This request marks the key's record as unfinished, before the inner body runs.
-    let request = bank.proxy.hold_request("RELEASE SAVEPOINT zklock_once", 1);
+    // This request claims the key, before the inner body runs.
+    let request = bank.proxy.hold_request("INSERT INTO zklock_once", 1);
     transfer.id += 1;
     transfer.inner = Some((Inner::UntilCommitOnce, Situation::EarlierSurvivingWrite));
     let result = bank.with_migration_at(&request, bank.transfer(transfer)).await?;

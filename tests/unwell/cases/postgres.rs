@@ -77,6 +77,22 @@ async fn g12_a_rollback_that_keeps_failing_replaces_the_error_of_the_body() -> O
 }
 
 #[tokio::test]
+async fn g14_a_repeat_that_cannot_release_its_savepoint_does_not_deny_the_first_commit() -> Outcome {
+    let shop = Shop::open().await?;
+    let mut first = shop.pool.begin().await?;
+    shop.call(Form::UntilCommitOnce, &mut first, 1, Then::Succeed).await?;
+    first.commit().await?;
+
+    let mut outer = shop.pool.begin().await?;
+    let release = shop.proxy.interrupt("RELEASE SAVEPOINT zklock_until_commit", 1, 0);
+    let result = shop.call(Form::UntilCommitOnce, &mut outer, 1, Then::Succeed).await;
+
+    let Err(Problem::Lock(error)) = result else { panic!("{result:?}") };
+    assert!(release.has_fired() && error.may_have_committed(), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn g12_a_later_call_does_not_hide_an_interrupted_cleanup_from_commit() -> Outcome {
     let shop = Shop::open().await?;
     let mut outer = shop.pool.begin().await?;

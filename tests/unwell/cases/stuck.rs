@@ -32,7 +32,7 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
         (Form::Joined, "GET DIAGNOSTICS", Then::Decline),
         (Form::JoinedOnce, "RELEASE SAVEPOINT _sqlx_savepoint_2", Then::Succeed),
         (Form::JoinedOnce, "ON DUPLICATE KEY UPDATE answer", Then::Succeed),
-        (Form::UntilCommitOnce, "RELEASE SAVEPOINT zklock_once", Then::Succeed),
+        (Form::UntilCommitOnce, "INSERT INTO zklock_once", Then::Succeed),
         (Form::UntilCommitOnce, "RELEASE SAVEPOINT zklock_until_commit", Then::Succeed),
         (Form::UntilCommitOnce, "GET DIAGNOSTICS", Then::Decline),
     ];
@@ -77,8 +77,7 @@ async fn g05_a_connection_is_ended_if_the_question_about_its_transaction_is_cut_
     let cases: [(&str, Fault); 4] = [
         ("the read of the idle limit", |proxy| proxy.replace_request("@@wait_timeout", 1, FAIL)),
         ("the call's savepoint", |proxy| proxy.replace_request("SAVEPOINT zklock_until_commit", 1, FAIL)),
-        // The first three matches set, release and remove the savepoint in which the call has taken its lock.
-        ("the claim's savepoint", |proxy| proxy.replace_request("SAVEPOINT _sqlx_savepoint_1", 4, FAIL)),
+        ("the claim", |proxy| proxy.replace_request("INSERT INTO zklock_once", 1, FAIL)),
         ("the stored result", |proxy| proxy.interrupt("RELEASE SAVEPOINT zklock_until_commit", 1, 1)),
     ];
 

@@ -99,7 +99,7 @@ impl Expansion<'_> {
 
         let abandon = if self.plan.once.is_some() {
             let answers = local("answers");
-            on_type(quote!(#rt::abandon_once::<#connection, _>(#call, #error, &#answers).await))
+            quote!(#rt::abandon_once(#call, #error, &#answers).await)
         } else {
             quote!(#rt::abandon(#call, #error).await)
         };

@@ -60,7 +60,7 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
     let mut tx = match (begun.await, &codec) {
         (Ok(tx), _) => tx,
         (Err(error), Some(codec)) => {
-            return abandon::<_, DB>(call, error, codec).await.map_err(note_failure)?;
+            return abandon(call, error, codec).await.map_err(note_failure)?;
         }
         (Err(error), None) => return Err(note_failure(end(call, error).await).into()),
     };

@@ -98,12 +98,8 @@ where
 }
 
 /// Ends a call after [`begin_once`] has failed.
-pub fn abandon_once<T: TxParam, R>(
-    call: Call,
-    error: Error,
-    codec: &ResultCodec<R>,
-) -> BoxFuture<'_, Result<R, Error>> {
-    Box::pin(abandon::<R, T::Database>(call, error, codec))
+pub fn abandon_once<R>(call: Call, error: Error, codec: &ResultCodec<R>) -> BoxFuture<'_, Result<R, Error>> {
+    Box::pin(abandon(call, error, codec))
 }
 
 /// Returns whether a call that failed to get its lock with `error` should try [`without_lock`].

@@ -45,9 +45,16 @@ mod tx;
 pub(crate) use self::own::transaction_lock::TransactionLockRequest;
 pub(crate) use self::{
     body::source::Origin,
-    driver::{Conflict, DialectName, EarlyEnd, connection_id, records::Record},
+    driver::{
+        Conflict, DialectName, EarlyEnd, connection_id,
+        records::{Record, Scope},
+    },
     errors::{Impossible, after_rollback, ended, failed, interrupted, not_committed, not_stored},
-    fence::{adopt, clean_up, row_check::RowStatus, row_wait::RowWait},
+    fence::{
+        adopt, clean_up,
+        row_check::RowStatus,
+        row_wait::{RowWait, TimeLeft},
+    },
     inner_locks::{advance_kept_rows, check_unnamed},
     joined::{
         JoinStart, OuterOwner,
@@ -56,8 +63,8 @@ pub(crate) use self::{
         sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     },
     once::{
-        NOTHING, NotStorable, State, UNFINISHED, digest, digest_of_option, error_text, finished_record,
-        json_if_equal, keep, replay, serialize, stored_error,
+        Claim, NOTHING, NotStorable, State, UNFINISHED, digest, digest_of_option, error_text,
+        finished_record, json_if_equal, keep, replay, serialize, stored_error,
     },
     own::{
         begin::{Begin, Connected, NotBegun},
@@ -70,6 +77,7 @@ pub(crate) use self::{
         databases::Databases,
         owners::OWN_TABLE,
         state::pool_id,
+        tables::{Needs, ONCE_TABLE},
         test_transaction::{OuterConnection, WeakTestTransaction},
     },
 };
@@ -89,7 +97,10 @@ pub use self::{
 #[cfg(feature = "mysql")]
 pub(crate) use self::{dialect::mysql::release_and_store, pool::tables::TABLE};
 #[cfg(feature = "postgres")]
-pub(crate) use self::{dialect::postgres::until_commit, fence::row_wait::TimeLeft, once::not_written};
+pub(crate) use self::{
+    dialect::postgres::{look_up::look_up, store_in, until_commit},
+    once::claim,
+};
 
 /// Returns the SQL that creates the fence table, `zklock_fence`. Use it in your own migrations if
 /// you have turned off automatic table creation. `DB` is `sqlx::Postgres`, `sqlx::MySql` or

@@ -45,6 +45,10 @@ pub struct Once {
     /// The value of PostgreSQL's setting `role` when the key was claimed.
     #[cfg(feature = "postgres")]
     pub(crate) role: crate::sync::Mutex<String>,
+    /// The qualified name of the record's table, if the key was claimed under an unqualified one. The body may
+    /// change the `search_path`.
+    #[cfg(feature = "postgres")]
+    pub(crate) found_table: crate::sync::Mutex<Option<String>>,
     /// Whether the `search_path` of the connection that claimed the key did not lead to the key's table.
     pub(crate) is_table_off_path: AtomicBool,
 }
@@ -165,6 +169,8 @@ impl Once {
         Self {
             #[cfg(feature = "postgres")]
             role: crate::sync::Mutex::default(),
+            #[cfg(feature = "postgres")]
+            found_table: crate::sync::Mutex::default(),
             is_table_off_path: AtomicBool::new(false),
             proof_limit: OnceLock::new(),
             has_unconfirmed_rollback: AtomicBool::new(false),

@@ -128,6 +128,6 @@ pub(crate) fn replay_without_lock<'f, 'a: 'f, DB: Database, R: 'f>(
     Box::pin(async move {
         let (Some(locks), Ok(once)) = (locks, once) else { return Err(busy) };
         let Some(record) = engine().find_record(locks, origin, once.clone()).await? else { return Err(busy) };
-        once::replayed(&once, &record, codec, DB::COMMITS_BY_DDL)
+        once::replayed(&once, &record, codec)
     })
 }

@@ -15,7 +15,7 @@ use crate::{
     handle::locks::Locks,
     transaction::{
         BoxFuture, Database, Impossible, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record,
-        State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside, replication,
+        Scope, State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside, replication,
     },
 };
 
@@ -66,7 +66,7 @@ pub fn stored_result<R, DB: Database>(
         }
     };
 
-    let value = decode_record(&claim.once, &record, codec, DB::COMMITS_BY_DDL);
+    let value = decode_record(&claim.once, &record, codec);
     Some(value.map(|value| Verdict { value, end: End::Repeat }))
 }
 
@@ -109,14 +109,10 @@ pub(super) async fn find_record<DB: Database>(
 
 /// Ends a `once` call whose transaction did not begin. If the call gave up waiting for its fence rows
 /// but found the record of an earlier call, this returns the stored result instead of `error`.
-pub(crate) async fn abandon<R, DB: Database>(
-    mut call: Call,
-    error: Error,
-    codec: &ResultCodec<R>,
-) -> Result<R, Error> {
+pub(crate) async fn abandon<R>(mut call: Call, error: Error, codec: &ResultCodec<R>) -> Result<R, Error> {
     let Some(repeats) = call.repeats.take() else { return Err(end(call, error).await) };
     call.guard.span().waited_in_vain();
-    let result = replayed(&repeats.0, &repeats.1, codec, DB::COMMITS_BY_DDL);
+    let result = replayed(&repeats.0, &repeats.1, codec);
     crate::observe::outcome(call.guard.span(), result.as_ref().map_or_else(Error::kind, |_| "repeated"));
     result
 }
@@ -174,28 +170,17 @@ pub(crate) fn lookup_time() -> Duration {
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Does the same as [`decode_record`], and tells `track_replay` that the call has returned that result.
-pub(crate) fn replayed<R>(
-    once: &Once,
-    record: &Record,
-    codec: &ResultCodec<R>,
-    commits_by_ddl: bool,
-) -> Result<R, Error> {
-    let result = decode_record(once, record, codec, commits_by_ddl)?;
+pub(crate) fn replayed<R>(once: &Once, record: &Record, codec: &ResultCodec<R>) -> Result<R, Error> {
+    let result = decode_record(once, record, codec)?;
     set_replayed(true);
     Ok(result)
 }
 
 /// Checks that `record` belongs to the same request as `once`, and deserializes its result.
 ///
-/// The record proves the first call's commit, because it was written in the same transaction. If
-/// `commits_by_ddl` is set, DDL in the body can commit the record early, so a record without a result
-/// belongs to an unfinished call.
-fn decode_record<R>(
-    once: &Once,
-    record: &Record,
-    codec: &ResultCodec<R>,
-    commits_by_ddl: bool,
-) -> Result<R, Error> {
+/// The record proves the first call's commit, because it was written in the same transaction. A record that
+/// is marked as unfinished was committed before the end of its body.
+fn decode_record<R>(once: &Once, record: &Record, codec: &ResultCodec<R>) -> Result<R, Error> {
     let path = &once.first_path;
     let key = once.shown_key();
     let reused = |reason| Error::KeyReused {
@@ -225,7 +210,7 @@ fn decode_record<R>(
         ));
     }
 
-    if record.answer.as_deref().map_or(commits_by_ddl, |answer| answer == UNFINISHED) {
+    if record.answer.as_deref() == Some(UNFINISHED) {
         return Err(Error::ended(
             path.clone(),
             Cause::new(format!(
@@ -268,7 +253,7 @@ pub(super) async fn store_result<DB: Database>(
     let table = claim.table.clone();
     claim.state = State::Over;
 
-    let must_store = answer != NOTHING || DB::COMMITS_BY_DDL;
+    let must_store = answer != NOTHING || DB::marks_record(if is_own { Scope::Own } else { Scope::Joined });
     if must_store && DB::STORES_AFTER_CHECK && is_own {
         claim.state = State::Ends(answer);
     } else if must_store {

@@ -10,12 +10,11 @@ use crate::{
         granted::{Call, end},
         transactional::{acquire, begin::begin},
     },
-    error::{Cause, Error},
+    error::Error,
     transaction::{
-        AfterConflict, BoxFuture, Database, Impossible, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED,
+        AfterConflict, BoxFuture, Claim, Database, Needs, ONCE_TABLE, Once, Origin, Scope, Tx, TxSpec,
         connection_id, failed,
-        joined::recovery::may_have_ended_transaction,
-        limits::{RESTORE_TIMEOUT, until_after},
+        joined::{claim::InSavepoint, kill_switch::KillSwitch},
         no_transaction,
     },
 };
@@ -40,7 +39,7 @@ pub(super) async fn lock<DB: Database>(
 
 /// Advances the fence rows of an exclusive lock, and reads those of a shared one.
 async fn check_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connection) -> Result<(), Error> {
-    let tx = join::<DB>(call, connection, None).await?;
+    let tx = join::<DB>(call, connection).await?;
     #[cfg(feature = "mysql")]
     if let Some(kill_switch) = tx.kill_switch()
         && let Ok(kill_switch) = (kill_switch as Arc<dyn std::any::Any + Send + Sync>).downcast()
@@ -50,43 +49,57 @@ async fn check_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connect
     tx.commit().await
 }
 
-/// Inserts an unfinished record for `once`. Returns the name of its table, and the record of an earlier
-/// call if there is one.
+/// Claims the key `once` behind `savepoint`, and creates a missing table.
 pub(super) async fn claim<DB: Database>(
-    call: &mut Call,
+    call: &Call,
     connection: &mut DB::Connection,
+    savepoint: &str,
     once: &Arc<Once>,
-) -> Result<(Arc<str>, Option<Record>), Error> {
-    let mut tx = join::<DB>(call, connection, Some(once.clone())).await?;
+) -> Result<Claim, Error> {
+    let hold = call.guard.hold();
+    let databases = call.guard.locks().databases();
+    let id = connection_id::<DB>(connection);
+    let own_pool = call.frame.pool_of::<DB>(id);
+    let is_test = own_pool.is_none() && call.frame.with_transaction_on(id, |_, _| ()).is_some();
+    let pool = own_pool.clone().or_else(|| databases.pool().filter(|_| !is_test));
+    let state = databases.pool_states().of_joined(pool.as_ref());
 
-    let claim = tx.claim().ok_or(Impossible::NoClaim)?;
-    let table = claim.table.clone();
-    let earlier = match std::mem::replace(&mut claim.state, State::Over) {
-        State::Repeats(record) => Some(record),
-        State::Runs { .. } => {
-            let mark = DB::store_result(tx.connection()?, &table, once, UNFINISHED);
-            let Some(marked) = until_after(call.guard.hold(), RESTORE_TIMEOUT, mark).await else {
-                tx.rollback().await;
-                return Err(failed(call.guard.hold(), "the database did not answer in time"));
-            };
-            if let Err(error) = marked {
-                let error = Error::database(once.first_path.clone(), Cause::new(error));
-                return Err(if may_have_ended_transaction::<DB>(&error) {
-                    tx.rollback_after(error).await.1
-                } else {
-                    error
-                });
-            }
-            None
-        }
-        _ => {
-            tx.rollback().await;
-            return Err(crate::call::transactional::once::nested(once));
-        }
+    // Only PostgreSQL has schemas, and the application's own transactions take another route there.
+    let mut table = Arc::from(ONCE_TABLE);
+    if own_pool.is_some() {
+        let names = state.tables.locate::<DB>(connection, Needs { fence: false, once: true }).await;
+        table = names.map_err(|error| failed(hold, error))?.once;
+    }
+
+    let kill_switch = kill_switch_of::<DB>(call);
+    let mut savepoint = InSavepoint::<DB> {
+        connection,
+        savepoint: savepoint.to_owned(),
+        hold,
+        state: &state,
+        kill_switch: kill_switch.as_ref(),
+        is_test,
     };
+    let mut claim = savepoint.claim(Scope::UntilCommit, &table, once).await?;
+    if claim.is_none() {
+        savepoint.create_once_table(&table, None).await?;
+        claim = savepoint.claim(Scope::UntilCommit, &table, once).await?;
+    }
+    let claim = claim.ok_or_else(|| savepoint.missing_once_table())?;
 
-    tx.commit().await?;
-    Ok((table, earlier))
+    if let Some(pool) = pool.filter(|_| once.keep.is_some()) {
+        state.sweep_once_records(&pool, &table);
+    }
+    Ok(claim)
+}
+
+#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only MySQL drops statements"))]
+fn kill_switch_of<DB: Database>(call: &Call) -> Option<Arc<KillSwitch<DB>>> {
+    #[cfg(feature = "mysql")]
+    if let Some(kill_switch) = call.frame.kill_switch() {
+        return (kill_switch as Arc<dyn std::any::Any + Send + Sync>).downcast().ok();
+    }
+    None
 }
 
 /// Joins the transaction on `connection`. The box hides the future's lifetimes, which would keep the
@@ -94,9 +107,8 @@ pub(super) async fn claim<DB: Database>(
 fn join<'f, 'a: 'f, DB: Database>(
     call: &'f mut Call,
     connection: &'a mut DB::Connection,
-    once: Option<Arc<Once>>,
 ) -> BoxFuture<'f, Result<Tx<'a, DB>, Error>> {
     let spec =
         TxSpec { isolation: None, unfenced: call.guard.hold().kind().is_shared(), requires_new: false };
-    Box::pin(begin(call, spec, Origin::Outer(connection), once, AfterConflict::End))
+    Box::pin(begin(call, spec, Origin::Outer(connection), None, AfterConflict::End))
 }

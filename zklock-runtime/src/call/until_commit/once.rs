@@ -7,11 +7,13 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 #[cfg(feature = "mysql")]
 use super::innodb;
-use super::{joined, wait_for_turn};
 #[cfg(feature = "postgres")]
-use crate::transaction::{TimeLeft, until_commit::once as on_postgres};
+use super::postgres;
+use super::{joined, wait_for_turn};
 #[cfg(feature = "mysql")]
 use crate::transaction::{limits::until_after, release_and_store};
+#[cfg(feature = "postgres")]
+use crate::transaction::{look_up, store_in};
 use crate::{
     call::{
         granted::{Call, end},
@@ -19,7 +21,8 @@ use crate::{
         run_body::Interrupted,
         transactional::{
             after_commit,
-            once::{ResultCodec, look_up_beside, lookup_time, replayed, serialized, set_replayed},
+            errors::before_the_body,
+            once::{ResultCodec, look_up_beside, lookup_time, nested, replayed, serialized, set_replayed},
         },
     },
     error::{
@@ -29,9 +32,10 @@ use crate::{
     handle::locks::Locks,
     observe,
     transaction::{
-        Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError, interrupted,
+        Backend, BoxFuture, Claim, Database, DynTransaction, Impossible, Once, SqlError, State, TimeLeft,
+        interrupted,
         joined::conflict::{Fate, Stage},
-        limits::RESTORE_TIMEOUT,
+        limits::{RESTORE_TIMEOUT, while_held},
     },
 };
 
@@ -52,12 +56,11 @@ pub struct ClaimedKey {
     )]
     table: Arc<str>,
     savepoint: Savepoint,
-    is_mysql: bool,
 }
 
 /// Claims the key, or breaks with the stored result of an earlier call.
 pub(crate) async fn claim<R>(
-    call: &mut Call,
+    call: &Call,
     tx: &mut dyn DynTransaction,
     once: Arc<Once>,
     codec: &ResultCodec<R>,
@@ -68,80 +71,101 @@ pub(crate) async fn claim<R>(
         return Err(explain(call, tx, Stage::Start, failed(error)).await);
     }
 
-    let (key, record) = match insert(call, tx, &once).await {
-        Ok((key, None)) => {
+    let error = match insert(call, tx, &savepoint, &once).await {
+        Ok(Claim { state: State::Runs { .. }, table, .. }) => {
             after_commit::refuse(call);
-            return Ok(ControlFlow::Continue(key));
+            return Ok(ControlFlow::Continue(ClaimedKey { once, table, savepoint }));
         }
-        Ok((key, Some(record))) => (key, record),
-        Err(error) => {
-            let Some(Err(cleanup)) = roll_back_claim(call, tx, &savepoint).await else { return Err(error) };
+        Ok(Claim { state: State::Repeats(record), .. }) => {
+            if let Err(error) = savepoint.release(tx).await {
+                // The caller's transaction may be unusable, but the error must not deny the first call's commit.
+                return Err(explain(call, tx, Stage::Start, interrupted(call.guard.hold(), error)).await);
+            }
 
-            // The rollback may have consumed the error that was meant for the caller's next statement.
-            let fate = fate_after_cleanup(call, tx, Stage::Start, &cleanup).await;
-            return Err(if error.has_unknown_outcome() { error } else { fate.explain(error) });
+            let value = replayed(&once, &record, codec)?;
+            observe::outcome(call.guard.span(), "repeated");
+            return Ok(ControlFlow::Break(value));
         }
+        Ok(_) => nested(&once),
+        Err(error) => error,
     };
-
-    if let Err(error) = savepoint.release(tx).await {
-        return Err(explain(call, tx, Stage::Start, failed(error)).await);
-    }
-    let value = replayed(&once, &record, codec, key.is_mysql)?;
-    observe::outcome(call.guard.span(), "repeated");
-    Ok(ControlFlow::Break(value))
+    Err(roll_back_claim(call, tx, &savepoint, error).await)
 }
 
-/// Undoes a claim that has failed. Returns `None` if the server does not reply in time.
+/// Undoes a claim that has failed with `error`, and returns the error for the caller.
 async fn roll_back_claim(
     call: &Call,
     tx: &mut dyn DynTransaction,
     savepoint: &Savepoint,
-) -> Option<Result<(), SqlError>> {
-    let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
-    let mut roll_back = Box::pin(savepoint.roll_back(tx));
-
-    match within(call, limit, &mut roll_back).await {
-        Some(result) => Some(result),
-        None => call.read_or_kill(roll_back).await,
+    error: Error,
+) -> Error {
+    // A failed rollback would hide the conflict that has ended the transaction.
+    let fate = find_fate(call, tx, Stage::Start, &error).await;
+    if fate.refuses_writes() {
+        return fate.explain(error);
     }
+
+    let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
+    let rolled_back = {
+        let mut roll_back = Box::pin(savepoint.roll_back(tx));
+        match within(call, limit, &mut roll_back).await {
+            Some(result) => Some(result),
+            None => call.read_or_kill(roll_back).await,
+        }
+    };
+    let Some(Err(cleanup)) = rolled_back else { return error };
+
+    // The rollback may have consumed the error that was meant for the caller's next statement.
+    let fate = fate_after_cleanup(call, tx, Stage::Start, &cleanup).await;
+    if error.has_unknown_outcome() { error } else { fate.explain(error) }
 }
 
-/// Inserts an unfinished record, or returns the record of an earlier call.
+/// Inserts an unfinished record behind `savepoint`, or finds the record of an earlier call.
 fn insert<'a>(
-    call: &'a mut Call,
+    call: &'a Call,
     tx: &'a mut dyn DynTransaction,
+    savepoint: &'a Savepoint,
     once: &'a Arc<Once>,
-) -> BoxFuture<'a, Result<(ClaimedKey, Option<Record>), Error>> {
+) -> BoxFuture<'a, Result<Claim, Error>> {
     Box::pin(async move {
-        let ((table, record), is_mysql) = match UntilCommitRoute::choose(tx) {
+        match UntilCommitRoute::choose(tx) {
             #[cfg(feature = "postgres")]
             UntilCommitRoute::JoinPostgres(connection) => {
-                (joined::claim::<sqlx::Postgres>(call, connection, once).await?, false)
+                insert_while_held::<sqlx::Postgres>(call, connection, savepoint, once).await
             }
             #[cfg(feature = "mysql")]
             UntilCommitRoute::JoinMySql(connection) => {
-                (joined::claim::<sqlx::MySql>(call, connection, once).await?, true)
+                insert_while_held::<sqlx::MySql>(call, connection, savepoint, once).await
             }
             #[cfg(feature = "sqlite")]
             UntilCommitRoute::JoinSqlite(connection) => {
-                (joined::claim::<sqlx::Sqlite>(call, connection, once).await?, false)
+                insert_while_held::<sqlx::Sqlite>(call, connection, savepoint, once).await
             }
             #[cfg(feature = "postgres")]
             UntilCommitRoute::TakeOver => {
                 let time_left = TimeLeft::now(call.guard.hold());
-                let claim = on_postgres::claim(tx, call.guard.locks().databases(), once).await;
+                let claim = postgres::claim(call, tx, once).await;
                 // If the lock has ended, the call reports that instead of running its body.
                 let _ = time_left.restore(call.guard.hold());
-                (claim.map_err(|error| error.before_the_body(&once.first_path))?, false)
+                claim
             }
-            UntilCommitRoute::Unsupported(_) => {
-                return Err(Impossible::LockOnUnsupportedDatabase.into());
-            }
-        };
-
-        let key = ClaimedKey { once: once.clone(), table, savepoint: Savepoint::of(call), is_mysql };
-        Ok((key, record))
+            UntilCommitRoute::Unsupported(_) => Err(Impossible::LockOnUnsupportedDatabase.into()),
+        }
     })
+}
+
+/// Does the same on a connection whose server has no time limit from this call.
+async fn insert_while_held<DB: Database>(
+    call: &Call,
+    connection: &mut DB::Connection,
+    savepoint: &Savepoint,
+    once: &Arc<Once>,
+) -> Result<Claim, Error> {
+    let hold = call.guard.hold();
+    let time_left = TimeLeft::now(hold);
+    let claim = while_held(hold, joined::claim::<DB>(call, connection, &savepoint.0, once)).await.flatten();
+    let claim = claim.and_then(|claim| time_left.restore(hold).map(|()| claim));
+    claim.map_err(|error| before_the_body(error).in_callers_transaction())
 }
 
 /// Returns the stored result for a call that did not get its lock, or `None` unless an earlier call with
@@ -175,13 +199,13 @@ pub(crate) async fn replay_without_lock<R>(
             look_up_beside::<sqlx::Sqlite>(locks, connection, false, once.clone()).await
         }
         #[cfg(feature = "postgres")]
-        Backend::OtherLibrary => on_postgres::look_up(tx, "zklock_once", once)
+        Backend::OtherLibrary => look_up(tx, crate::transaction::ONCE_TABLE, once)
             .await
             .map_err(|error| error.before_the_body(&once.first_path)),
         _ => Ok(None),
     };
 
-    Some(record.transpose()?.and_then(|record| replayed(once, &record, codec, false)))
+    Some(record.transpose()?.and_then(|record| replayed(once, &record, codec)))
 }
 
 /// Stores the body's result if it `commits`. Otherwise undoes the claim and the writes of the body.
@@ -308,7 +332,9 @@ impl ClaimedKey {
         }
 
         // On MySQL, a rollback spares the tables that have no transactions.
-        let is_undone = is_undone && !self.is_mysql && !call.frame.may_have_committed();
+        #[cfg(feature = "mysql")]
+        let is_undone = is_undone && !matches!(tx.connection(), Backend::MySql(_));
+        let is_undone = is_undone && !call.frame.may_have_committed();
         if is_undone { error.with_rolled_back(true) } else { error.with_possible_commits() }
     }
 
@@ -394,9 +420,7 @@ impl ClaimedKey {
             }
             #[cfg(feature = "postgres")]
             Backend::Postgres(_) | Backend::OtherLibrary => {
-                if !on_postgres::store(tx, &self.table, once, answer).await.map_err(failed)? {
-                    return Err(on_sqlx(crate::transaction::not_written()));
-                }
+                store_in(tx, &self.table, once, answer).await.map_err(on_sqlx)?;
             }
             _ => return Err(Impossible::LockOnUnsupportedDatabase.into()),
         }
@@ -406,7 +430,7 @@ impl ClaimedKey {
 }
 
 #[cfg(feature = "sqlite")]
-async fn store<DB: crate::transaction::Database>(
+async fn store<DB: Database>(
     connection: &mut DB::Connection,
     table: &str,
     once: &Once,

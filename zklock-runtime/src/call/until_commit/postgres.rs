@@ -33,7 +33,7 @@ use crate::{
     store::Expected,
     token::Ensemble,
     transaction::{
-        DynTransaction, RowStatus, RowWait, SqlError,
+        self, Backend, Claim, DynTransaction, ONCE_TABLE, Once, RowStatus, RowWait, Scope, SqlError,
         until_commit::{
             Survey, check_transaction,
             function::{Arguments, Outcome, Target},
@@ -83,6 +83,34 @@ pub(super) async fn lock(
         drop(locks.databases().pool_states().of(&pool).sweep_if_due(&pool, locks.store()));
     }
     Ok(Call::new(guard, false))
+}
+
+/// Claims the key `once` in the table to which the transaction's `search_path` leads. [`lock`] has created that table.
+pub(super) async fn claim(
+    call: &Call,
+    tx: &mut dyn DynTransaction,
+    once: &Arc<Once>,
+) -> Result<Claim, Error> {
+    let table = Arc::from(ONCE_TABLE);
+    let databases = call.guard.locks().databases();
+    if let Some(pool) = once.keep.and_then(|_| outside::pool_for_sweeps(databases)) {
+        databases.pool_states().of(&pool).sweep_once_records(&pool, &table);
+    }
+
+    // An enclosing joined call has registered its key under the address of sqlx's connection.
+    let tx: &mut dyn DynTransaction = match tx.connection() {
+        Backend::Postgres(connection) => connection,
+        _ => tx,
+    };
+    let path = &once.first_path;
+    transaction::claim::<sqlx::Postgres, _>(tx, Scope::UntilCommit, &table, once).await.map_err(|error| {
+        match error {
+            sqlx::Error::Configuration(reason) => {
+                Error::config(format!("the database refused `until_commit` for lock \"{path}\": {reason}"))
+            }
+            error => SqlError::from_sqlx(error).before_the_body(path),
+        }
+    })
 }
 
 /// One call's attempts to get its locks.

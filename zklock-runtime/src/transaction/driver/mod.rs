@@ -25,7 +25,6 @@
 //! | [`Driver::UNDOES_AT_ONCE`] | true | false | false |
 //! | [`Driver::HAS_FUNCTION`] | true | false | false |
 //! | [`FenceTable::ADVANCE_CREATES_ROW`] | false | false | true |
-//! | [`Records::COMMITS_BY_DDL`] | false | true | false |
 //! | [`Records::STORES_AFTER_CHECK`] | true | true | false |
 //! | [`RowLocks::CHECK_KEEPS_LOCKS`] | false | true | true |
 //! | [`RowLocks::LOCKS_GAPS`] | false | true | false |

@@ -2,50 +2,39 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sqlx::{ColumnIndex, Decode, Type};
-
 use super::{Driver, SqlFuture};
 use crate::transaction::{fence_row::Row, once_key::Once};
 
 /// The database-specific statements for `once` records. Methods return plain sqlx errors. `table`
 /// is the name of the `zklock_once` table, qualified with its schema on PostgreSQL.
-pub trait Records: Driver {
+pub trait Records: Driver + Claims<<Self as sqlx::Database>::Connection> {
     /// The SQL that creates the `zklock_once` table.
     const ONCE_TABLE: &'static str;
 
-    /// Whether a DDL statement, such as `CREATE TABLE`, implicitly commits the open transaction.
-    ///
-    /// If so, the user's function can commit the record of its idempotency key too early. Every
-    /// finished call therefore stores a result, even an empty one. A record without a result then
-    /// belongs to an unfinished call.
-    const COMMITS_BY_DDL: bool = false;
-
     /// Whether a call's own transaction stores its result with
     /// [`release_guard_and_store`](Self::release_guard_and_store), instead of right after the body.
-    const STORES_AFTER_CHECK: bool = Self::COMMITS_BY_DDL;
+    const STORES_AFTER_CHECK: bool;
 
-    /// Prepares the statements that [`claim`](Self::claim) would otherwise prepare.
+    /// Returns whether a record that is inserted in `scope` reads as unfinished until a result is stored. Any other
+    /// record already stands for a result without data, such as `()`, which then needs no statement.
+    fn marks_record(scope: Scope) -> bool {
+        scope == Scope::UntilCommit
+    }
+
+    /// Prepares the statements that [`Claims::insert_record`] would otherwise prepare.
     fn prepare_claim(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
         async { Ok(()) }
     }
 
-    /// Advances the fence row, if there is one, and inserts the record, as the transaction's first
-    /// statement. Blocks while another open transaction has inserted the same key.
-    fn claim(
+    /// Advances the fence row, if there is one, and inserts the record, as the first statement of a call's own
+    /// transaction. Blocks while another open transaction has inserted the same key.
+    fn advance_and_claim(
         connection: &mut Self::Connection,
-        identity: Option<&Self::Identity>,
+        identity: &Self::Identity,
         row: Option<&Row>,
         table: &str,
         once: &Once,
     ) -> impl SqlFuture<Claimed>;
-
-    /// Reads the latest committed version of the record, regardless of the transaction's snapshot.
-    /// On MySQL, the connection's last [`claim`](Self::claim) must have been for the same key.
-    fn read_record(
-        connection: &mut Self::Connection,
-        table: &str,
-        once: &Once,
-    ) -> impl SqlFuture<Option<Record>>;
 
     /// Reads the record if it has been committed, without waiting for a transaction that is
     /// inserting it. The connection has no open transaction, and must be closed after an error.
@@ -103,15 +92,38 @@ pub trait Records: Driver {
         }
     }
 
-    /// Deletes the record of `once` if it has expired. Call this only after `read_record`.
-    fn expire(connection: &mut Self::Connection, table: &str, once: &Once) -> impl SqlFuture<()>;
-
     /// Deletes one batch of expired records, skipping locked ones. Returns the number of deleted
     /// records.
     fn clean_up_records(connection: &mut Self::Connection, table: &str) -> impl SqlFuture<u64>;
 
     /// Returns whether the error says that the `zklock_once` table does not exist.
     fn is_missing_once_table(error: &sqlx::Error) -> bool;
+}
+
+/// The statements that claim a key on a connection of type `C`. On PostgreSQL, that can be a transaction of any
+/// library.
+pub trait Claims<C: ?Sized> {
+    /// Inserts the record, and never returns [`Claimed::Refused`]. Blocks while another open transaction has
+    /// inserted the same key.
+    fn insert_record(connection: &mut C, scope: Scope, table: &str, once: &Once) -> impl SqlFuture<Claimed>;
+
+    /// Reads the record that has prevented an insert. On MySQL, the connection's last insert must have been for the
+    /// same key.
+    fn read_record(connection: &mut C, table: &str, once: &Once) -> impl SqlFuture<Option<Record>>;
+
+    /// Deletes the record of `once` if it has expired. Call this only after `read_record`.
+    fn expire(connection: &mut C, scope: Scope, table: &str, once: &Once) -> impl SqlFuture<()>;
+}
+
+/// The part of a transaction in which a call claims its key and runs its body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The call's own transaction.
+    Own,
+    /// A savepoint that is rolled back if the call is dropped.
+    Joined,
+    /// A savepoint that stays if the call is dropped, so the caller can commit the record of an unfinished body.
+    UntilCommit,
 }
 
 /// The outcome of trying to claim an idempotency key.
@@ -125,6 +137,13 @@ pub enum Claimed {
     Repeat,
 }
 
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+impl Claimed {
+    pub(crate) fn from_reply(is_inserted: bool) -> Self {
+        if is_inserted { Self::First } else { Self::Repeat }
+    }
+}
+
 /// A row of `zklock_once`, written by an earlier call.
 #[derive(Debug)]
 pub struct Record {
@@ -134,27 +153,6 @@ pub struct Record {
     pub(crate) answer: Option<String>,
     /// Whether the record's `keep` period has passed.
     pub(crate) is_expired: bool,
-}
-
-impl Record {
-    /// Decodes a row with the columns `function_name, parameters, path, answer`, followed by a
-    /// boolean for `is_expired`.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "MySQL reads these columns as bytes"))]
-    pub(crate) fn read<R>(row: &R) -> sqlx::Result<Self>
-    where
-        R: sqlx::Row,
-        usize: ColumnIndex<R>,
-        String: for<'r> Decode<'r, R::Database> + Type<R::Database>,
-        bool: for<'r> Decode<'r, R::Database> + Type<R::Database>,
-    {
-        Ok(Self {
-            function: row.try_get(0)?,
-            parameters: row.try_get(1)?,
-            path: row.try_get(2)?,
-            answer: row.try_get(3)?,
-            is_expired: row.try_get(4)?,
-        })
-    }
 }
 
 /// A serialized result that has not been written to its record yet.

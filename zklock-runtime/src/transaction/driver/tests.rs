@@ -78,7 +78,6 @@ fn constants<DB: Database>() -> Vec<(&'static str, String)> {
         Driver::UNDOES_AT_ONCE,
         Driver::HAS_FUNCTION,
         FenceTable::ADVANCE_CREATES_ROW,
-        Records::COMMITS_BY_DDL,
         Records::STORES_AFTER_CHECK,
         RowLocks::CHECK_KEEPS_LOCKS,
         RowLocks::LOCKS_GAPS,

@@ -41,7 +41,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     // PostgreSQL reads in the transaction itself, which has the right database, schema and role.
     #[cfg(feature = "postgres")]
     if let Some(connection) = (connection as &mut dyn std::any::Any).downcast_mut::<sqlx::PgConnection>() {
-        use crate::transaction::dialect::postgres::until_commit::once::{look_up, reads_latest_data};
+        use crate::transaction::dialect::postgres::look_up::{look_up, reads_latest_data};
         // A first read would fix the snapshot before the caller holds any lock.
         if !is_ours && !has_snapshot && !reads_latest_data(connection).await? {
             return Ok(None);
@@ -72,5 +72,5 @@ pub(crate) async fn finished_record_beside<DB: Database>(
             DB::read_committed(second, ONCE_TABLE, &once).await
         })
     });
-    Ok(read.await.flatten().filter(is_finished::<DB>))
+    Ok(read.await.flatten().filter(is_finished))
 }

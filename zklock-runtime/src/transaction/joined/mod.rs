@@ -2,12 +2,13 @@
 //!
 //! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
 //! `unfenced` only reads them. `owner` first checks that the lock store may write to the table.
-//! `end` releases the savepoint or rolls back to it, and `kill_switch` ends a
+//! `claim` claims the `once` key. `end` releases the savepoint or rolls back to it, and `kill_switch` ends a
 //! connection that would hang.
 //! `recovery` finds out whether the outer transaction has survived a failure, and `conflict` decides what follows.
 //! `sql_transaction` adapts the transactions of other libraries for `until_commit`. `look_up` finds the stored result
 //! of a call that did not get its lock.
 
+pub(crate) mod claim;
 pub(crate) mod conflict;
 mod end;
 pub(crate) mod kill_switch;
@@ -24,19 +25,19 @@ use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use self::kill_switch::KillSwitch;
 pub(crate) use self::start::JoinStart;
+use self::{claim::InSavepoint, kill_switch::KillSwitch};
 use super::{
     driver::{Database, snapshots::Visibility},
     errors::{failed, outdated_snapshot},
     fence::{self, CreateIn},
     fence_row::{Row, Stored},
-    once::{self, Claim},
+    once::Claim,
     once_key::Once,
     own::begin::{not_ready, refused},
     patience::Patience,
     pool::{
-        create_table::{Created, NotReady, Table},
+        create_table::{NotReady, Table},
         state::{PoolState, PoolStates},
         test_transaction::OuterConnection,
     },
@@ -46,7 +47,6 @@ use crate::{
     boxed::boxed,
     error::{Error, Topic},
     hold::Hold,
-    observe::log,
 };
 
 /// A savepoint in the caller's transaction. The caller controls that transaction's time limits,
@@ -134,65 +134,19 @@ impl<'a, DB: Database> Joined<'a, DB> {
         Ok(outer_depth)
     }
 
-    /// Claims the idempotency key by inserting its record.
-    ///
-    /// If the `zklock_once` table is missing, this rolls back to the savepoint, tries to create the
-    /// table, and returns `false`. The caller must then update the fence rows and claim the key
-    /// again.
-    async fn claim(
-        &mut self,
-        once: &Arc<Once>,
-        records: &Arc<str>,
-        may_create: bool,
-        fence_table: Option<&str>,
-    ) -> Result<bool, Error> {
-        if let Some(kill_switch) = &self.kill_switch {
-            kill_switch.prepare_claim(&mut self.connection).await.map_err(|error| self.to_error(error))?;
-        }
-
-        match once::claim::<DB>(&mut self.connection, None, None, records, once).await {
-            Ok(claim) => {
-                if let Some(claim) = &claim {
-                    let checked = self.state.check_once_table::<DB>(&mut self.connection, claim).await;
-                    checked.map_err(|error| self.to_error(error))?;
-                }
-                self.claim = claim;
-                Ok(true)
-            }
-            Err(error) if DB::is_missing_once_table(&error) => {
-                if !may_create {
-                    return Err(not_ready::<DB>(&self.hold, NotReady::NoTable(Table::Once, None)));
-                }
-
-                self.return_to_savepoint().await?;
-                // If this call had just created the fence table, the rollback above removed it.
-                // Create it again before creating `zklock_once`. A missing fence table would cause
-                // another rollback, which would remove `zklock_once` too.
-                if let Some(table) = fence_table
-                    && self.create_table(Table::Fence, table).await.is_err()
-                {
-                    // The fence table may exist although this role may not create it.
-                    self.return_to_savepoint().await?;
-                }
-
-                // This transaction may be on any database, so zklock cannot know whether the table is new.
-                if self.create_table(Table::Once, records).await? && !self.is_test_transaction() {
-                    log!(warn: path = %self.hold.path(), table = &**records, "the table `zklock_once` was \
-                        missing, so this call has created it in its caller's transaction. If the table \
-                        existed before, repeats of earlier requests will run again; restore its rows from \
-                        a backup");
-                }
-                Ok(false)
-            }
-            Err(error) => Err(self.to_error(error)),
+    fn in_savepoint(&mut self) -> InSavepoint<'_, DB> {
+        InSavepoint {
+            savepoint: self.savepoint(),
+            is_test: self.is_test_transaction(),
+            connection: &mut self.connection,
+            hold: &self.hold,
+            state: &self.state,
+            kill_switch: self.kill_switch.as_ref(),
         }
     }
 
-    /// Rolls back to this call's savepoint, which recovers the transaction after a failed
-    /// statement.
     async fn return_to_savepoint(&mut self) -> Result<(), Error> {
-        let savepoint = self.savepoint();
-        DB::return_to(&mut self.connection, &savepoint).await.map_err(|error| self.to_error(error))
+        self.in_savepoint().return_to_savepoint().await
     }
 
     /// Advances the fence row of every path that the call has locked.
@@ -243,9 +197,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
                         && tries < 3
                         && DB::is_missing_table(&error) =>
                 {
-                    // The error about the missing table may have aborted the transaction.
-                    self.return_to_savepoint().await?;
-                    self.create_table(Table::Fence, &row.table).await?;
+                    self.create_fence_table(&row.table).await?;
                     continue;
                 }
                 Err(error) => return Err(self.to_error(error)),
@@ -280,28 +232,14 @@ impl<'a, DB: Database> Joined<'a, DB> {
         }
     }
 
-    /// Creates a table inside the outer transaction, because no other connection is available. Other
-    /// transactions that need the table wait until the outer one ends. Returns `false` if only the caller's
-    /// next statement can show whether the table exists.
-    async fn create_table(&mut self, table: Table, name: &str) -> Result<bool, Error> {
-        match self.state.create_table::<DB>(&mut self.connection, table, name).await {
-            Ok(Created::Yes) => Ok(true),
-            Ok(Created::Unknown(_)) => self.return_to_savepoint().await.map(|()| false),
-            Err(error) => Err(not_ready::<DB>(&self.hold, error)),
-        }
+    /// Creates the fence table after a statement has missed it, which may have aborted the transaction.
+    async fn create_fence_table(&mut self, name: &str) -> Result<(), Error> {
+        self.return_to_savepoint().await?;
+        self.in_savepoint().create_table(Table::Fence, name).await.map(drop)
     }
 
     fn to_error(&self, error: sqlx::Error) -> Error {
-        if DB::is_outdated_snapshot(&error) {
-            return failed(&self.hold, error).about(Topic::OutdatedSnapshot);
-        }
-
-        let error = if DB::is_missing_table(&error) {
-            NotReady::NoTable(Table::Fence, None)
-        } else {
-            NotReady::Failed(error)
-        };
-        not_ready::<DB>(&self.hold, error)
+        to_error::<DB>(&self.hold, error)
     }
 
     pub(crate) fn connection(&mut self) -> &mut DB::Connection {
@@ -338,4 +276,18 @@ impl<'a, DB: Database> Joined<'a, DB> {
     pub(crate) fn hold(&self) -> &Arc<Hold> {
         &self.hold
     }
+}
+
+/// Converts the error of a statement that has failed before the body of the call under `hold`.
+fn to_error<DB: Database>(hold: &Hold, error: sqlx::Error) -> Error {
+    if DB::is_outdated_snapshot(&error) {
+        return failed(hold, error).about(Topic::OutdatedSnapshot);
+    }
+
+    let error = if DB::is_missing_table(&error) {
+        NotReady::NoTable(Table::Fence, None)
+    } else {
+        NotReady::Failed(error)
+    };
+    not_ready::<DB>(hold, error)
 }

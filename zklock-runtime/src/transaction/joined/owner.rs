@@ -12,7 +12,7 @@ use crate::{
         driver::Database,
         fence::owner::{Claimant, claim_for_joined},
         fence_row::Row,
-        pool::{create_table::Table, owners::OWN_TABLE},
+        pool::owners::OWN_TABLE,
     },
 };
 
@@ -47,9 +47,7 @@ impl<DB: Database> Joined<'_, DB> {
                         && DB::is_missing_table(&error)
                         && creations.next().is_some() =>
                 {
-                    // The error about the missing table may have aborted the transaction.
-                    self.return_to_savepoint().await?;
-                    self.create_table(Table::Fence, table).await?;
+                    self.create_fence_table(table).await?;
                 }
                 Err(error) => return Err(self.to_error(error)),
             }

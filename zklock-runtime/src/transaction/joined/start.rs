@@ -18,7 +18,7 @@ use crate::{
     error::{Cause, Error, code::is_interruption},
     hold::Hold,
     transaction::{
-        driver::{Database, row_locks::Creation},
+        driver::{Database, records::Scope, row_locks::Creation},
         errors::failed,
         fence::{
             list::SHORT_LIST,
@@ -429,7 +429,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
         let Self { joined, spec, once, names, is_advanced, .. } = self;
         let Names { fence: table, once: records, .. } = names;
-        let mut may_create = DB::TRANSACTIONAL_DDL && joined.state.common.migrates;
+        let mut may_create = true;
 
         loop {
             // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
@@ -439,11 +439,18 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
             let Some(once) = &once else { return Ok(()) };
             let time_left = TimeLeft::now(hold);
-            let fence_table = (!spec.unfenced).then_some(&**table);
-            if while_held(hold, joined.claim(once, records, may_create, fence_table)).await?? {
+            let claim = while_held(hold, joined.in_savepoint().claim(Scope::Joined, records, once)).await??;
+            joined.claim = claim;
+            if joined.claim.is_some() {
                 return time_left.restore(hold);
             }
-            may_create = false;
+
+            let mut savepoint = joined.in_savepoint();
+            if !mem::take(&mut may_create) {
+                return Err(savepoint.missing_once_table());
+            }
+            let fence_table = (!spec.unfenced).then_some(&**table);
+            while_held(hold, savepoint.create_once_table(records, fence_table)).await??;
         }
     }
 }

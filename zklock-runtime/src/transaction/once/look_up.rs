@@ -73,12 +73,9 @@ pub(crate) async fn finished_record<DB: Database>(
         None
     }));
 
-    timeout(time_limit, task).await.ok()?.ok()?.filter(is_finished::<DB>)
+    timeout(time_limit, task).await.ok()?.ok()?.filter(is_finished)
 }
 
-pub(crate) fn is_finished<DB: Database>(record: &Record) -> bool {
-    // On MySQL, DDL in the user's function commits the record early. A record without a result may
-    // then belong to a call that is still running.
-    let has_result = record.answer.as_deref().map_or(!DB::COMMITS_BY_DDL, |answer| answer != UNFINISHED);
-    has_result && !record.is_expired
+pub(crate) fn is_finished(record: &Record) -> bool {
+    record.answer.as_deref() != Some(UNFINISHED) && !record.is_expired
 }

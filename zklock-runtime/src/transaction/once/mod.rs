@@ -35,7 +35,7 @@ pub(super) const BATCH: u64 = 1000;
 
 /// How often a call tries to claim its idempotency key. A retry is needed if an existing record prevents
 /// the insert, but has expired or is deleted before it can be read.
-pub(super) const CLAIM_TRIES: u32 = 8;
+const CLAIM_TRIES: u32 = 8;
 
 /// Stands in for the result of an `until_commit` call until its body has finished. This is not JSON, so
 /// no stored result can be mistaken for it.

@@ -6,11 +6,7 @@ use super::{CLAIM_TRIES, in_flight::InFlight};
 use crate::{
     error::{Cause, Error},
     transaction::{
-        driver::{
-            Database, connection_id,
-            records::{Claimed, PendingResult, Record},
-        },
-        fence_row::Row,
+        driver::records::{Claimed, Claims, PendingResult, Record, Scope},
         once_key::Once,
     },
 };
@@ -28,15 +24,11 @@ impl Claim {
     /// Creates the state for the first call with an idempotency key, which has just inserted the
     /// key's record. The key is registered as running on `connection`, so that a nested call with
     /// the same key can be detected.
-    pub(crate) fn first<DB: Database>(
-        connection: &DB::Connection,
-        table: &Arc<str>,
-        once: &Arc<Once>,
-    ) -> Self {
+    pub(crate) fn first<C: ?Sized>(connection: &C, table: &Arc<str>, once: &Arc<Once>) -> Self {
         // The key was free, so no earlier attempt has left a record.
         once.has_unconfirmed_rollback.store(false, Ordering::Relaxed);
 
-        let running = InFlight::new(connection_id::<DB>(connection), once.clone());
+        let running = InFlight::new(address(connection), once.clone());
         Self { once: once.clone(), table: table.clone(), state: State::Runs { _in_flight: running } }
     }
 
@@ -95,57 +87,57 @@ pub(crate) enum State {
     Skipped,
 }
 
-/// Advances the fence row and claims the key. Returns `None` if the row could not be advanced and
-/// the key has no stored result.
-pub(crate) async fn claim<DB: Database>(
-    connection: &mut DB::Connection,
-    identity: Option<&DB::Identity>,
-    row: Option<&Row>,
+/// Claims the key on `connection`, or finds the record of an earlier call. Every spelling claims its key here or in
+/// [`finish_claim`].
+pub(crate) async fn claim<DB: Claims<C>, C: ?Sized>(
+    connection: &mut C,
+    scope: Scope,
     table: &Arc<str>,
     once: &Arc<Once>,
-) -> sqlx::Result<Option<Claim>> {
-    let claimed = DB::claim(connection, identity, row, table, once).await?;
-    finish_claim::<DB>(connection, claimed, table, once).await
+) -> sqlx::Result<Claim> {
+    let claimed = DB::insert_record(connection, scope, table, once).await?;
+    finish_claim::<DB, C>(connection, claimed, scope, table, once).await?.ok_or_else(not_written)
 }
 
-/// Does the rest of [`claim`], after a first attempt to insert the record had the outcome `claimed`.
-pub(crate) async fn finish_claim<DB: Database>(
-    connection: &mut DB::Connection,
+/// Does the rest of [`claim`], after a first attempt to insert the record had the outcome `claimed`. Returns `None`
+/// if the fence row has refused that attempt, and the key has no record.
+pub(crate) async fn finish_claim<DB: Claims<C>, C: ?Sized>(
+    connection: &mut C,
     mut claimed: Claimed,
+    scope: Scope,
     table: &Arc<str>,
     once: &Arc<Once>,
 ) -> sqlx::Result<Option<Claim>> {
-    let on = connection_id::<DB>(connection);
+    let found = |state| Some(Claim { once: once.clone(), table: table.clone(), state });
+
     for _ in 0..CLAIM_TRIES {
-        let state = match claimed {
-            // The fence row did not accept this call's token, for example because a newer holder
-            // has written it. If a call with this key has already committed, its stored result is
-            // still valid, so return that result.
-            Claimed::Refused => match DB::read_record(connection, table, once).await? {
-                Some(record) if !record.is_expired => State::Repeats(record),
-                _ => return Ok(None),
-            },
-            Claimed::First => return Ok(Some(Claim::first::<DB>(connection, table, once))),
-            Claimed::Repeat if InFlight::is_around(on, once) => State::Nested,
-            Claimed::Repeat => match DB::read_record(connection, table, once).await? {
-                Some(record) if !record.is_expired => State::Repeats(record),
-                // The key's record has expired, or another connection has just deleted it. Delete
-                // it if necessary, and try the insert again.
-                record => {
-                    if record.is_some() {
-                        DB::expire(connection, table, once).await?;
-                    }
-                    // The first attempt has already recorded the transaction's identity and advanced
-                    // the fence row.
-                    claimed = DB::claim(connection, None, None, table, once).await?;
-                    continue;
-                }
-            },
-        };
-        return Ok(Some(Claim { once: once.clone(), table: table.clone(), state }));
+        match claimed {
+            Claimed::First => return Ok(Some(Claim::first(connection, table, once))),
+            Claimed::Repeat if InFlight::is_around(address(connection), once) => {
+                return Ok(found(State::Nested));
+            }
+            Claimed::Repeat | Claimed::Refused => {}
+        }
+
+        match DB::read_record(connection, table, once).await? {
+            // A stored result is valid even if the fence row has rejected this call's token.
+            Some(record) if !record.is_expired => return Ok(found(State::Repeats(record))),
+            _ if claimed == Claimed::Refused => return Ok(None),
+            Some(_) => DB::expire(connection, scope, table, once).await?,
+            // Another connection has just deleted the record.
+            None => {}
+        }
+        claimed = DB::insert_record(connection, scope, table, once).await?;
     }
 
-    Err(not_written())
+    let reason = "the key's record exists in `zklock_once`, but cannot be read; check that no row security policy \
+                  or trigger hides the record";
+    Err(sqlx::Error::Configuration(reason.into()))
+}
+
+/// Returns the same as `connection_id`, but for a connection of any library.
+fn address<C: ?Sized>(connection: &C) -> usize {
+    std::ptr::from_ref(connection).addr()
 }
 
 /// Returns the error for a write to `zklock_once` that has matched no row. A retry cannot cure it.

@@ -5,7 +5,11 @@ use std::time::Duration;
 use super::{database::TestDatabase, lab::Lab, on_each_database};
 use crate::{
     path::{LockPath, list::Paths},
-    transaction::{driver::records::Claimed, once_key::Once, pool::tables::ONCE_TABLE},
+    transaction::{
+        driver::records::{Claimed, Scope},
+        once_key::Once,
+        pool::tables::ONCE_TABLE,
+    },
 };
 
 on_each_database!(g14_a_record_is_deleted_only_if_it_has_expired);
@@ -24,14 +28,17 @@ async fn g14_a_record_is_deleted_only_if_it_has_expired<DB: TestDatabase>() {
     for keep in [Some(Duration::from_hours(1)), None] {
         let once = Once::named(&paths, "pay", "key", None, keep).unwrap();
         let mut tx = lab.pool.begin().await.unwrap();
-        assert_eq!(DB::claim(&mut tx, None, None, ONCE_TABLE, &once).await.unwrap(), Claimed::First);
+        assert_eq!(
+            DB::insert_record(&mut tx, Scope::Joined, ONCE_TABLE, &once).await.unwrap(),
+            Claimed::First
+        );
 
-        DB::expire(&mut tx, ONCE_TABLE, &once).await.unwrap();
+        DB::expire(&mut tx, Scope::Joined, ONCE_TABLE, &once).await.unwrap();
         let record = DB::read_record(&mut tx, ONCE_TABLE, &once).await.unwrap();
         assert!(record.is_some(), "a live record with a `keep` of {keep:?} was deleted");
 
         DB::run(&mut tx, expire_all).await.unwrap();
-        DB::expire(&mut tx, ONCE_TABLE, &once).await.unwrap();
+        DB::expire(&mut tx, Scope::Joined, ONCE_TABLE, &once).await.unwrap();
         assert!(DB::read_record(&mut tx, ONCE_TABLE, &once).await.unwrap().is_none());
         tx.rollback().await.unwrap();
     }

@@ -10,7 +10,8 @@ use super::{
 use crate::{
     path::LockPath,
     transaction::{
-        Once, OuterOwner, Record, driver::records::Claimed, finished_record_beside, pool::tables::ONCE_TABLE,
+        DialectName, Once, OuterOwner, Record, Scope, driver::records::Claimed, finished_record_beside,
+        pool::tables::ONCE_TABLE,
     },
 };
 
@@ -62,7 +63,7 @@ async fn g14_a_lookup_ignores_unfinished_and_expired_records<DB: TestDatabase>()
     for (change, is_found) in [
         ("UPDATE zklock_once SET answer = 'Unfinished'", false),
         // Where DDL commits a transaction, a record without a result belongs to an unfinished call.
-        ("UPDATE zklock_once SET answer = NULL", !DB::COMMITS_BY_DDL),
+        ("UPDATE zklock_once SET answer = NULL", DB::DIALECT_NAME != DialectName::MySql),
         ("UPDATE zklock_once SET answer = '1'", true),
         ("UPDATE zklock_once SET expires_at = created_at", false),
     ] {
@@ -174,7 +175,7 @@ fn key(key: &str) -> Arc<Once> {
 
 async fn begin_and_claim<DB: TestDatabase>(connection: &mut DB::Connection, once: &Once) -> Claimed {
     DB::run(connection, "BEGIN").await.unwrap();
-    DB::claim(connection, None, None, ONCE_TABLE, once).await.unwrap()
+    DB::insert_record(connection, Scope::Joined, ONCE_TABLE, once).await.unwrap()
 }
 
 /// Commits a record with `result` on a connection of `lab.beside`.

@@ -25,10 +25,10 @@ use crate::{
     transaction::{
         driver::{
             Driver,
-            records::{Claimed, PendingResult, Record, Records},
+            records::{Claimed, Claims, PendingResult, Record, Records, Scope},
         },
         fence_row::Row,
-        once::{BATCH, not_written},
+        once::{BATCH, UNFINISHED, not_written},
         once_key::Once,
     },
 };
@@ -49,7 +49,13 @@ impl Records for MySql {
     INDEX zklock_once_expires_at (expires_at)
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC";
 
-    const COMMITS_BY_DDL: bool = true;
+    const STORES_AFTER_CHECK: bool = true;
+
+    /// DDL in the body can commit any record early. Every finished call therefore stores a result, even an empty
+    /// one, and [`record`] reads a missing result as the mark.
+    fn marks_record(_: Scope) -> bool {
+        true
+    }
 
     async fn prepare_claim(connection: &mut MySqlConnection) -> sqlx::Result<()> {
         match connection.prepare(SET_VARIABLES.into_sql_str()).await {
@@ -58,60 +64,32 @@ impl Records for MySql {
         }
     }
 
-    async fn claim(
+    async fn advance_and_claim(
         connection: &mut MySqlConnection,
-        identity: Option<&Identity>,
+        identity: &Identity,
         row: Option<&Row>,
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
         bind(connection, once, "").await?;
 
-        // Query the connection id, which is needed to kill the transaction later. If `identity` is
-        // `None`, the transaction belongs to the caller and is never killed.
-        let mut text = identity.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
-        // Writing to a `String` cannot fail.
+        // Query the connection id, which is needed to kill the transaction later.
+        let mut text = format!("{IDENTIFY}; ");
         if let Some(row) = row {
-            text.push_str(&super::row_wait::before_update(identity, row));
+            text.push_str(&super::row_wait::before_update(Some(identity), row));
             // The INSERT below must run only if this UPDATE matched the fence row. Pass the row
             // count to the INSERT in a user variable, whose value is replicated. Calling
             // `ROW_COUNT()` inside the INSERT could give a different value on a replica.
             let _ = write!(text, "{}; SET @zklock_raised = ROW_COUNT(); ", super::update(row));
         }
+        text.push_str(&insert(once, row.is_some()));
 
-        // If the call has joined its caller's transaction, set a savepoint. `store_result` later
-        // uses it to check that the transaction has not ended. A transaction that zklock began
-        // already has a savepoint for this purpose.
-        let insert = insert(once, row.is_some());
-        let inserted = if identity.is_none() {
-            let _ = write!(text, "SAVEPOINT {}; {NO_SNAPSHOT_CHECK}{insert}", savepoint(connection));
-            reply(connection, text).await.map(drop)
-        } else {
-            identify(connection, identity, text + &insert).await.map(drop)
-        };
-
-        match inserted {
-            Ok(()) => Ok(Claimed::First),
-            Err(error) if my::number(&error) == Some(my::DUPLICATE_KEY) => Ok(Claimed::Repeat),
+        match identify(connection, Some(identity), text).await {
             Err(error) if my::number(&error) == Some(my::NULL_IN_COLUMN) && row.is_some() => {
                 Ok(Claimed::Refused)
             }
-            Err(error) => Err(error),
+            inserted => claimed(inserted),
         }
-    }
-
-    async fn read_record(
-        connection: &mut MySqlConnection,
-        _: &str,
-        once: &Once,
-    ) -> sqlx::Result<Option<Record>> {
-        // `claim` has just bound the key.
-        let text = format!(
-            "{MARKER}{NO_SNAPSHOT_CHECK}SELECT {COLUMNS} \
-             FROM zklock_once WHERE template = {} AND once_key = @zklock_key LOCK IN SHARE MODE",
-            Hex(once.template.as_bytes()),
-        );
-        reply(connection, text).await?.rows.last().map(|row| record(row, once)).transpose()
     }
 
     async fn read_committed(
@@ -166,16 +144,6 @@ impl Records for MySql {
         store_after(connection, &closing, once, answer).await
     }
 
-    async fn expire(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<()> {
-        // `claim` has just bound the key.
-        let text = format!(
-            "{NO_SNAPSHOT_CHECK}DELETE FROM zklock_once \
-             WHERE template = {} AND once_key = @zklock_key AND expires_at <= UTC_TIMESTAMP()",
-            Hex(once.template.as_bytes()),
-        );
-        reply(connection, text).await.map(drop)
-    }
-
     async fn clean_up_records(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<u64> {
         // READ COMMITTED takes no gap locks, which would block other transactions' inserts.
         let text = format!(
@@ -217,6 +185,58 @@ impl Records for MySql {
     }
 }
 
+impl Claims<MySqlConnection> for MySql {
+    async fn insert_record(
+        connection: &mut MySqlConnection,
+        scope: Scope,
+        _: &str,
+        once: &Once,
+    ) -> sqlx::Result<Claimed> {
+        bind(connection, once, "").await?;
+
+        // `store_result` uses this savepoint to check that the transaction has not ended. The other scopes
+        // already have a savepoint for that purpose.
+        let first = match scope {
+            Scope::Joined => format!("SAVEPOINT {}; ", savepoint(connection)),
+            Scope::Own | Scope::UntilCommit => String::new(),
+        };
+        claimed(reply(connection, format!("{first}{NO_SNAPSHOT_CHECK}{}", insert(once, false))).await)
+    }
+
+    async fn read_record(
+        connection: &mut MySqlConnection,
+        _: &str,
+        once: &Once,
+    ) -> sqlx::Result<Option<Record>> {
+        // The insert has just bound the key.
+        let text = format!(
+            "{MARKER}{NO_SNAPSHOT_CHECK}SELECT {COLUMNS} \
+             FROM zklock_once WHERE template = {} AND once_key = @zklock_key LOCK IN SHARE MODE",
+            Hex(once.template.as_bytes()),
+        );
+        reply(connection, text).await?.rows.last().map(|row| record(row, once)).transpose()
+    }
+
+    async fn expire(connection: &mut MySqlConnection, _: Scope, _: &str, once: &Once) -> sqlx::Result<()> {
+        // The insert has just bound the key.
+        let text = format!(
+            "{NO_SNAPSHOT_CHECK}DELETE FROM zklock_once \
+             WHERE template = {} AND once_key = @zklock_key AND expires_at <= UTC_TIMESTAMP()",
+            Hex(once.template.as_bytes()),
+        );
+        reply(connection, text).await.map(drop)
+    }
+}
+
+/// Interprets the reply to an [`insert`].
+fn claimed<T>(reply: sqlx::Result<T>) -> sqlx::Result<Claimed> {
+    match reply {
+        Ok(_) => Ok(Claimed::First),
+        Err(error) if my::number(&error) == Some(my::DUPLICATE_KEY) => Ok(Claimed::Repeat),
+        Err(error) => Err(error),
+    }
+}
+
 /// Sets `@zklock_key`, `@zklock_same` and `@zklock_result`. A nested call overwrites them, so they must be
 /// set again after the body.
 pub(super) async fn bind(connection: &mut MySqlConnection, once: &Once, result: &str) -> sqlx::Result<()> {
@@ -254,11 +274,13 @@ fn record(row: &sqlx::mysql::MySqlRow, once: &Once) -> sqlx::Result<Record> {
     if row.try_get_unchecked::<&[u8], _>(5)? != once.key.as_bytes() {
         return Err(sqlx::Error::Protocol("the connection has not kept its user variables".to_owned()));
     }
+
+    let answer: Option<String> = row.try_get_unchecked(3)?;
     Ok(Record {
         function: row.try_get_unchecked(0)?,
         parameters: row.try_get_unchecked(1)?,
         path: row.try_get_unchecked(2)?,
-        answer: row.try_get_unchecked(3)?,
+        answer: answer.or_else(|| Some(UNFINISHED.to_owned())),
         is_expired: row.try_get(4)?,
     })
 }

@@ -35,7 +35,7 @@ use crate::{
         driver::{
             GUARD,
             function::{Arguments, Called},
-            records::{Claimed, Records},
+            records::{Claimed, Claims, Scope},
         },
         own::transaction_lock::{Attempt, TakeOutcome, Target},
         pool::tables::TABLE,
@@ -159,7 +159,7 @@ pub(super) async fn call(
     });
 
     let claimed = match arguments.once {
-        Some((table, once)) => Postgres::claim(connection, None, None, table, once).await?,
+        Some((table, once)) => Postgres::insert_record(connection, Scope::Own, table, once).await?,
         None => Claimed::First,
     };
     if claimed == Claimed::Repeat && isolation == "serializable" {

@@ -15,6 +15,7 @@ mod function;
 mod hints;
 mod join;
 mod limits;
+pub(crate) mod look_up;
 mod once;
 mod plans;
 mod replicas;
@@ -44,7 +45,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-pub(crate) use self::{function::DEFINITION, hints::Hints};
+pub(crate) use self::{function::DEFINITION, hints::Hints, once::store_in};
 use self::{
     limits::PendingLimits,
     schemas::LockOrder,

@@ -1,8 +1,11 @@
 //! The PostgreSQL statements for `once` records.
+//!
+//! The statements that claim a key or write a result bind and return only text, so that they also run in the
+//! transaction of another library.
 
 use std::{fmt::Write, sync::atomic::Ordering, time::Duration};
 
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, query, raw_sql};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, raw_sql};
 
 use super::{
     Identity,
@@ -17,12 +20,13 @@ use crate::{
     transaction::{
         driver::{
             Driver, GUARD,
-            records::{Claimed, PendingResult, Record, Records},
+            records::{Claimed, Claims, PendingResult, Record, Records, Scope},
         },
         fence_row::Row,
-        joined::sql_transaction::{DynTransaction, SqlError},
+        joined::sql_transaction::{DynTransaction, SqlError, from_json, unexpected_reply},
         once::{BATCH, UNFINISHED, not_written},
         once_key::Once,
+        pool::tables::ONCE_TABLE,
     },
 };
 
@@ -31,61 +35,31 @@ impl Records for Postgres {
 
     const STORES_AFTER_CHECK: bool = true;
 
-    async fn claim(
+    async fn advance_and_claim(
         connection: &mut PgConnection,
-        identity: Option<&Identity>,
+        identity: &Identity,
         row: Option<&Row>,
         table: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
         // The claim is part of the transaction's first statement (the fence update or the
         // identifying SELECT), which saves a round trip.
-        let claim = match (identity, row) {
-            (Some(_), Some(row)) => {
-                advance::bound(claim_after(&advance::text(identity, row), 8, table), identity, row)
-            }
-            (Some(identity), None) => {
-                advance::with_limits(claim_after(&advance::identify(identity), 2, table), identity)
-            }
-            (None, row) => {
-                if let Some(row) = row
-                    && !Self::advance(&mut *connection, None, row).await?
-                {
-                    return Ok(Claimed::Refused);
-                }
-                let text = format!("WITH claimed AS ({}) SELECT {}", insert(table, 0, ""), outcome(table));
-                query(AssertSqlSafe(text))
-            }
+        let first = match row {
+            Some(row) => advance::bound(
+                claim_after(&advance::text(Some(identity), row), 8, table),
+                Some(identity),
+                row,
+            ),
+            None => advance::with_limits(claim_after(&advance::identify(identity), 2, table), identity),
         };
+        let claim = values(once).into_iter().fold(first, Query::bind);
+        let Some(claimed) = claim.fetch_optional(connection).await? else { return Ok(Claimed::Refused) };
 
-        let Some(claimed) = bind(claim, once).fetch_optional(&mut *connection).await? else {
-            return Ok(Claimed::Refused);
-        };
-
-        match (identity, row) {
-            (Some(identity), Some(_)) => advance::record(identity, &claimed)?,
-            (Some(identity), None) => advance::record_identity(identity, &claimed)?,
-            (None, _) => {}
+        match row {
+            Some(_) => advance::record(identity, &claimed)?,
+            None => advance::record_identity(identity, &claimed)?,
         }
-        *once.role.lock() = claimed.try_get("claimed_as")?;
-        once.is_table_off_path.store(claimed.try_get("is_off_path")?, Ordering::Relaxed);
-        Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })
-    }
-
-    async fn read_record(
-        connection: &mut PgConnection,
-        table: &str,
-        once: &Once,
-    ) -> sqlx::Result<Option<Record>> {
-        let row = query(AssertSqlSafe(format!(
-            "SELECT function_name, parameters, path, answer, coalesce(expires_at <= now(), false) FROM {table} \
-             WHERE template = $1 AND once_key = $2 AND {FRESH_PLAN}",
-        )))
-        .bind(&once.template)
-        .bind(&once.key)
-        .fetch_optional(connection)
-        .await?;
-        row.as_ref().map(Record::read).transpose()
+        record_outcome(once, claimed.try_get("value")?)
     }
 
     async fn read_committed(
@@ -95,16 +69,16 @@ impl Records for Postgres {
     ) -> sqlx::Result<Option<Record>> {
         // Outside a transaction, a pooler could send the prepare and the execute to different backends.
         let mut tx = connection.begin().await?;
-        let record = Self::read_record(&mut tx, table, once).await?;
+        let record = Self::read_record(&mut *tx, table, once).await?;
         tx.commit().await.map(|()| record)
     }
 
     async fn login_finds(connection: &mut PgConnection, table: &str) -> sqlx::Result<bool> {
         // The default is the value from the URL, the role, the database or the server, in that order.
         let text = format!(
-            "SAVEPOINT zklock_login_path; SET LOCAL search_path TO DEFAULT; SELECT {}; \
+            "SAVEPOINT zklock_login_path; SET LOCAL search_path TO DEFAULT; SELECT {} AS is_off_path; \
              ROLLBACK TO SAVEPOINT zklock_login_path; RELEASE SAVEPOINT zklock_login_path",
-            off_path_column(table)
+            is_off_path(table)
         );
         match &raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?[..] {
             [row] => row.try_get("is_off_path").map(|is_off_path: bool| !is_off_path),
@@ -171,17 +145,6 @@ impl Records for Postgres {
         }
     }
 
-    async fn expire(connection: &mut PgConnection, table: &str, once: &Once) -> sqlx::Result<()> {
-        // Delete the expired record, and turn sequential scans back on. They were turned off when
-        // the record was found (see `PLANNER`). The user's function may now run, and its queries
-        // need the normal setting.
-        let text = format!(
-            "WITH gone AS (DELETE FROM {table} WHERE template = $1 AND once_key = $2 AND expires_at <= now() \
-             AND {FRESH_PLAN}) SELECT set_config('enable_seqscan', NULL, true)"
-        );
-        query(AssertSqlSafe(text)).bind(&once.template).bind(&once.key).execute(connection).await.map(drop)
-    }
-
     async fn clean_up_records(connection: &mut PgConnection, table: &str) -> sqlx::Result<u64> {
         // Use no bound parameters, because this runs outside a transaction. A pooler could
         // otherwise send the prepare and the execute to different backends.
@@ -200,7 +163,55 @@ impl Records for Postgres {
     }
 }
 
-/// Converts the result of [`store_as_claimed`] on a connection of sqlx.
+impl<T: DynTransaction + ?Sized> Claims<T> for Postgres {
+    async fn insert_record(tx: &mut T, scope: Scope, table: &str, once: &Once) -> sqlx::Result<Claimed> {
+        let text = format!("WITH claimed AS ({}) SELECT {}", insert(table, scope, 0, ""), outcome(table));
+        let values = values(once);
+        let values = values.each_ref().map(String::as_str);
+        let reply = tx.query(&text, &values).await.map_err(SqlError::into_sqlx)?;
+        record_outcome(once, &reply.unwrap_or_default())
+    }
+
+    async fn read_record(tx: &mut T, table: &str, once: &Once) -> sqlx::Result<Option<Record>> {
+        let text = format!(
+            "SELECT json_build_array(function_name, parameters, path, answer, (expires_at <= now()) IS TRUE)::text \
+             AS value FROM {table} WHERE template = $1::text AND once_key = $2::text AND {FRESH_PLAN}",
+        );
+        let reply = tx.query(&text, &[&once.template, &once.key]).await.map_err(SqlError::into_sqlx)?;
+        let Some(reply) = reply else { return Ok(None) };
+
+        let (function, parameters, path, answer, is_expired) =
+            from_json(&reply).map_err(SqlError::into_sqlx)?;
+        Ok(Some(Record { function, parameters, path, answer, is_expired }))
+    }
+
+    async fn expire(tx: &mut T, scope: Scope, table: &str, once: &Once) -> sqlx::Result<()> {
+        // A call's own transaction has turned sequential scans off when it found the record (see `PLANNER`).
+        // The body may now run, and its queries need the normal setting.
+        let value = if scope == Scope::Own { "set_config('enable_seqscan', NULL, true)" } else { "''::text" };
+        let text = format!(
+            "WITH gone AS (DELETE FROM {table} WHERE template = $1::text AND once_key = $2::text \
+             AND expires_at <= now() AND {FRESH_PLAN}) SELECT {value} AS value"
+        );
+        tx.query(&text, &[&once.template, &once.key]).await.map(drop).map_err(SqlError::into_sqlx)
+    }
+}
+
+/// Does the same as [`Records::store_result`] in a transaction of any library. This fails if that transaction has
+/// ended or failed.
+pub(crate) async fn store_in(
+    tx: &mut dyn DynTransaction,
+    table: &str,
+    once: &Once,
+    answer: &str,
+) -> sqlx::Result<()> {
+    let body_role = tx.query("SELECT current_setting($1::text) AS value", &["role"]).await;
+    let body_role =
+        body_role.and_then(|role| role.ok_or_else(unexpected_reply)).map_err(SqlError::into_sqlx)?;
+    written(store_as_claimed(tx, &body_role, table, once, answer).await)
+}
+
+/// Converts the result of [`store_as_claimed`].
 fn written(stored: Result<bool, SqlError>) -> sqlx::Result<()> {
     if stored.map_err(SqlError::into_sqlx)? { Ok(()) } else { Err(not_written()) }
 }
@@ -208,7 +219,7 @@ fn written(stored: Result<bool, SqlError>) -> sqlx::Result<()> {
 /// Stores `answer` under the role that claimed the key, because `body_role` may not see the record.
 /// The body's role is selected again afterwards, for deferred triggers and for an outer transaction.
 /// Returns `false` if no unfinished record was found.
-pub(super) async fn store_as_claimed(
+async fn store_as_claimed(
     tx: &mut dyn DynTransaction,
     body_role: &str,
     table: &str,
@@ -248,6 +259,8 @@ async fn update(
         "$3::text"
     };
 
+    let found_table = once.found_table.lock().clone();
+    let table = found_table.as_deref().unwrap_or(table);
     let text = format!(
         "UPDATE {table} SET answer = {value} WHERE template = $1::text AND once_key = $2::text \
          AND (answer IS NULL OR answer = '{UNFINISHED}') AND {FRESH_PLAN} RETURNING ''::text AS value"
@@ -270,44 +283,69 @@ fn escaped(json: &str) -> String {
 }
 
 /// Wraps the SQL statement `first` in a query that also inserts the record of the idempotency key,
-/// provided that `first` returns a row. The row gains a column `is_first`, which is true if the key
-/// was new. `parameters` is the number of parameters that `first` uses.
+/// provided that `first` returns a row. The row gains the column of [`outcome`].
+/// `parameters` is the number of parameters that `first` uses.
 fn claim_after(first: &str, parameters: usize, table: &str) -> String {
-    let insert = insert(table, parameters, " FROM told");
+    let insert = insert(table, Scope::Own, parameters, " FROM told");
     let outcome = outcome(table);
     format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {outcome}, {PLANNER} FROM told")
 }
 
-fn bind(claim: Query, once: &Once) -> Query {
-    claim
-        .bind(&once.template)
-        .bind(&once.key)
-        .bind(&once.function)
-        .bind(once.parameters.as_deref())
-        .bind(once.path.as_str())
-        .bind(once.keep.map(|keep| i64::try_from(keep.as_micros()).unwrap_or(i64::MAX)))
+/// Returns the parameters of [`insert`]. The values of `same` are sent as JSON, because they may be absent or empty.
+fn values(once: &Once) -> [String; 6] {
+    [
+        once.template.clone(),
+        once.key.clone(),
+        once.function.clone(),
+        serde_json::json!(once.parameters).to_string(),
+        once.path.clone(),
+        once.keep
+            .map(|keep| i64::try_from(keep.as_micros()).unwrap_or(i64::MAX).to_string())
+            .unwrap_or_default(),
+    ]
 }
 
 /// Returns the INSERT for the record. Its six parameters are numbered from `before + 1`.
-fn insert(table: &str, before: usize, from: &str) -> String {
+fn insert(table: &str, scope: Scope, before: usize, from: &str) -> String {
     let [template, key, function, parameters, path, keep] = std::array::from_fn(|index| before + index + 1);
+    let answer =
+        if Postgres::marks_record(scope) { Literal(UNFINISHED).to_string() } else { "NULL".to_owned() };
     format!(
-        "INSERT INTO {table} (template, once_key, function_name, parameters, path, expires_at) \
-         SELECT ${template}::text, ${key}::text, ${function}::text, ${parameters}::text, ${path}::text, \
-         now() + ${keep}::int8 * interval '1 microsecond'{from} ON CONFLICT DO NOTHING RETURNING 1"
+        "INSERT INTO {table} (template, once_key, function_name, parameters, path, answer, expires_at) \
+         SELECT ${template}::text, ${key}::text, ${function}::text, ${parameters}::text::json #>> '{{}}', \
+         ${path}::text, {answer}, now() + nullif(${keep}::text, '')::int8 * interval '1 microsecond'{from} \
+         ON CONFLICT DO NOTHING RETURNING 1"
     )
 }
 
-/// Returns the result columns of a claim in `table`.
+/// Returns the result column of a claim in `table`, which [`record_outcome`] reads.
 fn outcome(table: &str) -> String {
-    let off_path = off_path_column(table);
-    format!("EXISTS (SELECT FROM claimed) AS is_first, current_setting('role') AS claimed_as, {off_path}")
+    let (is_off_path, found_table) = if table == ONCE_TABLE {
+        (
+            "false".to_owned(),
+            "(pg_identify_object('pg_class'::regclass, to_regclass('zklock_once'), 0)).identity",
+        )
+    } else {
+        (is_off_path(table), "NULL")
+    };
+    format!(
+        "json_build_array(EXISTS (SELECT FROM claimed), current_setting('role'), {is_off_path}, {found_table})::text \
+         AS value"
+    )
 }
 
-/// Returns a result column that is true if the `search_path` leads to another `zklock_once` than `table`, or
-/// to none.
-fn off_path_column(table: &str) -> String {
-    format!("pg_table_is_visible(to_regclass({})) IS FALSE AS is_off_path", Literal(table))
+/// Records in `once` where and under which role its key was claimed, because the body may change both.
+fn record_outcome(once: &Once, outcome: &str) -> sqlx::Result<Claimed> {
+    let (is_inserted, role, is_off_path, found_table) = from_json(outcome).map_err(SqlError::into_sqlx)?;
+    *once.role.lock() = role;
+    *once.found_table.lock() = found_table;
+    once.is_table_off_path.store(is_off_path, Ordering::Relaxed);
+    Ok(Claimed::from_reply(is_inserted))
+}
+
+/// Returns a condition that is true if the `search_path` leads to another `zklock_once` than `table`, or to none.
+fn is_off_path(table: &str) -> String {
+    format!("pg_table_is_visible(to_regclass({})) IS FALSE", Literal(table))
 }
 
 /// A result column that disables sequential scans if the idempotency key already has a record. The

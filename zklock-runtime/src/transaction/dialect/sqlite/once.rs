@@ -1,10 +1,10 @@
 //! The SQLite statements for `once` records.
 
-use sqlx::{Row as _, Sqlite, SqliteConnection, query, query_scalar, raw_sql};
+use sqlx::{FromRow, Row as _, Sqlite, SqliteConnection, query, query_scalar, raw_sql};
 
 use super::{Identity, bind_advance};
 use crate::transaction::{
-    driver::records::{Claimed, Record, Records},
+    driver::records::{Claimed, Claims, Record, Records, Scope},
     fence_row::Row,
     once::{BATCH, UNFINISHED, not_written},
     once_key::Once,
@@ -14,6 +14,13 @@ use crate::transaction::{
 macro_rules! now {
     () => {
         "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)"
+    };
+}
+
+/// The start of the statement that inserts a record.
+macro_rules! insert {
+    () => {
+        "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, answer, expires_at) "
     };
 }
 
@@ -35,64 +42,34 @@ impl Records for Sqlite {
 CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WHERE expires_at IS NOT NULL"
     );
 
-    async fn claim(
+    const STORES_AFTER_CHECK: bool = false;
+
+    async fn advance_and_claim(
         connection: &mut SqliteConnection,
-        _: Option<&Identity>,
+        _: &Identity,
         row: Option<&Row>,
-        _: &str,
+        table: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
+        let Some(row) = row else { return Self::insert_record(connection, Scope::Own, table, once).await };
+
         // Send both statements in one query, because each sqlx call costs a round trip to the
         // worker thread.
-        let claim = match row {
-            Some(row) => bind_advance(
-                concat!(
-                    advance!(),
-                    "; INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
-                    "SELECT $7, $8, $9, $10, $11, ",
-                    now!(),
-                    " + $12 WHERE changes() = 1 ON CONFLICT DO NOTHING"
-                ),
-                row,
-            ),
-            None => query(concat!(
-                "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
-                "VALUES ($1, $2, $3, $4, $5, ",
-                now!(),
-                " + $6) ON CONFLICT DO NOTHING"
-            )),
-        };
-
-        let written = claim
-            .bind(&once.template)
-            .bind(&once.key)
-            .bind(&once.function)
-            .bind(once.parameters.as_deref())
-            .bind(once.path.as_str())
-            .bind(once.keep.map(|keep| i64::try_from(keep.as_millis()).unwrap_or(i64::MAX / 2)))
-            .execute(connection)
-            .await?;
-
-        // In a fenced call, the count includes the fence row if that row has accepted the token.
-        Ok(match written.rows_affected().checked_sub(row.is_some().into()) {
-            None => Claimed::Refused,
-            Some(0) => Claimed::Repeat,
-            Some(_) => Claimed::First,
-        })
-    }
-
-    async fn read_record(
-        connection: &mut SqliteConnection,
-        _: &str,
-        once: &Once,
-    ) -> sqlx::Result<Option<Record>> {
         let text = concat!(
-            "SELECT function_name, parameters, path, answer, coalesce(expires_at <= ",
+            advance!(),
+            "; ",
+            insert!(),
+            "SELECT $7, $8, $9, $10, $11, $12, ",
             now!(),
-            ", false) FROM zklock_once WHERE template = $1 AND once_key = $2"
+            " + $13 WHERE changes() = 1 ON CONFLICT DO NOTHING"
         );
-        let row = keyed(text, once).fetch_optional(connection).await?;
-        row.as_ref().map(Record::read).transpose()
+        let written = bind_record(bind_advance(text, row), Scope::Own, once).execute(connection).await?;
+
+        // The count includes the fence row if that row has accepted the token.
+        Ok(match written.rows_affected() {
+            0 => Claimed::Refused,
+            count => Claimed::from_reply(count > 1),
+        })
     }
 
     async fn read_committed(
@@ -138,14 +115,6 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         raw_sql("BEGIN; ROLLBACK").execute(connection).await.map(drop).map_err(|_| not_written())
     }
 
-    async fn expire(connection: &mut SqliteConnection, _: &str, once: &Once) -> sqlx::Result<()> {
-        let text = concat!(
-            "DELETE FROM zklock_once WHERE template = $1 AND once_key = $2 AND expires_at <= ",
-            now!()
-        );
-        keyed(text, once).execute(connection).await.map(drop)
-    }
-
     async fn clean_up_records(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<u64> {
         query(concat!(
             "DELETE FROM zklock_once WHERE (template, once_key) IN ",
@@ -162,6 +131,55 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
     fn is_missing_once_table(error: &sqlx::Error) -> bool {
         error.as_database_error().is_some_and(|error| error.message().contains("no such table: zklock_once"))
     }
+}
+
+impl Claims<SqliteConnection> for Sqlite {
+    async fn insert_record(
+        connection: &mut SqliteConnection,
+        scope: Scope,
+        _: &str,
+        once: &Once,
+    ) -> sqlx::Result<Claimed> {
+        let text =
+            concat!(insert!(), "VALUES ($1, $2, $3, $4, $5, $6, ", now!(), " + $7) ON CONFLICT DO NOTHING");
+        let written = bind_record(query(text), scope, once).execute(connection).await?;
+        Ok(Claimed::from_reply(written.rows_affected() == 1))
+    }
+
+    async fn read_record(
+        connection: &mut SqliteConnection,
+        _: &str,
+        once: &Once,
+    ) -> sqlx::Result<Option<Record>> {
+        let text = concat!(
+            "SELECT function_name, parameters, path, answer, coalesce(expires_at <= ",
+            now!(),
+            ", false) FROM zklock_once WHERE template = $1 AND once_key = $2"
+        );
+        let Some(row) = keyed(text, once).fetch_optional(connection).await? else { return Ok(None) };
+        let (function, parameters, path, answer, is_expired) = FromRow::from_row(&row)?;
+        Ok(Some(Record { function, parameters, path, answer, is_expired }))
+    }
+
+    async fn expire(connection: &mut SqliteConnection, _: Scope, _: &str, once: &Once) -> sqlx::Result<()> {
+        let text = concat!(
+            "DELETE FROM zklock_once WHERE template = $1 AND once_key = $2 AND expires_at <= ",
+            now!()
+        );
+        keyed(text, once).execute(connection).await.map(drop)
+    }
+}
+
+/// Binds the values for the columns of `insert!`. The last one is the time for which the record is kept.
+fn bind_record(insert: super::Query, scope: Scope, once: &Once) -> super::Query {
+    insert
+        .bind(&once.template)
+        .bind(&once.key)
+        .bind(&once.function)
+        .bind(once.parameters.as_deref())
+        .bind(once.path.as_str())
+        .bind(Sqlite::marks_record(scope).then_some(UNFINISHED))
+        .bind(once.keep.map(|keep| i64::try_from(keep.as_millis()).unwrap_or(i64::MAX / 2)))
 }
 
 /// Binds the template and the key of `once` to `$1` and `$2`.

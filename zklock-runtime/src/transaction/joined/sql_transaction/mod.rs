@@ -122,15 +122,23 @@ impl SqlError {
         self.sqlstate.as_deref()
     }
 
-    /// Wraps an error of sqlx 0.9.
+    /// Wraps an error of sqlx 0.9, or recovers the error that `into_sqlx` has wrapped.
     pub(crate) fn from_sqlx(error: sqlx::Error) -> Self {
-        Self::new(crate::error::code::code(&error).map(Into::into), error)
+        match error {
+            sqlx::Error::AnyDriverError(source) => {
+                source.downcast().map_or_else(|source| Self::new(None, source), |error| *error)
+            }
+            error => Self::new(crate::error::code::code(&error).map(Into::into), error),
+        }
     }
 
-    /// Reverses [`from_sqlx`](Self::from_sqlx).
+    /// Reverses [`from_sqlx`](Self::from_sqlx). The error of another library keeps its code on the way back.
     #[cfg(feature = "postgres")]
     pub(crate) fn into_sqlx(self) -> sqlx::Error {
-        self.source.downcast().map_or_else(sqlx::Error::AnyDriverError, |error| *error)
+        match self.source.downcast() {
+            Ok(error) => *error,
+            Err(source) => sqlx::Error::AnyDriverError(Box::new(Self { source, ..self })),
+        }
     }
 
     /// Returns the error of a call on `path` whose body has not run.
@@ -192,6 +200,17 @@ impl<T: SqlTransaction> DynTransaction for T {
     fn connection(&mut self) -> Backend<'_> {
         self.backend()
     }
+}
+
+/// Parses the value that a statement has returned.
+#[cfg(feature = "postgres")]
+pub(crate) fn from_json<T: serde::de::DeserializeOwned>(reply: &str) -> Result<T, SqlError> {
+    serde_json::from_str(reply).map_err(|_| unexpected_reply())
+}
+
+#[cfg(feature = "postgres")]
+pub(crate) fn unexpected_reply() -> SqlError {
+    SqlError::new(None, "a statement had an unexpected result; check the implementation of `SqlTransaction`")
 }
 
 pub(crate) fn no_transaction(path: &LockPath) -> Error {

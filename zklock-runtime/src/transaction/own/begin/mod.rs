@@ -36,7 +36,7 @@ use crate::{
     error::{Error, code::is_outage},
     hold::Hold,
     transaction::{
-        driver::Database,
+        driver::{Database, records::Scope},
         errors::failed,
         fence::row_wait::RowWait,
         limits,
@@ -227,12 +227,10 @@ impl<DB: Database> Begin<DB> {
         let Some(once) = &self.once else { return Ok(()) };
         let connection = transaction.connection()?;
         let claim = if is_claimed {
-            Claim::first::<DB>(connection, records, once)
+            Claim::first(connection, records, once)
         } else {
-            let claim = once::claim::<DB>(connection, None, None, records, once).await;
-            claim
-                .and_then(|claim| claim.ok_or(sqlx::Error::RowNotFound))
-                .map_err(|error| self.to_error(error))?
+            let claim = once::claim::<DB, _>(connection, Scope::Own, records, once).await;
+            claim.map_err(|error| self.to_error(error))?
         };
         transaction.claim = Some(claim);
         Ok(())

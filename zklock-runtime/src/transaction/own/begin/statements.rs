@@ -16,7 +16,7 @@ use crate::{
         driver::{
             Database,
             function::{Arguments, Called},
-            records::Claimed,
+            records::{Claimed, Scope},
         },
         fence::{self, row_wait::RowWait},
         fence_row::Row,
@@ -127,13 +127,15 @@ impl<DB: Database> Begin<DB> {
             match (called, &self.once) {
                 (Called::Ran(claimed), None) => claimed != Claimed::Refused,
                 (Called::Ran(claimed), Some(once)) => {
-                    *claim = once::finish_claim::<DB>(connection, claimed, records, once).await?;
+                    *claim =
+                        once::finish_claim::<DB, _>(connection, claimed, Scope::Own, records, once).await?;
                     claim.is_some()
                 }
                 (called, _) => return Ok(Started::NoFunction(called)),
             }
         } else if let Some(once) = &self.once {
-            *claim = once::claim::<DB>(connection, Some(identity), row, records, once).await?;
+            let claimed = DB::advance_and_claim(connection, identity, row, records, once).await?;
+            *claim = once::finish_claim::<DB, _>(connection, claimed, Scope::Own, records, once).await?;
             claim.is_some()
         } else if let Some(row) = row {
             DB::advance(connection, Some(identity), row).await?

@@ -1,8 +1,8 @@
 //! The statements of `until_commit` on PostgreSQL, which run on a connection of any library.
 //!
 //! `function` takes the locks and advances the fence rows (G2). The function lists the paths in a
-//! setting of the transaction (`held`). `install` creates the function and the tables, and `once`
-//! claims idempotency keys (G14). `owner` checks that the lock store may write to the fence table.
+//! setting of the transaction (`held`). `install` creates the function and the tables.
+//! `owner` checks that the lock store may write to the fence table.
 //! The work that should not be part of the caller's transaction uses
 //! `outside`. `watch` makes a waiter wait at its fence rows, so that the server can detect a
 //! deadlock, and `facts` decides which warnings to log.
@@ -11,7 +11,6 @@ mod facts;
 pub(crate) mod function;
 pub(crate) mod held;
 pub(crate) mod install;
-pub(crate) mod once;
 pub(crate) mod outside;
 pub(crate) mod owner;
 pub(crate) mod watch;
@@ -25,7 +24,7 @@ use std::{
     },
 };
 
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 use sqlx::{PgPool, postgres::PgConnectOptions};
 
 use crate::{
@@ -36,7 +35,9 @@ use crate::{
     sync::Mutex,
     transaction::{
         fence_row,
-        joined::sql_transaction::{DynTransaction, SqlError, no_transaction, unsupported_database},
+        joined::sql_transaction::{
+            DynTransaction, SqlError, from_json, no_transaction, unexpected_reply, unsupported_database,
+        },
         once::vanished::vanished_table,
         pool::caveats::{Caveat, Caveats},
     },
@@ -182,12 +183,4 @@ pub(crate) async fn holder(tx: &mut dyn DynTransaction, key: &str) -> Result<Opt
         return Ok(None);
     }
     tx.query(include_str!("holder.sql"), &[&fence_row::key(key)]).await
-}
-
-fn from_json<T: DeserializeOwned>(reply: &str) -> Result<T, SqlError> {
-    serde_json::from_str(reply).map_err(|_| unexpected_reply())
-}
-
-fn unexpected_reply() -> SqlError {
-    SqlError::new(None, "a statement had an unexpected result; check the implementation of `SqlTransaction`")
 }

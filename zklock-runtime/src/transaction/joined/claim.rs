@@ -1,0 +1,106 @@
+//! Claims an idempotency key in a savepoint of the caller's transaction, for a joined call or for `until_commit`.
+
+use std::sync::Arc;
+
+use super::{kill_switch::KillSwitch, to_error};
+use crate::{
+    error::Error,
+    hold::Hold,
+    observe::log,
+    transaction::{
+        driver::{Database, records::Scope},
+        once::{self, Claim},
+        once_key::Once,
+        own::begin::not_ready,
+        pool::{
+            create_table::{Created, NotReady, Table},
+            state::PoolState,
+        },
+    },
+};
+
+/// A savepoint that a call has set in its caller's transaction, before its body.
+pub(crate) struct InSavepoint<'a, DB: Database> {
+    pub(crate) connection: &'a mut DB::Connection,
+    pub(crate) savepoint: String,
+    pub(crate) hold: &'a Hold,
+    pub(crate) state: &'a PoolState,
+    pub(crate) kill_switch: Option<&'a Arc<KillSwitch<DB>>>,
+    /// Whether the transaction is a `TestTransaction`, in which a missing table is normal.
+    pub(crate) is_test: bool,
+}
+
+impl<DB: Database> InSavepoint<'_, DB> {
+    /// Claims the key in `table`. Returns `None` if that table is missing, which may have aborted the transaction.
+    pub(crate) async fn claim(
+        &mut self,
+        scope: Scope,
+        table: &Arc<str>,
+        once: &Arc<Once>,
+    ) -> Result<Option<Claim>, Error> {
+        let hold = self.hold;
+        let failed = |error| to_error::<DB>(hold, error);
+        if let Some(kill_switch) = self.kill_switch {
+            kill_switch.prepare_claim(self.connection).await.map_err(failed)?;
+        }
+
+        let claim = match once::claim::<DB, _>(self.connection, scope, table, once).await {
+            Err(error) if DB::is_missing_once_table(&error) => return Ok(None),
+            claim => claim.map_err(failed)?,
+        };
+        self.state.check_once_table::<DB>(self.connection, &claim).await.map_err(failed)?;
+        Ok(Some(claim))
+    }
+
+    /// Rolls back to the savepoint, and creates the missing `table` of records if that is allowed.
+    ///
+    /// The rollback also removes a `fence_table` that the call has created since the savepoint. This method creates
+    /// that table first, because another rollback after its error would remove the new `table` too.
+    pub(crate) async fn create_once_table(
+        &mut self,
+        table: &str,
+        fence_table: Option<&str>,
+    ) -> Result<(), Error> {
+        if !DB::TRANSACTIONAL_DDL || !self.state.common.migrates {
+            return Err(self.missing_once_table());
+        }
+
+        self.return_to_savepoint().await?;
+        if let Some(fence_table) = fence_table
+            && self.create_table(Table::Fence, fence_table).await.is_err()
+        {
+            // The fence table may exist although this role may not create it.
+            self.return_to_savepoint().await?;
+        }
+
+        // This transaction may be on any database, so zklock cannot know whether the table is new.
+        if self.create_table(Table::Once, table).await? && !self.is_test {
+            log!(warn: path = %self.hold.path(), table, "the table `zklock_once` was missing, so this call has \
+                created it in its caller's transaction. If the table existed before, repeats of earlier requests \
+                will run again; restore its rows from a backup");
+        }
+        Ok(())
+    }
+
+    pub(crate) fn missing_once_table(&self) -> Error {
+        not_ready::<DB>(self.hold, NotReady::NoTable(Table::Once, None))
+    }
+
+    /// Creates a table inside the outer transaction, because no other connection is available. Other
+    /// transactions that need the table wait until the outer one ends. Returns `false` if only the caller's
+    /// next statement can show whether the table exists.
+    pub(super) async fn create_table(&mut self, table: Table, name: &str) -> Result<bool, Error> {
+        match self.state.create_table::<DB>(self.connection, table, name).await {
+            Ok(Created::Yes) => Ok(true),
+            Ok(Created::Unknown(_)) => self.return_to_savepoint().await.map(|()| false),
+            Err(error) => Err(not_ready::<DB>(self.hold, error)),
+        }
+    }
+
+    /// Rolls back to the savepoint, which recovers the transaction after a failed statement.
+    pub(super) async fn return_to_savepoint(&mut self) -> Result<(), Error> {
+        DB::return_to(self.connection, &self.savepoint)
+            .await
+            .map_err(|error| to_error::<DB>(self.hold, error))
+    }
+}
