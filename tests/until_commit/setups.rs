@@ -63,7 +63,7 @@ async fn a_missing_function_is_reported_and_can_come_from_a_migration() {
 #[tokio::test]
 async fn a_dropped_function_fails_one_call_and_is_created_again() {
     let world = World::new(Store::Postgres, Library::Diesel).await;
-    world.sql("DROP FUNCTION zklock_until_commit_v1").await;
+    world.sql("DROP FUNCTION zklock_until_commit_v2").await;
     assert!(world.ours.mutex("/a").until_commit(&mut world.begin().await).await.unwrap_err().is_retryable());
     lock(&world.ours, "/a", &mut world.begin().await).await;
 }

@@ -88,7 +88,7 @@ async fn an_until_commit_call_joins_a_slow_queue_after_one_attempt() -> Outcome 
         lock(&locks, &mut tx).await?;
         Ok(tx.commit().await?)
     };
-    let attempts = count_before_queueing(&store, &locks, &proxy, "zklock_until_commit_v1($1", call).await?;
+    let attempts = count_before_queueing(&store, &locks, &proxy, "zklock_until_commit_v2($1", call).await?;
     assert_eq!(attempts, 1);
     Ok(())
 }

@@ -238,12 +238,12 @@ async fn a_missing_or_forbidden_function_of_until_commit_is_reported() {
     let url = read_only_url(Store::Postgres, &site).await;
     for (change, finding) in [
         (
-            "GRANT ALL ON zklock_fence TO PUBLIC; REVOKE ALL ON FUNCTION zklock_until_commit_v1 FROM PUBLIC",
-            "note function: this role lacks EXECUTE on zklock_until_commit_v1",
+            "GRANT ALL ON zklock_fence TO PUBLIC; REVOKE ALL ON FUNCTION zklock_until_commit_v2 FROM PUBLIC",
+            "note function: this role lacks EXECUTE on zklock_until_commit_v2",
         ),
         (
-            "DROP FUNCTION zklock_until_commit_v1",
-            "note function: the search path lacks the function zklock_until_commit_v1",
+            "DROP FUNCTION zklock_until_commit_v2",
+            "note function: the search path lacks the function zklock_until_commit_v2",
         ),
     ] {
         sql(Store::Postgres, &site, change).await;

@@ -92,7 +92,7 @@ impl Lock {
     }
 }
 
-/// Returns the SQL that creates `zklock_until_commit_v1`, the function that
+/// Returns the SQL that creates `zklock_until_commit_v2`, the function that
 /// [`until_commit`](Lock::until_commit) needs on PostgreSQL. Use it in your own migrations if zklock may
 /// not create the function, and create it in the schema of `zklock_fence`.
 #[cfg(feature = "postgres")]

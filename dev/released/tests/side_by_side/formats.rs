@@ -62,7 +62,7 @@ async fn a_lock_that_looks_like_a_waiting_room_is_listed_under_its_own_path() ->
 }
 
 #[tokio::test]
-async fn until_commit_works_with_the_released_function() -> Outcome {
+async fn the_functions_of_until_commit_exclude_each_other() -> Outcome {
     let database = postgres().await?;
     let old = old::OnPostgres::open(&database, &database, 2).await?;
     let mut tx = old.pool.begin().await?;
@@ -70,7 +70,7 @@ async fn until_commit_works_with_the_released_function() -> Outcome {
     tx.commit().await?;
     assert_eq!(old.number("SELECT count(*) FROM pg_proc WHERE proname = 'zklock_until_commit_v1'").await?, 1);
 
-    let new = Locks::database(old.pool.clone()).migrate(false).default_timeout(SOON).await?;
+    let new = Locks::database(old.pool.clone()).default_timeout(SOON).await?;
     let mut tx = old.pool.begin().await?;
     new.mutex("/a").until_commit(&mut tx).await?;
     let mut other = old.pool.begin().await?;

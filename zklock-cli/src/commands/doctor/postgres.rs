@@ -145,17 +145,17 @@ const CHECKS: &[Check] = &[
     Check {
         level: Level::Note,
         name: "function",
-        query: "SELECT 'the search path lacks the function zklock_until_commit_v1' \
-                WHERE to_regclass('zklock_fence') IS NOT NULL AND to_regproc('zklock_until_commit_v1') IS NULL",
+        query: "SELECT 'the search path lacks the function zklock_until_commit_v2' \
+                WHERE to_regclass('zklock_fence') IS NOT NULL AND to_regproc('zklock_until_commit_v2') IS NULL",
         advice: "Only `until_commit` needs this function, and its first call creates it. If the service may not create \
                  functions, run the SQL from `zklock schema postgres --tables function`.",
     },
     Check {
         level: Level::Note,
         name: "function",
-        query: "SELECT 'this role lacks EXECUTE on zklock_until_commit_v1', \
+        query: "SELECT 'this role lacks EXECUTE on zklock_until_commit_v2', \
                 format('GRANT EXECUTE ON FUNCTION %s.%I TO %I;', pronamespace::regnamespace, proname, current_user) \
-                FROM pg_proc WHERE oid = to_regproc('zklock_until_commit_v1') \
+                FROM pg_proc WHERE oid = to_regproc('zklock_until_commit_v2') \
                 AND has_table_privilege(to_regclass('zklock_fence'), 'UPDATE') AND NOT has_function_privilege(oid, 'EXECUTE')",
         advice: "`until_commit` fails without the function. If the service uses this role, run this as an administrator:",
     },

@@ -112,6 +112,36 @@ async fn g02_the_token_of_another_grant_must_exceed_the_row_or_the_floor() {
     }
 }
 
+/// The stale holder's snapshot shows neither the newer holder's row nor the floor that has replaced that row.
+#[tokio::test]
+#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+async fn g02_a_floor_that_has_risen_since_the_snapshot_admits_no_stale_token() {
+    let path = LockPath::new("/a").unwrap();
+    let stale = FencingToken::new(Ensemble::MEMORY, 0, 0, 1);
+
+    for (begin, known_floor, has_floor_row) in [
+        ("BEGIN ISOLATION LEVEL REPEATABLE READ", None, true),
+        ("BEGIN ISOLATION LEVEL REPEATABLE READ", None, false),
+        ("BEGIN ISOLATION LEVEL SERIALIZABLE", Some(String::new()), true),
+    ] {
+        let lab = Lab::<Postgres>::new().await;
+        create_function(&lab).await;
+        if !has_floor_row {
+            let mut connection = lab.beside.acquire().await.unwrap();
+            Postgres::run(&mut connection, "DELETE FROM zklock_fence").await.unwrap();
+        }
+
+        let mut tx = lab.beside.begin_with(begin).await.unwrap();
+        Postgres::run(&mut tx, "SELECT 1").await.unwrap();
+        lab.commit_under("/a").await;
+        assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap(), 1);
+
+        let arguments = Arguments { known_floor, ..arguments(&path, Ensemble::MEMORY, Some(stale)) };
+        let error = soon(arguments.call(&mut *tx, &Context::default())).await.err();
+        assert_eq!(error.as_ref().and_then(SqlError::sqlstate), Some("40001"), "{begin}, {has_floor_row}");
+    }
+}
+
 /// A transaction that awaits `delay` before the first statement that takes over a grant.
 struct Delayed<'t, F> {
     tx: &'t mut PgConnection,
@@ -121,7 +151,7 @@ struct Delayed<'t, F> {
 impl<F: Future<Output = ()> + Send> SqlTransaction for Delayed<'_, F> {
     async fn query_text(&mut self, sql: &str, parameters: &[&str]) -> Result<Option<String>, SqlError> {
         // The function's third argument is the array of tokens.
-        let has_token = sql.contains("zklock_until_commit_v1($1") && parameters[2] != "{}";
+        let has_token = sql.contains("zklock_until_commit_v2($1") && parameters[2] != "{}";
         if let Some(delay) = self.delay.take_if(|_| has_token) {
             delay.await;
         }

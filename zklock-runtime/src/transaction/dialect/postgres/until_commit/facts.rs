@@ -1,4 +1,4 @@
-//! Finds out whether a call of `zklock_until_commit_v1` should log a warning about the set-up,
+//! Finds out whether a call of `zklock_until_commit_v2` should log a warning about the set-up,
 //! without a further round trip.
 
 use super::{Context, function::Arguments};

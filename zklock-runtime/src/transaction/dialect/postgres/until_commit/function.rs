@@ -29,10 +29,10 @@ use crate::{
 /// The SQL that creates the function. Processes of different releases share the function, so the
 /// behaviour of a released definition must never change. New behaviour needs a new version in [`NAME`].
 pub(crate) const DEFINITION: &str = include_str!("function.sql").trim_ascii_end();
-pub(super) const NAME: &str = "zklock_until_commit_v1";
+pub(super) const NAME: &str = "zklock_until_commit_v2";
 
 /// Each parameter is cast to `text` first, for the libraries that let the server infer its type.
-const CALL: &str = "zklock_until_commit_v1($1::text::text[], $2::text::text[], $3::text::bytea[], \
+const CALL: &str = "zklock_until_commit_v2($1::text::text[], $2::text::text[], $3::text::bytea[], \
     $4::text::bytea[], $5::text::bytea, nullif($6::text, '')::bytea, $7::text::int8[], nullif($8::text, '')::uuid, \
     $9::text::int8[], $10::text::oid, $11::text, $12::text::int, $13::text, $14::text::int, $15::text::int, \
     $16::text::int, $17::text::int, nullif($18::text, '')::bytea, $19::text::bool)";
@@ -204,6 +204,6 @@ mod tests {
     #[test]
     fn a_changed_definition_needs_a_new_name() {
         let hash = hex::encode(Sha256::digest(DEFINITION.replace("\r\n", "\n")));
-        assert_eq!((NAME, &hash[..16]), ("zklock_until_commit_v1", "ccdbf70332053f51"));
+        assert_eq!((NAME, &hash[..16]), ("zklock_until_commit_v2", "1024a94c069e5f64"));
     }
 }

@@ -1,4 +1,4 @@
-CREATE OR REPLACE FUNCTION zklock_until_commit_v1(
+CREATE OR REPLACE FUNCTION zklock_until_commit_v2(
     -- The paths in byte order, with the keys of their fence rows and the values to write to those rows.
     -- Without tokens, the caller has not queued, and the function takes the locks directly.
     lock_paths text[],
@@ -6,7 +6,8 @@ CREATE OR REPLACE FUNCTION zklock_until_commit_v1(
     new_tokens bytea[],
     new_attempts bytea[],
     store_id bytea,
-    -- The token of the floor row if the caller has read it outside this transaction, or else NULL.
+    -- The token of the floor row if the caller has read it outside this transaction, or else NULL. That
+    -- read must follow the transaction's snapshot.
     known_floor bytea,
 
     -- The advisory lock of each path. The array is empty if the transaction may take no more of them.
@@ -202,8 +203,22 @@ BEGIN
         IF floor_token >= coalesce(direct_token, new_tokens[i]) THEN
             outcome := concat_ws(' ', 'refused', i, encode(store_id, 'hex'), encode(floor_token, 'hex'));
             RAISE lock_not_available;
+        ELSIF has_snapshot THEN
+            -- A sweep may have deleted a newer holder's row since the snapshot, and raised the floor in the
+            -- same commit. The server fails this insert if the floor row has changed since then. Unlike a
+            -- locking read, the insert also notices a new floor row, and takes no predicate lock.
+            BEGIN
+                INSERT INTO zklock_fence (path, ensemble, token, attempt, writer)
+                VALUES (floor_key, store_id, '', '', '') ON CONFLICT (path) DO NOTHING;
+                -- Undo the insert, for which the transactions on other new paths would have to wait.
+                IF FOUND THEN
+                    RAISE no_data_found;
+                END IF;
+            EXCEPTION WHEN no_data_found THEN
+                NULL;
+            END;
         -- A missing floor row rejects no token, so the other transactions need not wait for this insert.
-        ELSIF floor_token IS NULL AND NOT has_snapshot THEN
+        ELSIF floor_token IS NULL THEN
             INSERT INTO zklock_fence (path, ensemble, token, attempt, writer)
             SELECT floor_key, store_id, '', '', '' WHERE pg_try_advisory_xact_lock(hashtextextended(floor_key, 0))
             ON CONFLICT (path) DO NOTHING;

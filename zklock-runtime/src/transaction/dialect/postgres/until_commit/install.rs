@@ -1,7 +1,6 @@
 //! Creates the function and the tables that `until_commit` needs.
 
 use sqlx::Postgres;
-use uuid::Uuid;
 
 use super::{
     Survey,
@@ -48,9 +47,11 @@ pub(crate) async fn install(
     objects.push((NAME, DEFINITION.to_owned()));
     forget_tables(databases);
 
+    // The function would fail the caller if it found a floor row that is newer than the caller's snapshot.
+    let floor = (!survey.has_snapshot).then_some(ensemble);
     let separately = outside::within_time_limit(async {
         let mut own = outside::begin(databases, survey).await?;
-        let installed = create(&mut *own, ensemble, &objects).await.ok()?;
+        let installed = create(&mut *own, floor, &objects).await.ok()?;
         own.commit().await.ok().map(|()| installed)
     });
     if let Some(InstallOutcome::Busy) = separately.await {
@@ -62,7 +63,7 @@ pub(crate) async fn install(
     tx.query("RELEASE SAVEPOINT zklock_install", &[]).await?;
 
     // If the objects exist by now, this only makes the caller's backend notice them.
-    create(tx, ensemble, &objects).await
+    create(tx, Some(ensemble), &objects).await
 }
 
 /// Returns the name and the definition of each table that the call needs and lacks, or the reason why one of them
@@ -91,9 +92,10 @@ async fn missing_tables(
     Ok(Ok(tables))
 }
 
+/// Creates those of `objects` that are missing. A new fence table gets the floor row of the store `floor`, if any.
 async fn create(
     tx: &mut dyn DynTransaction,
-    ensemble: Ensemble,
+    floor: Option<Ensemble>,
     objects: &[(&str, String)],
 ) -> Result<InstallOutcome, SqlError> {
     let pass_arguments = format!(
@@ -101,7 +103,7 @@ async fn create(
          'objects', $1::text::json, 'store', $2::text)::text, true), 0) AS value FROM ({}) found",
         find_tables_sql(None)
     );
-    let store = Uuid::from_bytes(ensemble.to_bytes()).simple().to_string();
+    let store = floor.map(|store| hex::encode(store.to_bytes())).unwrap_or_default();
     tx.query(&pass_arguments, &[&serde_json::json!(objects).to_string(), &store]).await?;
 
     tx.query(include_str!("install.sql"), &[]).await?;

@@ -21,7 +21,7 @@ BEGIN
         PERFORM pg_relation_size('pg_catalog.pg_am');
         CONTINUE WHEN to_regclass(missing ->> 0) IS NOT NULL OR to_regproc(missing ->> 0) IS NOT NULL;
         EXECUTE overlay(missing ->> 1 PLACING (given ->> 'schema') || '.' FROM strpos(missing ->> 1, missing ->> 0) FOR 0);
-        IF missing ->> 0 = 'zklock_fence' THEN
+        IF missing ->> 0 = 'zklock_fence' AND given ->> 'store' <> '' THEN
             INSERT INTO zklock_fence (path, ensemble, token, attempt, writer)
             VALUES ('floor:' || (given ->> 'store'), decode(given ->> 'store', 'hex'), '', '', '');
         END IF;

@@ -56,7 +56,7 @@ pub(crate) struct Context {
     own_pool: OnceLock<PgPool>,
     /// The oid of the fence table beside the lock tables, or zero until a call has found it.
     home_fence: AtomicU32,
-    /// Whether a transaction has failed to find `zklock_until_commit_v1`. Other transactions may lack
+    /// Whether a transaction has failed to find `zklock_until_commit_v2`. Other transactions may lack
     /// it too, for example because each tenant has its own schema.
     has_missed_function: AtomicBool,
     is_used: AtomicBool,
@@ -144,6 +144,8 @@ pub(crate) struct Survey {
     pub(crate) highest: String,
     /// How long the transaction may stay idle before the server ends it.
     pub(crate) seconds_left: Option<f64>,
+    /// Whether the transaction runs above READ COMMITTED.
+    has_snapshot: bool,
     is_serializable: bool,
     /// Identifies the server, the database and the role.
     login: String,

@@ -1,5 +1,5 @@
 SELECT json_build_object(
-    'is_installed', to_regproc('zklock_until_commit_v1') IS NOT NULL AND to_regclass('zklock_fence') IS NOT NULL
+    'is_installed', to_regproc('zklock_until_commit_v2') IS NOT NULL AND to_regclass('zklock_fence') IS NOT NULL
         AND (NOT $1::text::boolean OR to_regclass('zklock_once') IS NOT NULL),
     'has_fence_table', to_regclass('zklock_fence') IS NOT NULL,
     'has_once_table', to_regclass('zklock_once') IS NOT NULL,
@@ -14,6 +14,7 @@ SELECT json_build_object(
             + coalesce(nullif(current_setting('zklock.limited_at', true), '')::float8, date_part('epoch', now()))
             - date_part('epoch', clock_timestamp())
     ),
+    'has_snapshot', current_setting('transaction_isolation') NOT LIKE 'read %',
     'is_serializable', current_setting('transaction_isolation') = 'serializable',
     'login', concat_ws(' ', date_part('epoch', pg_postmaster_start_time())::numeric, current_database(), current_user),
     'search_path', current_setting('search_path')
