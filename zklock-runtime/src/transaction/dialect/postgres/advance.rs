@@ -14,6 +14,7 @@ use super::{
     Identity, ServerInfo,
     limits::PendingLimits,
     plans::FRESH_PLAN,
+    row_write::{self, PARAMETERS},
     schemas::{IS_SPLIT, lock_key},
 };
 use crate::transaction::fence_row::Row;
@@ -34,13 +35,12 @@ const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
 /// transaction could hold it.
 pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
     let mut text = format!(
-        "UPDATE {} SET token = $3, attempt = $4, writer = $5, updated_at = now() \
-         WHERE path = $1 AND ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4)) AND {FRESH_PLAN} \
+        "{} AND {FRESH_PLAN} \
          AND CASE WHEN pg_try_advisory_xact_lock($6) IS FALSE THEN false \
          WHEN {IS_SPLIT} THEN pg_advisory_xact_lock({}) IS NOT NULL ELSE true END \
          RETURNING {IDENTITY}, txid_current(), tableoid, current_setting('transaction_isolation'), current_setting('role'), \
          {IS_SPLIT}{}",
-        row.table,
+        row_write::update(&row.table, &PARAMETERS),
         lock_key("$1", "$2"),
         identity.map(|identity| identity.limits.lock().columns(["$7", "$8"])).unwrap_or_default()
     );
@@ -60,15 +60,7 @@ pub(super) fn bound(text: String, identity: Option<&Identity>, row: &Row) -> Que
     // transaction are then left unchanged.
     let [statement, idle] =
         identity.map(|identity| identity.limits.lock().values.clone()).unwrap_or_default();
-    query(AssertSqlSafe(text))
-        .bind(&row.key)
-        .bind(&row.ensemble[..])
-        .bind(&row.token[..])
-        .bind(&row.attempt[..])
-        .bind(&row.writer[..])
-        .bind(identity.map(|identity| identity.key))
-        .bind(statement)
-        .bind(idle)
+    row_write::bound(text, row).bind(identity.map(|identity| identity.key)).bind(statement).bind(idle)
 }
 
 /// Records the result of the fence update in `identity`.

@@ -12,6 +12,7 @@ use sqlx::{
 use super::{
     Identity, ON_PRIMARY,
     floor::Floor,
+    row_write,
     schemas::{IS_SPLIT, keys_of},
 };
 use crate::{
@@ -136,19 +137,11 @@ impl FenceTable for Postgres {
         // Each row has its own statement. A single UPDATE would lock the rows in the order of its
         // plan, and could deadlock with a transaction that locks them in the order of the paths.
         for (index, row) in rows.iter().enumerate() {
-            let token = Bytes(&row.token);
-            let attempt = Bytes(&row.attempt);
+            let Row { table, key, ensemble, token, attempt, writer, .. } = row;
+            let values: [&dyn fmt::Display; 5] =
+                [&Text(key), &Bytes(ensemble), &Bytes(token), &Bytes(attempt), &Bytes(writer)];
             // Writing to a `String` cannot fail.
-            let _ = write!(
-                text,
-                "UPDATE {} SET token = {token}, attempt = {attempt}, writer = {}, updated_at = now() \
-                 WHERE path = {} AND ensemble = {} \
-                 AND (token < {token} OR (token = {token} AND attempt = {attempt})) RETURNING {index};",
-                row.table,
-                Bytes(&row.writer),
-                Text(&row.key),
-                Bytes(&row.ensemble),
-            );
+            let _ = write!(text, "{} RETURNING {index};", row_write::update(table, &values));
         }
 
         if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {

@@ -8,14 +8,14 @@
 
 use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Row as _, query, query_scalar};
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Row as _, query_scalar};
 
 use super::{
     Hints,
-    advance::Query,
     fence::Text,
     floor::Floor,
     plans::FRESH_PLAN,
+    row_write::{self, PARAMETERS, bound},
     schemas::{IS_SPLIT, lock_key},
 };
 use crate::transaction::{
@@ -39,10 +39,8 @@ pub(super) async fn advance(
     );
 
     // The server evaluates the condition on the isolation level before it searches the table.
-    let update = format!(
-        "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND path = $1 AND {MAY_FOLLOW} AND {schemas} \
-         AND {FRESH_PLAN} RETURNING 1"
-    );
+    let update = row_write::update(table, &PARAMETERS);
+    let update = format!("{update} AND NOT {IS_SERIALIZABLE} AND {schemas} AND {FRESH_PLAN} RETURNING 1");
     if bound(update, row).fetch_optional(&mut *connection).await?.is_some() {
         return Ok(true);
     }
@@ -57,10 +55,8 @@ pub(super) async fn advance(
     }
 
     // An updated row inherits the row lock of the upsert, so only a new row has no `xmax`.
-    let upsert = format!(
-        "INSERT INTO {table} (path, ensemble, token, attempt, writer) SELECT $1, $2, $3, $4, $5 WHERE {schemas} \
-         ON CONFLICT (path) DO UPDATE {ASSIGNMENTS} WHERE {MAY_FOLLOW} RETURNING xmax = 0, {IS_SERIALIZABLE}"
-    );
+    let upsert = row_write::upsert(table, &format!("WHERE {schemas}"));
+    let upsert = format!("{upsert} RETURNING xmax = 0, {IS_SERIALIZABLE}");
     let Some(written) = bound(upsert, row).fetch_optional(&mut *connection).await? else { return Ok(false) };
     let is_new: bool = written.try_get(0)?;
     if !is_new {
@@ -93,33 +89,16 @@ pub(super) async fn advance_if_free(connection: &mut PgConnection, row: &Row) ->
     // Almost every joined call runs this statement, and `FRESH_PLAN` would double its cost. Its form makes even
     // a plan for a tiny table use the index. The planner expects 1,000 rows from the series, which it would have to
     // sort after a table scan. The upsert never inserts, and finds the locked row through the index as well.
-    let upsert = format!(
-        "INSERT INTO {table} (path, ensemble, token, attempt, writer) SELECT path, $2, $3, $4, $5 FROM (\
-         SELECT path FROM {table} AS fence, generate_series(1, (SELECT 1)) \
+    let free = format!(
+        "FROM (SELECT path FROM {table} AS fence, generate_series(1, (SELECT 1)) \
          WHERE NOT {IS_SERIALIZABLE} AND NOT {IS_SPLIT} AND path BETWEEN $1 AND $1 \
-         ORDER BY path LIMIT 1 FOR NO KEY UPDATE OF fence SKIP LOCKED) AS free \
-         ON CONFLICT (path) DO UPDATE {ASSIGNMENTS} WHERE {MAY_FOLLOW} RETURNING 1"
+         ORDER BY path LIMIT 1 FOR NO KEY UPDATE OF fence SKIP LOCKED) AS free"
     );
+    let upsert = format!("{} RETURNING 1", row_write::upsert(table, &free));
     Ok(bound(upsert, row).fetch_optional(connection).await?.is_some())
 }
 
 const IS_SERIALIZABLE: &str = "(current_setting('transaction_isolation') = 'serializable')";
-/// The SET clause that advances a row. The joined transaction may have begun before the previous holder's,
-/// and `updated_at` must not go back, because the next holder compares that time with its own `now()`.
-const ASSIGNMENTS: &str =
-    "SET token = $3, attempt = $4, writer = $5, updated_at = greatest(zklock_fence.updated_at, now())";
-const MAY_FOLLOW: &str = "zklock_fence.ensemble = $2 \
-    AND (zklock_fence.token < $3 OR (zklock_fence.token = $3 AND zklock_fence.attempt = $4))";
-
-fn bound(text: String, row: &Row) -> Query {
-    let Row { key, ensemble, token, attempt, writer, .. } = row;
-    query(AssertSqlSafe(text))
-        .bind(key)
-        .bind(&ensemble[..])
-        .bind(&token[..])
-        .bind(&attempt[..])
-        .bind(&writer[..])
-}
 
 /// Returns `true` if the floor row is at `address`, and admits the token of `row`. If a sweep has raised
 /// the floor since the snapshot, the server fails the transaction.

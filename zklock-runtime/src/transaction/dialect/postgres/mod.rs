@@ -20,6 +20,7 @@ mod once;
 mod plans;
 mod replicas;
 mod row_wait;
+mod row_write;
 mod schemas;
 mod snapshot;
 mod start_time;
