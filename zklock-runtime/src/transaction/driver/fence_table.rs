@@ -79,19 +79,13 @@ pub trait FenceTable: Driver {
 
     /// Writes this call's fencing token to each of `rows`, in the given order, and returns for each
     /// row whether it accepted the token. `identity` is `None` if the call has joined its caller's
-    /// transaction.
+    /// transaction. A row is then skipped, and reported as `false`, if it may have been committed after that
+    /// transaction took its snapshot.
     fn advance_rows(
         connection: &mut Self::Connection,
         identity: Option<&Self::Identity>,
         rows: &[&Row],
     ) -> impl SqlFuture<Vec<bool>>;
-
-    /// Like `advance_rows`, for a call that has joined its caller's transaction. A row is skipped,
-    /// and reported as `false`, if it may have been committed after that transaction took its
-    /// snapshot.
-    fn advance_current_rows(connection: &mut Self::Connection, rows: &[&Row]) -> impl SqlFuture<Vec<bool>> {
-        Self::advance_rows(connection, None, rows)
-    }
 
     /// Saves the session's settings that the statements of a sweep or of an adoption change. With
     /// `is_sweep`, this also limits the wait for a locked row.
@@ -145,17 +139,6 @@ pub trait FenceTable: Driver {
         update: &'static str,
         values: [&[u8]; 3],
     ) -> impl SqlFuture<()>;
-
-    /// Waits for the open transactions that have created a fence row under a lock store other than
-    /// `ensemble`. [`adopt`](Self::adopt) cannot see such rows until they are committed. With a
-    /// `key`, this waits only for the row with that key.
-    fn wait_for_new_rows(
-        _connection: &mut Self::Connection,
-        _ensemble: &[u8],
-        _key: Option<&str>,
-    ) -> impl SqlFuture<()> {
-        async { Ok(()) }
-    }
 
     /// Assigns fence rows of other lock stores to the store `ensemble`. With a `key`, only that row
     /// is assigned. After an error, the connection must be closed.

@@ -209,9 +209,6 @@ pub trait Driver: sqlx::Database {
     /// Whether zklock has a database function that does the work between BEGIN and the body.
     const HAS_FUNCTION: bool = false;
 
-    /// Runs the statements in `text`, which create a table and its indexes.
-    fn execute_ddl(connection: &mut Self::Connection, text: String) -> impl SqlFuture<()>;
-
     /// Runs `statement` on the primary, and returns the value that it has read, if any.
     fn run_statement(
         connection: &mut Self::Connection,
@@ -287,16 +284,6 @@ pub trait Driver: sqlx::Database {
         identity: Option<&Self::Identity>,
         row: &Row,
     ) -> impl SqlFuture<bool>;
-
-    /// Advances an additional fence row, for a call that locks several paths. Returns `false` if
-    /// the row is missing or rejects our token.
-    fn advance_another(
-        connection: &mut Self::Connection,
-        identity: &Self::Identity,
-        row: &Row,
-    ) -> impl SqlFuture<bool> {
-        Self::advance(connection, Some(identity), row)
-    }
 
     /// Writes the holder's fencing token to the fence row, for a call that has joined its caller's
     /// transaction. Returns `None` if the row is missing or rejects the token. Otherwise returns
@@ -498,7 +485,7 @@ pub trait Driver: sqlx::Database {
     /// transaction may be retried.
     fn is_conflict(error: &sqlx::Error) -> bool;
 
-    /// Returns whether the error says that the fence table does not exist.
+    /// Returns whether the error says that the fence table or `zklock_once` does not exist.
     fn is_missing_table(error: &sqlx::Error) -> bool;
 
     /// Returns whether the error says that this user may not create tables, so that retrying is

@@ -95,9 +95,12 @@ pub trait Records: Driver + Claims<<Self as sqlx::Database>::Connection> {
     /// Deletes one batch of expired records, skipping locked ones. Returns the number of deleted
     /// records.
     fn clean_up_records(connection: &mut Self::Connection, table: &str) -> impl SqlFuture<u64>;
+}
 
-    /// Returns whether the error says that the `zklock_once` table does not exist.
-    fn is_missing_once_table(error: &sqlx::Error) -> bool;
+/// Returns whether the error says that the `zklock_once` table does not exist.
+pub(crate) fn is_missing_once_table<DB: Driver>(error: &sqlx::Error) -> bool {
+    DB::is_missing_table(error)
+        && error.as_database_error().is_some_and(|error| error.message().contains("zklock_once"))
 }
 
 /// The statements that claim a key on a connection of type `C`. On PostgreSQL, that can be a transaction of any

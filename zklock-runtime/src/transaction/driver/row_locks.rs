@@ -35,30 +35,17 @@ pub trait RowLocks: Driver {
         async move { Self::are_free(connection, rows, limit).await.map(Writers::from_reply) }
     }
 
-    /// Returns `true` if a second connection finds that no open transaction has written one of `rows`. Only a dialect
-    /// whose checks keep locks tries that. The arguments are those of [`create_ahead`](Self::create_ahead).
-    fn are_free_beside(
+    /// Returns those of `rows` that an unfenced call must check in its transaction, where a check can disturb other
+    /// calls. A second connection from `pool` may rule rows out, within the time `remaining`. `is_first_check` says
+    /// that the call has not had to check any row yet.
+    fn rows_to_check(
         _connection: &mut Self::Connection,
-        _pool: &Pool<Self>,
-        _rows: &[Row],
-        _remaining: Option<Duration>,
-    ) -> impl SqlFuture<bool> {
-        async { Ok(false) }
-    }
-
-    /// Returns whether the transaction's search for a missing row would disturb the calls on other paths.
-    fn locks_missing_rows(_identity: &Self::Identity) -> bool {
-        false
-    }
-
-    /// Removes those of `rows` that a second connection finds missing. The arguments are those of
-    /// [`create_ahead`](Self::create_ahead).
-    fn without_missing(
-        _connection: &mut Self::Connection,
+        _identity: &Self::Identity,
         _pool: &Pool<Self>,
         _state: &PoolState,
         rows: Vec<Row>,
         _remaining: Option<Duration>,
+        _is_first_check: bool,
     ) -> impl SqlFuture<Vec<Row>> {
         async { Ok(rows) }
     }

@@ -48,7 +48,6 @@ pub(crate) async fn adopt<DB: Database>(
         }
     }
 
-    DB::wait_for_new_rows(connection, &ensemble, key.as_deref()).await?;
     // The order of the next two steps matters. `adopt` records the highest token of each previous
     // lock store in that store's floor row. `CLOSE` then saves a copy of that token, which is
     // needed if the locks ever move back to that store.
@@ -58,7 +57,6 @@ pub(crate) async fn adopt<DB: Database>(
         DB::update_fence(connection, CLOSE, [&CLOSED, &ensemble, &CLOSED]).await?;
         // Adopt again, because processes that use other lock stores may have created more rows
         // before the statement above shut them out.
-        DB::wait_for_new_rows(connection, &ensemble, None).await?;
         adopted += DB::adopt(connection, &floor, &ensemble, None).await?;
     }
 

@@ -95,15 +95,6 @@ pub(crate) async fn advance_all<DB: Database>(
     identity: &DB::Identity,
     rows: &[&Row],
 ) -> sqlx::Result<Option<usize>> {
-    if rows.len() <= SHORT_LIST {
-        for (index, row) in rows.iter().enumerate() {
-            if !DB::advance_another(connection, identity, row).await? {
-                return Ok(Some(index));
-            }
-        }
-        return Ok(None);
-    }
-
     for (number, message) in rows.chunks(ROWS_PER_MESSAGE).enumerate() {
         let advanced = DB::advance_rows(connection, Some(identity), message).await?;
         if let Some(index) = (0..message.len()).find(|&index| advanced.get(index) != Some(&true)) {
@@ -131,7 +122,7 @@ pub(crate) async fn advance_all_joined<DB: Database>(
         }
 
         for message in rows.chunks(ROWS_PER_MESSAGE) {
-            let mut results = DB::advance_current_rows(connection, message).await?;
+            let mut results = DB::advance_rows(connection, None, message).await?;
             results.resize(message.len(), false);
             advanced.extend(results);
         }

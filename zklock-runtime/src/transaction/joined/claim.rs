@@ -8,7 +8,10 @@ use crate::{
     hold::Hold,
     observe::log,
     transaction::{
-        driver::{Database, records::Scope},
+        driver::{
+            Database,
+            records::{Scope, is_missing_once_table},
+        },
         once::{self, Claim},
         once_key::Once,
         own::begin::not_ready,
@@ -45,7 +48,7 @@ impl<DB: Database> InSavepoint<'_, DB> {
         }
 
         let claim = match once::claim::<DB, _>(self.connection, scope, table, once).await {
-            Err(error) if DB::is_missing_once_table(&error) => return Ok(None),
+            Err(error) if is_missing_once_table::<DB>(&error) => return Ok(None),
             claim => claim.map_err(failed)?,
         };
         self.state.check_once_table::<DB>(self.connection, &claim).await.map_err(failed)?;

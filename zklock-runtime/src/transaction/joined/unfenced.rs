@@ -55,24 +55,17 @@ impl<DB: Database> UnfencedRows<DB> {
     async fn ask_server(
         &mut self,
         joined: &mut Joined<'_, DB>,
-        mut rows: Vec<Row>,
+        rows: Vec<Row>,
         limit: Duration,
     ) -> sqlx::Result<Writers> {
         let Joined { connection, state, hold, .. } = joined;
         let pool = self.outer.pool();
         let identity = &self.outer.identity;
 
-        let is_first_check = self.existing.is_none();
-        if is_first_check
-            && !DB::has_snapshot(identity)
-            && DB::are_free_beside(connection, pool, &rows, hold.remaining()).await?
-        {
-            return Ok(Writers::Ended);
-        }
-
-        if DB::locks_missing_rows(identity) && !rows.iter().all(|row| state.knows_row(row)) {
-            rows = DB::without_missing(connection, pool, state, rows, hold.remaining()).await?;
-        }
+        let is_first_check = self.existing.as_ref().is_none_or(Vec::is_empty);
+        let rows =
+            DB::rows_to_check(connection, identity, pool, state, rows, hold.remaining(), is_first_check)
+                .await?;
         DB::await_writers(connection, &Vec::from_iter(&*self.existing.insert(rows)), limit).await
     }
 

@@ -4,7 +4,7 @@ use super::{
     state::PoolState,
     tables::{ONCE_TABLE, TABLE},
 };
-use crate::transaction::driver::Database;
+use crate::transaction::driver::{Database, statements::Statement};
 #[cfg(feature = "postgres")]
 use crate::transaction::driver::{DialectName, statements::OnSqlx};
 
@@ -69,8 +69,8 @@ async fn run<DB: Database>(
     table: Table,
     text: String,
 ) -> Result<Created, NotReady> {
-    match DB::execute_ddl(connection, text).await {
-        Ok(()) => Ok(Created::Yes),
+    match DB::run_statement(connection, Statement::Write(text)).await {
+        Ok(_) => Ok(Created::Yes),
         Err(error) if DB::is_forbidden(&error) => Err(NotReady::NoTable(table, Some(error))),
         Err(error @ sqlx::Error::Database(_)) => Ok(Created::Unknown(error)),
         Err(error) => Err(NotReady::Failed(error)),

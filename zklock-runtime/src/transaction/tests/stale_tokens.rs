@@ -92,8 +92,11 @@ impl Statement {
         match self {
             Self::Single => DB::advance(tx, None, row).await.unwrap(),
             Self::Joined => DB::advance_joined(tx, row, None, None, &state, true).await.unwrap().is_some(),
-            Self::List => DB::advance_rows(tx, None, &[row]).await.unwrap() == [true],
-            Self::JoinedList => DB::advance_current_rows(tx, &[row]).await.unwrap() == [true],
+            Self::List => {
+                let identity = DB::identity(uuid::Uuid::new_v4(), std::sync::Arc::new(|| true), &state);
+                DB::advance_rows(tx, Some(&identity), &[row]).await.unwrap() == [true]
+            }
+            Self::JoinedList => DB::advance_rows(tx, None, &[row]).await.unwrap() == [true],
             Self::IfFree => DB::advance_if_free(tx, row).await.unwrap(),
         }
     }

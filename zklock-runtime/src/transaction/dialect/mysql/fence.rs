@@ -146,24 +146,16 @@ impl FenceTable for MySql {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
-    /// Every statement that locks a fence row names exactly one row. For a list of keys, the server may
-    /// scan the table and wait for the rows of other paths.
     async fn advance_rows(
         connection: &mut MySqlConnection,
-        _: Option<&Identity>,
+        identity: Option<&Identity>,
         rows: &[&Row],
     ) -> sqlx::Result<Vec<bool>> {
-        let updates: Vec<_> = rows.iter().map(|row| format!("{NO_SNAPSHOT_CHECK}{}", update(row))).collect();
-        let replies = replies(connection, updates.join("; ")).await?;
-        Ok(replies.iter().map(|reply| reply.matched == 1).collect())
-    }
+        if identity.is_some() {
+            return update_all(connection, rows).await;
+        }
 
-    /// Advances only the rows whose latest committed version is visible in the transaction's
-    /// snapshot. `snapshot::advance` makes the same comparison for a single row.
-    async fn advance_current_rows(
-        connection: &mut MySqlConnection,
-        rows: &[&Row],
-    ) -> sqlx::Result<Vec<bool>> {
+        // `snapshot::advance` makes the same comparison for a single row.
         let reads: Vec<_> = rows.iter().map(|row| read_twice(row, "FOR UPDATE")).collect();
         let replies = replies(connection, reads.join("; ")).await?;
 
@@ -178,7 +170,7 @@ impl FenceTable for MySql {
         }
 
         if !current.is_empty() {
-            let results = Self::advance_rows(connection, None, &current).await?;
+            let results = update_all(connection, &current).await?;
             for (index, result) in indices.into_iter().zip(results) {
                 is_advanced[index] = result;
             }
@@ -318,6 +310,16 @@ impl FenceTable for MySql {
         }
         Ok(adopted)
     }
+}
+
+/// Advances `rows`, and returns for each one whether it has accepted its token.
+///
+/// Every statement that locks a fence row names exactly one row. For a list of keys, the server may
+/// scan the table and wait for the rows of other paths.
+async fn update_all(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Vec<bool>> {
+    let updates: Vec<_> = rows.iter().map(|row| format!("{NO_SNAPSHOT_CHECK}{}", update(row))).collect();
+    let replies = replies(connection, updates.join("; ")).await?;
+    Ok(replies.iter().map(|reply| reply.matched == 1).collect())
 }
 
 /// Returns the statement that creates the fence row if the SQL expression `condition` is true.

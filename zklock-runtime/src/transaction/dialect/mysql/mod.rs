@@ -114,10 +114,6 @@ impl Driver for MySql {
     const ENDS_ON_CONFLICT: bool = true;
     const DROPS_STATEMENTS: bool = true;
 
-    async fn execute_ddl(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     async fn run_statement(
         connection: &mut MySqlConnection,
         statement: Statement,

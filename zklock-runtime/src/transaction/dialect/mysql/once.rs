@@ -178,11 +178,6 @@ impl Records for MySql {
         raw_sql(AssertSqlSafe(text)).execute(connection).await?;
         Ok(old.len() as u64)
     }
-
-    fn is_missing_once_table(error: &sqlx::Error) -> bool {
-        Self::is_missing_table(error)
-            && error.as_database_error().is_some_and(|error| error.message().contains("zklock_once"))
-    }
 }
 
 impl Claims<MySqlConnection> for MySql {

@@ -57,35 +57,33 @@ impl RowLocks for MySql {
         }
     }
 
-    /// The lock of a check in the transaction would outlast a reader that fails. If the caller then asked for the
-    /// write lock, it would deadlock with other callers that do the same.
-    async fn are_free_beside(
+    async fn rows_to_check(
         connection: &mut MySqlConnection,
+        identity: &Identity,
         pool: &MySqlPool,
-        rows: &[Row],
+        state: &PoolState,
+        rows: Vec<Row>,
         remaining: Option<Duration>,
-    ) -> sqlx::Result<bool> {
+        is_first_check: bool,
+    ) -> sqlx::Result<Vec<Row>> {
+        let has_snapshot = Self::has_snapshot(identity);
+        // Above READ COMMITTED, the search for a missing row would lock a gap.
+        if has_snapshot && !rows.iter().all(|row| state.knows_row(row)) {
+            return new_rows::without_missing(connection, pool, rows, remaining).await;
+        }
+        if has_snapshot || !is_first_check {
+            return Ok(rows);
+        }
+
+        // The lock of a check in the transaction would outlast a reader that fails. If the caller then asked for the
+        // write lock, it would deadlock with other callers that do the same.
         let location = new_rows::read_settings(connection).await?.location;
-        let job = Arc::new((location, rows.to_vec()));
+        let job = Arc::new((location, rows.clone()));
         let are_free = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
             let job = job.clone();
             Box::pin(async move { are_free_at(second, &job.0, &job.1).await })
         });
-        Ok(are_free.await == Some(true))
-    }
-
-    fn locks_missing_rows(identity: &Identity) -> bool {
-        Self::has_snapshot(identity)
-    }
-
-    async fn without_missing(
-        connection: &mut MySqlConnection,
-        pool: &MySqlPool,
-        _: &PoolState,
-        rows: Vec<Row>,
-        remaining: Option<Duration>,
-    ) -> sqlx::Result<Vec<Row>> {
-        new_rows::without_missing(connection, pool, rows, remaining).await
+        Ok(if are_free.await == Some(true) { Vec::new() } else { rows })
     }
 
     /// This frees row locks only if the transaction had used no `InnoDB` table before `savepoint`.

@@ -18,8 +18,11 @@ use super::{
 use crate::{
     store::postgres::statements::check_none_left,
     transaction::{
-        driver::fence_table::{FenceTable, Old},
-        fence::next_page,
+        driver::{
+            Driver as _,
+            fence_table::{FenceTable, Old},
+        },
+        fence::{list::SHORT_LIST, next_page},
         fence_row::{CLOSED, FLOOR, Row, Stored},
         pool::tables::TABLE,
     },
@@ -131,6 +134,10 @@ impl FenceTable for Postgres {
         identity: Option<&Identity>,
         rows: &[&Row],
     ) -> sqlx::Result<Vec<bool>> {
+        if let Some(identity) = identity.filter(|_| rows.len() <= SHORT_LIST) {
+            return advance_each(connection, identity, rows).await;
+        }
+
         let keys = keys_of(rows.iter().copied());
         let mut text = format!("SELECT -1, pg_advisory_xact_lock(key) {keys} WHERE {IS_SPLIT};");
 
@@ -205,36 +212,13 @@ impl FenceTable for Postgres {
         raw_sql("COMMIT").execute(connection).await.map(drop)
     }
 
-    async fn wait_for_new_rows(
-        connection: &mut PgConnection,
-        ensemble: &[u8],
-        key: Option<&str>,
-    ) -> sqlx::Result<()> {
-        // A transaction that has created its row in `begin.sql` holds two advisory locks in shared
-        // mode: one for the floor row of its lock store, and one for the new row.
-        let lock = |path: &str| format!("hashtextextended({path}, 'zklock_fence'::regclass::oid::int8)");
-        let floor = lock("path");
-        let wait = match key {
-            None => format!("pg_advisory_xact_lock({floor})"),
-            Some(key) => format!(
-                "CASE WHEN NOT pg_try_advisory_xact_lock({floor}) THEN pg_advisory_xact_lock({}) END",
-                lock(&Text(key).to_string())
-            ),
-        };
-
-        let text = format!(
-            "SELECT {wait} FROM zklock_fence WHERE path LIKE '{FLOOR}%' AND ensemble <> {}",
-            Bytes(ensemble)
-        );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     async fn adopt(
         connection: &mut PgConnection,
         floor: &str,
         ensemble: &[u8],
         key: Option<&str>,
     ) -> sqlx::Result<u64> {
+        wait_for_new_rows(connection, ensemble, key).await?;
         raw_sql("BEGIN").execute(&mut *connection).await?;
 
         let adopted = query(
@@ -260,6 +244,53 @@ impl FenceTable for Postgres {
         raw_sql("COMMIT").execute(connection).await?;
         Ok(adopted.rows_affected())
     }
+}
+
+/// Waits for the open transactions that have created a fence row under a lock store other than `ensemble`, because
+/// an adoption cannot see such rows until they are committed. With a `key`, this waits only for that row.
+async fn wait_for_new_rows(
+    connection: &mut PgConnection,
+    ensemble: &[u8],
+    key: Option<&str>,
+) -> sqlx::Result<()> {
+    // A transaction that has created its row in `begin.sql` holds two advisory locks in shared
+    // mode: one for the floor row of its lock store, and one for the new row.
+    let lock = |path: &str| format!("hashtextextended({path}, 'zklock_fence'::regclass::oid::int8)");
+    let floor = lock("path");
+    let wait = match key {
+        None => format!("pg_advisory_xact_lock({floor})"),
+        Some(key) => format!(
+            "CASE WHEN NOT pg_try_advisory_xact_lock({floor}) THEN pg_advisory_xact_lock({}) END",
+            lock(&Text(key).to_string())
+        ),
+    };
+
+    let text = format!(
+        "SELECT {wait} FROM zklock_fence WHERE path LIKE '{FLOOR}%' AND ensemble <> {}",
+        Bytes(ensemble)
+    );
+    raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+}
+
+/// Advances `rows` with the statement for a single row, until one of them rejects its token.
+async fn advance_each(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    rows: &[&Row],
+) -> sqlx::Result<Vec<bool>> {
+    let mut advanced = vec![false; rows.len()];
+    for (index, row) in rows.iter().enumerate() {
+        if identity.by_index.load(Ordering::Relaxed) {
+            // The UPDATE of each fence row turns sequential scans back on when it finishes. Turn
+            // them off again, so that the next UPDATE uses the index too.
+            raw_sql("SET LOCAL enable_seqscan = off").execute(&mut *connection).await?;
+        }
+        if !Postgres::advance(connection, Some(identity), row).await? {
+            break;
+        }
+        advanced[index] = true;
+    }
+    Ok(advanced)
 }
 
 /// Creates the missing ones of `rows` with the token of their floor row, and returns whether it has

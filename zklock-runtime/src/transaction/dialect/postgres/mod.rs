@@ -176,10 +176,6 @@ impl Driver for Postgres {
         raw_sql(text).fetch_one(connection).await?.try_get(0)
     }
 
-    async fn execute_ddl(connection: &mut PgConnection, text: String) -> sqlx::Result<()> {
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     async fn run_statement(
         connection: &mut PgConnection,
         statement: Statement,
@@ -251,19 +247,6 @@ impl Driver for Postgres {
             advance::record(identity, &advanced)?;
         }
         Ok(true)
-    }
-
-    async fn advance_another(
-        connection: &mut PgConnection,
-        identity: &Identity,
-        row: &Row,
-    ) -> sqlx::Result<bool> {
-        if identity.by_index.load(Ordering::Relaxed) {
-            // The UPDATE of each fence row turns sequential scans back on when it finishes. Turn
-            // them off again, so that the next UPDATE uses the index too.
-            raw_sql("SET LOCAL enable_seqscan = off").execute(&mut *connection).await?;
-        }
-        Self::advance(connection, Some(identity), row).await
     }
 
     async fn advance_joined(

@@ -19,7 +19,7 @@ use crate::{
     error::code::pg,
     transaction::{
         driver::{
-            Driver, GUARD,
+            GUARD,
             records::{Claimed, Claims, PendingResult, Record, Records, Scope},
         },
         fence_row::Row,
@@ -155,11 +155,6 @@ impl Records for Postgres {
              WHERE o.template = old.template AND o.once_key = old.once_key",
         );
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected())
-    }
-
-    fn is_missing_once_table(error: &sqlx::Error) -> bool {
-        Self::is_missing_table(error)
-            && error.as_database_error().is_some_and(|error| error.message().contains("zklock_once"))
     }
 }
 

@@ -44,17 +44,18 @@ impl RowLocks for Postgres {
     }
 
     /// At SERIALIZABLE, both a search for a missing row and its insert would conflict with other calls.
-    fn locks_missing_rows(identity: &Identity) -> bool {
-        identity.is_serializable.load(Ordering::Relaxed)
-    }
-
-    async fn without_missing(
+    async fn rows_to_check(
         connection: &mut PgConnection,
+        identity: &Identity,
         pool: &PgPool,
         state: &PoolState,
         rows: Vec<Row>,
         remaining: Option<Duration>,
+        _: bool,
     ) -> sqlx::Result<Vec<Row>> {
+        if !identity.is_serializable.load(Ordering::Relaxed) || rows.iter().all(|row| state.knows_row(row)) {
+            return Ok(rows);
+        }
         let Some(table) = table_id(connection, &rows[0]).await? else { return Ok(rows) };
 
         let job = Arc::new((table, rows.clone()));

@@ -85,10 +85,6 @@ impl Driver for Sqlite {
     const TRANSACTIONAL_DDL: bool = true;
     const ONE_WRITER: bool = true;
 
-    async fn execute_ddl(connection: &mut SqliteConnection, text: String) -> sqlx::Result<()> {
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     async fn run_statement(
         connection: &mut SqliteConnection,
         statement: Statement,
@@ -252,7 +248,7 @@ impl Driver for Sqlite {
     }
 
     fn is_missing_table(error: &sqlx::Error) -> bool {
-        error.as_database_error().is_some_and(|error| error.message().contains("no such table: zklock_fence"))
+        error.as_database_error().is_some_and(|error| error.message().contains("no such table: zklock_"))
     }
 
     fn is_forbidden(error: &sqlx::Error) -> bool {

@@ -127,10 +127,6 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         .await
         .map(|done| done.rows_affected())
     }
-
-    fn is_missing_once_table(error: &sqlx::Error) -> bool {
-        error.as_database_error().is_some_and(|error| error.message().contains("no such table: zklock_once"))
-    }
 }
 
 impl Claims<SqliteConnection> for Sqlite {

@@ -17,7 +17,7 @@ use crate::{
     hold::Hold,
     observe::log,
     transaction::{
-        driver::{Database, Limits, function::Called},
+        driver::{Database, Limits, function::Called, records::is_missing_once_table},
         errors::failed,
         fence::{
             row_wait::{RowWait, TimeLeft},
@@ -162,7 +162,7 @@ impl<DB: Database> Begin<DB> {
                     is_row_wait_over: !DB::ONE_WRITER
                         && limits.row_wait.is_some()
                         && DB::is_wait_over(&error),
-                    lacks_once_table: DB::is_missing_once_table(&error),
+                    lacks_once_table: is_missing_once_table::<DB>(&error),
                     lacks_table: DB::is_missing_table(&error),
                     is_conflict: DB::is_conflict(&error),
                 };
