@@ -6,8 +6,8 @@
 //! | `transactional` | before the lock | [`via`], [`via_unevaluated`] | a transaction lock or the queue |
 //! | `transactional` | before the lock | `reenters_until_commit` | the steps of `until_commit` instead |
 //! | `transactional` | at the request | [`unless_overtaking`] | the queue after all |
-//! | `transactional` | under the lock | [`Route::choose`] | its own, a joined or a test transaction |
-//! | `until_commit` | before the lock | [`UntilCommitRoute::choose`] | a takeover or a joined call |
+//! | both | in a given transaction | [`outer_owner`] | the tables of zklock's pool, of a test or of the application |
+//! | `until_commit` | before the lock | [`is_enclosing`] | on PostgreSQL, a joined call or a takeover |
 //! | `until_commit` | in a takeover | `may_lock_directly` | a transaction lock or the queue |
 //!
 //! A *transaction lock* is taken inside the database transaction, without a queue entry. In a *takeover*,
@@ -26,6 +26,6 @@ pub(crate) use self::transactional::{via, via_unevaluated};
 #[cfg(feature = "postgres")]
 pub(super) use self::{reentry::reenters_until_commit, until_commit::may_lock_directly};
 pub(super) use self::{
-    transactional::{Route, unless_overtaking},
-    until_commit::{UntilCommitRoute, has_enclosing_owner},
+    transactional::{outer_owner, unless_overtaking},
+    until_commit::is_enclosing,
 };

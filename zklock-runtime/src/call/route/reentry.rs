@@ -8,14 +8,19 @@ use sqlx::PgConnection;
 use super::until_commit::is_enclosing;
 use crate::{
     call::{acquire::LockRequest, chain},
-    transaction::until_commit::held::{self, HeldPaths},
+    transaction::{
+        connection_id,
+        until_commit::held::{self, HeldPaths},
+    },
 };
 
 /// Returns `true` if the transaction on `connection` has a transaction lock on a path of `request`, which
 /// no enclosing call holds. If the connection fails, the later steps of the call report that.
 pub(crate) async fn reenters_until_commit(connection: &mut PgConnection, request: &LockRequest) -> bool {
     let LockRequest { locks, paths, options, .. } = request;
-    if !locks.databases().until_commit().is_used() || is_enclosing::<sqlx::Postgres>(connection) {
+    if !locks.databases().until_commit().is_used()
+        || is_enclosing(connection_id::<sqlx::Postgres>(connection))
+    {
         return false;
     }
     let Some(session) = locks.store().expected(paths) else { return false };

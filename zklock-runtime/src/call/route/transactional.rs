@@ -1,50 +1,33 @@
 //! Chooses how a transactional call gets its lock and its transaction.
 
-use std::{future::ready, sync::Arc};
-
-use sqlx::Pool;
+use std::sync::Arc;
 
 use crate::{
     call::{
         acquire::{LockRequest, Via},
         admission::room,
         chain,
+        granted::Call,
     },
-    error::{Error, Outcome},
     handle::locks::Locks,
     kind::Kind,
-    transaction::{BoxFuture, Database, Isolation, Once, Origin, Source, TxSpec, WeakTestTransaction},
+    transaction::{
+        Database, Isolation, Once, OuterOwner, Source, TxSpec, WeakTestTransaction, connection_id,
+    },
 };
 
-/// The way in which a call gets its transaction.
-pub(crate) enum Route<'a, DB: Database> {
-    /// The call begins its own transaction. If [`via`] has chosen a transaction lock and the call has got
-    /// one, its grant carries that transaction.
-    Own(Pool<DB>),
-    /// The call gets its lock from the queue, and sets a savepoint in its caller's transaction. The
-    /// future yields the connection of that transaction.
-    Join(BoxFuture<'a, Result<&'a mut DB::Connection, Error>>),
-    /// The call gets its lock from the queue, and a savepoint in a `TestTransaction` stands in for its
-    /// own transaction.
-    Test(Arc<WeakTestTransaction<DB>>),
-}
+/// Returns who has begun the transaction on `connection`, which `call` is about to use.
+pub(crate) fn outer_owner<DB: Database>(call: &Call, connection: &DB::Connection) -> OuterOwner<DB> {
+    let id = connection_id::<DB>(connection);
+    if let Some(pool) = call.frame.pool_of::<DB>(id) {
+        return OuterOwner::Ours(pool);
+    }
 
-impl<'a, DB: Database> Route<'a, DB> {
-    /// Chooses the route of a call whose connection comes from `origin`.
-    pub(crate) fn choose(locks: &Locks, origin: Origin<'a, DB>) -> Result<Self, Error> {
-        let databases = locks.databases();
-        let pool = match origin {
-            Origin::Outer(connection) => return Ok(Self::Join(Box::pin(ready(Ok(connection))))),
-            Origin::Pending(connection) => return Ok(Self::Join(connection)),
-            Origin::Pool(pool) => pool,
-            Origin::Installed => databases.pool().ok_or(Error::NotInstalled {
-                what: "this `Locks` has no pool for the database type of the `#[tx]` parameter: install \
-                       one with `Locks::builder(..).pool(pool)`, or name one with `transactional(pool = \
-                       ..)`",
-                outcome: Outcome::PLAIN,
-            })?,
-        };
-        Ok(databases.test_transaction(&pool).map_or(Self::Own(pool), Self::Test))
+    let is_test = call.frame.with_transaction_on(id, |_, open| open.running.is::<WeakTestTransaction<DB>>());
+    if is_test == Some(true) {
+        OuterOwner::Test
+    } else {
+        OuterOwner::Manual(call.guard.locks().databases().pool())
     }
 }
 

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     boxed::boxed,
-    call::{granted::Call, route::Route},
-    error::Error,
+    call::granted::Call,
+    error::{Error, Outcome},
     transaction::{AfterConflict, Database, Once, Origin, Tx, TxSpec},
 };
 
@@ -52,20 +52,26 @@ pub(crate) async fn begin<'a, DB: Database>(
         locks.databases().pool_states().set_store(database);
     }
 
-    match Route::choose(locks, origin)? {
-        Route::Own(pool) => {
-            let begun = begin_own(call, spec, &pool, once.as_ref()).await;
-            if matches!(begun, Err(Error::Busy { .. }))
-                && let Some(once) = once
-            {
-                let record = boxed(look_up(call.guard.locks(), pool, once.clone())).await;
-                call.repeats = record.map(|record| Box::new((once, record)));
-            }
-            begun
-        }
-        Route::Join(outer) => boxed(join(call, spec, outer.await?, once, after_conflict))
-            .await
-            .map_err(Error::in_callers_transaction),
-        Route::Test(test_transaction) => boxed(begin_in_test(call, spec, test_transaction, once)).await,
+    let pool = match origin {
+        Origin::Outer(outer) => return boxed(join(call, spec, outer, once, after_conflict)).await,
+        Origin::Pending(outer) => return boxed(join(call, spec, outer.await?, once, after_conflict)).await,
+        Origin::Pool(pool) => pool,
+        Origin::Installed => locks.databases().pool().ok_or(Error::NotInstalled {
+            what: "this `Locks` has no pool for the database type of the `#[tx]` parameter: install one with \
+                   `Locks::builder(..).pool(pool)`, or name one with `transactional(pool = ..)`",
+            outcome: Outcome::PLAIN,
+        })?,
+    };
+    if let Some(test_transaction) = locks.databases().test_transaction(&pool) {
+        return boxed(begin_in_test(call, spec, test_transaction, once)).await;
     }
+
+    let begun = begin_own(call, spec, &pool, once.as_ref()).await;
+    if matches!(begun, Err(Error::Busy { .. }))
+        && let Some(once) = once
+    {
+        let record = boxed(look_up(call.guard.locks(), pool, once.clone())).await;
+        call.repeats = record.map(|record| Box::new((once, record)));
+    }
+    begun
 }

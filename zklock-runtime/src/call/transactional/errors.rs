@@ -19,3 +19,8 @@ pub(crate) fn before_the_body(error: Error) -> Error {
         error => error.with_rolled_back(true),
     }
 }
+
+/// Does the same for a call in the transaction of its caller.
+pub(crate) fn before_joined_body(error: Error) -> Error {
+    before_the_body(error).in_callers_transaction()
+}

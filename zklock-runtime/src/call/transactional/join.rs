@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    errors::before_the_body,
+    errors::{before_joined_body, before_the_body},
     nesting::{UNSEEN, check_joining},
     once::note_repeat,
 };
@@ -13,6 +13,7 @@ use crate::{
         admission::{Attempted, Attempts, FirstGrant, Reply},
         chain,
         granted::Call,
+        route,
     },
     error::{Error, Outcome},
     handle::waiting_room::Caller,
@@ -32,17 +33,18 @@ pub(super) async fn join<'a, DB: Database>(
     after_conflict: AfterConflict,
 ) -> Result<Tx<'a, DB>, Error> {
     check_joining::<DB>(call, spec, outer)?;
-    let (spec, owner) = if is_test_transaction::<DB>(call, outer) {
-        (UNFENCED, OuterOwner::Test)
-    } else {
-        (spec, outer_owner::<DB>(call, transaction::connection_id::<DB>(outer)).await)
-    };
-    let pool = match &owner {
-        OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
-        OuterOwner::Manual(None) | OuterOwner::Test => None,
-    };
+    let owner = route::outer_owner::<DB>(call, outer);
+    let spec = if matches!(owner, OuterOwner::Test) { UNFENCED } else { spec };
+    let pool = owner.pool().cloned();
 
     let states = call.guard.locks().databases().pool_states();
+    // On MySQL, `CREATE TABLE` would commit the outer transaction, so use a separate connection.
+    if let OuterOwner::Manual(Some(pool)) = &owner
+        && !DB::TRANSACTIONAL_DDL
+    {
+        states.of(pool).ensure_fence_table(pool).await;
+    }
+
     let own_transaction = call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer));
     // On SQLite, zklock's own transactions have the write lock from the start.
     let waits_for_rows = !spec.unfenced || own_transaction.is_some();
@@ -53,11 +55,11 @@ pub(super) async fn join<'a, DB: Database>(
     let after_conflict = if is_manual { after_conflict } else { AfterConflict::End };
     let outer = OuterConnection::Given(outer);
     let start = JoinStart::new(outer, call.guard.hold(), spec, states, owner, once, after_conflict);
-    let mut start = start.await.map_err(before_the_body)?;
+    let mut start = start.await.map_err(before_joined_body)?;
     if is_manual {
         let is_inner_call = chain::current().is_some_and(|frame| frame.is_in_transaction());
         if let Err(error) = start.add_kill_switch(is_inner_call).await {
-            return Err(before_the_body(start.give_up(error).await));
+            return Err(before_joined_body(start.give_up(error).await));
         }
     }
     if !spec.unfenced {
@@ -81,10 +83,10 @@ pub(super) async fn join<'a, DB: Database>(
         let error = start.give_up(error).await;
         // A stored result must not hide that the caller's transaction has ended.
         call.repeats.take_if(|_| !matches!(error, Error::Busy { .. }));
-        return Err(before_the_body(error));
+        return Err(before_joined_body(error));
     }
 
-    let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
+    let mut tx = Tx::joined(start.finish().await.map_err(before_joined_body)?);
     if let Some(own_transaction) = own_transaction.filter(|_| !spec.unfenced && !DB::ONE_WRITER) {
         call.guard.hold().parts().iter().for_each(|part| own_transaction.inner_locks.note_advanced(part));
     }
@@ -208,30 +210,4 @@ pub(super) async fn begin_in_test<'a, DB: Database>(
         Tx::join(outer, hold, UNFENCED, states, OuterOwner::Test, once).await.map_err(before_the_body)?;
     call.frame.set_transaction(test_transaction, connection);
     Ok(tx)
-}
-
-fn is_test_transaction<DB: Database>(call: &Call, connection: &DB::Connection) -> bool {
-    let connection = transaction::connection_id::<DB>(connection);
-    call.frame.with_transaction_on(connection, |_, open| open.running.is::<WeakTestTransaction<DB>>())
-        == Some(true)
-}
-
-/// Determines whether zklock or the user began the transaction that this call is about to join.
-/// `outer` is the id of that transaction's connection.
-///
-/// For a MySQL transaction that the user began, this function also creates the fence table if it is
-/// missing.
-async fn outer_owner<DB: Database>(call: &Call, outer: usize) -> OuterOwner<DB> {
-    let databases = call.guard.locks().databases();
-    if let Some(pool) = call.frame.pool_of::<DB>(outer) {
-        return OuterOwner::Ours(pool);
-    }
-    let installed = databases.pool::<DB>();
-    // On MySQL, `CREATE TABLE` would commit the outer transaction, so use a separate connection.
-    if let Some(pool) = &installed
-        && !DB::TRANSACTIONAL_DDL
-    {
-        databases.pool_states().of(pool).ensure_fence_table(pool).await;
-    }
-    OuterOwner::Manual(installed)
 }

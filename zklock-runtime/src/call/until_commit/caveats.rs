@@ -1,9 +1,10 @@
 //! Warns that the `timeout` of `until_commit` cannot end a transaction on MySQL and SQLite.
 
+use super::joined::joinable;
 use crate::{
     call::granted::Call,
     error::Error,
-    transaction::{Backend, DynTransaction, connection_id, pool::caveats::Caveat},
+    transaction::{DynTransaction, pool::caveats::Caveat},
 };
 
 /// Logs the warning for a `call` that has given its locks to `tx`. `has_timeout` says that the user has
@@ -15,13 +16,7 @@ use crate::{
 pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: bool) -> Result<(), Error> {
     let caveats = call.guard.locks().databases().caveats();
     let path = call.guard.path();
-    let connection = match tx.connection() {
-        #[cfg(feature = "mysql")]
-        Backend::MySql(connection) => connection_id::<sqlx::MySql>(connection),
-        #[cfg(feature = "sqlite")]
-        Backend::Sqlite(connection) => connection_id::<sqlx::Sqlite>(connection),
-        _ => return Ok(()),
-    };
+    let Some(connection) = joinable(tx).map(|connection| connection.id()) else { return Ok(()) };
 
     // An enclosing call that has begun the transaction keeps the lock, and enforces its own `timeout`.
     if call.frame.with_transaction_on(connection, |_, _| ()).is_some() {
@@ -32,7 +27,7 @@ pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: 
         return Ok(());
     }
     #[cfg(feature = "mysql")]
-    if let Backend::MySql(connection) = tx.connection() {
+    if let crate::transaction::Backend::MySql(connection) = tx.connection() {
         use crate::transaction::{
             joined::recovery::pass_to_next_statement,
             limits::{RESTORE_TIMEOUT, until_after},

@@ -8,21 +8,71 @@ use crate::{
     call::{
         acquire::{LockRequest, Via},
         granted::{Call, end},
+        route,
         transactional::{acquire, begin::begin},
     },
     error::Error,
     transaction::{
-        AfterConflict, BoxFuture, Claim, Database, Needs, ONCE_TABLE, Once, Origin, Scope, Tx, TxSpec,
-        connection_id, failed,
+        AfterConflict, Backend, BoxFuture, Claim, Database, DynTransaction, Needs, ONCE_TABLE, Once, Origin,
+        OuterOwner, Scope, Tx, TxSpec, connection_id, failed,
         joined::{claim::InSavepoint, kill_switch::KillSwitch},
         no_transaction,
     },
 };
 
-pub(super) async fn lock<DB: Database>(
-    request: LockRequest,
-    connection: &mut DB::Connection,
-) -> Result<Call, Error> {
+/// Returns the connection of `tx`, unless that transaction takes its lock over or is not supported.
+///
+/// On PostgreSQL, only the transaction of an enclosing call is joined. That call has set the time limits, and can keep
+/// the lock until it commits.
+pub(super) fn joinable(tx: &mut dyn DynTransaction) -> Option<&mut dyn Joinable> {
+    match tx.connection() {
+        #[cfg(feature = "postgres")]
+        Backend::Postgres(connection) if route::is_enclosing(connection.id()) => Some(connection),
+        #[cfg(feature = "mysql")]
+        Backend::MySql(connection) => Some(connection),
+        #[cfg(feature = "sqlite")]
+        Backend::Sqlite(connection) => Some(connection),
+        _ => None,
+    }
+}
+
+/// A connection of sqlx 0.9, on any database.
+pub(super) trait Joinable: Send {
+    /// Returns the [`connection_id`].
+    fn id(&self) -> usize;
+
+    /// Gives the locks of `request` to the connection's transaction.
+    fn lock(&mut self, request: LockRequest) -> BoxFuture<'_, Result<Call, Error>>;
+
+    /// Claims the key `once` behind `savepoint`, and creates a missing table.
+    fn claim<'a>(
+        &'a mut self,
+        call: &'a Call,
+        savepoint: &'a str,
+        once: &'a Arc<Once>,
+    ) -> BoxFuture<'a, Result<Claim, Error>>;
+}
+
+impl<C: sqlx::Connection<Database: Database<Connection = C>>> Joinable for C {
+    fn id(&self) -> usize {
+        connection_id::<C::Database>(self)
+    }
+
+    fn lock(&mut self, request: LockRequest) -> BoxFuture<'_, Result<Call, Error>> {
+        Box::pin(lock::<C::Database>(request, self))
+    }
+
+    fn claim<'a>(
+        &'a mut self,
+        call: &'a Call,
+        savepoint: &'a str,
+        once: &'a Arc<Once>,
+    ) -> BoxFuture<'a, Result<Claim, Error>> {
+        Box::pin(claim::<C::Database>(call, self, savepoint, once))
+    }
+}
+
+async fn lock<DB: Database>(request: LockRequest, connection: &mut DB::Connection) -> Result<Call, Error> {
     if DB::TransactionManager::get_transaction_depth(connection) == 0 {
         return Err(no_transaction(request.paths.first()));
     }
@@ -49,24 +99,19 @@ async fn check_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connect
     tx.commit().await
 }
 
-/// Claims the key `once` behind `savepoint`, and creates a missing table.
-pub(super) async fn claim<DB: Database>(
+async fn claim<DB: Database>(
     call: &Call,
     connection: &mut DB::Connection,
     savepoint: &str,
     once: &Arc<Once>,
 ) -> Result<Claim, Error> {
     let hold = call.guard.hold();
-    let databases = call.guard.locks().databases();
-    let id = connection_id::<DB>(connection);
-    let own_pool = call.frame.pool_of::<DB>(id);
-    let is_test = own_pool.is_none() && call.frame.with_transaction_on(id, |_, _| ()).is_some();
-    let pool = own_pool.clone().or_else(|| databases.pool().filter(|_| !is_test));
-    let state = databases.pool_states().of_joined(pool.as_ref());
+    let owner = route::outer_owner::<DB>(call, connection);
+    let state = call.guard.locks().databases().pool_states().of_joined(owner.pool());
 
     // Only PostgreSQL has schemas, and the application's own transactions take another route there.
     let mut table = Arc::from(ONCE_TABLE);
-    if own_pool.is_some() {
+    if let OuterOwner::Ours(_) = owner {
         let names = state.tables.locate::<DB>(connection, Needs { fence: false, once: true }).await;
         table = names.map_err(|error| failed(hold, error))?.once;
     }
@@ -78,7 +123,7 @@ pub(super) async fn claim<DB: Database>(
         hold,
         state: &state,
         kill_switch: kill_switch.as_ref(),
-        is_test,
+        is_test: matches!(owner, OuterOwner::Test),
     };
     let mut claim = savepoint.claim(Scope::UntilCommit, &table, once).await?;
     if claim.is_none() {
@@ -87,8 +132,8 @@ pub(super) async fn claim<DB: Database>(
     }
     let claim = claim.ok_or_else(|| savepoint.missing_once_table())?;
 
-    if let Some(pool) = pool.filter(|_| once.keep.is_some()) {
-        state.sweep_once_records(&pool, &table);
+    if let Some(pool) = owner.pool().filter(|_| once.keep.is_some()) {
+        state.sweep_once_records(pool, &table);
     }
     Ok(claim)
 }

@@ -1,6 +1,6 @@
 //! The steps of a call whose lock belongs to a transaction that its caller commits.
 //!
-//! `call::route` chooses between two ways to get the lock. On PostgreSQL, `postgres` gives the lock to a
+//! `joined::joinable` chooses between two ways to get the lock. On PostgreSQL, `postgres` gives the lock to a
 //! transaction of any library. `joined` serves sqlx 0.9 on the other databases, and the transactions that
 //! zklock itself has begun. Both advance the fence rows, which makes later fenced calls wait for the
 //! transaction (G2, G4). `once` then claims an idempotency key and stores the body's result (G14).
@@ -19,19 +19,14 @@ mod reentered;
 
 use std::time::Duration;
 
+use self::joined::joinable;
 use crate::{
     background::clock::Tick,
-    call::{
-        acquire::LockRequest,
-        chain,
-        granted::Call,
-        route::{self, UntilCommitRoute},
-        transaction_turn::TransactionTurn,
-    },
+    call::{acquire::LockRequest, chain, granted::Call, route, transaction_turn::TransactionTurn},
     error::Error,
     handle::locks::Locks,
     kind::Kind,
-    transaction::{BoxFuture, DynTransaction, unsupported_database},
+    transaction::{Backend, BoxFuture, DynTransaction, unsupported_database},
 };
 
 /// How long a call waits at least for concurrent calls that use the same transaction. This applies
@@ -69,7 +64,7 @@ pub(crate) fn lock(
                  remove the `ttl`"
             )));
         }
-        if kind.is_shared() && !route::has_enclosing_owner(tx) {
+        if kind.is_shared() && !joinable(tx).is_some_and(|connection| route::is_enclosing(connection.id())) {
             return Err(Error::config(format!(
                 "lock \"{path}\" is {kind}, which `until_commit` can keep only in the transaction of an enclosing \
                  `transactional` call; let such a call begin the transaction, use an exclusive lock, or write \
@@ -85,21 +80,16 @@ pub(crate) fn lock(
 
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
         let has_timeout = !request.written.timeout_is_default && request.options.timeout.is_some();
-        let call = match UntilCommitRoute::choose(tx) {
-            #[cfg(feature = "postgres")]
-            UntilCommitRoute::TakeOver => postgres::lock(request, tx, purpose).await,
-            #[cfg(feature = "postgres")]
-            UntilCommitRoute::JoinPostgres(connection) => {
-                joined::lock::<sqlx::Postgres>(request, connection).await
-            }
-            #[cfg(feature = "mysql")]
-            UntilCommitRoute::JoinMySql(connection) => joined::lock::<sqlx::MySql>(request, connection).await,
-            #[cfg(feature = "sqlite")]
-            UntilCommitRoute::JoinSqlite(connection) => {
-                joined::lock::<sqlx::Sqlite>(request, connection).await
-            }
-            UntilCommitRoute::Unsupported(database) => Err(unsupported_database(path, database)),
-        }?;
+        let call = match joinable(tx) {
+            Some(connection) => connection.lock(request).await?,
+            None => match tx.connection() {
+                Backend::Unsupported(database) => return Err(unsupported_database(path, database)),
+                #[cfg(feature = "postgres")]
+                _ => postgres::lock(request, tx, purpose).await?,
+                #[cfg(not(feature = "postgres"))]
+                _ => return Err(unsupported_database(path, "an unknown database")),
+            },
+        };
 
         call.record_holder();
         if let Some(turn) = turn {

@@ -9,7 +9,7 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 use super::innodb;
 #[cfg(feature = "postgres")]
 use super::postgres;
-use super::{joined, wait_for_turn};
+use super::{joined::joinable, wait_for_turn};
 #[cfg(feature = "mysql")]
 use crate::transaction::{limits::until_after, release_and_store};
 #[cfg(feature = "postgres")]
@@ -17,11 +17,10 @@ use crate::transaction::{look_up, store_in};
 use crate::{
     call::{
         granted::{Call, end},
-        route::UntilCommitRoute,
         run_body::Interrupted,
         transactional::{
             after_commit,
-            errors::before_the_body,
+            errors::before_joined_body,
             once::{ResultCodec, look_up_beside, lookup_time, nested, replayed, serialized, set_replayed},
         },
     },
@@ -32,8 +31,7 @@ use crate::{
     handle::locks::Locks,
     observe,
     transaction::{
-        Backend, BoxFuture, Claim, Database, DynTransaction, Impossible, Once, SqlError, State, TimeLeft,
-        interrupted,
+        Backend, BoxFuture, Claim, DynTransaction, Impossible, Once, SqlError, State, TimeLeft, interrupted,
         joined::conflict::{Fate, Stage},
         limits::{RESTORE_TIMEOUT, while_held},
     },
@@ -128,44 +126,23 @@ fn insert<'a>(
     once: &'a Arc<Once>,
 ) -> BoxFuture<'a, Result<Claim, Error>> {
     Box::pin(async move {
-        match UntilCommitRoute::choose(tx) {
-            #[cfg(feature = "postgres")]
-            UntilCommitRoute::JoinPostgres(connection) => {
-                insert_while_held::<sqlx::Postgres>(call, connection, savepoint, once).await
-            }
-            #[cfg(feature = "mysql")]
-            UntilCommitRoute::JoinMySql(connection) => {
-                insert_while_held::<sqlx::MySql>(call, connection, savepoint, once).await
-            }
-            #[cfg(feature = "sqlite")]
-            UntilCommitRoute::JoinSqlite(connection) => {
-                insert_while_held::<sqlx::Sqlite>(call, connection, savepoint, once).await
-            }
-            #[cfg(feature = "postgres")]
-            UntilCommitRoute::TakeOver => {
-                let time_left = TimeLeft::now(call.guard.hold());
-                let claim = postgres::claim(call, tx, once).await;
-                // If the lock has ended, the call reports that instead of running its body.
-                let _ = time_left.restore(call.guard.hold());
-                claim
-            }
-            UntilCommitRoute::Unsupported(_) => Err(Impossible::LockOnUnsupportedDatabase.into()),
-        }
-    })
-}
+        let hold = call.guard.hold();
+        let time_left = TimeLeft::now(hold);
 
-/// Does the same on a connection whose server has no time limit from this call.
-async fn insert_while_held<DB: Database>(
-    call: &Call,
-    connection: &mut DB::Connection,
-    savepoint: &Savepoint,
-    once: &Arc<Once>,
-) -> Result<Claim, Error> {
-    let hold = call.guard.hold();
-    let time_left = TimeLeft::now(hold);
-    let claim = while_held(hold, joined::claim::<DB>(call, connection, &savepoint.0, once)).await.flatten();
-    let claim = claim.and_then(|claim| time_left.restore(hold).map(|()| claim));
-    claim.map_err(|error| before_the_body(error).in_callers_transaction())
+        if let Some(connection) = joinable(tx) {
+            let claim = while_held(hold, connection.claim(call, &savepoint.0, once)).await.flatten();
+            return claim
+                .and_then(|claim| time_left.restore(hold).map(|()| claim))
+                .map_err(before_joined_body);
+        }
+
+        // After a takeover, the server limits this wait. If the lock has ended, the call reports that instead of
+        // running its body.
+        #[cfg(feature = "postgres")]
+        return postgres::claim(call, tx, once).await.inspect(|_| drop(time_left.restore(hold)));
+        #[cfg(not(feature = "postgres"))]
+        Err(Impossible::LockOnUnsupportedDatabase.into())
+    })
 }
 
 /// Returns the stored result for a call that did not get its lock, or `None` unless an earlier call with
@@ -430,7 +407,7 @@ impl ClaimedKey {
 }
 
 #[cfg(feature = "sqlite")]
-async fn store<DB: Database>(
+async fn store<DB: crate::transaction::Database>(
     connection: &mut DB::Connection,
     table: &str,
     once: &Once,

@@ -32,37 +32,28 @@ pub(crate) async fn finished_record_beside<DB: Database>(
         return Ok(None);
     }
 
-    let (pool, is_ours) = match owner {
-        OuterOwner::Ours(pool) => (Some(pool), true),
-        OuterOwner::Manual(pool) => (pool, false),
-        OuterOwner::Test => (None, false),
-    };
-
     // PostgreSQL reads in the transaction itself, which has the right database, schema and role.
     #[cfg(feature = "postgres")]
     if let Some(connection) = (connection as &mut dyn std::any::Any).downcast_mut::<sqlx::PgConnection>() {
         use crate::transaction::dialect::postgres::look_up::{look_up, reads_latest_data};
-        // A first read would fix the snapshot before the caller holds any lock.
-        if !is_ours && !has_snapshot && !reads_latest_data(connection).await? {
-            return Ok(None);
-        }
-
-        let table = match pool {
-            Some(pool) if is_ours => states.of(&pool).tables.names().once,
+        let table = match &owner {
+            OuterOwner::Ours(pool) => states.of(pool).tables.names().once,
+            // A first read would fix the snapshot before the caller holds any lock.
+            _ if !has_snapshot && !reads_latest_data(connection).await? => return Ok(None),
             _ => ONCE_TABLE.into(),
         };
         return look_up(connection, &table, &once).await;
     }
 
     // On the other databases, a read in the transaction would fix its snapshot or lock a gap.
-    let Some(pool) = pool else { return Ok(None) };
+    let Some(pool) = owner.pool() else { return Ok(None) };
     let location = DB::location(connection).await;
     if let Err(error) = &location {
         pass_to_next_statement::<DB>(connection, error).await;
     }
     let Ok(Some(location)) = location else { return Ok(None) };
 
-    let read = second_connection::run(&pool, IfPoolIsFull::Connect, Some(4 * time_limit), move |second| {
+    let read = second_connection::run(pool, IfPoolIsFull::Connect, Some(4 * time_limit), move |second| {
         let once = once.clone();
         let location = location.clone();
         Box::pin(async move {

@@ -95,6 +95,16 @@ pub(crate) enum OuterOwner<DB: Database> {
     Manual(Option<Pool<DB>>),
 }
 
+impl<DB: Database> OuterOwner<DB> {
+    /// Returns the pool that probably leads to the database of the transaction.
+    pub(crate) fn pool(&self) -> Option<&Pool<DB>> {
+        match self {
+            Self::Ours(pool) | Self::Manual(Some(pool)) => Some(pool),
+            Self::Test | Self::Manual(None) => None,
+        }
+    }
+}
+
 impl<'a, DB: Database> Joined<'a, DB> {
     /// Joins without a limit on the wait for the fence rows, other than the lock's `timeout`.
     pub(crate) async fn begin(

@@ -75,10 +75,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         while_held(hold, set_savepoint::<DB>(&mut connection, hold, &outer_owner)).await??;
         let patience = Patience::new(sent.elapsed());
 
-        let pool = match &outer_owner {
-            OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
-            OuterOwner::Test | OuterOwner::Manual(None) => None,
-        };
+        let pool = outer_owner.pool().cloned();
         let mut joined = Joined {
             connection,
             hold: hold.clone(),
