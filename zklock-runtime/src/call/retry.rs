@@ -7,6 +7,10 @@
 //!   may have committed.
 //! - An unknown outcome remains the result of the call until a later attempt succeeds.
 //!
+//! A call is not repeated if its connection breaks at the start of a savepoint of the body, because sqlx then loses
+//! count of the transaction. Only the attempts of one call ask the synchronous replicas to confirm a stored result. A
+//! new call with the same key reads only the primary.
+//!
 //! If the connection breaks under a body with a key, the attempt is repeated without a confirmed rollback. zklock
 //! has sent no COMMIT, and a COMMIT of the body would have included the key's record. The next attempt therefore
 //! settles the outcome when it claims the key: either the key is free, or `Claim::leftover_error` judges its record.

@@ -3,6 +3,8 @@
 //! tokio-postgres and SeaORM run statements through shared references. Two calls could otherwise both
 //! re-enter one lock of their transaction. Even on different paths, one call's rollback to its savepoint
 //! would undo the lock and the writes of the other.
+//!
+//! Even a call with a `wait` of zero waits for up to 5 s for its turn.
 
 use std::{collections::BTreeMap, sync::Arc};
 

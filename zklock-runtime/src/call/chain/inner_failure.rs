@@ -3,6 +3,10 @@
 //! The nested call cannot know whether the body around it has already committed, for example through DDL. That body
 //! may return the error, and its caller would then repeat the committed writes (G12). The rollback of the enclosing
 //! call learns whether the transaction has survived, and `rollback_result` replaces the body's error if it has not.
+//!
+//! The inner error still hides a commit if the application began the transaction, if the inner call ran in a spawned
+//! task, if the connection fails before the rollback, or if the body runs ROLLBACK or ignores a conflict and then
+//! writes again.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 

@@ -39,7 +39,7 @@ mod state;
 /// Declare `#[tx] db: &mut SeaOrmTx<'_, Postgres>` (or `MySql` or `Sqlite`), and pass `db` wherever
 /// SeaORM accepts a [`ConnectionTrait`] or a [`TransactionTrait`]. zklock commits or rolls back the
 /// transaction when the function returns.
-/// [The guide to SeaORM](../zklock/manual/guides/sea_orm/index.html) has a complete example.
+/// [The guide to integrations](../zklock/manual/guides/integrations/index.html#seaorm) has an example.
 ///
 /// ```
 /// # use zklock_runtime as zklock;
@@ -58,6 +58,9 @@ mod state;
 /// The parameter may also be a `&SeaOrmTx`. If a statement runs inside `Guard::run`, the transaction keeps that
 /// guard's lock like an inner lock, which needs READ COMMITTED.
 ///
+/// This type does not implement `StreamTrait`, so use `all` or `paginate`. Its statements bypass SeaORM's metric
+/// callback, tracing spans and access control, but sqlx still logs them.
+///
 /// # Savepoints
 ///
 /// `begin` and `transaction` set a savepoint, which is rolled back unless it is committed. A
@@ -65,6 +68,13 @@ mod state;
 ///
 /// While a savepoint is open, statements and further savepoints on its parent fail. The database
 /// would make them part of the open savepoint, and would roll them back with it.
+///
+/// Saving a model with its relations sets a savepoint too. To join the transaction inside a savepoint, use `begin`
+/// and pass `&mut savepoint`, because the closure of `transaction` gets only a shared reference. On PostgreSQL, a
+/// call that rolls back thousands of savepoints can fail with "out of shared memory".
+///
+/// `retry` and `is_retryable` see through a `TransactionError` whose closure fails with `DbErr`, `anyhow::Error`, or
+/// an error of sqlx or zklock. Take an error of your own type out of the `TransactionError`.
 ///
 /// # Cancel safety
 ///

@@ -2,6 +2,8 @@
 //!
 //! The claim of the key and the body share a savepoint. zklock cannot roll back to that savepoint
 //! when the call is dropped, so the key's record is marked as unfinished until the result is stored.
+//!
+//! If the application drops the call and commits anyway, the mark stays, and repeats fail with `TransactionEnded`.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 

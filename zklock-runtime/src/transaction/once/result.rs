@@ -8,6 +8,11 @@ use crate::{collect, transaction::driver::records::Record};
 /// A return type that a `once` call can store, so that a repeated call gets the first call's
 /// result.
 ///
+/// If `commit_if` commits an `Err`, zklock stores and repeats that error, provided that its type implements
+/// `Serialize` and `Deserialize`. Otherwise the call fails with `Error::Config` and rolls back. So does a call whose
+/// value would come back changed from JSON, such as `Some(())`, NaN, or a struct with `#[serde(skip_deserializing)]`
+/// on a field.
+///
 /// This trait is implemented for every `Result<T, E>` where `T` implements serde's `Serialize` and
 /// `Deserialize`. `Result<(), E>` always works, and has no value to store. If your own type
 /// implements [`Commits`](crate::Commits), implement this trait for it too:

@@ -96,7 +96,7 @@ impl Drop for TrackedWork {
             Commit::Confirmed => {
                 "a transaction was committed, but its `after_commit` work was dropped unfinished, because the \
                  Tokio runtime of the call has ended; do the missing work, and make such calls on a runtime \
-                 that runs until `shutdown` returns (see docs/guides/servers.md)"
+                 that runs until `shutdown` returns (see docs/guides/integrations.md)"
             }
         };
         span.in_scope(|| log!(error: %path, "{message}"));

@@ -25,6 +25,9 @@ use crate::{
 /// [The guide to testing](../zklock/manual/guides/testing/index.html) lists the differences from
 /// production.
 ///
+/// A statement that is running at `timeout` is not cancelled, and `retry` does not repeat a call whose body has left
+/// one running.
+///
 /// ```no_run
 /// # use zklock_runtime as zklock;
 /// # async fn pay(_: i64) -> Result<(), zklock::Error> { Ok(()) }

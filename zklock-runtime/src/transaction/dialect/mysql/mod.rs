@@ -276,6 +276,8 @@ impl Driver for MySql {
         identity.is_on_galera()
     }
 
+    /// This search misses the tables that the role cannot see, so an error can be retryable although a stored program
+    /// has written to one.
     async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
         // MariaDB gives a versioned table a type of its own. A table that cannot be opened shows no
         // engine.

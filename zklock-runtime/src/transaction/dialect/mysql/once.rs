@@ -224,6 +224,9 @@ impl Claims<MySqlConnection> for MySql {
 }
 
 /// Interprets the reply to an [`insert`].
+///
+/// The error for a duplicate quotes the key, and sqlx reads only messages in UTF-8. With `charset=latin1`, the repeat
+/// of a key that is not ASCII therefore fails with `Database`. `tests/once/cases/mariadb.rs` works around this.
 fn claimed<T>(reply: sqlx::Result<T>) -> sqlx::Result<Claimed> {
     match reply {
         Ok(_) => Ok(Claimed::First),

@@ -131,6 +131,8 @@ const LAST_CRASH: &str = "(SELECT stats_reset FROM pg_stat_archiver)";
 
 /// Returns whether the SQL expression `time` is before the transaction began. This compares two
 /// durations, so the clocks of the server and of this process need not agree.
+///
+/// If the server's clock jumps forward during the call, a crash can look older than the transaction.
 async fn predates(connection: &mut PgConnection, time: &str, identity: &Identity) -> sqlx::Result<bool> {
     let text = format!("SELECT date_part('epoch', clock_timestamp() - {time})");
     let age: Option<f64> = query_scalar(AssertSqlSafe(text)).fetch_one(connection).await?;

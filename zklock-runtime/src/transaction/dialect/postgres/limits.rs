@@ -4,6 +4,9 @@
 //! The timeouts are set by the transaction's first statement: by the function in `begin.sql`, or else
 //! by the extra columns that this module builds. Setting them in BEGIN is not necessary, because no
 //! other transaction waits for this one until it has locked its fence row.
+//!
+//! No time limit ends a transaction whose client is paused in `COPY FROM`. If the locks are in another store, only
+//! `pg_terminate_backend` frees its fence row.
 
 use std::{fmt::Write, time::Duration};
 

@@ -25,6 +25,8 @@ macro_rules! insert {
 }
 
 impl Records for Sqlite {
+    // `WITHOUT ROWID` keeps zklock's inserts from changing `last_insert_rowid()`. The price is that results of
+    // several megabytes slow down the calls with other keys.
     const ONCE_TABLE: &'static str = concat!(
         "CREATE TABLE IF NOT EXISTS zklock_once (
     template text NOT NULL,

@@ -25,7 +25,10 @@ use crate::{
 ///
 /// zklock implements this trait for the transactions of sqlx 0.9, and for those of other libraries
 /// behind cargo features. You can implement it for any other type that runs statements on
-/// **PostgreSQL**. The manual's guide on other libraries has an example.
+/// **PostgreSQL**. `examples/recipes/sql_transaction.rs` in the repository has an example. zklock does not make
+/// concurrent calls on such a transaction wait for each other, so await them one by one.
+///
+/// For a pooled connection of diesel or diesel-async, pass `&mut **conn`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a transaction that `until_commit` can use",
     note = "sqlx 0.9 works on all databases. Other libraries work on PostgreSQL, with the feature `sqlx-0_8`, \

@@ -1,4 +1,7 @@
 //! Supplies the connection on which a call's own transaction runs.
+//!
+//! A call in the store's queue takes no connection before its grant. Preparing one would save round trips under the
+//! lock, but its BEGIN would occupy a server connection of a pooler, and the pool's hooks would run before the lock.
 
 use std::sync::Arc;
 

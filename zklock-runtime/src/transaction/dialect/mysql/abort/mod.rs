@@ -62,6 +62,7 @@ impl Abort for MySql {
         if let Some(origin) = &origin {
             reached = reach(&mut connection, origin).await?;
             if reached == Reach::Connection {
+                // MaxScale renumbers connections, so behind it this KILL may hit another connection of the same user.
                 let killed = raw_sql(AssertSqlSafe(format!("KILL {}", origin.connection)));
                 match killed.execute(&mut connection).await {
                     Err(error) if my::number(&error) != Some(my::UNKNOWN_CONNECTION) => return Err(error),

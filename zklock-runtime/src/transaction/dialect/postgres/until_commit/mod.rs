@@ -6,6 +6,9 @@
 //! The work that should not be part of the caller's transaction uses
 //! `outside`. `watch` makes a waiter wait at its fence rows, so that the server can detect a
 //! deadlock, and `facts` decides which warnings to log.
+//!
+//! A statement of synchronous diesel cannot be interrupted. If the locks are in another store, such a waiter that has
+//! other locks can delay a transaction that locks its own path again by 3 s.
 
 mod facts;
 pub(crate) mod function;
