@@ -2,24 +2,28 @@
 //!
 //! The claim of the key and the body share a savepoint. zklock cannot roll back to that savepoint
 //! when the call is dropped, so the key's record is marked as unfinished until the result is stored.
+//!
+//! If the application drops the call and commits anyway, the mark stays, and repeats fail with `TransactionEnded`.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 #[cfg(feature = "mysql")]
 use super::innodb;
-use super::{joined, wait_for_turn};
 #[cfg(feature = "postgres")]
-use crate::transaction::{TimeLeft, until_commit::once as on_postgres};
+use super::postgres;
+use super::{joined::joinable, wait_for_turn};
 #[cfg(feature = "mysql")]
 use crate::transaction::{limits::until_after, release_and_store};
+#[cfg(feature = "postgres")]
+use crate::transaction::{look_up, store_in};
 use crate::{
     call::{
         granted::{Call, end},
-        route::UntilCommitRoute,
         run_body::Interrupted,
         transactional::{
             after_commit,
-            once::{ResultCodec, look_up_beside, lookup_time, replayed, serialized, set_replayed},
+            errors::before_joined_body,
+            once::{ResultCodec, look_up_beside, lookup_time, nested, replayed, serialized, set_replayed},
         },
     },
     error::{
@@ -29,9 +33,9 @@ use crate::{
     handle::locks::Locks,
     observe,
     transaction::{
-        Backend, BoxFuture, DynTransaction, Impossible, Once, Record, SqlError, interrupted,
+        Backend, BoxFuture, Claim, DynTransaction, Impossible, Once, SqlError, State, TimeLeft, interrupted,
         joined::conflict::{Fate, Stage},
-        limits::RESTORE_TIMEOUT,
+        limits::{RESTORE_TIMEOUT, while_held},
     },
 };
 
@@ -52,12 +56,11 @@ pub struct ClaimedKey {
     )]
     table: Arc<str>,
     savepoint: Savepoint,
-    is_mysql: bool,
 }
 
 /// Claims the key, or breaks with the stored result of an earlier call.
 pub(crate) async fn claim<R>(
-    call: &mut Call,
+    call: &Call,
     tx: &mut dyn DynTransaction,
     once: Arc<Once>,
     codec: &ResultCodec<R>,
@@ -68,79 +71,79 @@ pub(crate) async fn claim<R>(
         return Err(explain(call, tx, Stage::Start, failed(error)).await);
     }
 
-    let (key, record) = match insert(call, tx, &once).await {
-        Ok((key, None)) => {
+    let error = match insert(call, tx, &savepoint, &once).await {
+        Ok(Claim { state: State::Runs { .. }, table, .. }) => {
             after_commit::refuse(call);
-            return Ok(ControlFlow::Continue(key));
+            return Ok(ControlFlow::Continue(ClaimedKey { once, table, savepoint }));
         }
-        Ok((key, Some(record))) => (key, record),
-        Err(error) => {
-            let Some(Err(cleanup)) = roll_back_claim(call, tx, &savepoint).await else { return Err(error) };
+        Ok(Claim { state: State::Repeats(record), .. }) => {
+            if let Err(error) = savepoint.release(tx).await {
+                // The caller's transaction may be unusable, but the error must not deny the first call's commit.
+                return Err(explain(call, tx, Stage::Start, interrupted(call.guard.hold(), error)).await);
+            }
 
-            // The rollback may have consumed the error that was meant for the caller's next statement.
-            let fate = fate_after_cleanup(call, tx, Stage::Start, &cleanup).await;
-            return Err(if error.has_unknown_outcome() { error } else { fate.explain(error) });
+            let value = replayed(&once, &record, codec)?;
+            observe::outcome(call.guard.span(), "repeated");
+            return Ok(ControlFlow::Break(value));
         }
+        Ok(_) => nested(&once),
+        Err(error) => error,
     };
-
-    if let Err(error) = savepoint.release(tx).await {
-        return Err(explain(call, tx, Stage::Start, failed(error)).await);
-    }
-    let value = replayed(&once, &record, codec, key.is_mysql)?;
-    observe::outcome(call.guard.span(), "repeated");
-    Ok(ControlFlow::Break(value))
+    Err(roll_back_claim(call, tx, &savepoint, error).await)
 }
 
-/// Undoes a claim that has failed. Returns `None` if the server does not reply in time.
+/// Undoes a claim that has failed with `error`, and returns the error for the caller.
 async fn roll_back_claim(
     call: &Call,
     tx: &mut dyn DynTransaction,
     savepoint: &Savepoint,
-) -> Option<Result<(), SqlError>> {
-    let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
-    let mut roll_back = Box::pin(savepoint.roll_back(tx));
-
-    match within(call, limit, &mut roll_back).await {
-        Some(result) => Some(result),
-        None => call.read_or_kill(roll_back).await,
+    error: Error,
+) -> Error {
+    // A failed rollback would hide the conflict that has ended the transaction.
+    let fate = find_fate(call, tx, Stage::Start, &error).await;
+    if fate.refuses_writes() {
+        return fate.explain(error);
     }
+
+    let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
+    let rolled_back = {
+        let mut roll_back = Box::pin(savepoint.roll_back(tx));
+        match within(call, limit, &mut roll_back).await {
+            Some(result) => Some(result),
+            None => call.read_or_kill(roll_back).await,
+        }
+    };
+    let Some(Err(cleanup)) = rolled_back else { return error };
+
+    // The rollback may have consumed the error that was meant for the caller's next statement.
+    let fate = fate_after_cleanup(call, tx, Stage::Start, &cleanup).await;
+    if error.has_unknown_outcome() { error } else { fate.explain(error) }
 }
 
-/// Inserts an unfinished record, or returns the record of an earlier call.
+/// Inserts an unfinished record behind `savepoint`, or finds the record of an earlier call.
 fn insert<'a>(
-    call: &'a mut Call,
+    call: &'a Call,
     tx: &'a mut dyn DynTransaction,
+    savepoint: &'a Savepoint,
     once: &'a Arc<Once>,
-) -> BoxFuture<'a, Result<(ClaimedKey, Option<Record>), Error>> {
+) -> BoxFuture<'a, Result<Claim, Error>> {
     Box::pin(async move {
-        let ((table, record), is_mysql) = match UntilCommitRoute::choose(tx) {
-            #[cfg(feature = "postgres")]
-            UntilCommitRoute::JoinPostgres(connection) => {
-                (joined::claim::<sqlx::Postgres>(call, connection, once).await?, false)
-            }
-            #[cfg(feature = "mysql")]
-            UntilCommitRoute::JoinMySql(connection) => {
-                (joined::claim::<sqlx::MySql>(call, connection, once).await?, true)
-            }
-            #[cfg(feature = "sqlite")]
-            UntilCommitRoute::JoinSqlite(connection) => {
-                (joined::claim::<sqlx::Sqlite>(call, connection, once).await?, false)
-            }
-            #[cfg(feature = "postgres")]
-            UntilCommitRoute::TakeOver => {
-                let time_left = TimeLeft::now(call.guard.hold());
-                let claim = on_postgres::claim(tx, call.guard.locks().databases(), once).await;
-                // If the lock has ended, the call reports that instead of running its body.
-                let _ = time_left.restore(call.guard.hold());
-                (claim.map_err(|error| error.before_the_body(&once.first_path))?, false)
-            }
-            UntilCommitRoute::Unsupported(_) => {
-                return Err(Impossible::LockOnUnsupportedDatabase.into());
-            }
-        };
+        let hold = call.guard.hold();
+        let time_left = TimeLeft::now(hold);
 
-        let key = ClaimedKey { once: once.clone(), table, savepoint: Savepoint::of(call), is_mysql };
-        Ok((key, record))
+        if let Some(connection) = joinable(tx) {
+            let claim = while_held(hold, connection.claim(call, &savepoint.0, once)).await.flatten();
+            return claim
+                .and_then(|claim| time_left.restore(hold).map(|()| claim))
+                .map_err(before_joined_body);
+        }
+
+        // After a takeover, the server limits this wait. If the lock has ended, the call reports that instead of
+        // running its body.
+        #[cfg(feature = "postgres")]
+        return postgres::claim(call, tx, once).await.inspect(|_| drop(time_left.restore(hold)));
+        #[cfg(not(feature = "postgres"))]
+        Err(Impossible::LockOnUnsupportedDatabase.into())
     })
 }
 
@@ -175,13 +178,13 @@ pub(crate) async fn replay_without_lock<R>(
             look_up_beside::<sqlx::Sqlite>(locks, connection, false, once.clone()).await
         }
         #[cfg(feature = "postgres")]
-        Backend::OtherLibrary => on_postgres::look_up(tx, "zklock_once", once)
+        Backend::OtherLibrary => look_up(tx, crate::transaction::ONCE_TABLE, once)
             .await
             .map_err(|error| error.before_the_body(&once.first_path)),
         _ => Ok(None),
     };
 
-    Some(record.transpose()?.and_then(|record| replayed(once, &record, codec, false)))
+    Some(record.transpose()?.and_then(|record| replayed(once, &record, codec)))
 }
 
 /// Stores the body's result if it `commits`. Otherwise undoes the claim and the writes of the body.
@@ -308,7 +311,9 @@ impl ClaimedKey {
         }
 
         // On MySQL, a rollback spares the tables that have no transactions.
-        let is_undone = is_undone && !self.is_mysql && !call.frame.may_have_committed();
+        #[cfg(feature = "mysql")]
+        let is_undone = is_undone && !matches!(tx.connection(), Backend::MySql(_));
+        let is_undone = is_undone && !call.frame.may_have_committed();
         if is_undone { error.with_rolled_back(true) } else { error.with_possible_commits() }
     }
 
@@ -394,9 +399,7 @@ impl ClaimedKey {
             }
             #[cfg(feature = "postgres")]
             Backend::Postgres(_) | Backend::OtherLibrary => {
-                if !on_postgres::store(tx, &self.table, once, answer).await.map_err(failed)? {
-                    return Err(on_sqlx(crate::transaction::not_written()));
-                }
+                store_in(tx, &self.table, once, answer).await.map_err(on_sqlx)?;
             }
             _ => return Err(Impossible::LockOnUnsupportedDatabase.into()),
         }

@@ -114,10 +114,6 @@ impl Driver for MySql {
     const ENDS_ON_CONFLICT: bool = true;
     const DROPS_STATEMENTS: bool = true;
 
-    async fn execute_ddl(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     async fn run_statement(
         connection: &mut MySqlConnection,
         statement: Statement,
@@ -280,6 +276,8 @@ impl Driver for MySql {
         identity.is_on_galera()
     }
 
+    /// This search misses the tables that the role cannot see, so an error can be retryable although a stored program
+    /// has written to one.
     async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
         // MariaDB gives a versioned table a type of its own. A table that cannot be opened shows no
         // engine.

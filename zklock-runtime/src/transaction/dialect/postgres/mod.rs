@@ -15,10 +15,12 @@ mod function;
 mod hints;
 mod join;
 mod limits;
+pub(crate) mod look_up;
 mod once;
 mod plans;
 mod replicas;
 mod row_wait;
+mod row_write;
 mod schemas;
 mod snapshot;
 mod start_time;
@@ -44,7 +46,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-pub(crate) use self::{function::DEFINITION, hints::Hints};
+pub(crate) use self::{function::DEFINITION, hints::Hints, once::store_in};
 use self::{
     limits::PendingLimits,
     schemas::LockOrder,
@@ -174,10 +176,6 @@ impl Driver for Postgres {
         raw_sql(text).fetch_one(connection).await?.try_get(0)
     }
 
-    async fn execute_ddl(connection: &mut PgConnection, text: String) -> sqlx::Result<()> {
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     async fn run_statement(
         connection: &mut PgConnection,
         statement: Statement,
@@ -249,19 +247,6 @@ impl Driver for Postgres {
             advance::record(identity, &advanced)?;
         }
         Ok(true)
-    }
-
-    async fn advance_another(
-        connection: &mut PgConnection,
-        identity: &Identity,
-        row: &Row,
-    ) -> sqlx::Result<bool> {
-        if identity.by_index.load(Ordering::Relaxed) {
-            // The UPDATE of each fence row turns sequential scans back on when it finishes. Turn
-            // them off again, so that the next UPDATE uses the index too.
-            raw_sql("SET LOCAL enable_seqscan = off").execute(&mut *connection).await?;
-        }
-        Self::advance(connection, Some(identity), row).await
     }
 
     async fn advance_joined(

@@ -1,17 +1,19 @@
 //! The statements of `until_commit` on PostgreSQL, which run on a connection of any library.
 //!
 //! `function` takes the locks and advances the fence rows (G2). The function lists the paths in a
-//! setting of the transaction (`held`). `install` creates the function and the tables, and `once`
-//! claims idempotency keys (G14). `owner` checks that the lock store may write to the fence table.
+//! setting of the transaction (`held`). `install` creates the function and the tables.
+//! `owner` checks that the lock store may write to the fence table.
 //! The work that should not be part of the caller's transaction uses
 //! `outside`. `watch` makes a waiter wait at its fence rows, so that the server can detect a
 //! deadlock, and `facts` decides which warnings to log.
+//!
+//! A statement of synchronous diesel cannot be interrupted. If the locks are in another store, such a waiter that has
+//! other locks can delay a transaction that locks its own path again by 3 s.
 
 mod facts;
 pub(crate) mod function;
 pub(crate) mod held;
 pub(crate) mod install;
-pub(crate) mod once;
 pub(crate) mod outside;
 pub(crate) mod owner;
 pub(crate) mod watch;
@@ -25,7 +27,7 @@ use std::{
     },
 };
 
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 use sqlx::{PgPool, postgres::PgConnectOptions};
 
 use crate::{
@@ -36,7 +38,9 @@ use crate::{
     sync::Mutex,
     transaction::{
         fence_row,
-        joined::sql_transaction::{DynTransaction, SqlError, no_transaction, unsupported_database},
+        joined::sql_transaction::{
+            DynTransaction, SqlError, from_json, no_transaction, unexpected_reply, unsupported_database,
+        },
         once::vanished::vanished_table,
         pool::caveats::{Caveat, Caveats},
     },
@@ -55,7 +59,7 @@ pub(crate) struct Context {
     own_pool: OnceLock<PgPool>,
     /// The oid of the fence table beside the lock tables, or zero until a call has found it.
     home_fence: AtomicU32,
-    /// Whether a transaction has failed to find `zklock_until_commit_v1`. Other transactions may lack
+    /// Whether a transaction has failed to find `zklock_until_commit_v2`. Other transactions may lack
     /// it too, for example because each tenant has its own schema.
     has_missed_function: AtomicBool,
     is_used: AtomicBool,
@@ -143,6 +147,8 @@ pub(crate) struct Survey {
     pub(crate) highest: String,
     /// How long the transaction may stay idle before the server ends it.
     pub(crate) seconds_left: Option<f64>,
+    /// Whether the transaction runs above READ COMMITTED.
+    has_snapshot: bool,
     is_serializable: bool,
     /// Identifies the server, the database and the role.
     login: String,
@@ -182,12 +188,4 @@ pub(crate) async fn holder(tx: &mut dyn DynTransaction, key: &str) -> Result<Opt
         return Ok(None);
     }
     tx.query(include_str!("holder.sql"), &[&fence_row::key(key)]).await
-}
-
-fn from_json<T: DeserializeOwned>(reply: &str) -> Result<T, SqlError> {
-    serde_json::from_str(reply).map_err(|_| unexpected_reply())
-}
-
-fn unexpected_reply() -> SqlError {
-    SqlError::new(None, "a statement had an unexpected result; check the implementation of `SqlTransaction`")
 }
