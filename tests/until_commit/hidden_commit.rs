@@ -16,7 +16,7 @@ async fn g12_a_refused_call_does_not_hide_an_early_commit() -> Result<()> {
     let locks = patient("memory:").pool(PgPool::connect(&url).await?).await?;
 
     let body = async |tx: &mut PgConnection| {
-        sqlx::raw_sql("INSERT INTO payments VALUES (1); COMMIT").execute(&mut *tx).await?;
+        sqlx::raw_sql("INSERT INTO payments VALUES (1); CLOSE ALL; COMMIT").execute(&mut *tx).await?;
         let refusal =
             locks.mutex("/report").ttl(zklock_fixtures::PATIENCE).until_commit(tx).await.unwrap_err();
         assert_eq!(refusal.kind(), "config");

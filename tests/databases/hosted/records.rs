@@ -200,8 +200,9 @@ async fn g14_a_body_may_make_its_own_transaction_read_only() -> Result<()> {
 #[tokio::test]
 async fn g14_a_body_that_commits_by_itself_still_stores_its_result() -> Result<()> {
     let (_, locks) = shop().await?;
-    assert!(matches!(error_of(redeem(&locks, 1, "COMMIT").await), Error::TransactionEnded { .. }));
-    assert_eq!(redeem(&locks, 1, "COMMIT").await?, Some(1));
+    let body = "CLOSE ALL; COMMIT";
+    assert!(matches!(error_of(redeem(&locks, 1, body).await), Error::TransactionEnded { .. }));
+    assert_eq!(redeem(&locks, 1, body).await?, Some(1));
     Ok(())
 }
 

@@ -6,6 +6,7 @@ mod holders;
 mod location;
 mod new_tables;
 mod outage;
+mod own_commit;
 mod paused;
 mod restore;
 mod search_paths;

@@ -249,7 +249,7 @@ async fn a_commit_that_the_data_forbids_is_not_retryable() -> Outcome {
 async fn g14_a_body_that_committed_a_part_is_not_repeated_after_a_lost_connection() -> Outcome {
     let url = create(Postgres::shared().await?).await?;
     let shop = Shop::open("memory:", &url).await?;
-    let sql = "INSERT INTO payments VALUES ('a'); COMMIT";
+    let sql = "INSERT INTO payments VALUES ('a'); CLOSE ALL; COMMIT";
     let error = lock_error(shop.run_once("a", sql, || shop.proxy.cut()).await);
     assert_eq!(stored(&url, "a").await?, 1);
     assert!(

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tracing::Level;
 use zklock::{Locks, sqlx, zk_lock};
-use zklock_fixtures::{Outcome, Problem, alone, log, until};
+use zklock_fixtures::{Outcome, Problem, alone, early_commit, log, until};
 
-use super::{AGE, Connection, bank::Bank};
+use super::{AGE, Connection, Database, bank::Bank};
 
 #[zk_lock(
     path = "/kept",
@@ -73,7 +73,7 @@ async fn the_search_of_the_runbook_finds_every_path_of_a_partly_committed_call()
     for result in [Ok(()), Err(Problem::Own("declined"))] {
         let [from, to] = ["from", "to"].map(|side| format!("/{side}/{}", uuid::Uuid::new_v4()));
         let body = async move |tx: &mut Connection| {
-            sqlx::raw_sql("COMMIT").execute(tx).await?;
+            sqlx::raw_sql(early_commit::<Database>()).execute(tx).await?;
             result
         };
         let result = bank.locks.all([&*from, &*to]).once("transfer", &from).run(&bank.pool, body).await;

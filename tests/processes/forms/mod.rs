@@ -55,7 +55,7 @@ mod postgres {
                                AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
     /// The round trips and statements of a payment, a transfer and a call with `once`.
-    const COSTS: [(usize, usize); 3] = [(6, 9), (6, 9), (8, 11)];
+    const COSTS: [(usize, usize); 3] = [(6, 11), (6, 11), (8, 13)];
 
     #[tokio::test(flavor = "multi_thread")]
     async fn g07_waiters_behind_a_small_pgbouncer_cost_no_lease() -> Outcome {

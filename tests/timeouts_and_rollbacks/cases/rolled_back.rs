@@ -6,10 +6,10 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use zklock::{
     Error,
-    sqlx::{self, AssertSqlSafe, Pool},
+    sqlx::{self, Pool},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, soon};
+use zklock_fixtures::{Outcome, Problem, early_commit, soon};
 
 use super::{
     Connection, Database, WRITES_SIDE_BY_SIDE, create, pool,
@@ -52,7 +52,7 @@ async fn write(
     match before {
         Before::Write => {}
         Before::End(text) => {
-            sqlx::query(AssertSqlSafe(text)).execute(&mut *tx).await?;
+            sqlx::raw_sql(text).execute(&mut *tx).await?;
             insert(tx, 2, 1).await?;
         }
         Before::Elsewhere { fails } => {
@@ -104,10 +104,10 @@ async fn g12_a_stopped_body_is_reported_as_rolled_back() -> Outcome {
 
 #[tokio::test]
 async fn g12_a_body_that_ended_its_transaction_is_not_reported_as_rolled_back() -> Outcome {
-    for text in ["COMMIT", "ROLLBACK"] {
+    for text in [early_commit::<Database>(), "ROLLBACK"] {
         let (rolled_back, shop, _) = lost(Before::End(text)).await?;
         assert!(!rolled_back, "the write after {text} is committed");
-        assert_eq!(shop.writer(1).await?.is_some(), text == "COMMIT");
+        assert_eq!(shop.writer(1).await?.is_some(), text != "ROLLBACK");
         assert_eq!(shop.writer(2).await?, Some(1));
     }
     Ok(())

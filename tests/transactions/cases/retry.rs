@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use sea_orm::{ConnectionTrait as _, DbErr, RuntimeErr};
 use tokio::sync::{Barrier, Notify};
 use zklock::{SeaOrmTx, Source, after_commit, is_retryable, sqlx, zk_lock};
-use zklock_fixtures::{PATIENCE, soon};
+use zklock_fixtures::{PATIENCE, early_commit, soon};
 
 use super::{
     Connection, Database,
@@ -56,7 +56,7 @@ impl Bank {
     #[zk_lock(path = "/orders/1", locks = self.locks, retry = 3, retry_if = always, transactional)]
     async fn commit_and_fail(&self, #[tx] tx: &mut Connection) -> Result<()> {
         self.charge(tx).await?;
-        sqlx::raw_sql("COMMIT").execute(tx).await?;
+        sqlx::raw_sql(early_commit::<Database>()).execute(tx).await?;
         bail!("too late")
     }
 

@@ -8,6 +8,7 @@ use zklock::{
     sqlx::{self, Pool, pool::PoolOptions},
     zk_lock,
 };
+use zklock_fixtures::early_commit;
 use zklock_testkit::{Proxy, Request};
 
 use super::{
@@ -99,9 +100,11 @@ impl Remote {
             }
             Fault::Declined => bail!("insufficient funds"),
             Fault::CutElsewhere => bail!(io::Error::from(io::ErrorKind::ConnectionReset)),
-            Fault::CutAfterOwnCommit => _ = sqlx::raw_sql("COMMIT").execute(&mut *tx).await?,
+            Fault::CutAfterOwnCommit => {
+                _ = sqlx::raw_sql(early_commit::<Database>()).execute(&mut *tx).await?;
+            }
             Fault::OutageAfterOwnCommit => {
-                sqlx::raw_sql("COMMIT").execute(&mut *tx).await?;
+                sqlx::raw_sql(early_commit::<Database>()).execute(&mut *tx).await?;
                 self.proxy.refuse();
             }
             // This call marks the pool as closed, so the next attempt fails without waiting.

@@ -9,6 +9,7 @@ use zklock::{
     sqlx::{self, Pool, Transaction},
     zk_lock,
 };
+use zklock_fixtures::early_commit;
 use zklock_testkit::{Proxy, Request};
 
 use super::{
@@ -60,7 +61,7 @@ impl Remote {
             Some(Fault::LostRequest) => drop(self.proxy.drop_request(Request::Commit, 1)),
             Some(Fault::Declined) => bail!("insufficient funds"),
             Some(Fault::CommittedByBody) => {
-                sqlx::raw_sql("COMMIT").execute(tx).await?;
+                sqlx::raw_sql(early_commit::<Database>()).execute(tx).await?;
                 bail!("too late");
             }
             None => {}

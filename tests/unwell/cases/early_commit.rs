@@ -1,7 +1,7 @@
 //! Tests inner locks in a body that has already committed its transaction.
 
 use zklock::{Error, sqlx, zk_lock};
-use zklock_fixtures::{Outcome, Problem};
+use zklock_fixtures::{Outcome, Problem, early_commit};
 
 use super::{
     Connection, Database,
@@ -29,7 +29,7 @@ async fn with_reader(shop: &Shop, tx: &mut Connection) -> Result<(), Problem> {
 async fn commit_and_lock(shop: &Shop, id: i64, inner: Inner, tx: &mut Connection) -> Result<(), Problem> {
     let is_mysql = <Database as sqlx::Database>::NAME == "MySQL";
     write(tx, id, Then::Succeed).await?;
-    run(tx, if is_mysql { "DROP TABLE IF EXISTS drafts" } else { "COMMIT" }).await?;
+    run(tx, if is_mysql { "DROP TABLE IF EXISTS drafts" } else { early_commit::<Database>() }).await?;
 
     match inner {
         Inner::Call(form) => shop.call(form, tx, -id, Then::Succeed).await,

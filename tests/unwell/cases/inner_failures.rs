@@ -6,7 +6,7 @@ use zklock::{
     sqlx::{self, Pool, Transaction},
     zk_lock,
 };
-use zklock_fixtures::with_long_limits;
+use zklock_fixtures::{early_commit, with_long_limits};
 
 use super::{
     Connection, Database, empty_database,
@@ -74,7 +74,8 @@ impl Payment<'_> {
         insert(tx, self.order.id).await?;
 
         if self.before != Before::Nothing {
-            let commit = if NAME == "MySQL" { "DROP TABLE IF EXISTS drafts" } else { "COMMIT" };
+            let commit =
+                if NAME == "MySQL" { "DROP TABLE IF EXISTS drafts" } else { early_commit::<Database>() };
             sqlx::raw_sql(commit).execute(&mut *tx).await?;
         }
         if self.before == Before::CommitAndBegin {

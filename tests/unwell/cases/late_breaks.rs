@@ -24,7 +24,7 @@ async fn g12_a_break_does_not_turn_a_commit_by_the_body_into_a_rollback() -> Out
         let body = async |tx: &mut Connection| {
             insert(tx, id).await?;
             at.here().await;
-            run(tx, "COMMIT").await?;
+            run(tx, "CLOSE ALL; COMMIT").await?;
             // This statement stands in for the operator's signal, which the proxy holds back.
             run(tx, "SELECT pg_terminate_backend(pg_backend_pid())").await?;
             Ok::<_, Problem>(())

@@ -6,7 +6,7 @@ use zklock::{
     sqlx::{self, Pool},
     zk_lock,
 };
-use zklock_fixtures::with_long_limits;
+use zklock_fixtures::{early_commit, with_long_limits};
 use zklock_testkit::{Proxy, Request, Rule};
 
 use super::{
@@ -22,7 +22,7 @@ async fn commit_and_fail(
     #[tx] tx: &mut Connection,
 ) -> Result<()> {
     insert(tx, id).await?;
-    sqlx::raw_sql("COMMIT").execute(tx).await?;
+    sqlx::raw_sql(early_commit::<Database>()).execute(tx).await?;
     after_commit();
     bail!("declined")
 }

@@ -35,6 +35,7 @@ pub(crate) mod pg {
     pub(crate) const IN_FAILED_TRANSACTION: &str = "25P02";
     #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_PREPARED_STATEMENT: &str = "26000";
+    pub(crate) const UNKNOWN_CURSOR: &str = "34000";
     #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_SAVEPOINT: &str = "3B001";
     pub(crate) const DUPLICATE_TABLE: &str = "42P07";

@@ -206,6 +206,9 @@ pub enum Error {
     /// call also gets this error if its connection failed and zklock cannot rule these cases out.
     /// Check the data before you retry.
     ///
+    /// On PostgreSQL, a body cannot commit a transaction that zklock has begun. The server fails that
+    /// COMMIT, rolls the transaction back, and closes the connection.
+    ///
     /// This error replaces the body's own error if a nested call has failed too, because the error of that
     /// call would invite a retry.
     ///

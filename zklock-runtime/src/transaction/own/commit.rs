@@ -25,7 +25,10 @@ use super::{
 use crate::{
     background::{clock::Tick, thread::Background},
     boxed::boxed,
-    error::{Cause, Error, LostReason, code::is_read_only_transaction},
+    error::{
+        Cause, Error, LostReason,
+        code::{is_read_only_transaction, pg},
+    },
     hold::Hold,
     observe::log,
     transaction::{
@@ -347,6 +350,11 @@ async fn release<DB: Database>(
         let error = match released {
             Ok(stored) => break stored,
             Err(error) if is_stale_reply::<DB>(&error, GUARD) => continue,
+            // PostgreSQL has released the savepoint, and then found no guard cursor.
+            Err(error) if pg::is(&error, &[pg::UNKNOWN_CURSOR]) && error.to_string().contains(GUARD) => {
+                let reason = "the body closed the cursor `zklock_guard`; close cursors by name, and not with `CLOSE ALL`";
+                return Ok(Err(not_committed(hold, reason).permanent()));
+            }
             Err(error) => error,
         };
 

@@ -151,7 +151,7 @@ async fn a_rollback_during_a_statement_is_confirmed<DB: TestDatabase>() {
         DB::insert(connection(&mut tx), 1).await.unwrap();
         DB::touch(connection(&mut tx)).await.unwrap();
         if ends {
-            DB::run(connection(&mut tx), "COMMIT").await.unwrap();
+            DB::run(connection(&mut tx), DB::EARLY_COMMIT).await.unwrap();
         }
         tokio::time::timeout(Duration::from_millis(50), DB::slow_statement(connection(&mut tx)))
             .await

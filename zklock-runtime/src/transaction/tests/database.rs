@@ -54,6 +54,9 @@ pub(super) trait TestDatabase: Database {
     /// overwritten.
     const REMEMBERS_COMMITS: bool = false;
 
+    /// The statements with which a body commits. On PostgreSQL, they first close the guard cursor.
+    const EARLY_COMMIT: &'static str = "COMMIT";
+
     /// Runs arbitrary SQL.
     fn run(
         connection: &mut Self::Connection,
@@ -103,6 +106,8 @@ macro_rules! common {
 
 #[cfg(feature = "postgres")]
 impl TestDatabase for sqlx::Postgres {
+    const EARLY_COMMIT: &'static str = "CLOSE ALL; COMMIT";
+
     async fn create() -> Options<Self> {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
         let url = server.create_database("transactions").await.unwrap();

@@ -110,7 +110,7 @@ async fn a_commit_by_the_body_is_reported<DB: TestDatabase>() {
         let (hold, _) = lab.hold("/a");
         let mut tx = lab.begin(&hold).await.unwrap();
         DB::insert(connection(&mut tx), 1).await.unwrap();
-        DB::run(connection(&mut tx), "COMMIT").await.unwrap();
+        DB::run(connection(&mut tx), DB::EARLY_COMMIT).await.unwrap();
         if !then.is_empty() {
             // The body begins a second transaction, which may fail. The check before COMMIT must
             // not mistake it for the original one.
@@ -134,7 +134,7 @@ async fn a_commit_through_a_transaction_parameter_is_reported<DB: TestDatabase>(
     let mut tx = lab.begin(&hold).await.unwrap();
     let mut slot = <Transaction<'_, DB>>::open(&mut tx).await.unwrap();
     DB::insert(<Transaction<'_, DB>>::param(&mut slot), 1).await.unwrap();
-    DB::run(<Transaction<'_, DB>>::param(&mut slot), "COMMIT").await.unwrap();
+    DB::run(<Transaction<'_, DB>>::param(&mut slot), DB::EARLY_COMMIT).await.unwrap();
     let error = soon(<Transaction<'_, DB>>::close(slot, true)).await.unwrap_err();
     assert!(matches!(error, Error::TransactionEnded { .. }), "{error}");
     soon(tx.rollback()).await;
@@ -144,7 +144,8 @@ async fn a_commit_through_a_transaction_parameter_is_reported<DB: TestDatabase>(
 
 async fn a_rollback_is_not_confirmed_after_the_body_ended_the_transaction<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
-    for (text, then_begins) in [("COMMIT", false), ("COMMIT", true), ("ROLLBACK", false), ("ROLLBACK", true)]
+    for (text, then_begins) in
+        [(DB::EARLY_COMMIT, false), (DB::EARLY_COMMIT, true), ("ROLLBACK", false), ("ROLLBACK", true)]
     {
         lab.delete_rows().await;
         let (hold, _) = lab.hold("/a");

@@ -311,7 +311,7 @@ async fn a_commit_by_a_joined_body_is_reported<DB: TestDatabase>() {
     let mut outer = lab.begin(&outer_hold).await.unwrap();
     let mut tx = join(&lab, connection(&mut outer), &hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
-    DB::run(connection(&mut tx), "COMMIT").await.unwrap();
+    DB::run(connection(&mut tx), DB::EARLY_COMMIT).await.unwrap();
     let error = soon(tx.commit()).await.unwrap_err();
     assert!(matches!(error, Error::TransactionEnded { .. }), "{error}");
     let error = soon(outer.commit()).await.unwrap_err();
@@ -322,7 +322,7 @@ async fn a_commit_by_a_joined_body_is_reported<DB: TestDatabase>() {
 
 async fn a_joined_rollback_is_not_confirmed_after_the_body_ended_the_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
-    for (id, text) in [(1, "COMMIT"), (2, "ROLLBACK")] {
+    for (id, text) in [(1, DB::EARLY_COMMIT), (2, "ROLLBACK")] {
         let (outer_hold, _) = lab.hold("/outer");
         let (hold, _) = lab.hold("/inner");
         let mut outer = lab.begin(&outer_hold).await.unwrap();

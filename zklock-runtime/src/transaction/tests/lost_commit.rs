@@ -371,7 +371,7 @@ async fn reports_a_lost_reply_after_a_commit_by_the_body<DB: TestDatabase>() {
             let (hold, mut released) = lab.hold("/a");
             let mut tx = lab.begin(&hold).await.unwrap();
             DB::insert(connection(&mut tx), 1).await.unwrap();
-            DB::run(connection(&mut tx), "COMMIT").await.unwrap();
+            DB::run(connection(&mut tx), DB::EARLY_COMMIT).await.unwrap();
             if then_begins {
                 DB::run(connection(&mut tx), "BEGIN").await.unwrap();
             }

@@ -51,7 +51,7 @@ async fn g12_a_lost_lock_does_not_hide_a_commit_by_the_body<DB: TestDatabase>() 
 
     // On a slow machine, the transaction can notice the loss before the reply to its check arrives.
     for _ in 0..10 {
-        let error = lose_lock_during_check(&lab, &proxy, "COMMIT").await;
+        let error = lose_lock_during_check(&lab, &proxy, DB::EARLY_COMMIT).await;
         assert!(error.may_have_committed(), "{error}");
         if matches!(error, Error::TransactionEnded { .. }) {
             return;
@@ -91,7 +91,7 @@ async fn g12_an_abort_proves_nothing_after_a_rollback_by_the_body<DB: TestDataba
 async fn g12_a_key_allows_no_repeat_if_an_abort_finds_a_commit_by_the_body<DB: TestDatabase>() {
     let (lab, _direct, proxy) = behind_proxy::<DB>().await;
 
-    for (body, may_repeat) in [("SELECT 1", true), ("COMMIT", false)] {
+    for (body, may_repeat) in [("SELECT 1", true), (DB::EARLY_COMMIT, false)] {
         let (hold, _) = lab.hold("/a");
         let mut tx = soon(begin_with_key(&lab, &hold)).await;
         let running = tx.running().unwrap().clone();

@@ -32,7 +32,7 @@ mod standby {
         assert!(!has_ended, "the transaction is still open on the primary");
 
         // zklock's own COMMIT would record that this transaction needs no standby.
-        Postgres::run(connection(&mut tx), "COMMIT").await.unwrap();
+        Postgres::run(connection(&mut tx), Postgres::EARLY_COMMIT).await.unwrap();
         let outcome = soon(Postgres::resolve(&lab.options, identity, row)).await.unwrap();
         assert_eq!(outcome, Some(CommitOutcome::Committed));
 

@@ -21,7 +21,7 @@ use sqlx::{
     raw_sql,
 };
 
-use super::{Identity, ServerInfo, fence::Text, limits::PendingLimits, row_wait, start_time};
+use super::{Identity, ServerInfo, fence::Text, guard, limits::PendingLimits, row_wait, start_time};
 use crate::{
     background::clock::Tick,
     error::code::{code, pg},
@@ -33,7 +33,6 @@ use crate::{
     token::FencingToken,
     transaction::{
         driver::{
-            GUARD,
             function::{Arguments, Called},
             records::{Claimed, Claims, Scope},
         },
@@ -272,7 +271,7 @@ fn message(
     };
 
     if lock.is_none() {
-        return format!("SELECT {text}; SAVEPOINT {GUARD}");
+        return format!("SELECT {text}; {}", guard::SET);
     }
 
     // With `lock_keys`, the function has no limit of its own for a locked fence row, and its advisory lock
@@ -283,7 +282,8 @@ fn message(
          set_config('lock_timeout', '{ROW_WAIT_MILLIS}', true), {text}, set_config('lock_timeout', \
          CASE WHEN nullif(current_setting('zklock.lock_timeout'), '0')::interval <= {statement}::interval \
          THEN current_setting('zklock.lock_timeout') \
-         ELSE coalesce({statement}, current_setting('zklock.lock_timeout')) END, true); SAVEPOINT {GUARD}"
+         ELSE coalesce({statement}, current_setting('zklock.lock_timeout')) END, true); {}",
+        guard::SET
     )
 }
 

@@ -6,12 +6,14 @@
 //! That statement normally calls the `function` in `begin.sql`, which can also take the lock
 //! (`transaction_lock`). A second statement then claims the `once` key (G14). The plain statements in
 //! `advance`, `join`, `limits` and `once` serve unfenced and joined calls, and databases that lack the function.
+//! While the body runs, `guard` keeps it from committing (G12).
 
 mod abort;
 mod advance;
 mod fence;
 mod floor;
 mod function;
+mod guard;
 mod hints;
 mod join;
 mod limits;
@@ -60,7 +62,7 @@ use crate::{
     sync::Mutex,
     transaction::{
         driver::{
-            DialectName, Driver, Found, GUARD, Limits, MayRun, drain,
+            DialectName, Driver, Found, Limits, MayRun, drain,
             function::{Arguments, Called},
             is_named, roll_back_all,
             snapshots::Visibility,
@@ -276,8 +278,8 @@ impl Driver for Postgres {
         // Check that the reply belongs to this request. After an unfinished COPY in the user's
         // function, sqlx's replies lag one request behind. No earlier statement of zklock returns the column
         // of this SHOW, and looking for that column is cheaper than `run_checked`.
-        let answer =
-            raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW synchronous_commit").fetch_all(connection).await?;
+        let text = format!("{}; SHOW synchronous_commit", guard::RELEASE);
+        let answer = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
         match &answer[..] {
             [row] if row.len() == 1 && row.try_column("synchronous_commit").is_ok() => {
                 identity.record_synchronous_commit(row.try_get(0)?);
@@ -489,7 +491,7 @@ async fn begin(
 
     let mut text = schemas::with_locks_first(text, identity);
     if !limits.calls_function {
-        let _ = write!(text, "; SAVEPOINT {GUARD}");
+        let _ = write!(text, "; {}", guard::SET);
     }
 
     PgTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await

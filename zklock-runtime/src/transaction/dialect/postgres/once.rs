@@ -12,16 +12,14 @@ use super::{
     advance::{self, Query},
     fence::SWEEP_SETTINGS,
     function::Literal,
+    guard,
     plans::FRESH_PLAN,
     sync::out_of_sync,
 };
 use crate::{
     error::code::pg,
     transaction::{
-        driver::{
-            GUARD,
-            records::{Claimed, Claims, PendingResult, Record, Records, Scope},
-        },
+        driver::records::{Claimed, Claims, PendingResult, Record, Records, Scope},
         fence_row::Row,
         joined::sql_transaction::{DynTransaction, SqlError, from_json, unexpected_reply},
         once::{BATCH, UNFINISHED, not_written},
@@ -124,8 +122,8 @@ impl Records for Postgres {
         // As in `release_guard`, the column's name shows that the reply belongs to this request. Reading
         // the role in the same message saves a round trip.
         let text = format!(
-            "RELEASE SAVEPOINT {GUARD}; SELECT current_setting('role') AS zklock_role, \
-             current_setting('synchronous_commit')"
+            "{}; SELECT current_setting('role') AS zklock_role, current_setting('synchronous_commit')",
+            guard::RELEASE
         );
         let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
             Err(error) if pg::is(&error, &[pg::NO_ACTIVE_TRANSACTION]) => {

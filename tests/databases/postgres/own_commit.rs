@@ -1,0 +1,113 @@
+//! The server refuses a body's own COMMIT.
+
+use zklock::{
+    Error, Locks,
+    sqlx::{self, Executor as _, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_fixtures::{patient, with_long_limits};
+
+use super::{Outcome, database, pooled};
+
+const REFUSAL: &str = "zklock has refused a COMMIT in the body";
+
+/// Writes one half of a payment, runs a script, and writes the other half.
+#[derive(Clone, Copy, Debug)]
+struct Body {
+    script: &'static str,
+    ignores_errors: bool,
+}
+
+impl Body {
+    async fn run(self, tx: &mut PgConnection) -> Outcome {
+        for statement in ["INSERT INTO halves VALUES (1)", self.script, "INSERT INTO halves VALUES (2)"] {
+            let result = tx.execute(statement).await;
+            if !self.ignores_errors {
+                result?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[zk_lock(path = "/orders", locks = locks, transactional)]
+async fn fenced(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcome {
+    body.run(tx).await
+}
+
+#[zk_lock(path = "/orders", locks = locks, transactional(unfenced))]
+async fn unfenced(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcome {
+    body.run(tx).await
+}
+
+#[zk_lock(
+    path = "/orders",
+    once(name = "keyed", skip(body)),
+    retry = 1,
+    locks = locks,
+    transactional(isolation = "serializable")
+)]
+async fn keyed(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcome {
+    body.run(tx).await
+}
+
+async fn create_table() -> Outcome<(String, PgPool)> {
+    let (_, url) = database().await?;
+    let pool = PgPool::connect(&url).await?;
+    pool.execute("CREATE TABLE halves (half int); GRANT ALL ON halves TO PUBLIC").await?;
+    Ok((url, pool))
+}
+
+async fn halves(pool: &PgPool) -> Outcome<i64> {
+    Ok(sqlx::query_scalar("SELECT count(*) FROM halves").fetch_one(pool).await?)
+}
+
+#[tokio::test]
+async fn g12_a_body_that_sends_commit_commits_nothing() -> Outcome {
+    const SCRIPTS: [&str; 4] = [
+        "BEGIN; INSERT INTO halves VALUES (3); COMMIT",
+        "END",
+        "COMMIT AND CHAIN",
+        "SAVEPOINT s; ROLLBACK TO s; RESET ALL; SET ROLE pg_monitor; COMMIT",
+    ];
+
+    for has_pooler in [false, true] {
+        let (url, pool) = create_table().await?;
+        let (store, connections) =
+            if has_pooler { ("memory:", pooled(&url).await?) } else { (&*url, pool.clone()) };
+        let locks = &with_long_limits(store).pool(connections).await?;
+        for body in SCRIPTS
+            .iter()
+            .flat_map(|script| [false, true].map(|ignores_errors| Body { script, ignores_errors }))
+        {
+            let results = [
+                Box::pin(fenced(locks, body)).await,
+                Box::pin(unfenced(locks, body)).await,
+                Box::pin(keyed(locks, body)).await,
+            ];
+
+            assert_eq!(halves(&pool).await?, 0, "{body:?}");
+            for result in results {
+                let error = result.unwrap_err();
+                assert!(body.ignores_errors || error.to_string().contains(REFUSAL), "{body:?}: {error}");
+            }
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_body_may_keep_a_cursor_but_not_close_the_guard() -> Outcome {
+    let (_, pool) = create_table().await?;
+    let locks = patient("memory:").pool(pool.clone()).await?;
+    let body = |script| Body { script, ignores_errors: false };
+
+    let error: Error = fenced(&locks, body("CLOSE ALL")).await.unwrap_err().downcast()?;
+    assert!(error.to_string().contains("`CLOSE ALL`"), "{error}");
+    assert!(!error.is_retryable() && !error.may_have_committed(), "{error}");
+    assert_eq!(halves(&pool).await?, 0);
+
+    fenced(&locks, body("DECLARE report CURSOR WITH HOLD FOR SELECT half FROM halves")).await?;
+    assert_eq!(halves(&pool).await?, 2);
+    Ok(())
+}
