@@ -25,7 +25,7 @@ use zklock_testkit::Request;
 pub(crate) use self::stage::{Instance, Stage, TIMEOUT, WAIT};
 use crate::database::Connection;
 use crate::exclusions::{OuterTransactions, Position, Protection, RequestedPaths};
-use crate::history::{EarlyEnd, EffectKind, Hold, Scope, ScopeId};
+use crate::history::{EarlyEnd, EffectKind, Hold, Outcome, Scope, ScopeId};
 use crate::language::{Account, Call, FIRST_COUNTER, Form, Kind, Loss, Step};
 use crate::setups::Dialect;
 
@@ -208,6 +208,9 @@ impl Context {
                 tx.script(&sql).await?;
             }
             Step::AfterCommit => self.register_work(tx).await?,
+            Step::Commit if self.stage.setup.dialect() == Dialect::Postgres => {
+                self.commit_in_vain(tx).await?;
+            }
             Step::Commit => self.commit_early(tx, "COMMIT").await?,
             Step::Rollback => self.roll_back_early(tx).await?,
             Step::Ddl => {
@@ -280,6 +283,19 @@ impl Context {
         self.update_transaction(|scope| scope.early_commit = scope.early_commit.or(Some(EarlyEnd::Sent)));
         tx.script(sql).await?;
         self.update_transaction(|scope| scope.early_commit = Some(EarlyEnd::Confirmed));
+        Ok(())
+    }
+
+    /// Sends a COMMIT that the server must refuse, so that no write of the transaction may remain. After the body's
+    /// ROLLBACK, no transaction is left to refuse.
+    async fn commit_in_vain(&self, tx: &mut Connection<'_>) -> Result<()> {
+        self.log("sends COMMIT");
+        self.update_transaction(|scope| {
+            if scope.early_rollback.is_none() {
+                scope.outcome = Outcome::Undone;
+            }
+        });
+        tx.script("COMMIT").await?;
         Ok(())
     }
 
