@@ -5,6 +5,7 @@ use self::site::{Site, paths};
 
 mod after_commit;
 mod bank;
+mod dead_connections;
 mod forms;
 mod idle_limit;
 mod long_lists;

@@ -4,6 +4,7 @@ use zklock_testkit::{Proxy, Request};
 
 mod after_commit;
 mod bank;
+mod dead_connections;
 mod forms;
 mod idle_limit;
 mod inner_arguments;

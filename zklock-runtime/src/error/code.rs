@@ -12,6 +12,14 @@ pub(crate) fn is_outage(error: &sqlx::Error) -> bool {
     pg::is_outage(error) || my::is_outage(error)
 }
 
+/// Returns whether the connection has ended. The codes are the last messages of a pooler, of PostgreSQL after a
+/// termination, a crash and `idle_session_timeout`, of MariaDB after `KILL`, and of MySQL after `wait_timeout`.
+pub(crate) fn is_dead_connection(error: &sqlx::Error) -> bool {
+    matches!(error, sqlx::Error::Io(_))
+        || pg::is(error, &["08P01", "57P01", "57P02", "57P05"])
+        || matches!(my::number(error), Some(1927 | 4031))
+}
+
 /// The SQLSTATE codes of PostgreSQL and MySQL for a statement that an operator or a time limit has stopped.
 pub(crate) const INTERRUPTIONS: [&str; 2] = [pg::QUERY_CANCELED, "70100"];
 

@@ -5,9 +5,10 @@
 //! the caller is dropped, and hands the transaction to the caller. `retry` repeats BEGIN and the
 //! first `statements` for as long as `decision` says, and `errors` builds the errors of a
 //! transaction that did not start. `unfenced` and `key_wait` handle the waits of calls that the
-//! fence row does not keep apart.
+//! fence row does not keep apart. `dead_connections` replaces a connection that has died in the pool.
 
 mod connection;
+mod dead_connections;
 mod decision;
 mod errors;
 mod key_wait;
@@ -123,22 +124,29 @@ impl<DB: Database> Begin<DB> {
         };
 
         let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
-        let names = tokio::select! {
-            biased;
-            names = self.state.tables.locate::<DB>(&mut *connection, needs) => names.map_err(|error| self.to_error(error)),
-            reason = limits::over(&self.hold) => Err(self.hold.error(reason)),
-        };
+        let mut untested = self.untested_connections();
+        let error = loop {
+            let names = tokio::select! {
+                biased;
+                names = self.state.tables.locate::<DB>(&mut *connection, needs) => names.map_err(|error| self.to_error(error)),
+                reason = limits::over(&self.hold) => Err(self.hold.error(reason)),
+            };
+            let error = match names {
+                Ok(names) => {
+                    let transaction = self.new_transaction(connection, &names, None);
+                    return self.start_and_reply(transaction, &names, Start::Fresh, wrap, reply).await;
+                }
+                Err(error) => error,
+            };
 
-        match names {
-            Ok(names) => {
-                let transaction = self.new_transaction(connection, &names, None);
-                self.start_and_reply(transaction, &names, Start::Fresh, wrap, reply).await;
+            connection.close_on_drop();
+            drop(connection);
+            match self.replace_dead_connection(error, &mut untested).await {
+                Ok(next) => connection = next,
+                Err(error) => break error,
             }
-            Err(error) => {
-                connection.close_on_drop();
-                let _ = reply.send(Err(error.into()));
-            }
-        }
+        };
+        let _ = reply.send(Err(error.into()));
     }
 
     fn new_transaction(
@@ -166,8 +174,7 @@ impl<DB: Database> Begin<DB> {
                 Start::Begun { is_key_claimed } => {
                     self.continue_begun(&mut transaction, &names.once, is_key_claimed).await?;
                 }
-                // `start` sends BEGIN. It is in `retry.rs`, because it may have to repeat that.
-                Start::Fresh => self.start(&mut transaction, &names.once).await?,
+                Start::Fresh => self.start_on_live_connection(&mut transaction, &names.once).await?,
             }
             self.check_once_table(&mut transaction).await.map_err(NotBegun::from)
         };
