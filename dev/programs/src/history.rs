@@ -152,8 +152,6 @@ pub(crate) struct Replay {
     pub(crate) author: Option<ScopeId>,
     /// The transaction in which the call has read the record, unless the call has begun its own.
     pub(crate) transaction: Option<ScopeId>,
-    /// The runs of this call's own body.
-    pub(crate) attempts: Vec<ScopeId>,
 }
 
 /// What the database and the `after_commit` work show once a round has ended.

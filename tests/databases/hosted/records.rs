@@ -198,11 +198,11 @@ async fn g14_a_body_may_make_its_own_transaction_read_only() -> Result<()> {
 }
 
 #[tokio::test]
-async fn g14_a_body_that_commits_by_itself_still_stores_its_result() -> Result<()> {
+async fn g14_a_body_that_commits_despite_the_guard_is_not_replayed() -> Result<()> {
     let (_, locks) = shop().await?;
-    let body = "CLOSE ALL; COMMIT";
-    assert!(matches!(error_of(redeem(&locks, 1, body).await), Error::TransactionEnded { .. }));
-    assert_eq!(redeem(&locks, 1, body).await?, Some(1));
+    for body in ["CLOSE ALL; COMMIT", "SELECT"] {
+        assert!(matches!(error_of(redeem(&locks, 1, body).await), Error::TransactionEnded { .. }));
+    }
     Ok(())
 }
 

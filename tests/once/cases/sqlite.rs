@@ -16,6 +16,7 @@ mod keys;
 pub(crate) mod killed;
 mod logs;
 mod nested_keys;
+mod own_commit;
 mod records;
 mod repeats;
 mod replays;

@@ -50,21 +50,9 @@ fn check_keys(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
 }
 
 fn check_replay(history: &History, facts: &Facts, replay: &Replay) -> Option<Violation> {
-    let Replay { key, author, transaction, attempts } = replay;
-    let has_committed_early = |id: ScopeId| history.transaction_of(id).early_commit.is_some();
-
+    let Replay { key, author, transaction } = replay;
     let Some(author) = *author else {
-        if attempts.iter().copied().any(has_committed_early) {
-            return Some(
-                Rule::FalseSuccess
-                    .because(format!("a call has taken its own early commit of key {key} for a result")),
-            );
-        }
-        // reference/limits.md: if "A body with `once` sends its own COMMIT", "a repeat may return `Ok(())` or `Ok(None)`."
-        let is_explained = (0..history.scopes.len())
-            .any(|id| history.scopes[id].key == Some(*key) && has_committed_early(id));
-        return (!is_explained)
-            .then(|| Rule::FalseReplay.because(format!("key {key} has returned an empty result")));
+        return Some(Rule::FalseReplay.because(format!("key {key} has returned an empty result")));
     };
 
     // A transaction sees its own record, even if it rolls back later.

@@ -186,17 +186,14 @@ fn an_unfenced_call_may_overtake_only_a_late_commit() {
 }
 
 #[test]
-fn an_empty_result_needs_the_early_commit_of_another_call() {
+fn no_early_commit_excuses_an_empty_result() {
     let mut example = Example::default();
     let scope = example.keyed(Outcome::Undone);
-    example.history.replays.push(Replay { key: 0, author: None, transaction: None, attempts: Vec::new() });
+    example.history.replays.push(Replay { key: 0, author: None, transaction: None });
     example.breaks(&[Rule::FalseReplay]);
 
     example.history.scopes[scope].early_commit = Some(EarlyEnd::Confirmed);
-    example.passes();
-
-    example.history.replays[0].attempts.push(scope);
-    example.breaks(&[Rule::FalseSuccess]);
+    example.breaks(&[Rule::FalseReplay]);
 }
 
 #[test]
@@ -246,12 +243,7 @@ fn a_stored_result_comes_from_the_call_that_committed() {
     let mut example = Example::default();
     let undone = example.keyed(Outcome::Undone);
     let committed = example.keyed(Outcome::Committed);
-    example.history.replays.push(Replay {
-        key: 0,
-        author: Some(committed),
-        transaction: None,
-        attempts: Vec::new(),
-    });
+    example.history.replays.push(Replay { key: 0, author: Some(committed), transaction: None });
     example.passes();
 
     example.history.replays[0].author = Some(undone);

@@ -359,7 +359,7 @@ impl Running {
             if author.is_none_or(|author| !attempts.contains(&author)) {
                 let caller = self.context.scope.filter(|_| !self.call.form.begins_transaction());
                 let transaction = caller.map(|caller| history.scopes[caller].transaction);
-                history.replays.push(Replay { key, author, transaction, attempts: attempts.clone() });
+                history.replays.push(Replay { key, author, transaction });
             }
         }
     }

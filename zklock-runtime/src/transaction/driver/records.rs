@@ -16,9 +16,10 @@ pub trait Records: Driver + Claims<<Self as sqlx::Database>::Connection> {
     const STORES_AFTER_CHECK: bool;
 
     /// Returns whether a record that is inserted in `scope` reads as unfinished until a result is stored. Any other
-    /// record already stands for a result without data, such as `()`, which then needs no statement.
-    fn marks_record(scope: Scope) -> bool {
-        scope == Scope::UntilCommit
+    /// record already stands for a result without data, such as `()`, which then needs no statement. Only a
+    /// record that the body cannot commit may go without the mark.
+    fn marks_record(_scope: Scope) -> bool {
+        true
     }
 
     /// Prepares the statements that [`Claims::insert_record`] would otherwise prepare.

@@ -64,8 +64,8 @@ impl Claim {
 
 /// Returns whether an earlier attempt of this call may have left `record` behind without finishing.
 ///
-/// A body's own COMMIT also commits the key's record. That record has no result, and on PostgreSQL and SQLite,
-/// neither has the record of a call that has returned `()` or `None`. Only a stored result proves a success.
+/// A body's own COMMIT also commits the key's record. If the body has closed PostgreSQL's guard cursor, that record
+/// looks like the one of a call that has returned `()` or `None`. Only a stored result proves a success.
 pub(super) fn may_be_leftover(record: &Record, once: &Once) -> bool {
     record.answer.is_none() && once.has_unconfirmed_rollback.load(Ordering::Relaxed)
 }

@@ -51,12 +51,6 @@ impl Records for MySql {
 
     const STORES_AFTER_CHECK: bool = true;
 
-    /// DDL in the body can commit any record early. Every finished call therefore stores a result, even an empty
-    /// one, and [`record`] reads a missing result as the mark.
-    fn marks_record(_: Scope) -> bool {
-        true
-    }
-
     async fn prepare_claim(connection: &mut MySqlConnection) -> sqlx::Result<()> {
         match connection.prepare(SET_VARIABLES.into_sql_str()).await {
             Err(error) if my::number(&error) != Some(my::TOO_MANY_PREPARED_STATEMENTS) => Err(error),

@@ -21,7 +21,7 @@ use crate::{
     transaction::{
         driver::records::{Claimed, Claims, PendingResult, Record, Records, Scope},
         fence_row::Row,
-        joined::sql_transaction::{DynTransaction, SqlError, from_json, unexpected_reply},
+        joined::sql_transaction::{DynTransaction, SqlError, from_json},
         once::{BATCH, UNFINISHED, not_written},
         once_key::Once,
         pool::tables::ONCE_TABLE,
@@ -32,6 +32,11 @@ impl Records for Postgres {
     const ONCE_TABLE: &'static str = crate::store::postgres::companions::ONCE_TABLE;
 
     const STORES_AFTER_CHECK: bool = true;
+
+    /// In a call's own transaction, `guard` keeps the body from committing the record.
+    fn marks_record(scope: Scope) -> bool {
+        scope != Scope::Own
+    }
 
     async fn advance_and_claim(
         connection: &mut PgConnection,
@@ -100,10 +105,7 @@ impl Records for Postgres {
         match &rows[..] {
             [row] if row.try_column("body_role").is_ok() => {
                 if row.try_get(1)? {
-                    return update(connection, table, once, answer)
-                        .await
-                        .map(drop)
-                        .map_err(SqlError::into_sqlx);
+                    return Ok(());
                 }
                 written(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await)
             }
@@ -127,8 +129,8 @@ impl Records for Postgres {
         );
         let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
             Err(error) if pg::is(&error, &[pg::NO_ACTIVE_TRANSACTION]) => {
-                // The body may have committed the record itself. The call fails, but repeats need its result.
-                let _ = update(connection, table, once, answer).await;
+                // The body may have committed the record after closing the guard cursor, so repeats must fail too.
+                let _ = update(connection, table, once, UNFINISHED).await;
                 return Err(error);
             }
             rows => rows?,
@@ -191,16 +193,17 @@ impl<T: DynTransaction + ?Sized> Claims<T> for Postgres {
 }
 
 /// Does the same as [`Records::store_result`] in a transaction of any library. This fails if that transaction has
-/// ended or failed.
+/// failed.
 pub(crate) async fn store_in(
     tx: &mut dyn DynTransaction,
     table: &str,
     once: &Once,
     answer: &str,
 ) -> sqlx::Result<()> {
-    let body_role = tx.query("SELECT current_setting($1::text) AS value", &["role"]).await;
-    let body_role =
-        body_role.and_then(|role| role.ok_or_else(unexpected_reply)).map_err(SqlError::into_sqlx)?;
+    let text = "SELECT current_setting($1::text) AS value WHERE txid_current_if_assigned() IS NOT NULL";
+    let Some(body_role) = tx.query(text, &["role"]).await.map_err(SqlError::into_sqlx)? else {
+        return Ok(());
+    };
     written(store_as_claimed(tx, &body_role, table, once, answer).await)
 }
 

@@ -65,7 +65,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
             now!(),
             " + $13 WHERE changes() = 1 ON CONFLICT DO NOTHING"
         );
-        let written = bind_record(bind_advance(text, row), Scope::Own, once).execute(connection).await?;
+        let written = bind_record(bind_advance(text, row), once).execute(connection).await?;
 
         // The count includes the fence row if that row has accepted the token.
         Ok(match written.rows_affected() {
@@ -106,15 +106,14 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         once: &Once,
         answer: &str,
     ) -> sqlx::Result<()> {
-        let text = "UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 \
-                    AND (answer IS NULL OR answer = $4)";
-        if keyed(text, once).bind(answer).bind(UNFINISHED).execute(&mut *connection).await?.rows_affected()
-            == 1
-        {
+        // BEGIN succeeds only if the transaction has ended, which the check before COMMIT reports.
+        if raw_sql("BEGIN; ROLLBACK").execute(&mut *connection).await.is_ok() {
             return Ok(());
         }
-        // BEGIN succeeds only if the transaction has ended, which the check before COMMIT reports.
-        raw_sql("BEGIN; ROLLBACK").execute(connection).await.map(drop).map_err(|_| not_written())
+
+        let text = "UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer = $4";
+        let written = keyed(text, once).bind(answer).bind(UNFINISHED).execute(connection).await?;
+        if written.rows_affected() == 1 { Ok(()) } else { Err(not_written()) }
     }
 
     async fn clean_up_records(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<u64> {
@@ -134,13 +133,13 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
 impl Claims<SqliteConnection> for Sqlite {
     async fn insert_record(
         connection: &mut SqliteConnection,
-        scope: Scope,
+        _: Scope,
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
         let text =
             concat!(insert!(), "VALUES ($1, $2, $3, $4, $5, $6, ", now!(), " + $7) ON CONFLICT DO NOTHING");
-        let written = bind_record(query(text), scope, once).execute(connection).await?;
+        let written = bind_record(query(text), once).execute(connection).await?;
         Ok(Claimed::from_reply(written.rows_affected() == 1))
     }
 
@@ -169,14 +168,14 @@ impl Claims<SqliteConnection> for Sqlite {
 }
 
 /// Binds the values for the columns of `insert!`. The last one is the time for which the record is kept.
-fn bind_record(insert: super::Query, scope: Scope, once: &Once) -> super::Query {
+fn bind_record(insert: super::Query, once: &Once) -> super::Query {
     insert
         .bind(&once.template)
         .bind(&once.key)
         .bind(&once.function)
         .bind(once.parameters.as_deref())
         .bind(once.path.as_str())
-        .bind(Sqlite::marks_record(scope).then_some(UNFINISHED))
+        .bind(UNFINISHED)
         .bind(once.keep.map(|keep| i64::try_from(keep.as_millis()).unwrap_or(i64::MAX / 2)))
 }
 
