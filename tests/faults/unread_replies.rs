@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use zklock::{
     Error, Locks,
-    sqlx::{self, Connection as _, PgConnection, PgPool, postgres::PgPoolOptions},
+    sqlx::{self, Connection as _, PgConnection, PgPool, Row as _, postgres::PgPoolOptions},
     zk_lock,
 };
 use zklock_fixtures::{DropAt, Outcome, Problem, are_locks_in_database, poll_times, soon};
@@ -130,6 +130,34 @@ async fn g12_a_connection_with_an_unread_reply_reports_no_false_commit() -> Outc
             }
             assert_replies_match(&pool).await?;
         }
+    }
+    Ok(())
+}
+
+/// Abandons `what`, and then places an order for the id that the last of three queries returns.
+#[zk_lock(path = "/import", locks = locks, timeout = "60s", transactional)]
+async fn order_last(locks: &Locks, what: Abandoned, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+    abandon(what, tx).await?;
+
+    let mut rows = Vec::new();
+    for text in ["SELECT 1", "SELECT 2", "SELECT 3"] {
+        rows = sqlx::raw_sql(text).fetch_all(&mut *tx).await.unwrap_or_default();
+    }
+    let id: i32 = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
+
+    let insert = format!("INSERT INTO orders VALUES ({id}, 1)");
+    sqlx::raw_sql(sqlx::AssertSqlSafe(insert)).execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_body_that_has_read_the_reply_to_another_query_commits_nothing() -> Outcome {
+    for what in [Abandoned::Copy, Abandoned::RefusedCopyOut] {
+        let (_pool, locks, url) = shop().await?;
+        let result = soon("a call", order_last(&locks, what)).await;
+
+        let orders = Postgres::shared().await?.sql(&url, "SELECT id FROM orders").await?;
+        assert_eq!(orders, if result.is_ok() { "3" } else { "" }, "{what:?}: {result:?}");
     }
     Ok(())
 }
