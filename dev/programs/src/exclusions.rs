@@ -156,9 +156,8 @@ impl Position {
             Step::Read(_) | Step::Write | Step::Count(_) | Step::AfterCommit => self.has_connection,
             // Galera supports only InnoDB tables, so its setups lack this table.
             Step::WriteMyIsam => self.has_connection && self.setup.has_myisam_table(),
-            // reference/nested-failures.md: an inner error can hide a commit if "You began the transaction".
-            // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Programs do so all the same in
-            // zklock's own transactions, where reference/bodies.md promises `Error::TransactionEnded`.
+            // A body must not end its transaction. Programs do so all the same in zklock's own transactions, which
+            // must report it. In the application's transaction, an inner error can hide such a commit.
             Step::Commit | Step::Rollback | Step::Ddl => {
                 self.has_connection && self.owner != Some(Owner::Application)
             }

@@ -46,6 +46,7 @@ pub(crate) mod pg {
     pub(crate) const UNKNOWN_CURSOR: &str = "34000";
     #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_SAVEPOINT: &str = "3B001";
+    #[cfg(feature = "postgres")]
     pub(crate) const DUPLICATE_TABLE: &str = "42P07";
     pub(crate) const UNKNOWN_SCHEMA: &str = "3F000";
     #[cfg(feature = "postgres")]

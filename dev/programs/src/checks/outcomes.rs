@@ -55,8 +55,7 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
         *other == account && (transaction.has_slow_commit || transaction.outcome == Outcome::Unknown)
     });
 
-    // guides/transactions.md: "never send COMMIT or ROLLBACK yourself." Such a commit frees a transaction
-    // lock, and precedes the write to the fence row of a kept lock.
+    // A body's own COMMIT frees a transaction lock, and precedes the write to the fence row of a kept lock.
     let payments = || facts.rows.iter().filter(|(_, other)| *other == Some(account));
     let has_committed_early =
         payments().any(|(tag, _)| history.transaction_of(history.effects[*tag].scope).early_commit.is_some());
@@ -79,7 +78,7 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
 }
 
 fn check_row(history: &History, facts: &Facts, tag: Tag, effect: &Effect) -> Option<Violation> {
-    // reference/errors.md: after a body has ended its transaction, the writes are committed "possibly in part".
+    // After a body has ended its transaction, any part of its writes may be committed.
     let transaction = history.transaction_of(effect.scope);
     let is_rolled_back = transaction.is_rolled_back_by_body() && !effect.follows_rollback;
     if transaction.has_ended_early() && !is_rolled_back {

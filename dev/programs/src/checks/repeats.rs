@@ -134,8 +134,7 @@ fn check_error(history: &History, id: ScopeId, failure: Failure, survivor: Survi
 
 fn is_documented_limit(history: &History, id: ScopeId, failure: Failure, survivor: Survivor) -> bool {
     match survivor {
-        // reference/nested-failures.md: an inner error can hide an early commit if "The connection fails before
-        // the rollback".
+        // Only the rollback reveals an early commit, and a cut can prevent that rollback.
         Survivor::EarlyCommit => failure.is_passed_on && history.cuts > 0,
         // An inner call's error knows nothing of the writes that follow an outer body's ROLLBACK. With a key, a
         // broken connection invites a repeat even if it hides that ROLLBACK.

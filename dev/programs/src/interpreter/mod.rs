@@ -117,8 +117,7 @@ impl Context {
         let is_allowed_now = match step {
             Step::Pay(account) => is_open && self.outer.allow_payment(*account),
             Step::Count(_) => is_open,
-            // stores/mysql.md: "If a body ignores a conflict and then commits by itself, a second conflict can
-            // still be reported as safe to retry."
+            // After an ignored conflict and the body's own COMMIT, a second conflict would look safe to retry.
             Step::Commit | Step::Ddl => transaction.is_some_and(|scope| !scope.has_ignored_error),
             Step::Call(call) => {
                 functions::can_run(self.stage.setup.dialect(), call)

@@ -41,7 +41,7 @@ impl PoolState {
 /// On MySQL, a hook can select a tenant's database with `USE`, and a new tenant has no table yet.
 #[cfg_attr(
     not(feature = "mysql"),
-    expect(unused_variables, clippy::unused_async, reason = "the other databases keep their table")
+    allow(unused_variables, clippy::unused_async, reason = "the other databases keep their table")
 )]
 pub(crate) async fn is_in_usual_database<DB: Database>(
     connection: &mut DB::Connection,

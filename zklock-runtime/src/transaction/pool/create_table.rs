@@ -84,6 +84,7 @@ pub(crate) enum Table {
 }
 
 impl Table {
+    #[cfg(feature = "postgres")]
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Fence => TABLE,
