@@ -1,9 +1,6 @@
 //! Creates a missing `zklock_fence` or `zklock_once` table on a connection of sqlx.
 
-use super::{
-    state::PoolState,
-    tables::{ONCE_TABLE, TABLE},
-};
+use super::state::PoolState;
 use crate::transaction::driver::{Database, statements::Statement};
 #[cfg(feature = "postgres")]
 use crate::transaction::driver::{DialectName, statements::OnSqlx};
@@ -87,8 +84,8 @@ impl Table {
     #[cfg(feature = "postgres")]
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Fence => TABLE,
-            Self::Once => ONCE_TABLE,
+            Self::Fence => super::tables::TABLE,
+            Self::Once => super::tables::ONCE_TABLE,
         }
     }
 
