@@ -1,6 +1,7 @@
 //! Tests of locks in PostgreSQL during routine operations: restores, moves, schemas and settings.
 #![allow(clippy::unwrap_used)]
 
+mod first_records;
 mod function;
 mod holders;
 mod location;

@@ -15,7 +15,8 @@ fn assert_foreign(result: Result<(), Problem>) {
     let Error::ForeignFence { theirs, ours, .. } = &error else { unreachable!() };
     assert_ne!(theirs, ours);
     assert!(!error.is_retryable(), "an operator must decide");
-    assert!(error.to_string().contains("adopt"), "{error}");
+    let cure = if ours == "memory" { "DELETE FROM zklock_fence" } else { "adopt" };
+    assert!(error.to_string().contains(cure), "{error}");
 }
 
 /// Starts a dedicated ZooKeeper with the locks under `chroot`, unless this test stores the locks in

@@ -4,7 +4,10 @@
 //! directly, in one statement. Otherwise it waits in the store's queue, and then lets the transaction
 //! take over: the advisory locks and the fence rows come first, and the queue entries go last.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use uuid::Uuid;
 
@@ -184,9 +187,10 @@ impl Locking<'_> {
         let LockRequest { locks, paths, .. } = self.request;
         let needs_once = self.purpose == Purpose::BodyWithKey;
         let until = self.until.max(self.asked + SETUP_TIME);
+        let began = Instant::now();
         let survey = Survey::read(self.tx, needs_once).await.map_err(|error| self.failed(error))?;
         if needs_once {
-            locks.databases().until_commit().check_once_table(&survey, paths.first())?;
+            locks.databases().until_commit().check_once_table(&survey, began, paths.first())?;
         }
 
         if survey.is_installed {

@@ -47,8 +47,19 @@ impl<DB: Database> InSavepoint<'_, DB> {
             kill_switch.prepare_claim(self.connection).await.map_err(failed)?;
         }
 
+        #[cfg(feature = "postgres")]
+        let had_once_table = self.state.had_once_table();
         let claim = match once::claim::<DB, _>(self.connection, scope, table, once).await {
-            Err(error) if is_missing_once_table::<DB>(&error) => return Ok(None),
+            Err(error) if is_missing_once_table::<DB>(&error) => {
+                #[cfg(feature = "postgres")]
+                if had_once_table && DB::DIALECT_NAME == crate::transaction::driver::DialectName::Postgres {
+                    self.return_to_savepoint().await?;
+                    if self.state.is_own_once_table::<DB>(self.connection, table).await.map_err(failed)? {
+                        return Err(once::vanished::vanished_table(hold.path()));
+                    }
+                }
+                return Ok(None);
+            }
             claim => claim.map_err(failed)?,
         };
         self.state.check_once_table::<DB>(self.connection, &claim).await.map_err(failed)?;

@@ -12,6 +12,8 @@ use crate::{
 
 impl PoolState {
     /// Returns whether a transaction that zklock began on this pool has claimed a key.
+    ///
+    /// Ask before the statement that misses the table. Afterwards, a concurrent call may have created it for the first time.
     pub(crate) fn had_once_table(&self) -> bool {
         self.had_once_table.load(Ordering::Relaxed)
     }
@@ -20,15 +22,15 @@ impl PoolState {
         self.had_once_table.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the qualified `table`, which `connection` lacks, is the one in which this pool has stored keys.
+    /// Returns whether the qualified `table`, which `connection` lacks, is the one in which this pool stores its keys.
     /// A transaction of the application can be on another database than the pool.
     #[cfg(feature = "postgres")]
-    pub(crate) async fn has_lost_once_table<DB: Database>(
+    pub(crate) async fn is_own_once_table<DB: Database>(
         &self,
         connection: &mut DB::Connection,
         table: &str,
     ) -> sqlx::Result<bool> {
-        if !self.had_once_table() || *self.tables.names().once != *table {
+        if *self.tables.names().once != *table {
             return Ok(false);
         }
         let found = DB::find_tables(connection, None).await?;

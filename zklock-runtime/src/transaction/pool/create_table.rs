@@ -19,10 +19,6 @@ impl PoolState {
     ) -> Result<Created, NotReady> {
         #[cfg(feature = "postgres")]
         if DB::DIALECT_NAME == DialectName::Postgres {
-            if self.has_lost_once_table::<DB>(connection, name).await.map_err(NotReady::Failed)? {
-                return Err(NotReady::Vanished);
-            }
-
             let schema = match name.strip_suffix(table.name()).and_then(|rest| rest.strip_suffix('.')) {
                 Some(schema) => Some(schema.to_owned()),
                 None => DB::find_tables(connection, None)
@@ -112,8 +108,5 @@ pub(crate) enum NotReady {
     NoTable(Table, Option<sqlx::Error>),
     /// Another schema has a table of the same name. The text explains the cures.
     SecondTable(String),
-    /// `zklock_once` has been dropped since the pool last used it.
-    #[cfg(feature = "postgres")]
-    Vanished,
     Failed(sqlx::Error),
 }

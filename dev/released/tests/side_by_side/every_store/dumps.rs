@@ -88,6 +88,11 @@ async fn continue_from_data_and_records<New: FullService>(
     site: &Site,
     last_token: (String, String),
 ) -> Outcome {
+    if site.database.starts_with("postgres") && !site.migrate {
+        // This is the changelog's step for a service that may not create the new function itself.
+        let function = sqlx::AssertSqlSafe(zklock::until_commit_function_sql());
+        sqlx::raw_sql(function).execute(&PgPool::connect(&site.database).await?).await?;
+    }
     if site.database.starts_with("mysql:") {
         // The dump's unused row comes from `memory:`, whose rows any other store adopts, with or without the mark.
         let give_away = "UPDATE zklock_fence SET ensemble = REPEAT(X'07', 16) WHERE writer = 'unused'";

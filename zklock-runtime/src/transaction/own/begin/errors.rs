@@ -87,8 +87,6 @@ pub(crate) fn not_ready<DB: Database>(hold: &Hold, error: NotReady) -> Error {
         NotReady::SecondTable(reason) => {
             Error::config(format!("the call under lock \"{}\" did not start: {reason}", hold.path()))
         }
-        #[cfg(feature = "postgres")]
-        NotReady::Vanished => crate::transaction::once::vanished::vanished_table(hold.path()),
         NotReady::Failed(error) => match (ForeignTable::inside(&error), StrayTable::inside(&error)) {
             (Some(foreign), _) => foreign.to_error(hold.path()),
             (None, Some(stray)) => not_ready::<DB>(hold, NotReady::SecondTable(stray.to_string())),

@@ -19,12 +19,13 @@ pub(crate) mod owner;
 pub(crate) mod watch;
 
 use std::{
-    collections::HashSet,
+    collections::HashMap,
     hash::BuildHasher,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
+    time::Instant,
 };
 
 use serde::Deserialize;
@@ -63,8 +64,8 @@ pub(crate) struct Context {
     /// it too, for example because each tenant has its own schema.
     has_missed_function: AtomicBool,
     is_used: AtomicBool,
-    /// The hashes of the logins and search paths with which calls have found a committed `zklock_once`.
-    once_locations: Mutex<HashSet<u64>>,
+    /// The hashes of the logins and search paths with which calls have found a committed `zklock_once`, and when.
+    once_locations: Mutex<HashMap<u64, Instant>>,
     has_warned_of_silent_store: AtomicBool,
 }
 
@@ -97,15 +98,21 @@ impl Context {
     }
 
     /// Fails if a call with `once` on `path` lacks the table that an earlier call has found in the same place.
-    pub(crate) fn check_once_table(&self, survey: &Survey, path: &LockPath) -> Result<(), Error> {
+    /// `began` precedes the `survey`, after which a concurrent call may have created the table for the first time.
+    pub(crate) fn check_once_table(
+        &self,
+        survey: &Survey,
+        began: Instant,
+        path: &LockPath,
+    ) -> Result<(), Error> {
         let mut locations = self.once_locations.lock();
         let location = locations.hasher().hash_one((&survey.login, &survey.search_path));
-        if !survey.has_once_table && locations.contains(&location) {
+        if !survey.has_once_table && locations.get(&location).is_some_and(|found| *found < began) {
             return Err(vanished_table(path));
         }
 
         if survey.is_once_table_committed {
-            locations.insert(location);
+            locations.entry(location).or_insert_with(Instant::now);
         }
         Ok(())
     }

@@ -1,0 +1,69 @@
+//! A call finds `zklock_once` missing, and another call creates that table before the first has reacted.
+
+use anyhow::Result;
+use zklock::{
+    Locks,
+    sqlx::{self, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_fixtures::{empty, soon, with_long_limits};
+use zklock_testkit::{Proxy, Request};
+
+#[derive(Clone, Copy, Debug)]
+enum Spelling {
+    Own,
+    Joined,
+    UntilCommit,
+}
+
+#[zk_lock(path = "/{key}", once(name = "pay", key = "{key}"), locks = locks, until_commit = tx)]
+async fn pay_until_commit(locks: &Locks, key: &str, tx: &mut PgConnection) -> Result<()> {
+    Ok(())
+}
+
+async fn pay(locks: &Locks, pool: &PgPool, spelling: Spelling, key: &str) -> Result<()> {
+    let body = async |_: &mut PgConnection| anyhow::Ok(());
+    let once = locks.mutex(format!("/{key}")).once("pay", key);
+    if let Spelling::Own = spelling {
+        return Box::pin(once.run(pool, body)).await;
+    }
+
+    let mut tx = pool.begin().await?;
+    match spelling {
+        Spelling::Joined => Box::pin(once.run(&mut tx, body)).await?,
+        _ => Box::pin(pay_until_commit(locks, key, &mut tx)).await?,
+    }
+    Ok(tx.commit().await?)
+}
+
+#[tokio::test]
+async fn a_table_that_a_concurrent_call_has_created_does_not_count_as_dropped() -> Result<()> {
+    for (spelling, other, request) in [
+        (Spelling::Own, Spelling::Own, Request::Rollback),
+        (Spelling::Joined, Spelling::Own, Request::Rollback),
+        (Spelling::UntilCommit, Spelling::UntilCommit, Request::from("has_once_table")),
+    ] {
+        let (url, _owner) = empty::postgres().await?;
+        let proxy = Proxy::start(&url).await?;
+        let pool = PgPool::connect(&proxy.url(&url)).await?;
+        sqlx::raw_sql(zklock::fence_table_sql::<sqlx::Postgres>()).execute(&pool).await?;
+        let locks = with_long_limits("memory:").pool(pool.clone()).await?;
+        // The fence row exists beforehand, so the next rollback follows the error about the table.
+        locks.mutex("/first").transaction(async |_: &mut PgConnection| anyhow::Ok(())).await?;
+
+        let held = proxy.hold_reply(request, 1);
+        let overtake = async {
+            held.fired().await?;
+            for key in ["second", "third"] {
+                soon("another call", pay(&locks, &pool, other, key)).await?;
+            }
+            held.release();
+            anyhow::Ok(())
+        };
+        let (first, others) = tokio::join!(pay(&locks, &pool, spelling, "first"), overtake);
+
+        others?;
+        assert!(first.is_ok(), "{spelling:?}: {first:?}");
+    }
+    Ok(())
+}
