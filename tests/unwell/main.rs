@@ -14,7 +14,17 @@ mod sqlite;
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> zklock_fixtures::Outcome {
-    let skipped =
-        ["_replica", "a_backup", "empty_string", "galera", "inner_deadlocks", "error_1020", "error_1205"];
+    // MySQL cannot replace an ended transaction in the message that finds it, so a dropped recovery fails only the
+    // caller's next statement.
+    let skipped = [
+        "a_dropped_recovery",
+        "_replica",
+        "a_backup",
+        "empty_string",
+        "galera",
+        "inner_deadlocks",
+        "error_1020",
+        "error_1205",
+    ];
     Ok(zklock_testkit::MySql::repeat("mariadb::", &skipped).await?)
 }

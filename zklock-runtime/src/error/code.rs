@@ -167,6 +167,9 @@ pub(crate) mod my {
     pub(crate) const MAX_EXECUTION_TIME_EXCEEDED: u16 = 3024;
     #[cfg(feature = "mysql")]
     pub(crate) const TLS_REQUIRED: u16 = 3159;
+    /// `SET TRANSACTION` was sent inside a transaction.
+    #[cfg(feature = "mysql")]
+    pub(crate) const TRANSACTION_IN_PROGRESS: u16 = 1568;
     /// MariaDB's note that names the trigger, function or procedure in which an error occurred.
     #[cfg(feature = "mysql")]
     pub(crate) const IN_STORED_PROGRAM: u16 = 4094;

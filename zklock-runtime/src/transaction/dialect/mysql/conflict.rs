@@ -53,6 +53,7 @@ const CODES: [(Conflict, u16); 4] = [
 ///
 /// With any other savepoint, the caller may go on after the probe, or may drop it. On MariaDB, the same message
 /// therefore replaces a transaction that has ended, so the server refuses writes even if nobody reads the reply.
+/// MySQL needs a second message. If the caller is dropped before that, only its next statement fails.
 pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
     let rollback = format!("ROLLBACK TO SAVEPOINT {savepoint}");
     let prepare = if savepoint == GUARD {
@@ -67,6 +68,10 @@ pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> 
     if result.as_ref().is_err_and(|error| my::number(error) == Some(my::DOES_NOT_EXIST))
         && let Some(conditions) = replies.first()
     {
+        if replies.iter().skip(1).any(|reply| !reply.rows.is_empty()) {
+            replace_on_mysql(connection, &rollback).await?;
+        }
+
         let codes: sqlx::Result<Vec<u16>> =
             conditions.rows.iter().map(|row| row.try_get_unchecked(1)).collect();
         if let Some(conflict) = listed_conflict(&codes?) {
@@ -84,15 +89,31 @@ pub(super) async fn probe(connection: &mut MySqlConnection, savepoint: &str) -> 
 
 /// Returns statements that begin a replacement without a recorded conflict, unless a transaction is open.
 ///
-/// They do nothing on MySQL, which has neither `@@in_transaction` nor conditional statements outside stored programs.
+/// MySQL has neither `@@in_transaction` nor conditional statements outside stored programs, and returns rows instead.
 fn replace_if_ended() -> String {
     let [set_level, start] = BEGIN_READ_ONLY;
     let statements =
         [set_level, start, "SET @zklock_conflict = NULL", &format!("SAVEPOINT {AFTER_CONFLICT}")];
     let if_ended = statements.map(|statement| {
-        format!("/*M! EXECUTE IMMEDIATE IF(@zklock_ended, '{statement}', 'DO 0') */ /*!50708 DO 0 */")
+        format!("/*M! EXECUTE IMMEDIATE IF(@zklock_ended, '{statement}', 'DO 0') */ /*!50708 SELECT 1 */")
     });
     format!("SET @zklock_ended = /*M! NOT @@in_transaction OR */ FALSE; {}", if_ended.join("; "))
+}
+
+/// Does the work of [`replace_if_ended`] on MySQL, and leaves the error of `rollback` as the connection's last one.
+async fn replace_on_mysql(connection: &mut MySqlConnection, rollback: &str) -> sqlx::Result<()> {
+    let begin = BEGIN_READ_ONLY.join("; ");
+    let text = format!("{begin}; SET @zklock_conflict = NULL; SAVEPOINT {AFTER_CONFLICT}; {rollback}");
+
+    let mut result = raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await;
+    if result.as_ref().is_err_and(|error| my::number(error) == Some(my::TRANSACTION_IN_PROGRESS)) {
+        result = raw_sql(AssertSqlSafe(rollback)).execute(connection).await;
+    }
+
+    match result {
+        Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => Ok(()),
+        result => result.map(drop),
+    }
 }
 
 /// Finds a conflict that [`SAVE_LAST_ERROR`] alone does not confirm, among the `codes` of the last statement's
