@@ -44,24 +44,19 @@ pub(crate) mod pg {
     #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_PREPARED_STATEMENT: &str = "26000";
     pub(crate) const UNKNOWN_CURSOR: &str = "34000";
-    #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_SAVEPOINT: &str = "3B001";
     #[cfg(feature = "postgres")]
     pub(crate) const DUPLICATE_TABLE: &str = "42P07";
     pub(crate) const UNKNOWN_SCHEMA: &str = "3F000";
-    #[cfg(feature = "postgres")]
     pub(crate) const SERIALIZATION_FAILURE: &str = "40001";
-    #[cfg(feature = "postgres")]
     pub(crate) const DEADLOCK: &str = "40P01";
     pub(crate) const INSUFFICIENT_PRIVILEGE: &str = "42501";
     pub(crate) const UNKNOWN_COLUMN: &str = "42703";
     #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_FUNCTION: &str = "42883";
-    #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_TABLE: &str = "42P01";
     #[cfg(feature = "postgres")]
     pub(crate) const DISK_FULL: &str = "53100";
-    #[cfg(feature = "postgres")]
     pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
     pub(crate) const QUERY_CANCELED: &str = "57014";
     #[cfg(feature = "postgres")]
@@ -131,7 +126,6 @@ pub(crate) mod my {
     /// The credentials are wrong, or the account or a MariaDB server requires TLS.
     #[cfg(feature = "mysql")]
     pub(crate) const LOGIN_DENIED: u16 = 1045;
-    #[cfg(feature = "mysql")]
     pub(crate) const NO_DATABASE_SELECTED: u16 = 1046;
     #[cfg(feature = "mysql")]
     pub(crate) const NULL_IN_COLUMN: u16 = 1048;
@@ -151,7 +145,6 @@ pub(crate) mod my {
     pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
     pub(crate) const DEADLOCK: u16 = 1213;
     /// A function or savepoint does not exist.
-    #[cfg(feature = "mysql")]
     pub(crate) const DOES_NOT_EXIST: u16 = 1305;
     #[cfg(feature = "mysql")]
     pub(crate) const INTERRUPTED: u16 = 1317;
@@ -161,9 +154,7 @@ pub(crate) mod my {
     pub(crate) const STATEMENT_BINLOG: u16 = 1665;
     #[cfg(feature = "mysql")]
     pub(crate) const PASSWORD_EXPIRED: u16 = 1820;
-    #[cfg(feature = "mysql")]
     pub(crate) const STATEMENT_TIMEOUT: u16 = 1969;
-    #[cfg(feature = "mysql")]
     pub(crate) const MAX_EXECUTION_TIME_EXCEEDED: u16 = 3024;
     #[cfg(feature = "mysql")]
     pub(crate) const TLS_REQUIRED: u16 = 3159;
@@ -252,9 +243,7 @@ pub(crate) mod sqlite {
     pub(crate) const ERROR: u32 = 1;
     #[cfg(feature = "sqlite")]
     pub(crate) const PERM: u32 = 3;
-    #[cfg(feature = "sqlite")]
     pub(crate) const BUSY: u32 = 5;
-    #[cfg(feature = "sqlite")]
     pub(crate) const LOCKED: u32 = 6;
     pub(crate) const READONLY: u32 = 8;
     #[cfg(feature = "sqlite")]

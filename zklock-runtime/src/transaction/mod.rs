@@ -48,6 +48,7 @@ pub(crate) use self::{
     driver::{
         Conflict, DialectName, EarlyEnd, connection_id,
         records::{Record, Scope},
+        settle, symptoms,
     },
     errors::{Impossible, after_rollback, ended, failed, interrupted, not_committed, not_stored},
     fence::{

@@ -21,7 +21,7 @@ use crate::{
     handle::guard::Guard,
     observe::{SharedSpan, log},
     sync::Mutex,
-    transaction::{BoxFuture, Database, Tx, connection_id, own::commit_work::TrackedWork},
+    transaction::{BoxFuture, Database, Tx, connection_id, own::commit_work::TrackedWork, settle},
     unwind::catch_panic_with,
 };
 
@@ -73,7 +73,7 @@ pub(crate) async fn register<DB: Database>(
 ) -> Result<(), Error> {
     // On SQLite, the depth is too high until a dropped savepoint has been rolled back. If the
     // connection has failed, the commit reports that.
-    let _ = DB::settle(connection).await;
+    let _ = settle::<DB>(connection).await;
 
     let (connection, depth) = position::<DB>(connection);
     let list = WorkList::find(connection).ok_or_else(|| {

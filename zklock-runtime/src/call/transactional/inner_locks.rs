@@ -125,7 +125,7 @@ pub(super) async fn prepare_commit<DB: Database>(
 ) -> Result<(), Error> {
     let (Some(running), Some(open)) = (tx.running().cloned(), open) else { return Ok(()) };
     let mut parts: Vec<_> = kept_parts(open).filter(|(_, part)| running.inner_locks.is_due(part)).collect();
-    if parts.is_empty() || DB::is_read_only(&running.identity) {
+    if parts.is_empty() || DB::facts(&running.identity).is_read_only {
         return Ok(());
     }
 

@@ -20,7 +20,7 @@ use crate::{
     hold::Hold,
     transaction::{
         self, AfterConflict, Database, DialectName, JoinStart, Once, OuterConnection, OuterOwner, RowStatus,
-        RowWait, Tx, TxSpec, WeakTestTransaction,
+        RowWait, Tx, TxSpec, WeakTestTransaction, symptoms,
     },
 };
 
@@ -120,7 +120,7 @@ impl<DB: Database> JoinAttempts<'_, '_, DB> {
     fn note_deadlock(&self, error: &Error) {
         if let Error::Database { source, .. } = error
             && self.caller() == Caller::OpenOnInnoDb
-            && source.inner().downcast_ref().is_some_and(DB::is_conflict)
+            && source.inner().downcast_ref().is_some_and(symptoms::is_conflict)
         {
             self.call.guard.locks().waiting_rooms().on_deadlock(Tick::now());
         }

@@ -54,7 +54,8 @@ pub(super) fn nesting_error<DB: Database>(call: &Call, spec: TxSpec, tx: &Tx<'_,
 
     call.frame.find_transaction(|_, open| {
         let around = open.running.downcast_ref::<Running<DB>>()?;
-        DB::is_same_database(&around.identity, &running.identity).then(|| Error::NestedTransaction {
+        let database = DB::facts(&around.identity).database?;
+        (DB::facts(&running.identity).database? == database).then(|| Error::NestedTransaction {
             path: call.guard.path().clone(),
             outer: open.function,
             reason: UNSEEN,

@@ -253,7 +253,8 @@ pub(super) async fn store_result<DB: Database>(
     let table = claim.table.clone();
     claim.state = State::Over;
 
-    let must_store = answer != NOTHING || DB::marks_record(if is_own { Scope::Own } else { Scope::Joined });
+    let scope = if is_own { Scope::Own } else { Scope::Joined };
+    let must_store = answer != NOTHING || scope.marks_record::<DB>();
     if must_store && DB::STORES_AFTER_CHECK && is_own {
         claim.state = State::Ends(answer);
     } else if must_store {

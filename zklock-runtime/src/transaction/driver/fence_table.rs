@@ -10,10 +10,6 @@ use crate::transaction::fence_row::{Row, Stored};
 ///
 /// Where a method takes `rows`, the slice is never empty, and all of its rows are in one table.
 pub trait FenceTable: Driver {
-    /// Whether [`Driver::advance`] inserts a missing fence row, provided that the floor row exists.
-    /// If not, the row must be created and committed before the transaction begins.
-    const ADVANCE_CREATES_ROW: bool = false;
-
     /// Creates the floor row of the lock store `ensemble`, which supplies the initial token of that
     /// store's new rows. Returns `false` if the row already exists.
     fn create_floor(
@@ -21,15 +17,6 @@ pub trait FenceTable: Driver {
         table: &str,
         floor: &str,
         ensemble: &[u8],
-    ) -> impl SqlFuture<bool>;
-
-    /// Creates the fence row, with the initial token copied from the floor row `row.floor`. Returns
-    /// `false` if the row already exists or the floor row is missing. If `server_table` is given,
-    /// this also returns `false` if that table no longer contains the lock store `row.ensemble`.
-    fn create_row(
-        connection: &mut Self::Connection,
-        row: &Row,
-        server_table: Option<&str>,
     ) -> impl SqlFuture<bool>;
 
     /// Fails if row security applies to `table`. This explains a write that has repeatedly matched no row.
@@ -71,11 +58,13 @@ pub trait FenceTable: Driver {
         async { Ok(false) }
     }
 
-    /// Creates the fence rows in `rows` that do not exist yet. Each new row copies its token from
-    /// the floor row, which stores the minimum token for new rows. All `rows` refer to the same
-    /// floor row. If it is missing, no row is created. The same holds if the first row names a
-    /// [`server_table`](Row::server_table) that no longer contains the lock store.
-    fn create_rows(connection: &mut Self::Connection, rows: &[&Row]) -> impl SqlFuture<()>;
+    /// Creates those of `rows` that do not exist yet, and returns whether it has created any. Each new row copies
+    /// its token from the floor row, which all `rows` share. If the floor row is missing, no row is created. The
+    /// same holds if the first row names a [`server_table`](Row::server_table) that no longer contains the lock
+    /// store. A single row is inserted without a search, so the caller should have found it missing.
+    ///
+    /// With `is_sweep`, this must not wait for long if an open transaction has inserted a row.
+    fn create_rows(connection: &mut Self::Connection, rows: &[&Row], is_sweep: bool) -> impl SqlFuture<bool>;
 
     /// Writes this call's fencing token to each of `rows`, in the given order, and returns for each
     /// row whether it accepted the token. `identity` is `None` if the call has joined its caller's
@@ -96,13 +85,6 @@ pub trait FenceTable: Driver {
     /// Ends the transaction of a failed sweep, if any, and restores the saved settings.
     fn restore_settings(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
         async { Ok(()) }
-    }
-
-    /// Does the same as [`create_row`](Self::create_row) for a sweep, which creates the rows of held
-    /// paths before deleting old rows. The sweep must not wait for long if an open transaction has
-    /// inserted the row.
-    fn create_kept_row(connection: &mut Self::Connection, row: &Row) -> impl SqlFuture<bool> {
-        Self::create_row(connection, row, None)
     }
 
     /// Returns the keys and tokens of the next rows behind the key `after` that match `old`. The last key may

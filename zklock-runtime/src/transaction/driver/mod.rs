@@ -1,9 +1,9 @@
 //! The traits that each dialect implements, and the types in their signatures.
 //!
 //! [`Database`] is the sum of those traits. This file has [`Driver`], [`Abort`] and helpers for
-//! sqlx's nested transactions. `fence_table` and `row_locks` declare the statements on fence rows,
-//! `records` those on idempotency keys, `replicas` those that wait for replication, and `snapshots`
-//! those that compare a snapshot. `function` has the types for calling zklock's database function.
+//! sqlx's nested transactions. `entry` describes the step before the body. `fence_table` and `row_locks`
+//! declare the statements on fence rows, `records` those on idempotency keys, and `replicas` those that wait
+//! for replication. `symptoms` classifies the errors of all these methods.
 //!
 //! # The constants of the dialects
 //!
@@ -13,7 +13,6 @@
 //! | constant | PostgreSQL | MariaDB and MySQL | SQLite |
 //! |---|---|---|---|
 //! | [`Driver::DIALECT_NAME`] | `Postgres` | `MySql` | `Sqlite` |
-//! | [`Driver::DEPTH_IS_CURRENT`] | true | true | false |
 //! | [`Driver::IN_PROCESS`] | false | false | true |
 //! | [`Driver::ENDS_SILENTLY`] | false | true | true |
 //! | [`Driver::ENDS_ON_CONFLICT`] | false | true | false |
@@ -24,19 +23,18 @@
 //! | [`Driver::UNDOES_ALL`] | true | false | true |
 //! | [`Driver::UNDOES_AT_ONCE`] | true | false | false |
 //! | [`Driver::HAS_FUNCTION`] | true | false | false |
-//! | [`FenceTable::ADVANCE_CREATES_ROW`] | false | false | true |
 //! | [`Records::STORES_AFTER_CHECK`] | true | true | false |
 //! | [`RowLocks::CHECK_KEEPS_LOCKS`] | false | true | true |
 //! | [`RowLocks::LOCKS_GAPS`] | false | true | false |
 //! | [`RowLocks::USUAL_WAIT`] | `None` | `Some(50s)` | `Some(5s)` |
 
+pub(super) mod entry;
 pub(super) mod fence_table;
-pub(super) mod function;
 pub(super) mod records;
 pub(super) mod replicas;
 pub(super) mod row_locks;
-pub(super) mod snapshots;
 pub(super) mod statements;
+pub(crate) mod symptoms;
 #[cfg(test)]
 mod tests;
 
@@ -47,15 +45,14 @@ use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
 use self::{
+    entry::{Entered, Entry, Facts},
     fence_table::FenceTable,
-    function::{Arguments, Called},
-    records::Records,
+    records::{PendingResult, Records},
     replicas::Replicas,
-    row_locks::RowLocks,
-    snapshots::{Snapshots, Visibility},
+    row_locks::{RowLocks, Visibility},
     statements::Statement,
 };
-use super::{fence_row::Row, pool::state::PoolState, spec::Isolation};
+use super::{BoxFuture, fence_row::Row, pool::state::PoolState, spec::Isolation};
 
 /// The connect options of a `DB` pool.
 pub(crate) type Options<DB> = <<DB as sqlx::Database>::Connection as Connection>::Options;
@@ -143,13 +140,12 @@ impl<T, F: Future<Output = sqlx::Result<T>> + Send> SqlFuture<T> for F {}
     note = "name `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, and turn on zklock's feature of that name",
     note = "in a generic function, add the bound `{Self}: zklock::Database`"
 )]
-pub trait Database: Driver + Abort + FenceTable + Records + Replicas + RowLocks + Snapshots {}
+pub trait Database: Driver + Abort + FenceTable + Records + Replicas + RowLocks {}
 
 #[diagnostic::do_not_recommend]
-impl<DB: Driver + Abort + FenceTable + Records + Replicas + RowLocks + Snapshots> Database for DB {}
+impl<DB: Driver + Abort + FenceTable + Records + Replicas + RowLocks> Database for DB {}
 
-/// The transaction operations that differ between databases. Methods return plain sqlx errors,
-/// which the shared code classifies with the `is_*` methods.
+/// The transaction operations that differ between databases. Methods return plain sqlx errors.
 pub trait Driver: sqlx::Database {
     /// The data needed to find a transaction from another connection, in order to abort it or look
     /// up its outcome.
@@ -161,20 +157,14 @@ pub trait Driver: sqlx::Database {
     /// The SQL that creates the fence table.
     const FENCE_TABLE: &'static str;
 
-    /// Whether sqlx's count of nested transactions is always up to date. If this is `false`, call
-    /// [`settle`](Self::settle) before reading the count.
-    ///
-    /// In sqlx-sqlite 0.9.1, `ConnectionWorker::start_rollback` only sends a command, and the
-    /// worker thread lowers the count later.
-    const DEPTH_IS_CURRENT: bool = true;
-
-    /// Whether the database runs in this process, as SQLite does. Such a database differs in three
+    /// Whether the database runs in this process, as SQLite does. Such a database differs in four
     /// ways:
     ///
     /// - sqlx's worker thread rolls back a cancelled BEGIN, so zklock need not close the connection.
     /// - Another connection cannot abort a transaction. zklock can only interrupt the running
     ///   statement, and wait for the call to roll back.
     /// - Closing the last connection can destroy an in-memory database.
+    /// - sqlx's count of nested transactions is up to date only after [`settle`].
     const IN_PROCESS: bool = false;
 
     /// Whether a failed statement or DDL can end the transaction, so that later statements are
@@ -215,11 +205,9 @@ pub trait Driver: sqlx::Database {
         statement: Statement,
     ) -> impl SqlFuture<Option<String>>;
 
-    /// Returns a [`Statement::Read`] whose value is the same on two connections only if they use the same fence
-    /// `table`. SQLite has none, because a second connection could not write beside an open transaction.
-    fn location_query(_table: &str) -> Option<String> {
-        None
-    }
+    /// Returns a value that is equal for two connections only if they find the same `table` of zklock, or `None`
+    /// if there is no such value. On MySQL and SQLite, this takes no snapshot and no lock.
+    fn location(connection: &mut Self::Connection, table: &str) -> impl SqlFuture<Option<Vec<u8>>>;
 
     /// Returns whether this connection can call zklock's function in the schema of `fence_table`.
     /// With `migrate`, a missing function is created if possible.
@@ -231,15 +219,6 @@ pub trait Driver: sqlx::Database {
         async { Ok(false) }
     }
 
-    /// Calls zklock's function, as the first statement after a BEGIN with `calls_function`.
-    fn call_function(
-        _connection: &mut Self::Connection,
-        _identity: &Self::Identity,
-        _arguments: Arguments<'_>,
-    ) -> impl SqlFuture<Called> {
-        async { Ok(Called::Missing) }
-    }
-
     /// Finds the schemas of zklock's tables along `search_path`, or along the connection's own
     /// search path if that is `None`. Returns `None` on databases that have no search path.
     fn find_tables(
@@ -249,12 +228,6 @@ pub trait Driver: sqlx::Database {
         async { Ok(None) }
     }
 
-    /// Returns whether the transaction must begin again, because its snapshot is older than a database
-    /// lock that it has taken for `rows`. If so, the next `begin` takes those locks first.
-    fn must_lock_first<'r>(_identity: &Self::Identity, _rows: impl Iterator<Item = &'r Row>) -> bool {
-        false
-    }
-
     /// Returns whether the connection's search path has been changed since login.
     fn has_custom_search_path(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
         async { Ok(false) }
@@ -262,6 +235,11 @@ pub trait Driver: sqlx::Database {
 
     /// Creates the identity of a transaction that is about to begin on the pool of `state`.
     fn identity(writer: Uuid, may_run: MayRun, state: &Arc<PoolState>) -> Self::Identity;
+
+    /// Returns what is known about the transaction so far.
+    fn facts(_identity: &Self::Identity) -> Facts {
+        Facts::default()
+    }
 
     /// Runs BEGIN, and applies the time limits and isolation level. It also sets the `GUARD`
     /// savepoint, which later shows whether the transaction is still open. If this fails or is
@@ -274,16 +252,14 @@ pub trait Driver: sqlx::Database {
         limits: Limits,
     ) -> impl SqlFuture<()>;
 
-    /// Writes the holder's fencing token to the path's fence row, as the transaction's first
-    /// statement. Returns `false` if the row is missing or rejects the token.
-    ///
-    /// `identity` is `None` if the call has joined its caller's transaction, because zklock never
-    /// aborts such a transaction from another connection.
-    fn advance(
+    /// Runs the first statements of a call's own transaction. They record in `identity` how another connection can
+    /// abort the transaction, advance the first fence row, and insert the record of the `once` key. They block
+    /// while another open transaction has inserted the same key.
+    fn enter(
         connection: &mut Self::Connection,
-        identity: Option<&Self::Identity>,
-        row: &Row,
-    ) -> impl SqlFuture<bool>;
+        identity: &Self::Identity,
+        entry: Entry<'_>,
+    ) -> impl SqlFuture<Entered>;
 
     /// Writes the holder's fencing token to the fence row, for a call that has joined its caller's
     /// transaction. Returns `None` if the row is missing or rejects the token. Otherwise returns
@@ -294,30 +270,25 @@ pub trait Driver: sqlx::Database {
     fn advance_joined(
         connection: &mut Self::Connection,
         row: &Row,
-        _remaining: Option<Duration>,
-        _pool: Option<&sqlx::Pool<Self>>,
-        _state: &PoolState,
-        _may_insert: bool,
-    ) -> impl SqlFuture<Option<Visibility>> {
-        async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
-    }
-
-    /// Looks up the data that another connection needs in order to abort this transaction, and
-    /// stores it in `identity`. This is the first statement of a transaction that has no fence row
-    /// to advance.
-    fn identify(connection: &mut Self::Connection, identity: &Self::Identity) -> impl SqlFuture<()>;
+        remaining: Option<Duration>,
+        pool: Option<&sqlx::Pool<Self>>,
+        state: &PoolState,
+        may_insert: bool,
+    ) -> impl SqlFuture<Option<Visibility>>;
 
     /// Releases the savepoint that was set right after BEGIN, as the last step before COMMIT. This
-    /// fails if the user's function has ended the transaction, because the savepoint is then gone.
+    /// fails if the body has ended the transaction, because the savepoint is then gone. The method
+    /// then stores `pending_result`, and the inner `Result` is the outcome of that write.
     ///
     /// COMMIT must be sent only after the reply to this check has arrived. Otherwise, if the
     /// connection broke, zklock could not tell whether it had committed the transaction itself or
-    /// the user's function had committed it earlier.
+    /// the body had committed it earlier.
     fn release_guard(
         connection: &mut Self::Connection,
         identity: &Self::Identity,
         remaining: Option<Duration>,
-    ) -> impl SqlFuture<()>;
+        pending_result: Option<&PendingResult>,
+    ) -> impl SqlFuture<sqlx::Result<()>>;
 
     /// Runs `ROLLBACK TO SAVEPOINT`, which also recovers a transaction that failed after the
     /// savepoint was set.
@@ -328,13 +299,6 @@ pub trait Driver: sqlx::Database {
     fn probe(connection: &mut Self::Connection, savepoint: &str) -> impl SqlFuture<()> {
         Self::return_to(connection, savepoint)
     }
-
-    /// Returns whether `error` says that `savepoint` does not exist, or that no transaction is
-    /// open. An empty name matches any savepoint.
-    fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool;
-
-    /// Interrupts the running statement of an in-process database. Does nothing on other databases.
-    fn interrupt(_identity: &Self::Identity) {}
 
     /// Removes the connection's interrupt handler, so that later statements such as ROLLBACK run to
     /// completion.
@@ -347,26 +311,10 @@ pub trait Driver: sqlx::Database {
         async { Ok(()) }
     }
 
-    /// Waits until the connection has processed all queued commands.
-    fn settle(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
-        async { Ok(()) }
-    }
-
     /// Returns whether the rollback that just ran undid every write. Writes to non-transactional
     /// tables cannot be undone.
     fn has_undone_all(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
         async { Ok(true) }
-    }
-
-    /// Logs a warning if the server is one of several writers of a cluster. Errors are ignored.
-    fn warn_about_cluster(_connection: &mut Self::Connection) -> impl Future<Output = ()> + Send {
-        async {}
-    }
-
-    /// Returns whether the transaction runs on a cluster that can roll it back between any two statements. Such a
-    /// transaction has [suspended `autocommit`](Self::suspend_autocommit) from its start.
-    fn is_on_cluster(_identity: &Self::Identity) -> bool {
-        false
     }
 
     /// Returns whether the server has any non-transactional user tables. Writes to them survive a
@@ -406,15 +354,10 @@ pub trait Driver: sqlx::Database {
         async { Ok(()) }
     }
 
-    /// Sends a bare ROLLBACK, regardless of sqlx's transaction depth.
-    fn plain_rollback(connection: &mut Self::Connection) -> impl SqlFuture<()>;
-
     /// Rolls back the transaction and all nested ones, in any state of the connection. `Ok`
     /// means that no transaction is open and no unread reply is left for the connection's next
     /// user.
-    fn roll_back(connection: &mut Self::Connection) -> impl SqlFuture<()> {
-        roll_back_all::<Self>(connection)
-    }
+    fn roll_back(connection: &mut Self::Connection) -> impl SqlFuture<()>;
 
     /// Restores the session settings that `begin` changed. Call this after the transaction has
     /// ended.
@@ -452,45 +395,12 @@ pub trait Driver: sqlx::Database {
         Transaction::begin(connection, None)
     }
 
-    /// Returns whether an abort by [`Abort::stop`] found zklock's transaction still open and
-    /// rolled it back. If so, none of the transaction's writes were committed, even if its own
-    /// connection could not confirm the rollback.
-    fn is_undone(_identity: &Self::Identity) -> bool {
-        false
-    }
-
-    /// Returns whether [`identify`](Self::identify) found that the connection accepts no writes.
-    fn is_read_only(_identity: &Self::Identity) -> bool {
-        false
-    }
-
-    /// Returns a text that is the same for all options which connect to one host and port, socket or file.
-    fn server_address(options: &Options<Self>) -> String;
-
-    /// Returns whether two sets of connect options name the same database, judging by the options
-    /// alone. Returns `false` if in doubt.
-    fn is_same_address(one: &Options<Self>, other: &Options<Self>) -> bool;
-
-    /// Returns whether two transactions run in the same database, according to what their servers
-    /// reported. Returns `false` if one of the servers has not reported that yet.
-    fn is_same_database(_one: &Self::Identity, _other: &Self::Identity) -> bool {
-        false
-    }
+    /// Returns where `options` lead, judging by the options alone.
+    fn address(options: &Options<Self>) -> Address;
 
     /// Returns whether this error from COMMIT proves that nothing was committed. List only errors
     /// that the server cannot raise after the commit. After any other, zklock looks the outcome up.
     fn is_refusal(error: &sqlx::Error) -> bool;
-
-    /// Returns whether the error is a deadlock or serialization failure, after which the
-    /// transaction may be retried.
-    fn is_conflict(error: &sqlx::Error) -> bool;
-
-    /// Returns whether the error says that the fence table or `zklock_once` does not exist.
-    fn is_missing_table(error: &sqlx::Error) -> bool;
-
-    /// Returns whether the error says that this user may not create tables, so that retrying is
-    /// pointless. A temporarily read-only server does not count, because a failover may replace it.
-    fn is_forbidden(error: &sqlx::Error) -> bool;
 }
 
 /// The operations on a transaction that run on a separate connection.
@@ -538,6 +448,36 @@ pub enum DialectName {
     /// MariaDB or MySQL.
     MySql,
     Sqlite,
+}
+
+/// The server and the database that a set of connect options names.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Address {
+    /// The host and port, the socket or the file.
+    pub(crate) server: String,
+    /// The database and the user, whom a pooler may route to a server of its own. This is `None` if each connection
+    /// has a private database.
+    pub(crate) database: Option<String>,
+}
+
+impl Address {
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn of_server(
+        socket: Option<&std::path::PathBuf>,
+        host: &str,
+        port: u16,
+        database: Option<&str>,
+        user: &str,
+    ) -> Self {
+        let place = socket.map_or_else(|| host.to_owned(), |socket| socket.display().to_string());
+        Self { server: format!("{place}:{port}"), database: Some(format!("{database:?} {user:?}")) }
+    }
+}
+
+/// Returns whether two sets of connect options certainly name the same database.
+pub(crate) fn is_same_address<DB: Driver>(one: &Options<DB>, other: &Options<DB>) -> bool {
+    let address = DB::address(one);
+    address.database.is_some() && address == DB::address(other)
 }
 
 /// The table locations that a connection found. Schema names are quoted.
@@ -611,8 +551,12 @@ pub enum CommitOutcome {
     Unknown,
 }
 
-/// Rolls back one nesting level at a time until no transaction is open.
-pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
+/// Rolls back one nesting level at a time until no transaction is open. `plain_rollback` sends a bare ROLLBACK,
+/// regardless of sqlx's transaction depth.
+pub(crate) async fn roll_back_all<DB: Driver>(
+    connection: &mut DB::Connection,
+    plain_rollback: fn(&mut DB::Connection) -> BoxFuture<'_, sqlx::Result<()>>,
+) -> sqlx::Result<()> {
     let depth = DB::TransactionManager::get_transaction_depth(connection);
     // A cancelled statement may still have an error pending, which arrives in place of the
     // rollback's reply. Allow extra attempts for that.
@@ -622,7 +566,7 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
         // If sqlx believes that no transaction is open, its `rollback` sends nothing. Its count can
         // be wrong, so send a plain ROLLBACK in that case.
         let rolled_back = match DB::TransactionManager::get_transaction_depth(connection) {
-            0 => DB::plain_rollback(connection).await,
+            0 => plain_rollback(connection).await,
             _ => DB::TransactionManager::rollback(connection).await,
         };
 
@@ -646,11 +590,19 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
 pub(crate) async fn drain<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
     loop {
         match connection.flush().await {
-            Ok(()) => return DB::settle(connection).await,
+            Ok(()) => return settle::<DB>(connection).await,
             Err(sqlx::Error::Database(_)) => {}
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Waits until an in-process database has processed all queued commands.
+///
+/// In sqlx-sqlite 0.9.1, `ConnectionWorker::start_rollback` only sends a command, and the worker thread lowers the
+/// count of nested transactions later.
+pub(crate) async fn settle<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
+    if DB::IN_PROCESS { connection.ping().await } else { Ok(()) }
 }
 
 /// Queues a rollback of every nested transaction deeper than `depth`. The user's function may have
@@ -659,7 +611,7 @@ pub(crate) async fn drain<DB: Driver>(connection: &mut DB::Connection) -> sqlx::
 /// Returns whether sqlx's transaction depth is now at most `depth`. If it is not, the caller must
 /// not roll back to an outer savepoint, because sqlx would keep counting the nested transactions.
 pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize) -> bool {
-    if DB::DEPTH_IS_CURRENT {
+    if !DB::IN_PROCESS {
         for _ in depth..DB::TransactionManager::get_transaction_depth(connection) {
             DB::TransactionManager::start_rollback(connection);
         }
@@ -675,13 +627,6 @@ pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize
 pub(crate) fn innermost_savepoint<DB: Database>(connection: &DB::Connection) -> String {
     let around = DB::TransactionManager::get_transaction_depth(connection).saturating_sub(1);
     format!("_sqlx_savepoint_{around}")
-}
-
-/// Returns whether the server's `message` names `savepoint`, and not a longer name:
-/// `_sqlx_savepoint_1` must not match `_sqlx_savepoint_10`.
-pub(crate) fn is_named(message: &str, savepoint: &str) -> bool {
-    let goes_on = |rest: &str| rest.starts_with(|next: char| next.is_ascii_digit());
-    message.match_indices(savepoint).any(|(at, name)| !goes_on(&message[at + name.len()..]))
 }
 
 /// Identifies a connection by its address, which is unique while the connection is in use.

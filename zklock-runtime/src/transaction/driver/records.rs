@@ -1,9 +1,9 @@
 //! The operations on `zklock_once` that each dialect implements.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use super::{Driver, SqlFuture};
-use crate::transaction::{fence_row::Row, once_key::Once};
+use crate::transaction::once_key::Once;
 
 /// The database-specific statements for `once` records. Methods return plain sqlx errors. `table`
 /// is the name of the `zklock_once` table, qualified with its schema on PostgreSQL.
@@ -12,30 +12,13 @@ pub trait Records: Driver + Claims<<Self as sqlx::Database>::Connection> {
     const ONCE_TABLE: &'static str;
 
     /// Whether a call's own transaction stores its result with
-    /// [`release_guard_and_store`](Self::release_guard_and_store), instead of right after the body.
+    /// [`Driver::release_guard`], instead of right after the body.
     const STORES_AFTER_CHECK: bool;
-
-    /// Returns whether a record that is inserted in `scope` reads as unfinished until a result is stored. Any other
-    /// record already stands for a result without data, such as `()`, which then needs no statement. Only a
-    /// record that the body cannot commit may go without the mark.
-    fn marks_record(_scope: Scope) -> bool {
-        true
-    }
 
     /// Prepares the statements that [`Claims::insert_record`] would otherwise prepare.
     fn prepare_claim(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
         async { Ok(()) }
     }
-
-    /// Advances the fence row, if there is one, and inserts the record, as the first statement of a call's own
-    /// transaction. Blocks while another open transaction has inserted the same key.
-    fn advance_and_claim(
-        connection: &mut Self::Connection,
-        identity: &Self::Identity,
-        row: Option<&Row>,
-        table: &str,
-        once: &Once,
-    ) -> impl SqlFuture<Claimed>;
 
     /// Reads the record if it has been committed, without waiting for a transaction that is
     /// inserting it. The connection has no open transaction, and must be closed after an error.
@@ -44,12 +27,6 @@ pub trait Records: Driver + Claims<<Self as sqlx::Database>::Connection> {
         table: &str,
         once: &Once,
     ) -> impl SqlFuture<Option<Record>>;
-
-    /// Returns a value that is equal for two connections only if they find the same `zklock_once`, or
-    /// `None` if there is no such value. This takes no snapshot and no lock.
-    fn location(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Vec<u8>>> {
-        async { Ok(None) }
-    }
 
     /// Returns whether the `search_path` that `connection` had at its login leads to `table`. The connection
     /// is in a transaction, and keeps its present `search_path`.
@@ -69,39 +46,9 @@ pub trait Records: Driver + Claims<<Self as sqlx::Database>::Connection> {
         answer: &str,
     ) -> impl SqlFuture<()>;
 
-    /// Checks with [`release_guard`](Driver::release_guard) that zklock's transaction is still
-    /// open, and only then stores the result of the `once` call. This order matters on databases
-    /// where DDL in the user's function can commit the transaction early.
-    ///
-    /// Returns `Err` if the check fails. Otherwise returns `Ok` with the outcome of storing the
-    /// result.
-    fn release_guard_and_store(
-        connection: &mut Self::Connection,
-        identity: &Self::Identity,
-        remaining: Option<Duration>,
-        pending_result: &PendingResult,
-    ) -> impl SqlFuture<sqlx::Result<()>> {
-        async move {
-            Self::release_guard(&mut *connection, identity, remaining).await?;
-            Ok(Self::store_result(
-                connection,
-                &pending_result.table,
-                &pending_result.once,
-                &pending_result.answer,
-            )
-            .await)
-        }
-    }
-
     /// Deletes one batch of expired records, skipping locked ones. Returns the number of deleted
     /// records.
     fn clean_up_records(connection: &mut Self::Connection, table: &str) -> impl SqlFuture<u64>;
-}
-
-/// Returns whether the error says that the `zklock_once` table does not exist.
-pub(crate) fn is_missing_once_table<DB: Driver>(error: &sqlx::Error) -> bool {
-    DB::is_missing_table(error)
-        && error.as_database_error().is_some_and(|error| error.message().contains("zklock_once"))
 }
 
 /// The statements that claim a key on a connection of type `C`. On PostgreSQL, that can be a transaction of any
@@ -130,6 +77,15 @@ pub enum Scope {
     UntilCommit,
 }
 
+impl Scope {
+    /// Returns whether a record that is inserted in this scope reads as unfinished until a result is stored. Any
+    /// other record already stands for a result without data, such as `()`, which then needs no statement. Only a
+    /// record that the body cannot commit may go without the mark.
+    pub(crate) fn marks_record<DB: Driver>(self) -> bool {
+        self != Self::Own || DB::ENDS_SILENTLY
+    }
+}
+
 /// The outcome of trying to claim an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claimed {
@@ -141,10 +97,15 @@ pub enum Claimed {
     Repeat,
 }
 
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
 impl Claimed {
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
     pub(crate) fn from_reply(is_inserted: bool) -> Self {
         if is_inserted { Self::First } else { Self::Repeat }
+    }
+
+    /// Returns the outcome for a call without a key.
+    pub(crate) fn without_key(is_advanced: bool) -> Self {
+        if is_advanced { Self::First } else { Self::Refused }
     }
 }
 

@@ -8,11 +8,6 @@ use crate::transaction::{fence_row::Row, once_key::Once};
 /// The steps of a *proof*, which is a small transaction on a server that shows an earlier commit. A synchronous
 /// replica that confirms the proof has the earlier commit too. The defaults suit a database without replicas.
 pub trait Replicas: Driver {
-    /// Returns `false` if the transaction's COMMIT waits for no replica, even if the server has some.
-    fn may_wait_for_replicas(_identity: &Self::Identity) -> bool {
-        false
-    }
-
     /// Returns whether the server makes commits wait for replicas.
     fn has_replicas(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
         async { Ok(false) }

@@ -9,7 +9,7 @@ use crate::transaction::{fence_row::Row, pool::state::PoolState};
 
 /// The statements that find out whether another transaction has locked a fence row.
 pub trait RowLocks: Driver {
-    /// Whether [`are_free`](Self::are_free) keeps the rows, or the gaps of missing rows, locked until
+    /// Whether [`are_free`] keeps the rows, or the gaps of missing rows, locked until
     /// the open transaction ends.
     const CHECK_KEEPS_LOCKS: bool;
 
@@ -20,19 +20,19 @@ pub trait RowLocks: Driver {
     /// least this long.
     const USUAL_WAIT: Option<Duration>;
 
-    /// Waits for up to `limit` for each transaction that has written or inserted one of `rows`.
-    /// Returns `false` if such a transaction is still open. This changes no data and no setting, and
-    /// works inside and outside a transaction.
-    fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
-
-    /// Does the same as [`are_free`](Self::are_free) for a shared lock, whose holders must not block each other.
-    /// A missing fence table has no writers.
+    /// Waits for up to `limit` for each transaction that has written or inserted one of `rows`. This changes no data
+    /// and no setting, and works inside and outside a transaction.
     fn await_writers(
         connection: &mut Self::Connection,
         rows: &[&Row],
         limit: Duration,
-    ) -> impl SqlFuture<Writers> {
-        async move { Self::are_free(connection, rows, limit).await.map(Writers::from_reply) }
+        waiter: Waiter,
+    ) -> impl SqlFuture<Writers>;
+
+    /// Returns whether the transaction's snapshot includes the commits of all transactions that have written `rows`.
+    /// This writes nothing, and the caller must have waited for the open writers.
+    fn compare_snapshot(_connection: &mut Self::Connection, _rows: &[&Row]) -> impl SqlFuture<Visibility> {
+        async { Ok(Visibility::Current) }
     }
 
     /// Returns those of `rows` that an unfenced call must check in its transaction, where a check can disturb other
@@ -73,7 +73,7 @@ pub trait RowLocks: Driver {
         async { Ok(Creation::Impossible) }
     }
 
-    /// Does the same as [`are_free`](Self::are_free) in a joined transaction, but may insert missing rows
+    /// Does the same as [`are_free`] in a joined transaction, but may insert missing rows
     /// to avoid locking their gaps. The caller must hold the lock. If the server drops statements, the
     /// same message fills in `identity`.
     fn lock_or_create(
@@ -84,7 +84,7 @@ pub trait RowLocks: Driver {
     ) -> impl SqlFuture<bool> {
         async move {
             let Some(limit) = limit else { return Ok(true) };
-            Self::are_free(connection, rows, limit).await
+            are_free::<Self>(connection, rows, limit).await
         }
     }
 
@@ -98,9 +98,33 @@ pub trait RowLocks: Driver {
     fn lock_timeout(_connection: &mut Self::Connection) -> impl SqlFuture<Duration> {
         async { Ok(Duration::MAX) }
     }
+}
 
-    /// Returns whether `error` reports the end of a wait that `Limits::row_wait` has limited.
-    fn is_wait_over(error: &sqlx::Error) -> bool;
+/// Returns `false` if a transaction that has written one of `rows` is still open after `limit`.
+pub(crate) async fn are_free<DB: RowLocks>(
+    connection: &mut DB::Connection,
+    rows: &[&Row],
+    limit: Duration,
+) -> sqlx::Result<bool> {
+    Ok(DB::await_writers(connection, rows, limit, Waiter::Writer).await? != Writers::Open)
+}
+
+/// The kind of call that waits for fence rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waiter {
+    /// The call is going to write the rows.
+    Writer,
+    /// The call has a shared lock, whose holders must not block each other. It may write nothing at all, so its
+    /// check must not use a transaction id either. For such a call, a missing fence table has no writers.
+    Reader,
+}
+
+/// Whether a transaction's snapshot includes what the previous holder of a lock committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Visibility {
+    Current,
+    /// The snapshot was taken before the previous holder committed.
+    Outdated,
 }
 
 /// The result of [`RowLocks::await_writers`].
@@ -112,6 +136,7 @@ pub enum Writers {
     Hidden,
 }
 
+#[cfg(feature = "mysql")]
 impl Writers {
     pub(crate) fn from_reply(are_free: bool) -> Self {
         if are_free { Self::Ended } else { Self::Open }

@@ -1,17 +1,16 @@
 //! Compares the table of constants in the overview of `driver` with the code.
 
-use super::{Database, Driver, FenceTable, Records, RowLocks};
+use super::{Database, Driver, Records, RowLocks};
 
 const OVERVIEW: &str = include_str!("mod.rs");
 
 /// The files that declare the traits of [`Database`].
-const DECLARATIONS: [&str; 6] = [
+const DECLARATIONS: [&str; 5] = [
     OVERVIEW,
     include_str!("fence_table.rs"),
     include_str!("records.rs"),
     include_str!("replicas.rs"),
     include_str!("row_locks.rs"),
-    include_str!("snapshots.rs"),
 ];
 
 #[test]
@@ -66,7 +65,6 @@ fn constants<DB: Database>() -> Vec<(&'static str, String)> {
 
     values![
         Driver::DIALECT_NAME,
-        Driver::DEPTH_IS_CURRENT,
         Driver::IN_PROCESS,
         Driver::ENDS_SILENTLY,
         Driver::ENDS_ON_CONFLICT,
@@ -77,7 +75,6 @@ fn constants<DB: Database>() -> Vec<(&'static str, String)> {
         Driver::UNDOES_ALL,
         Driver::UNDOES_AT_ONCE,
         Driver::HAS_FUNCTION,
-        FenceTable::ADVANCE_CREATES_ROW,
         Records::STORES_AFTER_CHECK,
         RowLocks::CHECK_KEEPS_LOCKS,
         RowLocks::LOCKS_GAPS,

@@ -10,7 +10,7 @@ use crate::{
     background::clock::Tick,
     boxed::outlined,
     transaction::{
-        driver::{Database, function::Called},
+        driver::{Database, entry::Entered},
         fence_row::Row,
         pool::{create_table::NotReady, state::PoolState, tables::Function},
         spec::Isolation,
@@ -70,16 +70,16 @@ impl PoolState {
     }
 
     /// Records what a call of the function has revealed about the pool.
-    pub(crate) fn record_call(&self, called: Called) {
-        match called {
-            Called::Ran(_) => {}
-            Called::HasSnapshot => {
+    pub(crate) fn record_entry(&self, entered: Entered) {
+        match entered {
+            Entered::Ran(_) | Entered::OldSnapshot => {}
+            Entered::HasSnapshot => {
                 if let Function::Present { .. } = self.tables.function() {
                     self.tables.set_function(Function::Present { has_snapshot: true });
                 }
             }
-            Called::Missing => self.tables.set_function(Function::Unknown),
-            Called::Elsewhere => self.tables.set_function(absent()),
+            Entered::Missing => self.tables.set_function(Function::Unknown),
+            Entered::Elsewhere => self.tables.set_function(absent()),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{CreateIn, create};
 use crate::transaction::{
-    driver::Database,
+    driver::{Database, symptoms},
     fence_row::Row,
     pool::{create_table::NotReady, state::PoolState},
 };
@@ -26,9 +26,10 @@ impl PoolState {
         mut rows: Vec<&Row>,
     ) -> Result<(), NotReady> {
         if let Some(first) = rows.first()
-            && DB::ADVANCE_CREATES_ROW
+            && DB::ONE_WRITER
         {
-            // Creating the path's own row here would wait for an open transaction, without the limit of BEGIN.
+            // The only writer creates its own rows. Doing that here would wait for an open transaction, without
+            // the limit of BEGIN.
             return self
                 .prepare_row::<DB>(connection, &Row { key: first.floor.clone(), ..(*first).clone() })
                 .await;
@@ -61,7 +62,7 @@ async fn create_all<DB: Database>(
             Ok(()) => return Ok(()),
             // Another process is creating some of the same rows, or the connection may not read
             // `zklock_server`. Fall back to the loop below, because `create` handles both cases.
-            Err(error) if DB::is_conflict(&error) || DB::is_forbidden(&error) => {}
+            Err(error) if symptoms::is_conflict(&error) || symptoms::is_forbidden(&error) => {}
             Err(error) => return Err(NotReady::Failed(error)),
         }
     }
@@ -80,7 +81,7 @@ async fn create_in_bulk<DB: Database>(connection: &mut DB::Connection, rows: &[&
         // locked.
         let alike = rest.iter().take(ROWS_PER_MESSAGE).take_while(|row| row.floor == first.floor).count();
         let (message, later) = rest.split_at(alike);
-        DB::create_rows(connection, message).await?;
+        DB::create_rows(connection, message, false).await?;
         rest = later;
     }
     Ok(())

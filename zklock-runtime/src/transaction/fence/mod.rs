@@ -47,7 +47,7 @@ use super::{
         tables::TABLE,
     },
 };
-use crate::boxed::outlined;
+use crate::{boxed::outlined, transaction::driver::symptoms};
 
 impl PoolState {
     /// Creates the fence row unless it is already known to exist. This runs before BEGIN, because
@@ -80,7 +80,7 @@ impl PoolState {
         }
         let Ok(mut connection) = outlined(pool.connect_options().connect()).await else { return };
         let is_there = match DB::read_row(&mut connection, TABLE, "").await {
-            Err(error) if DB::is_missing_table(&error) => {
+            Err(error) if symptoms::is_missing_table(&error) => {
                 matches!(
                     self.create_table::<DB>(&mut connection, Table::Fence, TABLE).await,
                     Ok(Created::Yes)
@@ -174,7 +174,7 @@ pub(crate) async fn create<DB: Database>(
         let error = match attempt::<DB>(connection, row, server_table, within).await {
             Ok(true) => return Ok(()),
             Ok(false) => sqlx::Error::RowNotFound,
-            Err(error) if DB::is_missing_table(&error) => {
+            Err(error) if symptoms::is_missing_table(&error) => {
                 if within == CreateIn::Outer || !state.common.migrates {
                     return Err(NotReady::NoTable(Table::Fence, None));
                 }
@@ -183,10 +183,12 @@ pub(crate) async fn create<DB: Database>(
                     Created::Unknown(error) => error,
                 }
             }
-            Err(error) if DB::is_conflict(&error) && within != CreateIn::Outer => error,
+            Err(error) if symptoms::is_conflict(&error) && within != CreateIn::Outer => error,
             // The connection may not read `zklock_server`, for example because an earlier user of
             // it switched roles. Try again without checking that table.
-            Err(error) if DB::is_forbidden(&error) && server_table.is_some() && within != CreateIn::Outer => {
+            Err(error)
+                if symptoms::is_forbidden(&error) && server_table.is_some() && within != CreateIn::Outer =>
+            {
                 server_table = None;
                 error
             }
@@ -215,8 +217,9 @@ async fn attempt<DB: Database>(
     // Do not check `server_table` before an insert that runs inside the caller's transaction. At
     // SERIALIZABLE, MySQL would keep the row of `zklock_server` locked until that transaction ends.
     // No process could connect to the lock store during that time.
-    let table_to_check = if within == CreateIn::Outer { None } else { server_table };
-    if DB::create_row(connection, row, table_to_check).await?
+    let table_to_check = server_table.filter(|_| within != CreateIn::Outer);
+    let new = Row { server_table: table_to_check.map(Into::into), ..row.clone() };
+    if DB::create_rows(connection, &[&new], false).await?
         || DB::read_row(connection, &row.table, &row.key).await?.is_some()
     {
         return Ok(true);

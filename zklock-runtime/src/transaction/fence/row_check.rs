@@ -11,7 +11,10 @@ use crate::{
     boxed::BoxFuture,
     hold::Hold,
     transaction::{
-        driver::{Database, row_locks::Writers},
+        driver::{
+            Database,
+            row_locks::{Waiter, Writers},
+        },
         fence_row::Row,
         pool::{
             self,
@@ -82,13 +85,8 @@ pub(crate) async fn check<DB: Database>(
     limit: Duration,
 ) -> sqlx::Result<Writers> {
     let rows = Vec::from_iter(rows);
-    let checked = if is_shared {
-        DB::await_writers(connection, &rows, limit).await
-    } else {
-        DB::are_free(connection, &rows, limit).await.map(Writers::from_reply)
-    };
-
-    let writers = match checked {
+    let waiter = if is_shared { Waiter::Reader } else { Waiter::Writer };
+    let writers = match DB::await_writers(connection, &rows, limit, waiter).await {
         // The next attempt of a fenced call creates a missing table, or reports the error.
         Err(sqlx::Error::Database(_)) if !is_shared => Writers::Ended,
         writers => writers?,
@@ -143,7 +141,7 @@ pub(crate) async fn last_writer<DB: Database>(
 pub(crate) async fn end_implicit_transaction<DB: Database>(
     connection: &mut DB::Connection,
 ) -> sqlx::Result<()> {
-    if DB::CHECK_KEEPS_LOCKS { DB::plain_rollback(connection).await } else { Ok(()) }
+    if DB::CHECK_KEEPS_LOCKS { DB::roll_back(connection).await } else { Ok(()) }
 }
 
 /// Returns the limit of the pool's connections on each wait at a row, if it can be read in time.

@@ -19,7 +19,7 @@ use crate::{
     store::{InUse, Store},
     token::Ensemble,
     transaction::{
-        driver::{Database, fence_table::Old},
+        driver::{Database, fence_table::Old, symptoms},
         fence_row::{CLOSED, Row, floor},
         pool::{
             maintenance::{Borrowed, within_time_limit},
@@ -238,7 +238,7 @@ fn has_met_a_lock<DB: Database>(error: &sqlx::Error) -> bool {
     if crate::error::code::my::is_locked(error) {
         return true;
     }
-    DB::is_wait_over(error) || DB::is_conflict(error)
+    symptoms::is_wait_over(error) || symptoms::is_conflict(error)
 }
 
 /// Creates the `needed` rows and removes them from that list. Then deletes the rows `keys`.
@@ -259,7 +259,7 @@ async fn delete<DB: Database>(
     // higher token than its own, and be rejected.
     while let Some(row) = needed.last() {
         if DB::read_row(connection, old.table, &row.key).await?.is_none() {
-            DB::create_kept_row(connection, row).await?;
+            DB::create_rows(connection, &[row], true).await?;
         }
         needed.pop();
     }

@@ -8,7 +8,11 @@ use crate::{
     error::{Error, message::READ_COMMITTED_ADVICE},
     hold::Hold,
     transaction::{
-        driver::{Database, row_locks::Writers},
+        driver::{
+            Database,
+            row_locks::{Waiter, Writers},
+            symptoms,
+        },
         errors::{failed, no_fence_access},
         fence::{row_check::end_implicit_transaction, row_wait::TimeLeft},
         fence_row::Row,
@@ -43,13 +47,13 @@ pub(crate) async fn check_unnamed<DB: Database>(
     if DB::ONE_WRITER || parts.is_empty() {
         return Ok(());
     }
-    if DB::has_snapshot(&outer.identity) {
+    if DB::facts(&outer.identity).has_snapshot {
         return Err(needs_read_committed(hold));
     }
 
     // Only an exclusive lock in a transaction that can write could overwrite an update.
     parts.retain(|part| part.granted_kind().admits_one_holder());
-    if parts.is_empty() || DB::is_read_only(&outer.identity) {
+    if parts.is_empty() || DB::facts(&outer.identity).is_read_only {
         return Ok(());
     }
 
@@ -100,13 +104,15 @@ impl Check {
         &self,
         connection: &mut DB::Connection,
     ) -> sqlx::Result<(Writers, Vec<LastWriter>)> {
-        let writers = DB::await_writers(connection, &Vec::from_iter(&self.awaited), ROW_CHECK_WAIT).await?;
+        let writers =
+            DB::await_writers(connection, &Vec::from_iter(&self.awaited), ROW_CHECK_WAIT, Waiter::Reader)
+                .await?;
         let mut last_writers = Vec::new();
 
         if writers == Writers::Ended {
             for row in &self.rows {
                 let stored = match DB::read_row(connection, &row.table, &row.key).await {
-                    Err(error) if DB::is_missing_table(&error) => None,
+                    Err(error) if symptoms::is_missing_table(&error) => None,
                     stored => stored?,
                 };
                 last_writers.push(LastWriter::of(stored));

@@ -8,10 +8,7 @@ use crate::{
     hold::Hold,
     observe::log,
     transaction::{
-        driver::{
-            Database,
-            records::{Scope, is_missing_once_table},
-        },
+        driver::{Database, records::Scope, symptoms},
         once::{self, Claim},
         once_key::Once,
         own::begin::not_ready,
@@ -50,7 +47,7 @@ impl<DB: Database> InSavepoint<'_, DB> {
         #[cfg(feature = "postgres")]
         let had_once_table = self.state.had_once_table();
         let claim = match once::claim::<DB, _>(self.connection, scope, table, once).await {
-            Err(error) if is_missing_once_table::<DB>(&error) => {
+            Err(error) if symptoms::is_missing_once_table(&error) => {
                 #[cfg(feature = "postgres")]
                 if had_once_table && DB::DIALECT_NAME == crate::transaction::driver::DialectName::Postgres {
                     self.return_to_savepoint().await?;

@@ -18,7 +18,7 @@ use crate::{
     boxed::boxed,
     error::{Error, code::is_interruption},
     transaction::{
-        driver::{Conflict, Database, EarlyEnd, drain, unwind},
+        driver::{Conflict, Database, EarlyEnd, drain, settle, unwind},
         errors::{IgnoredFailure, ended, interrupted},
         limits,
         own::savepoint::{SavepointState, probe_nested, probe_savepoint, undo_to, undone},
@@ -250,14 +250,14 @@ impl<DB: Database> Joined<'_, DB> {
         // On SQLite, the release has already lowered sqlx's transaction depth, so `Drop` has
         // nothing to roll back. On other databases, `DB::release` has set an empty savepoint of the
         // same name, which stays open until `pop_savepoint` removes it.
-        self.open = DB::DEPTH_IS_CURRENT;
+        self.open = !DB::IN_PROCESS;
         Ok(DB::pop_savepoint(&mut self.connection, &savepoint).await)
     }
 
     /// Returns the number of open savepoints, counting this call's savepoint and all that are
     /// nested inside it.
     async fn levels(&mut self) -> sqlx::Result<usize> {
-        DB::settle(&mut self.connection).await?;
+        settle::<DB>(&mut self.connection).await?;
         let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
         let levels = depth.saturating_sub(self.outer_depth);
         // If `levels` is zero, sqlx has already rolled back this call's savepoint, because a nested
@@ -278,7 +278,7 @@ impl<DB: Database> Drop for Joined<'_, DB> {
         // left open. On SQLite, sqlx's transaction depth may be out of date, so roll back exactly
         // one level there.
         let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
-        let levels = if DB::DEPTH_IS_CURRENT { depth.saturating_sub(self.outer_depth) } else { 1 };
+        let levels = if !DB::IN_PROCESS { depth.saturating_sub(self.outer_depth) } else { 1 };
         for _ in 0..levels {
             DB::TransactionManager::start_rollback(&mut self.connection);
         }

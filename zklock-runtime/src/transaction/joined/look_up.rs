@@ -47,7 +47,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
 
     // On the other databases, a read in the transaction would fix its snapshot or lock a gap.
     let Some(pool) = owner.pool() else { return Ok(None) };
-    let location = DB::location(connection).await;
+    let location = DB::location(connection, ONCE_TABLE).await;
     if let Err(error) = &location {
         pass_to_next_statement::<DB>(connection, error).await;
     }
@@ -57,7 +57,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
         let once = once.clone();
         let location = location.clone();
         Box::pin(async move {
-            if DB::location(second).await? != Some(location) {
+            if DB::location(second, ONCE_TABLE).await? != Some(location) {
                 return Ok(None);
             }
             DB::read_committed(second, ONCE_TABLE, &once).await

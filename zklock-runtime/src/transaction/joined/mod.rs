@@ -28,7 +28,7 @@ use uuid::Uuid;
 pub(crate) use self::start::JoinStart;
 use self::{claim::InSavepoint, kill_switch::KillSwitch};
 use super::{
-    driver::{Database, snapshots::Visibility},
+    driver::{Database, row_locks::Visibility},
     errors::{failed, outdated_snapshot},
     fence::{self, CreateIn},
     fence_row::{Row, Stored},
@@ -47,6 +47,7 @@ use crate::{
     boxed::boxed,
     error::{Error, Topic},
     hold::Hold,
+    transaction::driver::{settle, symptoms},
 };
 
 /// A savepoint in the caller's transaction. The caller controls that transaction's time limits,
@@ -124,10 +125,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
 
     /// Returns the nesting depth of the transaction to join, and fails if there is none.
     async fn outer_depth(connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<usize, Error> {
-        if !DB::DEPTH_IS_CURRENT {
+        if DB::IN_PROCESS {
             // On SQLite, sqlx rolls back a dropped nested transaction asynchronously, and its
             // transaction depth is too high until then. Wait for that before reading the depth.
-            DB::settle(connection).await.map_err(|error| failed(hold, error))?;
+            settle::<DB>(connection).await.map_err(|error| failed(hold, error))?;
         }
 
         let outer_depth = DB::TransactionManager::get_transaction_depth(connection);
@@ -205,7 +206,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
                     if DB::TRANSACTIONAL_DDL
                         && self.state.common.migrates
                         && tries < 3
-                        && DB::is_missing_table(&error) =>
+                        && symptoms::is_missing_table(&error) =>
                 {
                     self.create_fence_table(&row.table).await?;
                     continue;
@@ -237,7 +238,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// Reads a fence row, whose table may be missing. The call must have written nothing since its savepoint.
     async fn read_row(&mut self, row: &Row) -> Result<Option<Stored>, Error> {
         match DB::read_row(&mut self.connection, &row.table, &row.key).await {
-            Err(error) if DB::is_missing_table(&error) => self.return_to_savepoint().await.map(|()| None),
+            Err(error) if symptoms::is_missing_table(&error) => {
+                self.return_to_savepoint().await.map(|()| None)
+            }
             stored => stored.map_err(|error| self.to_error(error)),
         }
     }
@@ -290,11 +293,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
 
 /// Converts the error of a statement that has failed before the body of the call under `hold`.
 fn to_error<DB: Database>(hold: &Hold, error: sqlx::Error) -> Error {
-    if DB::is_outdated_snapshot(&error) {
+    if symptoms::is_outdated_snapshot(&error) {
         return failed(hold, error).about(Topic::OutdatedSnapshot);
     }
 
-    let error = if DB::is_missing_table(&error) {
+    let error = if symptoms::is_missing_table(&error) {
         NotReady::NoTable(Table::Fence, None)
     } else {
         NotReady::Failed(error)

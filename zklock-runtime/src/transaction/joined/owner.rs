@@ -9,7 +9,7 @@ use crate::{
     boxed::boxed,
     error::Error,
     transaction::{
-        driver::Database,
+        driver::{Database, symptoms},
         fence::owner::{Claimant, claim_for_joined},
         fence_row::Row,
         pool::owners::OWN_TABLE,
@@ -44,7 +44,7 @@ impl<DB: Database> Joined<'_, DB> {
                 Err(error)
                     if DB::TRANSACTIONAL_DDL
                         && self.state.common.migrates
-                        && DB::is_missing_table(&error)
+                        && symptoms::is_missing_table(&error)
                         && creations.next().is_some() =>
                 {
                     self.create_fence_table(table).await?;

@@ -23,7 +23,7 @@ use crate::{
     error::code::{is_interruption, my},
     hold::Hold,
     transaction::{
-        driver::{CommitOutcome, Conflict, Database, EarlyEnd},
+        driver::{CommitOutcome, Conflict, Database, EarlyEnd, symptoms},
         fence_row::Row,
         own::savepoint::{SavepointState, probe_savepoint_with_retries},
     },
@@ -189,7 +189,7 @@ pub(crate) async fn pass_to_next_statement<DB: Database>(
     connection: &mut DB::Connection,
     error: &sqlx::Error,
 ) -> Fate {
-    let fate = if DB::ENDS_ON_CONFLICT && DB::is_no_savepoint(error, "") {
+    let fate = if DB::ENDS_ON_CONFLICT && symptoms::is_no_savepoint(error, "") {
         Fate::Lost
     } else {
         boxed(FailedCall::AT_START.after_statement::<DB>(connection, error)).await
@@ -199,7 +199,7 @@ pub(crate) async fn pass_to_next_statement<DB: Database>(
         // Each dropped savepoint may have left an error of its own, which would take the place of the reply.
         while DB::fail_next_statement(connection, fate.is_retryable())
             .await
-            .is_err_and(|error| DB::is_no_savepoint(&error, ""))
+            .is_err_and(|error| symptoms::is_no_savepoint(&error, ""))
         {}
     }
     fate
@@ -244,10 +244,10 @@ pub(crate) async fn roll_back_after_unread_error<DB: Database>(
 ) -> (SavepointState, Option<sqlx::Error>) {
     match DB::probe(connection, savepoint).await {
         Ok(()) => (SavepointState::Intact, None),
-        Err(error) if DB::is_no_savepoint(&error, savepoint) => (SavepointState::Gone, None),
+        Err(error) if symptoms::is_no_savepoint(&error, savepoint) => (SavepointState::Gone, None),
         Err(error) => {
             let state = probe_savepoint_with_retries::<DB>(connection, savepoint).await;
-            (state, Some(error).filter(|error| !DB::is_no_savepoint(error, "")))
+            (state, Some(error).filter(|error| !symptoms::is_no_savepoint(error, "")))
         }
     }
 }

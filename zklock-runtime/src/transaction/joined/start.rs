@@ -18,7 +18,13 @@ use crate::{
     error::{Cause, Error, code::is_interruption},
     hold::Hold,
     transaction::{
-        driver::{Database, records::Scope, row_locks::Creation},
+        driver::{
+            Database,
+            entry::Entry,
+            records::Scope,
+            row_locks::{Creation, are_free},
+            symptoms,
+        },
         errors::failed,
         fence::{
             list::SHORT_LIST,
@@ -149,8 +155,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             return Ok(());
         }
 
-        let identified = DB::identify(&mut joined.connection, &kill_switch.identity);
-        while_held(&joined.hold, identified).await?.map_err(|error| failed(&joined.hold, error))
+        let identified = DB::enter(&mut joined.connection, &kill_switch.identity, Entry::default());
+        while_held(&joined.hold, identified).await?.map(drop).map_err(|error| failed(&joined.hold, error))
     }
 
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
@@ -327,7 +333,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             return unfenced_rows.await_writers(&mut self.joined, limit).await;
         }
 
-        match DB::are_free(&mut self.joined.connection, &Vec::from_iter(rows), limit).await {
+        match are_free::<DB>(&mut self.joined.connection, &Vec::from_iter(rows), limit).await {
             Ok(are_free) => Ok(are_free),
             Err(error) => self.recover(error).await.map(|()| true),
         }
@@ -348,7 +354,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         }
 
         // On PostgreSQL, the check would meet the same conflict again.
-        if DB::is_conflict(&error) || error.as_database_error().is_none() {
+        if symptoms::is_conflict(&error) || error.as_database_error().is_none() {
             return Err(self.joined.to_error(error));
         }
         self.joined.return_to_savepoint().await
@@ -469,7 +475,7 @@ async fn explain_failed_savepoint<DB: Database>(
     owner: &OuterOwner<DB>,
     error: sqlx::Error,
 ) -> Error {
-    let had_ended = matches!(error, sqlx::Error::BeginFailed) || DB::is_no_savepoint(&error, "");
+    let had_ended = matches!(error, sqlx::Error::BeginFailed) || symptoms::is_no_savepoint(&error, "");
 
     // The error may be one that an earlier call has left for the application's COMMIT, whatever the form of this call.
     let fate = match owner {

@@ -12,7 +12,10 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        driver::{Database, row_locks::Writers, snapshots::Visibility},
+        driver::{
+            Database,
+            row_locks::{Visibility, Waiter, Writers},
+        },
         errors::{no_fence_access, outdated_snapshot},
         fence_row::Row,
         own::{inner_locks::LastWriter, running::Running},
@@ -66,14 +69,15 @@ impl<DB: Database> UnfencedRows<DB> {
         let rows =
             DB::rows_to_check(connection, identity, pool, state, rows, hold.remaining(), is_first_check)
                 .await?;
-        DB::await_writers(connection, &Vec::from_iter(&*self.existing.insert(rows)), limit).await
+        DB::await_writers(connection, &Vec::from_iter(&*self.existing.insert(rows)), limit, Waiter::Reader)
+            .await
     }
 
     /// Fails if the snapshot lacks the latest commit to one of the rows. Otherwise records that the lock has passed
     /// its check. The call must have waited for the writers under its current grant.
     pub(super) async fn finish(&self, joined: &mut Joined<'_, DB>) -> Result<(), Error> {
         let inner_locks = &self.outer.inner_locks;
-        let has_snapshot = DB::has_snapshot(&self.outer.identity);
+        let has_snapshot = DB::facts(&self.outer.identity).has_snapshot;
 
         if let Some(rows) = self.existing.as_ref().filter(|_| has_snapshot) {
             let visibility = DB::compare_snapshot(&mut joined.connection, &Vec::from_iter(rows)).await;

@@ -32,7 +32,7 @@ use crate::{
     hold::Hold,
     observe::log,
     transaction::{
-        driver::{CommitOutcome, Database, GUARD, records::PendingResult},
+        driver::{CommitOutcome, Database, GUARD, records::PendingResult, symptoms},
         errors::{
             IgnoredFailure, Source, after_rollback, ended, interrupted, is_after_failure, not_committed,
             not_stored,
@@ -341,13 +341,7 @@ async fn release<DB: Database>(
     }
 
     let stored = loop {
-        let released = match pending_result {
-            Some(pending_result) => {
-                DB::release_guard_and_store(connection, identity, remaining, pending_result).await
-            }
-            None => DB::release_guard(connection, identity, remaining).await.map(Ok),
-        };
-        let error = match released {
+        let error = match DB::release_guard(connection, identity, remaining, pending_result).await {
             Ok(stored) => break stored,
             Err(error) if is_stale_reply::<DB>(&error, GUARD) => continue,
             // PostgreSQL has released the savepoint, and then found no guard cursor.
@@ -361,7 +355,8 @@ async fn release<DB: Database>(
         // A cancellation can arrive just after the server has released the savepoint. A missing
         // savepoint therefore counts against the body only if the release cannot have run. SQLite
         // reports no error after a release.
-        let has_not_run = DB::is_no_savepoint(&error, GUARD) || is_after_failure(&error) || DB::IN_PROCESS;
+        let has_not_run =
+            symptoms::is_no_savepoint(&error, GUARD) || is_after_failure(&error) || DB::IN_PROCESS;
         return match probe_savepoint::<DB>(connection, GUARD, Some(&error)).await {
             SavepointState::Intact if is_after_failure(&error) => {
                 Ok(Err(undone::<DB>(connection, hold, IgnoredFailure::Error(error)).await))

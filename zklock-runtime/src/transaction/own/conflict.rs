@@ -25,7 +25,7 @@ impl<DB: Database> OwnTransaction<DB> {
     /// conflict. The conflict carries no warning about writes to non-transactional tables, so the server must have no
     /// such table.
     pub(crate) async fn confirm_conflict(&mut self, error: &(dyn StdError + Send + Sync + 'static)) -> bool {
-        if !DB::is_on_cluster(&self.running.identity) || !my::is_conflict_in(error) {
+        if !DB::facts(&self.running.identity).is_on_cluster || !my::is_conflict_in(error) {
             return false;
         }
 

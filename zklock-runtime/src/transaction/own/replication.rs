@@ -55,7 +55,7 @@ fn step_limit<DB: Database>(running: &Running<DB>) -> Duration {
 
 /// Records that the COMMIT of `running` got no reply, so that later attempts of the call must confirm its record.
 pub(super) fn require_proof<DB: Database>(running: &Running<DB>, once: &Once) {
-    if DB::may_wait_for_replicas(&running.identity) {
+    if DB::facts(&running.identity).may_wait_for_replicas {
         once.proof_limit.get_or_init(|| step_limit(running));
     }
 }

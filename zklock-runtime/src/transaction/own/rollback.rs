@@ -7,7 +7,7 @@
 //! - The guard savepoint, which zklock set right after BEGIN, still existed after the body had ended,
 //!   and zklock's COMMIT was refused or never sent (`Phase::Certain`). On MySQL, the server must also
 //!   report no surviving writes.
-//! - An abort found the transaction still open, and saw it rolled back (`Driver::is_undone`).
+//! - An abort found the transaction still open, and saw it rolled back (`Facts::is_undone`).
 //!
 //! A rollback has three steps. It reads the pending replies, checks the guard savepoint, and sends ROLLBACK. Only
 //! the first step has a short limit, because only a statement that the body has left running needs a cancellation.
@@ -100,7 +100,7 @@ impl<DB: Database> OwnTransaction<DB> {
         }
 
         let verify = check == Check::Writes;
-        DB::interrupt(&self.running.identity);
+        self.running.interrupt();
         if let Err(failure) = self.undo(check).await {
             return self.abort(failure, verify).await;
         }
@@ -113,7 +113,7 @@ impl<DB: Database> OwnTransaction<DB> {
         }
 
         // The body may have failed because a failover has left this connection on a standby.
-        if !self.conclude() || DB::is_read_only(&self.running.identity) {
+        if !self.conclude() || DB::facts(&self.running.identity).is_read_only {
             self.cut();
         } else if verify && DB::ENDS_ON_CONFLICT && self.hold().check().is_err() {
             // The caller releases the lock next, and the grace period may be too short to restore MySQL's settings.
@@ -200,7 +200,7 @@ impl<DB: Database> OwnTransaction<DB> {
         self.cut();
         let has_ended = stopped.await.is_ok();
 
-        let is_undone = self.phase == Phase::Certain || DB::is_undone(&self.running.identity);
+        let is_undone = self.phase == Phase::Certain || DB::facts(&self.running.identity).is_undone;
         if verify && !is_undone && self.claim.is_some() {
             // A call with an idempotency key may be repeated, unless the database shows a sign of a
             // partial commit. The lookup records such a sign in `running`.

@@ -3,7 +3,10 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, OnceLock, atomic::AtomicBool},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -19,7 +22,7 @@ use crate::{
     path::LockPath,
     sync::{Mutex, wait_until},
     transaction::{
-        driver::{Database, EarlyEnd, Options},
+        driver::{Database, EarlyEnd, Options, is_same_address},
         fence_row::Row,
         own::inner_locks::InnerLocks,
         patience::Patience,
@@ -54,6 +57,8 @@ pub(crate) struct Running<DB: Database> {
     pub(crate) has_hidden_writers: AtomicBool,
     /// Whether the transaction has acquired its lock itself.
     has_transaction_lock: bool,
+    /// Stops the running statement of an in-process database, whose driver polls this flag.
+    is_interrupted: Arc<AtomicBool>,
     patience: Mutex<Patience>,
     end: Mutex<End>,
     ended: Notify,
@@ -96,10 +101,13 @@ impl<DB: Database> Running<DB> {
         identified: Option<(Uuid, DB::Identity)>,
     ) -> Arc<Self> {
         let has_transaction_lock = identified.is_some();
+        let is_interrupted = Arc::new(AtomicBool::new(false));
         let (writer, identity) = identified.unwrap_or_else(|| {
             let writer = Uuid::new_v4();
             let hold = hold.clone();
-            (writer, DB::identity(writer, Arc::new(move || hold.loss().is_none()), state))
+            let is_interrupted = is_interrupted.clone();
+            let may_run = move || !is_interrupted.load(Ordering::Relaxed) && hold.loss().is_none();
+            (writer, DB::identity(writer, Arc::new(may_run), state))
         });
 
         let mut rows = fence
@@ -117,6 +125,7 @@ impl<DB: Database> Running<DB> {
             inner_locks: InnerLocks::default(),
             has_hidden_writers: AtomicBool::new(false),
             has_transaction_lock,
+            is_interrupted,
             patience: Mutex::new(Patience::new(Duration::ZERO)),
             end: Mutex::default(),
             ended: Notify::new(),
@@ -223,6 +232,11 @@ impl<DB: Database> Running<DB> {
         !self.end.lock().may_be_partial
     }
 
+    /// Interrupts the running statement, if the database runs in this process.
+    pub(super) fn interrupt(&self) {
+        self.is_interrupted.store(true, Ordering::Relaxed);
+    }
+
     /// Keeps the connection from returning to the pool.
     pub(crate) fn discard_connection(&self) {
         self.end.lock().forced = true;
@@ -264,7 +278,7 @@ impl<DB: Database> Running<DB> {
     /// Returns whether `options` connect to the database in which this transaction runs.
     pub(crate) fn has_address(&self, options: &Options<DB>) -> bool {
         let own = self.options();
-        std::ptr::eq(&raw const *own, options) || DB::is_same_address(&own, options)
+        std::ptr::eq(&raw const *own, options) || is_same_address::<DB>(&own, options)
     }
 
     /// Aborts the transaction from another connection. The abort starts immediately on zklock's
@@ -274,7 +288,7 @@ impl<DB: Database> Running<DB> {
             let mut end = self.end.lock();
             end.forced = !end.reached;
             end.forced.then(|| {
-                DB::interrupt(&self.identity);
+                self.interrupt();
                 let running = self.clone();
                 self.background.handle().spawn(SharedSpan::current().boxed(async move {
                     let options = running.options();

@@ -4,7 +4,7 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        driver::{Database, innermost_savepoint},
+        driver::{Database, innermost_savepoint, symptoms},
         errors::{Source, not_committed},
     },
 };
@@ -15,7 +15,7 @@ use crate::{
 /// Such an error comes from an earlier rollback, which sqlx queued for a dropped nested
 /// transaction. The caller's statement has not been sent.
 pub(crate) fn is_stale_reply<DB: Database>(error: &sqlx::Error, savepoint: &str) -> bool {
-    DB::is_no_savepoint(error, "") && !DB::is_no_savepoint(error, savepoint)
+    symptoms::is_no_savepoint(error, "") && !symptoms::is_no_savepoint(error, savepoint)
 }
 
 /// The result of trying to roll back to a savepoint.
@@ -40,7 +40,7 @@ pub(crate) async fn probe_savepoint<DB: Database>(
     error: Option<&sqlx::Error>,
 ) -> SavepointState {
     match error {
-        Some(error) if DB::is_no_savepoint(error, savepoint) => return SavepointState::Gone,
+        Some(error) if symptoms::is_no_savepoint(error, savepoint) => return SavepointState::Gone,
         None | Some(sqlx::Error::Database(_)) => {}
         Some(_) => return SavepointState::Unknown,
     }
@@ -49,7 +49,7 @@ pub(crate) async fn probe_savepoint<DB: Database>(
         return match DB::probe(connection, savepoint).await {
             Ok(()) => SavepointState::Intact,
             Err(error) if is_stale_reply::<DB>(&error, savepoint) => continue,
-            Err(error) if DB::is_no_savepoint(&error, savepoint) => SavepointState::Gone,
+            Err(error) if symptoms::is_no_savepoint(&error, savepoint) => SavepointState::Gone,
             Err(_) => SavepointState::Unknown,
         };
     }
@@ -83,7 +83,7 @@ pub(crate) async fn undo_to<DB: Database>(
 
         match DB::has_undone_all(connection).await {
             // A cluster has rolled the transaction back since the probe, so the next probe finds no savepoint.
-            Err(error) if DB::is_conflict(&error) => {}
+            Err(error) if symptoms::is_conflict(&error) => {}
             is_undone => return Ok((state, is_undone?)),
         }
     }

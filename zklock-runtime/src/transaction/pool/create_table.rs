@@ -1,7 +1,7 @@
 //! Creates a missing `zklock_fence` or `zklock_once` table on a connection of sqlx.
 
 use super::state::PoolState;
-use crate::transaction::driver::{Database, statements::Statement};
+use crate::transaction::driver::{Database, statements::Statement, symptoms};
 #[cfg(feature = "postgres")]
 use crate::transaction::driver::{DialectName, statements::OnSqlx};
 
@@ -64,7 +64,7 @@ async fn run<DB: Database>(
 ) -> Result<Created, NotReady> {
     match DB::run_statement(connection, Statement::Write(text)).await {
         Ok(_) => Ok(Created::Yes),
-        Err(error) if DB::is_forbidden(&error) => Err(NotReady::NoTable(table, Some(error))),
+        Err(error) if symptoms::is_forbidden(&error) => Err(NotReady::NoTable(table, Some(error))),
         Err(error @ sqlx::Error::Database(_)) => Ok(Created::Unknown(error)),
         Err(error) => Err(NotReady::Failed(error)),
     }

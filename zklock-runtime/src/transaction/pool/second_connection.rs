@@ -108,7 +108,7 @@ pub(crate) async fn run<DB: Driver, T>(
             return None;
         }
 
-        let server = SERVERS.get(DB::server_address(&pool.connect_options()), Server::new);
+        let server = SERVERS.get(DB::address(&pool.connect_options()).server, Server::new);
         let _permit = server.permits.acquire().await.ok()?;
 
         if let Some(spare) = Spare::of(pool, &server) {

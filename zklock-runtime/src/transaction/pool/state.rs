@@ -48,6 +48,7 @@ pub struct PoolState {
     /// Whether an unfenced call has tried to create `zklock_fence`.
     pub(crate) has_tried_fence_table: AtomicBool,
     /// Whether a call has asked the server if it belongs to a cluster.
+    #[cfg(feature = "mysql")]
     pub(crate) has_checked_cluster: AtomicBool,
     /// Whether the server is a node of Galera, once a transaction has asked.
     #[cfg(feature = "mysql")]

@@ -84,7 +84,7 @@ impl<DB: Database> WeakTestTransaction<DB> {
     /// Returns whether `pool` connects to the same database as the test transaction.
     pub(crate) fn replaces(&self, pool: &Pool<DB>) -> bool {
         let (own, other) = (self.pool.connect_options(), pool.connect_options());
-        Arc::ptr_eq(&own, &other) || DB::is_same_address(&own, &other)
+        Arc::ptr_eq(&own, &other) || crate::transaction::driver::is_same_address::<DB>(&own, &other)
     }
 
     /// Waits for exclusive use of the test's connection. Fails if the lock `hold` is lost or times

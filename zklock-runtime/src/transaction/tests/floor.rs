@@ -31,11 +31,9 @@ async fn g02_a_new_row_waits_for_the_floor_that_a_sweep_is_raising<DB: TestDatab
         DB::run(&mut sweep, raise.leak()).await.unwrap();
 
         let mut create = pin!(async {
-            if is_list {
-                DB::create_rows(&mut connection, &[&row]).await
-            } else {
-                DB::create_row(&mut connection, &row, None).await.map(drop)
-            }
+            let other = Row::named("/other", Ensemble::MEMORY, TABLE.into());
+            let rows = if is_list { vec![&row, &other] } else { vec![&row] };
+            DB::create_rows(&mut connection, &rows, false).await
         });
         tokio::select! {
             created = &mut create => panic!("the insert of {path} did not wait for the sweep: {created:?}"),

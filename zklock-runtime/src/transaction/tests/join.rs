@@ -14,6 +14,7 @@ use crate::{
     hold::Hold,
     transaction::{
         body::{param::TxParam, source::Origin},
+        driver::symptoms,
         tx::Tx,
     },
 };
@@ -243,7 +244,7 @@ async fn a_joined_savepoint_is_not_confused_with_a_deeper_one<DB: TestDatabase>(
     let mut tx = lab.begin(&hold).await.unwrap();
     let error = DB::run(connection(&mut tx), "ROLLBACK TO SAVEPOINT _sqlx_savepoint_10").await.unwrap_err();
     for (savepoint, is_it) in [("_sqlx_savepoint_10", true), ("_sqlx_savepoint_1", false), ("", true)] {
-        assert_eq!(DB::is_no_savepoint(&error, savepoint), is_it, "{savepoint}: {error}");
+        assert_eq!(symptoms::is_no_savepoint(&error, savepoint), is_it, "{savepoint}: {error}");
     }
 }
 

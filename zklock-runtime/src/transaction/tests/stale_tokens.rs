@@ -12,6 +12,10 @@ use crate::{
     token::Ensemble,
     transaction::{
         body::source::Origin,
+        driver::{
+            entry::{Entered, Entry},
+            records::Claimed,
+        },
         fence::clean_up,
         fence_row::{Row, Stored},
         pool::tables::TABLE,
@@ -90,7 +94,11 @@ impl Statement {
     async fn advance<DB: TestDatabase>(self, lab: &Lab<DB>, tx: &mut DB::Connection, row: &Row) -> bool {
         let state = lab.states.of(&lab.pool);
         match self {
-            Self::Single => DB::advance(tx, None, row).await.unwrap(),
+            Self::Single => {
+                let identity = DB::identity(uuid::Uuid::new_v4(), std::sync::Arc::new(|| true), &state);
+                let entry = Entry { rows: &[row], ..Entry::default() };
+                DB::enter(tx, &identity, entry).await.unwrap() == Entered::Ran(Claimed::First)
+            }
             Self::Joined => DB::advance_joined(tx, row, None, None, &state, true).await.unwrap().is_some(),
             Self::List => {
                 let identity = DB::identity(uuid::Uuid::new_v4(), std::sync::Arc::new(|| true), &state);

@@ -8,13 +8,15 @@
 //! Other servers keep `autocommit`, because turning it off would make `SET autocommit = 1` commit a body's writes.
 //! `tests/unwell/cases/galera.rs` puts a conflict before each request.
 
-use sqlx::MySqlConnection;
+use std::{any::TypeId, sync::atomic::Ordering};
+
+use sqlx::{MySql, MySqlConnection};
 
 use super::{
     Identity,
     settings::{SUSPEND_AUTOCOMMIT, set_limits},
 };
-use crate::{store::mysql::Topology, transaction::driver::Limits};
+use crate::{observe::log, store::mysql::Topology, transaction::driver::Limits};
 
 impl Identity {
     /// Returns the SET statement that precedes the transaction. The first transaction of a pool asks the server
@@ -35,6 +37,19 @@ impl Identity {
         }
         *self.has_suspended_autocommit.lock() = true;
         Ok(format!("{settings}, {SUSPEND_AUTOCOMMIT}"))
+    }
+
+    /// Logs one warning for each pool whose server is one of several writers of a cluster. A lock store in such a
+    /// database checks its own server when it connects.
+    pub(super) async fn warn_about_cluster(&self, connection: &mut MySqlConnection) {
+        if self.state.common.store.get() != Some(&TypeId::of::<MySql>())
+            && !self.state.has_checked_cluster.swap(true, Ordering::Relaxed)
+            && let Some(sign) = Topology::sign_on(connection).await
+        {
+            log!(warn: sign, "the pool's server belongs to a cluster that can have several writers. A holder on \
+                one node may not see the previous holder's commit on another; connect all services to the same \
+                node");
+        }
     }
 
     pub(super) fn is_on_galera(&self) -> bool {

@@ -17,9 +17,9 @@ use crate::{
     store::mysql::{SETTING_NAMES, SETTINGS},
     transaction::{
         driver::{
-            Driver,
             fence_table::{FenceTable, Old},
-            snapshots::Visibility,
+            row_locks::Visibility,
+            symptoms,
         },
         fence::{next_page, unused},
         fence_row::{FLOOR, Row, Stored},
@@ -42,18 +42,6 @@ impl FenceTable for MySql {
         Ok(reply(connection, text).await?.matched == 1)
     }
 
-    async fn create_row(
-        connection: &mut MySqlConnection,
-        row: &Row,
-        server_table: Option<&str>,
-    ) -> sqlx::Result<bool> {
-        if is_store_gone(connection, server_table, &row.ensemble).await? {
-            return Ok(false);
-        }
-        let text = format!("{NO_SNAPSHOT_CHECK}{}", insert_row(row, "TRUE"));
-        Ok(reply(connection, text).await?.matched == 1)
-    }
-
     async fn find_ensemble(
         connection: &mut MySqlConnection,
         ensemble: &[u8],
@@ -64,7 +52,9 @@ impl FenceTable for MySql {
             Hex(ensemble)
         );
         let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(connection).await {
-            Err(error) if Self::is_missing_table(&error) || Self::is_forbidden(&error) => return Ok(None),
+            Err(error) if symptoms::is_missing_table(&error) || symptoms::is_forbidden(&error) => {
+                return Ok(None);
+            }
             rows => rows?,
         };
 
@@ -110,27 +100,23 @@ impl FenceTable for MySql {
         Ok(reply(connection, text).await?.matched == 1)
     }
 
-    async fn create_rows(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
-        let Some(Row { floor, ensemble, server_table, .. }) = rows.first() else { return Ok(()) };
+    async fn create_rows(connection: &mut MySqlConnection, rows: &[&Row], _: bool) -> sqlx::Result<bool> {
+        let Some(first @ Row { floor, ensemble, server_table, .. }) = rows.first() else { return Ok(false) };
 
-        // Find the existing rows first, because an INSERT of an existing row would wait for that
+        // Find the existing rows of a list first, because an INSERT of an existing row would wait for that
         // row's lock.
-        let keys: Vec<_> = rows.iter().map(|row| Hex(row.key.as_bytes()).to_string()).collect();
-        let text = format!(
-            "SELECT /* zklock */ path FROM zklock_fence FORCE INDEX (PRIMARY) WHERE path IN ({}) LIMIT {}",
-            keys.join(", "),
-            keys.len(),
-        );
-        let found = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
-        let found = found.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<HashSet<Vec<u8>>>>()?;
-
+        let found = if rows.len() > 1 { existing_keys(connection, rows).await? } else { HashSet::new() };
         let missing: Vec<_> = rows
             .iter()
             .filter(|row| !found.contains(row.key.as_bytes()))
             .map(|row| format!("SELECT {} AS path", Hex(row.key.as_bytes())))
             .collect();
         if missing.is_empty() || is_store_gone(connection, server_table.as_deref(), ensemble).await? {
-            return Ok(());
+            return Ok(false);
+        }
+        if rows.len() == 1 {
+            let text = format!("{NO_SNAPSHOT_CHECK}{}", insert_row(first, "TRUE"));
+            return Ok(reply(connection, text).await?.matched == 1);
         }
 
         // New rows copy their token from a special floor row. Lock that row during the copy, so
@@ -143,7 +129,7 @@ impl FenceTable for MySql {
             missing.join(" UNION ALL "),
             Hex(floor.as_bytes()),
         );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() > 0)
     }
 
     async fn advance_rows(
@@ -227,7 +213,7 @@ impl FenceTable for MySql {
             format!("{BEGIN}; {}; COMMIT", next_page("zklock_path", Hex(after.as_bytes()), is_unused, "1"));
         let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
             // `zklock_path` does not exist if the locks are stored outside this database.
-            Err(error) if Self::is_missing_table(&error) => return Ok(None),
+            Err(error) if symptoms::is_missing_table(&error) => return Ok(None),
             rows => rows?,
         };
         let unused =
@@ -310,6 +296,17 @@ impl FenceTable for MySql {
         }
         Ok(adopted)
     }
+}
+
+/// Returns the keys of those `rows` that exist.
+async fn existing_keys(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<HashSet<Vec<u8>>> {
+    let keys: Vec<_> = rows.iter().map(|row| Hex(row.key.as_bytes()).to_string()).collect();
+    let text = format!(
+        "SELECT /* zklock */ path FROM zklock_fence FORCE INDEX (PRIMARY) WHERE path IN ({}) LIMIT {}",
+        keys.join(", "),
+        keys.len(),
+    );
+    raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.iter().map(|row| row.try_get(0)).collect()
 }
 
 /// Advances `rows`, and returns for each one whether it has accepted its token.

@@ -28,13 +28,17 @@ use self::{
 use crate::{
     background::clock::Tick,
     error::code::my,
-    observe::log,
-    store::mysql::{Hex, Topology},
+    store::mysql::Hex,
     sync::Mutex,
     transaction::{
         driver::{
-            Conflict, DialectName, Driver, GUARD, Limits, MayRun, is_named, snapshots::Visibility,
+            Address, Conflict, DialectName, Driver, GUARD, Limits, MayRun,
+            entry::{Entered, Entry, Facts},
+            records::{Claimed, PendingResult},
+            roll_back_all,
+            row_locks::Visibility,
             statements::Statement,
+            symptoms,
         },
         fence_row::Row,
         pool::state::PoolState,
@@ -134,8 +138,10 @@ impl Driver for MySql {
         Ok(Some(String::from_utf8_lossy(row.try_get_unchecked(0)?).into_owned()))
     }
 
-    fn location_query(_: &str) -> Option<String> {
-        Some(format!("SELECT {LOCATION} AS value LIMIT 1"))
+    async fn location(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<Option<Vec<u8>>> {
+        let text = format!("SELECT /* zklock */ {LOCATION} LIMIT 1");
+        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+        rows.first().map(|row| row.try_get_unchecked(0)).transpose()
     }
 
     fn identity(_: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {
@@ -158,6 +164,9 @@ impl Driver for MySql {
         *identity.origin.lock() = None;
         identity.delete_labels.lock().clear();
         *identity.row_wait.lock() = limits.row_wait;
+        if limits.fenced {
+            identity.warn_about_cluster(connection).await;
+        }
         let mut text = identity.settings(connection, limits).await?;
         if let Some(isolation) = limits.isolation {
             // With `autocommit = 0`, an earlier statement on a transactional table, such as the insert of
@@ -172,20 +181,28 @@ impl Driver for MySql {
         MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
     }
 
-    async fn advance(
+    async fn enter(
         connection: &mut MySqlConnection,
-        identity: Option<&Identity>,
-        row: &Row,
-    ) -> sqlx::Result<bool> {
-        // Query the connection id before the update, so that the transaction can be killed while
-        // the update waits for the row lock.
-        identify(
-            connection,
-            identity,
-            format!("{IDENTIFY}; {}{}", row_wait::before_update(identity, row), update(row)),
-        )
-        .await
-        .map(|matched| matched == 1)
+        identity: &Identity,
+        entry: Entry<'_>,
+    ) -> sqlx::Result<Entered> {
+        // The connection id comes first, so that the transaction can be killed while a later statement waits.
+        let mut text = IDENTIFY.to_owned();
+        let row = entry.rows.first();
+        if let Some(row) = row {
+            let _ = write!(text, "; {}{}", row_wait::before_update(identity, row), update(row));
+        }
+
+        let claimed = if let Some((_, once)) = entry.once {
+            once::claim_after(connection, identity, text, row.is_some(), once).await?
+        } else if row.is_some() {
+            Claimed::without_key(identify(connection, identity, text).await? == 1)
+        } else {
+            // The comparison of texts works whether `read_only` is a number or a word.
+            text.push_str(", CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only AS is_read_only");
+            identify(connection, identity, text).await.map(|_| Claimed::First)?
+        };
+        Ok(Entered::Ran(claimed))
     }
 
     async fn advance_joined(
@@ -199,20 +216,19 @@ impl Driver for MySql {
         snapshot::advance(connection, row, &format!("{NO_SNAPSHOT_CHECK}{}", update(row))).await
     }
 
-    async fn identify(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
-        // The comparison of texts works whether `read_only` is a number or a word.
-        let text = format!(
-            "{IDENTIFY}, CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only AS is_read_only"
-        );
-        identify(connection, Some(identity), text).await.map(drop)
-    }
-
     async fn release_guard(
         connection: &mut MySqlConnection,
         identity: &Identity,
         _: Option<Duration>,
-    ) -> sqlx::Result<()> {
-        echo::release_checked(connection, &identity.closing_statements()).await
+        pending_result: Option<&PendingResult>,
+    ) -> sqlx::Result<sqlx::Result<()>> {
+        let closing = identity.closing_statements();
+        match pending_result {
+            Some(pending_result) => {
+                once::close_and_store(connection, identity, &closing, pending_result).await
+            }
+            None => echo::release_checked(connection, &closing).await.map(Ok),
+        }
     }
 
     async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
@@ -240,11 +256,6 @@ impl Driver for MySql {
         Ok(())
     }
 
-    fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool {
-        my::number(error) == Some(my::DOES_NOT_EXIST)
-            && error.as_database_error().is_some_and(|error| is_named(error.message(), savepoint))
-    }
-
     async fn check_replies(connection: &mut MySqlConnection) -> sqlx::Result<()> {
         echo::check(connection).await
     }
@@ -262,18 +273,6 @@ impl Driver for MySql {
             }
         }
         Ok(true)
-    }
-
-    async fn warn_about_cluster(connection: &mut MySqlConnection) {
-        if let Some(sign) = Topology::sign_on(connection).await {
-            log!(warn: sign, "the pool's server belongs to a cluster that can have several writers. A holder on \
-                one node may not see the previous holder's commit on another; connect all services to the same \
-                node");
-        }
-    }
-
-    fn is_on_cluster(identity: &Identity) -> bool {
-        identity.is_on_galera()
     }
 
     /// This search misses the tables that the role cannot see, so an error can be retryable although a stored program
@@ -312,8 +311,13 @@ impl Driver for MySql {
         conflict::fail_next_statement(connection, is_rolled_back).await
     }
 
-    async fn plain_rollback(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-        raw_sql("ROLLBACK AND NO CHAIN NO RELEASE").execute(connection).await.map(drop)
+    async fn roll_back(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+        roll_back_all::<Self>(connection, |connection| {
+            Box::pin(async {
+                raw_sql("ROLLBACK AND NO CHAIN NO RELEASE").execute(connection).await.map(drop)
+            })
+        })
+        .await
     }
 
     async fn restore(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
@@ -322,34 +326,28 @@ impl Driver for MySql {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
-    fn is_read_only(identity: &Identity) -> bool {
-        identity.origin.lock().as_ref().is_some_and(|origin| origin.is_read_only)
-    }
-
-    fn server_address(options: &MySqlConnectOptions) -> String {
-        match options.get_socket() {
-            Some(socket) => format!("{}:{}", socket.display(), options.get_port()),
-            None => format!("{}:{}", options.get_host(), options.get_port()),
+    fn facts(identity: &Identity) -> Facts {
+        let origin = identity.origin.lock();
+        let origin = origin.as_ref();
+        Facts {
+            database: origin
+                .map(|origin| format!("{} {} {:?}", origin.server, origin.started(), origin.database)),
+            has_snapshot: origin.is_none_or(|origin| origin.has_snapshot),
+            is_read_only: origin.is_some_and(|origin| origin.is_read_only),
+            is_on_cluster: identity.is_on_galera(),
+            may_wait_for_replicas: true,
+            is_undone: false,
         }
     }
 
-    fn is_same_address(one: &MySqlConnectOptions, other: &MySqlConnectOptions) -> bool {
-        let address = |options: &MySqlConnectOptions| {
-            let socket = options.get_socket().cloned();
-            let host = options.get_host().to_owned();
-            // Compare the user too, because a proxy may route each user to a different server.
-            let user = options.get_username().to_owned();
-            (socket, host, options.get_port(), options.get_database().map(str::to_owned), user)
-        };
-        address(one) == address(other)
-    }
-
-    fn is_same_database(one: &Identity, other: &Identity) -> bool {
-        let told = |identity: &Identity| {
-            let origin = identity.origin.lock();
-            origin.as_ref().map(|told| (told.server.clone(), told.started(), told.database.clone()))
-        };
-        told(one).is_some_and(|one| told(other) == Some(one))
+    fn address(options: &MySqlConnectOptions) -> Address {
+        Address::of_server(
+            options.get_socket(),
+            options.get_host(),
+            options.get_port(),
+            options.get_database(),
+            options.get_username(),
+        )
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
@@ -357,23 +355,11 @@ impl Driver for MySql {
         // other error could have occurred before or after the commit took effect.
         my::number(error) == Some(my::DEADLOCK)
     }
-
-    fn is_conflict(error: &sqlx::Error) -> bool {
-        matches!(my::number(error), Some(my::DEADLOCK | my::RECORD_CHANGED))
-    }
-
-    fn is_missing_table(error: &sqlx::Error) -> bool {
-        my::number(error) == Some(my::UNKNOWN_TABLE)
-    }
-
-    fn is_forbidden(error: &sqlx::Error) -> bool {
-        my::is_access_denied(error) || my::number(error) == Some(my::NO_DATABASE_SELECTED)
-    }
 }
 
 /// Returns whether `error` says that this connection has no fence table that it may read.
 fn has_no_table(error: &sqlx::Error) -> bool {
-    MySql::is_missing_table(error) || MySql::is_forbidden(error)
+    symptoms::is_missing_table(error) || symptoms::is_forbidden(error)
 }
 
 /// The start of the query for a [`ServerInfo`]. `settings` has set `@zklock_isolation` if zklock began the transaction.
@@ -405,22 +391,14 @@ fn update(row: &Row) -> String {
 ///
 /// The server counts matched rows instead of changed ones, because
 /// `MySqlConnectOptions::found_rows` is on by default in sqlx-mysql 0.9.1.
-async fn identify(
-    connection: &mut MySqlConnection,
-    identity: Option<&Identity>,
-    text: String,
-) -> sqlx::Result<u64> {
+async fn identify(connection: &mut MySqlConnection, identity: &Identity, text: String) -> sqlx::Result<u64> {
     let since = Tick::now();
     let mut matched = 0;
 
     let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
     while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
         match reply? {
-            Either::Right(row) => {
-                if let Some(identity) = identity {
-                    *identity.origin.lock() = Some(ServerInfo::read(&row, since)?);
-                }
-            }
+            Either::Right(row) => *identity.origin.lock() = Some(ServerInfo::read(&row, since)?),
             Either::Left(done) => matched = done.rows_affected(),
         }
     }

@@ -7,7 +7,7 @@
 //! In sqlx-core 0.9.1, `QueryLogger::finish` logs the text, but no parameters. `tests/once/cases/logs.rs`
 //! searches the log for the values.
 
-use std::{fmt::Write, future::poll_fn, time::Duration};
+use std::{fmt::Write, future::poll_fn};
 
 use sqlx::{
     AssertSqlSafe, Executor as _, MySql, MySqlConnection, Row as _, SqlSafeStr as _,
@@ -16,7 +16,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 
 use super::{
-    Hex, IDENTIFY, Identity, LOCATION, echo, identify,
+    Hex, Identity, echo, identify,
     message::{MARKER, NO_SNAPSHOT_CHECK, reply},
 };
 use crate::{
@@ -24,10 +24,9 @@ use crate::{
     store::mysql::SETTINGS,
     transaction::{
         driver::{
-            Driver,
             records::{Claimed, Claims, PendingResult, Record, Records, Scope},
+            symptoms,
         },
-        fence_row::Row,
         once::{BATCH, UNFINISHED, not_written},
         once_key::Once,
     },
@@ -58,34 +57,6 @@ impl Records for MySql {
         }
     }
 
-    async fn advance_and_claim(
-        connection: &mut MySqlConnection,
-        identity: &Identity,
-        row: Option<&Row>,
-        _: &str,
-        once: &Once,
-    ) -> sqlx::Result<Claimed> {
-        bind(connection, once, "").await?;
-
-        // Query the connection id, which is needed to kill the transaction later.
-        let mut text = format!("{IDENTIFY}; ");
-        if let Some(row) = row {
-            text.push_str(&super::row_wait::before_update(Some(identity), row));
-            // The INSERT below must run only if this UPDATE matched the fence row. Pass the row
-            // count to the INSERT in a user variable, whose value is replicated. Calling
-            // `ROW_COUNT()` inside the INSERT could give a different value on a replica.
-            let _ = write!(text, "{}; SET @zklock_raised = ROW_COUNT(); ", super::update(row));
-        }
-        text.push_str(&insert(once, row.is_some()));
-
-        match identify(connection, Some(identity), text).await {
-            Err(error) if my::number(&error) == Some(my::NULL_IN_COLUMN) && row.is_some() => {
-                Ok(Claimed::Refused)
-            }
-            inserted => claimed(inserted),
-        }
-    }
-
     async fn read_committed(
         connection: &mut MySqlConnection,
         _: &str,
@@ -105,12 +76,6 @@ impl Records for MySql {
         rows.first().map(|row| record(row, once)).transpose()
     }
 
-    async fn location(connection: &mut MySqlConnection) -> sqlx::Result<Option<Vec<u8>>> {
-        let text = format!("SELECT /* zklock */ {LOCATION} LIMIT 1");
-        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-        rows.first().map(|row| row.try_get_unchecked(0)).transpose()
-    }
-
     async fn store_result(
         connection: &mut MySqlConnection,
         _: &str,
@@ -119,23 +84,9 @@ impl Records for MySql {
     ) -> sqlx::Result<()> {
         let savepoint = savepoint(connection);
         match release_and_store(connection, &savepoint, once, answer).await {
-            Err(error) if Self::is_no_savepoint(&error, &savepoint) => Ok(()),
+            Err(error) if symptoms::is_no_savepoint(&error, &savepoint) => Ok(()),
             stored => stored,
         }
-    }
-
-    async fn release_guard_and_store(
-        connection: &mut MySqlConnection,
-        identity: &Identity,
-        _: Option<Duration>,
-        pending_result: &PendingResult,
-    ) -> sqlx::Result<sqlx::Result<()>> {
-        let PendingResult { once, answer, .. } = pending_result;
-        let closing = identity.closing_statements();
-        if identity.is_on_galera() && answer.len() <= MAX_IN_VARIABLE {
-            return store_on_galera(connection, &closing, once, answer).await;
-        }
-        store_after(connection, &closing, once, answer).await
     }
 
     async fn clean_up_records(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<u64> {
@@ -215,6 +166,39 @@ impl Claims<MySqlConnection> for MySql {
         );
         reply(connection, text).await.map(drop)
     }
+}
+
+/// Sends the transaction's first statements, `text`, and claims the key in the same message. With `is_fenced`, the
+/// last of those statements is the UPDATE of the fence row.
+pub(super) async fn claim_after(
+    connection: &mut MySqlConnection,
+    identity: &Identity,
+    text: String,
+    is_fenced: bool,
+    once: &Once,
+) -> sqlx::Result<Claimed> {
+    bind(connection, once, "").await?;
+
+    // The INSERT must run only if the UPDATE has matched the fence row. Pass the row count in a user variable,
+    // whose value is replicated. Calling `ROW_COUNT()` inside the INSERT could give a different value on a replica.
+    let count = if is_fenced { "SET @zklock_raised = ROW_COUNT(); " } else { "" };
+    match identify(connection, identity, format!("{text}; {count}{}", insert(once, is_fenced))).await {
+        Err(error) if my::number(&error) == Some(my::NULL_IN_COLUMN) && is_fenced => Ok(Claimed::Refused),
+        inserted => claimed(inserted),
+    }
+}
+
+/// Runs the `closing` statements of a call's own transaction, and stores its result only if they succeed.
+pub(super) async fn close_and_store(
+    connection: &mut MySqlConnection,
+    identity: &Identity,
+    closing: &[String],
+    PendingResult { once, answer, .. }: &PendingResult,
+) -> sqlx::Result<sqlx::Result<()>> {
+    if identity.is_on_galera() && answer.len() <= MAX_IN_VARIABLE {
+        return store_on_galera(connection, closing, once, answer).await;
+    }
+    store_after(connection, closing, once, answer).await
 }
 
 /// Interprets the reply to an [`insert`].

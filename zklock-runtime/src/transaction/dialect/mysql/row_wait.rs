@@ -12,21 +12,19 @@ use super::{
     message::{self, MARKER, NO_SNAPSHOT_CHECK, no_snapshot_check_within},
     new_rows::{self, COMMIT, IS_PLACEHOLDER},
     quiet_wait::share_quietly,
+    snapshot,
 };
-use crate::{
-    error::code::my,
-    transaction::{
-        driver::{
-            Driver as _,
-            row_locks::{Creation, RowLocks, Writers},
-            snapshots::Snapshots as _,
-        },
-        fence::list::ROWS_PER_MESSAGE,
-        fence_row::Row,
-        pool::{
-            second_connection::{self, IfPoolIsFull},
-            state::PoolState,
-        },
+use crate::transaction::{
+    driver::{
+        Driver as _,
+        row_locks::{Creation, RowLocks, Visibility, Waiter, Writers},
+        symptoms,
+    },
+    fence::list::ROWS_PER_MESSAGE,
+    fence_row::Row,
+    pool::{
+        second_connection::{self, IfPoolIsFull},
+        state::PoolState,
     },
 };
 
@@ -35,26 +33,29 @@ impl RowLocks for MySql {
     const LOCKS_GAPS: bool = true;
     const USUAL_WAIT: Option<Duration> = Some(Duration::from_secs(50));
 
-    async fn are_free(
-        connection: &mut MySqlConnection,
-        rows: &[&Row],
-        limit: Duration,
-    ) -> sqlx::Result<bool> {
-        lock_all(connection, None, rows, Some(limit), Mode::Exclusive).await
-    }
-
     async fn await_writers(
         connection: &mut MySqlConnection,
         rows: &[&Row],
         limit: Duration,
+        waiter: Waiter,
     ) -> sqlx::Result<Writers> {
+        if waiter == Waiter::Writer {
+            return lock_all(connection, None, rows, Some(limit), Mode::Exclusive)
+                .await
+                .map(Writers::from_reply);
+        }
+
         let is_quiet = connection.is_in_transaction() && !rows.is_empty() && is_mariadb(connection).await?;
         let mode = if is_quiet { Mode::QuietlyShared } else { Mode::Shared };
         match lock_all(connection, None, rows, Some(limit), mode).await {
-            Err(error) if Self::is_missing_table(&error) => Ok(Writers::Ended),
-            Err(error) if Self::is_forbidden(&error) => Ok(Writers::Hidden),
+            Err(error) if symptoms::is_missing_table(&error) => Ok(Writers::Ended),
+            Err(error) if symptoms::is_forbidden(&error) => Ok(Writers::Hidden),
             are_free => are_free.map(Writers::from_reply),
         }
+    }
+
+    async fn compare_snapshot(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+        snapshot::compare(connection, rows).await
     }
 
     async fn rows_to_check(
@@ -66,7 +67,7 @@ impl RowLocks for MySql {
         remaining: Option<Duration>,
         is_first_check: bool,
     ) -> sqlx::Result<Vec<Row>> {
-        let has_snapshot = Self::has_snapshot(identity);
+        let has_snapshot = Self::facts(identity).has_snapshot;
         // Above READ COMMITTED, the search for a missing row would lock a gap.
         if has_snapshot && !rows.iter().all(|row| state.knows_row(row)) {
             return new_rows::without_missing(connection, pool, rows, remaining).await;
@@ -115,10 +116,6 @@ impl RowLocks for MySql {
         let reply = raw_sql(AssertSqlSafe(read)).fetch_one(connection).await?;
         let limit = Duration::from_secs(sqlx::Row::try_get(&reply, 0)?);
         Ok(if Some(limit) == Self::USUAL_WAIT { Duration::MAX } else { limit })
-    }
-
-    fn is_wait_over(error: &sqlx::Error) -> bool {
-        matches!(my::number(error), Some(my::STATEMENT_TIMEOUT | my::MAX_EXECUTION_TIME_EXCEEDED))
     }
 }
 
@@ -207,7 +204,7 @@ async fn lock_some(
         for (locked, row) in rows.iter().enumerate() {
             match share_quietly(connection, &prefix, row).await {
                 Ok(true) => {}
-                Err(error) if !MySql::is_wait_over(&error) => return Err(error),
+                Err(error) if !symptoms::is_wait_over(&error) => return Err(error),
                 Ok(false) | Err(_) => return Ok(locked),
             }
         }
@@ -222,7 +219,7 @@ async fn lock_some(
 
     let mut replies = Vec::new();
     match message::send_and_identify(connection, identity, &text, &mut replies).await {
-        Err(error) if limit.is_some() && MySql::is_wait_over(&error) => {}
+        Err(error) if limit.is_some() && symptoms::is_wait_over(&error) => {}
         sent => sent?,
     }
 
@@ -259,8 +256,8 @@ fn insert(prefix: &str, row: &Row, limit: Option<Duration>) -> String {
 
 /// Returns the text to put before the UPDATE of `row`, so that it obeys the transaction's
 /// `Limits::row_wait`. MySQL can limit only a SELECT.
-pub(super) fn before_update(identity: Option<&Identity>, row: &Row) -> String {
-    let Some(limit) = identity.and_then(|identity| *identity.row_wait.lock()) else { return String::new() };
+pub(super) fn before_update(identity: &Identity, row: &Row) -> String {
+    let Some(limit) = *identity.row_wait.lock() else { return String::new() };
     let limit = limit.max(SHORTEST_LIMIT);
     let prefix = format!("/*M! SET STATEMENT max_statement_time = {:.3} FOR */ ", limit.as_secs_f64());
     format!("{}; ", lock(&prefix, row, Some(limit), Mode::Exclusive, "1 INTO @zklock_row"))

@@ -6,42 +6,34 @@
 //! MySQL does not reject those writes. MariaDB does so only with `innodb_snapshot_isolation`, and only if the written
 //! row itself has changed. So zklock reads the fence row twice, once as committed and once from the snapshot.
 
-use sqlx::{MySql, MySqlConnection, Row as _};
+use sqlx::{MySqlConnection, Row as _};
 
 use super::{
-    Hex, Identity,
+    Hex,
     message::{MARKER, NO_SNAPSHOT_CHECK, Reply, replies},
 };
 use crate::transaction::{
-    driver::{
-        Driver as _,
-        snapshots::{Snapshots, Visibility},
-    },
+    driver::{row_locks::Visibility, symptoms},
     fence::list::ROWS_PER_MESSAGE,
     fence_row::Row,
 };
 
-impl Snapshots for MySql {
-    fn has_snapshot(identity: &Identity) -> bool {
-        identity.origin.lock().as_ref().is_none_or(|origin| origin.has_snapshot)
-    }
+/// Returns whether the snapshot includes the last commit of each of `rows`.
+pub(super) async fn compare(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+    for rows in rows.chunks(ROWS_PER_MESSAGE) {
+        let reads: Vec<_> = rows.iter().map(|row| read_twice(row, "LOCK IN SHARE MODE")).collect();
+        let replies = match replies(connection, reads.join("; ")).await {
+            Err(error) if symptoms::is_missing_table(&error) => break,
+            replies => replies?,
+        };
 
-    async fn compare_snapshot(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
-        for rows in rows.chunks(ROWS_PER_MESSAGE) {
-            let reads: Vec<_> = rows.iter().map(|row| read_twice(row, "LOCK IN SHARE MODE")).collect();
-            let replies = match replies(connection, reads.join("; ")).await {
-                Err(error) if Self::is_missing_table(&error) => break,
-                replies => replies?,
-            };
-
-            for [committed, shown] in replies.as_chunks().0 {
-                if visibility(committed, shown)? == Visibility::Outdated {
-                    return Ok(Visibility::Outdated);
-                }
+        for [committed, shown] in replies.as_chunks().0 {
+            if visibility(committed, shown)? == Visibility::Outdated {
+                return Ok(Visibility::Outdated);
             }
         }
-        Ok(Visibility::Current)
     }
+    Ok(Visibility::Current)
 }
 
 /// Runs the statement `update`, which writes this holder's token to the fence row. Returns `None` if the row is

@@ -41,7 +41,7 @@ impl Abort for Postgres {
             // committed it. The status `aborted` then proves that all of the function's writes were
             // undone.
             let is_undone = status(&mut connection, *xid).await?.as_deref() == Some("aborted");
-            identity.undone.store(is_undone, Ordering::Relaxed);
+            identity.facts.lock().is_undone = is_undone;
         }
 
         let confirmed = match origin {
@@ -110,7 +110,7 @@ impl Abort for Postgres {
         let is_committed = outcome == Some(CommitOutcome::Committed);
 
         // A different server that shows the commit is itself a standby that has received it.
-        if is_committed && !is_other && Self::may_wait_for_replicas(identity) {
+        if is_committed && !is_other && identity.facts.lock().may_wait_for_replicas {
             identity.needs_standby.store(Self::has_replicas(&mut connection).await?, Ordering::Relaxed);
         }
 
@@ -233,7 +233,12 @@ pub(super) async fn locked(
         // The transaction may have created the row itself. Inserting the row waits for that transaction to
         // end. If the transaction did not commit, the row gets the initial token of new rows (that of the
         // floor row), which is lower than the transaction's token. The caller rolls this insert back.
-        Postgres::create_row(connection, &Row { table: table.into(), ..row.clone() }, None).await?;
+        Postgres::create_rows(
+            connection,
+            &[&Row { table: table.into(), server_table: None, ..row.clone() }],
+            false,
+        )
+        .await?;
         stored = read().fetch_optional(connection).await?;
     }
     stored.as_ref().map(Stored::read).transpose()

@@ -4,26 +4,71 @@
 
 use std::sync::atomic::Ordering;
 
-use sqlx::{
-    AssertSqlSafe, Postgres, Row as _,
-    postgres::{PgArguments, PgRow},
-    query,
-};
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgArguments, query};
 
 use super::{
     Identity, ServerInfo,
     limits::PendingLimits,
+    once,
     plans::FRESH_PLAN,
     row_write::{self, PARAMETERS},
     schemas::{IS_SPLIT, lock_key},
 };
-use crate::transaction::fence_row::Row;
+use crate::transaction::{driver::records::Claimed, fence_row::Row, once_key::Once};
 
 pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
 
 /// The first two result columns. The server's start time is decoded in its wire format, a number of
 /// microseconds.
 const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
+
+/// Advances `row`, if the transaction is fenced. The same statement claims the key `once` in the given table, which
+/// saves a round trip.
+pub(super) async fn enter(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    row: Option<&Row>,
+    once: Option<(&str, &Once)>,
+) -> sqlx::Result<Claimed> {
+    let with_claim = |first: String, parameters| match once {
+        Some((table, _)) => once::claim_after(&first, parameters, table),
+        None => first,
+    };
+    let first = match row {
+        Some(row) => row_write::bound(with_claim(update(identity, row), 8), row).bind(identity.key),
+        None => query(AssertSqlSafe(with_claim(identify(identity), 2))),
+    };
+    let limits = identity.limits.lock().values.clone();
+    let values = limits.into_iter().chain(once.into_iter().flat_map(|(_, once)| once::values(once)));
+    let Some(reply) = values.fold(first, Query::bind).fetch_optional(connection).await? else {
+        return Ok(Claimed::Refused);
+    };
+
+    let mut origin = ServerInfo {
+        server: reply.try_get_unchecked(0)?,
+        database: reply.try_get(1)?,
+        ..ServerInfo::default()
+    };
+    if row.is_some() {
+        let isolation = reply.try_get(4)?;
+        identity.record_isolation(isolation);
+        identity.lock_order.lock().record(isolation, reply.try_get(6)?);
+        origin.xid = Some(reply.try_get(2)?);
+        origin.table = Some(reply.try_get(3)?);
+        origin.role = Some(reply.try_get(5)?).filter(|role: &String| role != "none");
+    } else {
+        identity.facts.lock().is_read_only = reply.try_get(2)?;
+        identity.set_level(reply.try_get(3)?);
+    }
+    *identity.origin.lock() = Some(origin);
+
+    // The limits are now set, so the UPDATE for each further path need not set them again.
+    *identity.limits.lock() = PendingLimits::default();
+    match once {
+        Some((_, once)) => once::record_outcome(once, reply.try_get("value")?),
+        None => Ok(Claimed::First),
+    }
+}
 
 /// Returns the UPDATE that writes the holder's token to the fence row.
 ///
@@ -33,7 +78,7 @@ const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
 ///
 /// The UPDATE does not wait for the advisory lock. Only a connection that is aborting this
 /// transaction could hold it.
-pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
+fn update(identity: &Identity, row: &Row) -> String {
     let mut text = format!(
         "{} AND {FRESH_PLAN} \
          AND CASE WHEN pg_try_advisory_xact_lock($6) IS FALSE THEN false \
@@ -42,10 +87,10 @@ pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
          {IS_SPLIT}{}",
         row_write::update(&row.table, &PARAMETERS),
         lock_key("$1", "$2"),
-        identity.map(|identity| identity.limits.lock().columns(["$7", "$8"])).unwrap_or_default()
+        identity.limits.lock().columns(["$7", "$8"])
     );
 
-    if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {
+    if identity.by_index.load(Ordering::Relaxed) {
         // Sequential scans were disabled after BEGIN, so that this UPDATE uses the index. Enable
         // them again for the queries of the user's function.
         text.push_str(", set_config('enable_seqscan', NULL, true)");
@@ -53,66 +98,11 @@ pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
     text
 }
 
-/// Builds the query for `text`, and binds the eight parameters of the UPDATE that the [`text`]
-/// function returns.
-pub(super) fn bound(text: String, identity: Option<&Identity>, row: &Row) -> Query {
-    // `identity` is `None` if the call has joined its caller's transaction. The time limits of that
-    // transaction are then left unchanged.
-    let [statement, idle] =
-        identity.map(|identity| identity.limits.lock().values.clone()).unwrap_or_default();
-    row_write::bound(text, row).bind(identity.map(|identity| identity.key)).bind(statement).bind(idle)
-}
-
-/// Records the result of the fence update in `identity`.
-pub(super) fn record(identity: &Identity, advanced: &PgRow) -> sqlx::Result<()> {
-    let isolation: &str = advanced.try_get(4)?;
-    identity.record_isolation(isolation);
-    identity.lock_order.lock().record(isolation, advanced.try_get(6)?);
-    let role = Some(advanced.try_get::<&str, _>(5)?).filter(|role| *role != "none").map(str::to_owned);
-    let origin = ServerInfo {
-        xid: Some(advanced.try_get(2)?),
-        table: Some(advanced.try_get(3)?),
-        role,
-        ..origin(advanced)?
-    };
-    conclude(identity, origin);
-    Ok(())
-}
-
 /// Returns the first statement of an unfenced transaction. Its two parameters are the time limits.
-pub(super) fn identify(identity: &Identity) -> String {
+fn identify(identity: &Identity) -> String {
     format!(
         "SELECT {IDENTITY}, current_setting('transaction_read_only')::bool, \
          current_setting('transaction_isolation'){}",
         identity.limits.lock().columns(["$1", "$2"])
     )
-}
-
-/// Builds the query for `text`, and binds the two time limits of [`identify`].
-pub(super) fn with_limits(text: String, identity: &Identity) -> Query {
-    let [statement, idle] = identity.limits.lock().values.clone();
-    query(AssertSqlSafe(text)).bind(statement).bind(idle)
-}
-
-/// Records the result of [`identify`] in `identity`.
-pub(super) fn record_identity(identity: &Identity, told: &PgRow) -> sqlx::Result<()> {
-    identity.is_read_only.store(told.try_get(2)?, Ordering::Relaxed);
-    identity.set_level(told.try_get(3)?);
-    conclude(identity, origin(told)?);
-    Ok(())
-}
-
-fn origin(first: &PgRow) -> sqlx::Result<ServerInfo> {
-    Ok(ServerInfo {
-        server: first.try_get_unchecked(0)?,
-        database: first.try_get(1)?,
-        ..ServerInfo::default()
-    })
-}
-
-fn conclude(identity: &Identity, origin: ServerInfo) {
-    *identity.origin.lock() = Some(origin);
-    // The first statement has now run, so clear the pending timeouts in `identity`. Otherwise the
-    // UPDATE for each further locked path would set the timeouts again.
-    *identity.limits.lock() = PendingLimits::default();
 }

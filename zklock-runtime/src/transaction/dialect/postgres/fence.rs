@@ -10,7 +10,7 @@ use sqlx::{
 };
 
 use super::{
-    Identity, ON_PRIMARY,
+    Identity, ON_PRIMARY, advance,
     floor::Floor,
     row_write,
     schemas::{IS_SPLIT, keys_of},
@@ -19,8 +19,8 @@ use crate::{
     store::postgres::statements::check_none_left,
     transaction::{
         driver::{
-            Driver as _,
             fence_table::{FenceTable, Old},
+            records::Claimed,
         },
         fence::{list::SHORT_LIST, next_page},
         fence_row::{CLOSED, FLOOR, Row, Stored},
@@ -52,14 +52,6 @@ impl FenceTable for Postgres {
             Bytes(ensemble),
         );
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
-    }
-
-    async fn create_row(
-        connection: &mut PgConnection,
-        row: &Row,
-        server_table: Option<&str>,
-    ) -> sqlx::Result<bool> {
-        insert(connection, &[row], server_table).await
     }
 
     async fn check_row_security(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
@@ -124,9 +116,26 @@ impl FenceTable for Postgres {
         found.map(read).transpose()
     }
 
-    async fn create_rows(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<()> {
-        let server_table = rows.first().and_then(|row| row.server_table.as_deref());
-        insert(connection, rows, server_table).await.map(drop)
+    async fn create_rows(connection: &mut PgConnection, rows: &[&Row], is_sweep: bool) -> sqlx::Result<bool> {
+        let Some(first) = rows.first() else { return Ok(false) };
+
+        // Outside a transaction, lock the floor row during the copy, so that a sweep cannot raise its
+        // token between the read and the insert. Inside a transaction, that lock would block sweeps until
+        // the commit, so the token is checked after the insert instead (see `floor.rs`).
+        let is_in_transaction = connection.is_in_transaction();
+        let insert = insert_text(first, rows, if is_in_transaction { "" } else { "FOR SHARE" });
+        let text = if is_sweep { format!("{SWEEP_SETTINGS}; {insert}") } else { insert };
+        let inserted = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
+        let Some(one) = inserted.first() else { return Ok(false) };
+
+        if is_in_transaction {
+            let floor = Floor::read(connection, first, None).await?.ok_or(sqlx::Error::RowNotFound)?;
+            if floor.token != from_hex(one.try_get(1)?)? {
+                let keys = inserted.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<Vec<_>>>()?;
+                floor.apply(connection, &first.table, &keys).await?;
+            }
+        }
+        Ok(true)
     }
 
     async fn advance_rows(
@@ -158,11 +167,6 @@ impl FenceTable for Postgres {
         let returned = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
         let advanced = returned.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<Vec<i32>>>()?;
         Ok((0..).take(rows.len()).map(|index| advanced.contains(&index)).collect())
-    }
-
-    async fn create_kept_row(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
-        let text = format!("{SWEEP_SETTINGS}; {}", insert_text(row, &[row], None, "FOR SHARE"));
-        Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())
     }
 
     async fn old_rows(
@@ -285,7 +289,7 @@ async fn advance_each(
             // them off again, so that the next UPDATE uses the index too.
             raw_sql("SET LOCAL enable_seqscan = off").execute(&mut *connection).await?;
         }
-        if !Postgres::advance(connection, Some(identity), row).await? {
+        if advance::enter(connection, identity, Some(row), None).await? == Claimed::Refused {
             break;
         }
         advanced[index] = true;
@@ -293,39 +297,12 @@ async fn advance_each(
     Ok(advanced)
 }
 
-/// Creates the missing ones of `rows` with the token of their floor row, and returns whether it has
-/// created any.
-async fn insert(
-    connection: &mut PgConnection,
-    rows: &[&Row],
-    server_table: Option<&str>,
-) -> sqlx::Result<bool> {
-    let Some(first) = rows.first() else { return Ok(false) };
-
-    // Outside a transaction, lock the floor row during the copy, so that a sweep cannot raise its
-    // token between the read and the insert. Inside a transaction, that lock would block sweeps until
-    // the commit, so the token is checked after the insert instead (see `floor.rs`).
-    let is_in_transaction = connection.is_in_transaction();
-    let text = insert_text(first, rows, server_table, if is_in_transaction { "" } else { "FOR SHARE" });
-    let inserted = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
-    let Some(one) = inserted.first() else { return Ok(false) };
-
-    if is_in_transaction {
-        let floor = Floor::read(connection, first, None).await?.ok_or(sqlx::Error::RowNotFound)?;
-        if floor.token != from_hex(one.try_get(1)?)? {
-            let keys = inserted.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<Vec<_>>>()?;
-            floor.apply(connection, &first.table, &keys).await?;
-        }
-    }
-    Ok(true)
-}
-
 /// Returns the INSERT for the missing ones of `rows`, which yields their keys and tokens. It reads the
 /// floor row of `first` with the clause `locking`, unless no row is missing.
-fn insert_text(first: &Row, rows: &[&Row], server_table: Option<&str>, locking: &str) -> String {
-    let Row { table, floor, ensemble, .. } = first;
+fn insert_text(first: &Row, rows: &[&Row], locking: &str) -> String {
+    let Row { table, floor, ensemble, server_table, .. } = first;
     let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
-    let guard = server_table.map(|table| format!("WHERE {}", stores(table, ensemble)));
+    let guard = server_table.as_ref().map(|table| format!("WHERE {}", stores(table, ensemble)));
     format!(
         "WITH missing AS (SELECT wanted FROM unnest(ARRAY[{}]) wanted \
          WHERE NOT EXISTS (SELECT FROM {table} WHERE path = wanted)), \

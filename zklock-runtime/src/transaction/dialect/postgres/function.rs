@@ -33,9 +33,11 @@ use crate::{
     token::FencingToken,
     transaction::{
         driver::{
-            function::{Arguments, Called},
+            entry::Entered,
             records::{Claimed, Claims, Scope},
         },
+        fence_row::Row,
+        once_key::Once,
         own::transaction_lock::{Attempt, TakeOutcome, Target},
         pool::tables::TABLE,
     },
@@ -111,9 +113,16 @@ async fn probe(connection: &mut PgConnection, fence_table: &str) -> sqlx::Result
     Ok(Access { may_call: may_call == Some(true), may_create: may_call.is_none() && found.try_get(1)? })
 }
 
+/// The fence row that the function writes, and the `once` record that is inserted after it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arguments<'a> {
+    pub(super) row: &'a Row,
+    pub(super) once: Option<(&'a str, &'a Once)>,
+}
+
 /// What the function returned.
 pub(super) struct Reply {
-    pub(super) called: Called,
+    pub(super) entered: Entered,
     /// The outcome of taking transaction locks, or `None` if the call did not ask for any or the
     /// function reported no such outcome.
     pub(super) lock: Option<TakeOutcome>,
@@ -127,11 +136,11 @@ pub(super) async fn call(
     arguments: Arguments<'_>,
     lock: Option<&Attempt<'_, Postgres>>,
 ) -> sqlx::Result<Reply> {
-    let reply = |called| Reply { called, lock: None };
-    let refused = |lock| Reply { called: Called::Ran(Claimed::Refused), lock };
+    let reply = |entered| Reply { entered, lock: None };
+    let refused = |lock| Reply { entered: Entered::Ran(Claimed::Refused), lock };
 
     let (values, token) = match send(connection, identity, arguments, lock).await {
-        Err(error) if is_missing(&error) => return Ok(reply(Called::Missing)),
+        Err(error) if is_missing(&error) => return Ok(reply(Entered::Missing)),
         sent => sent?,
     };
 
@@ -142,8 +151,8 @@ pub(super) async fn call(
             ["busy"] => refused(Some(TakeOutcome::Busy)),
             ["early", ..] => refused(Some(TakeOutcome::GaveWay)),
             ["unsupported"] => refused(Some(TakeOutcome::Unsupported)),
-            ["snapshot"] => reply(Called::HasSnapshot),
-            _ => reply(Called::Elsewhere),
+            ["snapshot"] => reply(Entered::HasSnapshot),
+            _ => reply(Entered::Elsewhere),
         });
     };
 
@@ -169,7 +178,7 @@ pub(super) async fn call(
 
     let is_claimed = arguments.once.is_some() && claimed == Claimed::First;
     Ok(Reply {
-        called: Called::Ran(claimed),
+        entered: Entered::Ran(claimed),
         lock: token.map(|token| TakeOutcome::Taken { token, is_claimed }),
     })
 }
@@ -233,7 +242,8 @@ fn message(
         None => array(Literal(&row.key).to_string()),
     };
 
-    let has_lock_tables = lock.is_some() || row.server_table.is_some();
+    let has_lock_tables =
+        lock.is_some() || identity.pool_state.lock_tables.server_table(row.ensemble).is_some();
     let mut text = String::with_capacity(768);
     // Writing to a `String` cannot fail.
     let _ = write!(

@@ -11,9 +11,48 @@
 //! The guard cannot stop the writes that follow a body's ROLLBACK, or a COMMIT that follows `CLOSE ALL`. The check
 //! before COMMIT reports both. `tests/databases/postgres/own_commit.rs` tests the guard.
 
+use sqlx::{AssertSqlSafe, PgConnection, Row as _, raw_sql};
+
+use super::{Identity, once, sync::out_of_sync};
+use crate::{error::code::pg, transaction::driver::records::PendingResult};
+
 /// The statements that precede the body.
 pub(super) const SET: &str = "DECLARE zklock_guard CURSOR WITH HOLD FOR SELECT set_config('exit_on_error', 'on', true), \
     current_setting('zklock has refused a COMMIT in the body of a transactional call'); SAVEPOINT zklock_guard";
 
-/// The statements that check that the transaction is still open, and allow its COMMIT.
-pub(super) const RELEASE: &str = "RELEASE SAVEPOINT zklock_guard; CLOSE zklock_guard";
+/// Checks that the transaction is still open, allows its COMMIT, and then stores `pending_result`.
+pub(super) async fn release(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    pending_result: Option<&PendingResult>,
+) -> sqlx::Result<sqlx::Result<()>> {
+    // A result is stored under the role that claimed its key, and reading the role here saves a round trip.
+    let query = if pending_result.is_some() {
+        "SELECT current_setting('synchronous_commit') AS synchronous_commit, current_setting('role')"
+    } else {
+        "SHOW synchronous_commit"
+    };
+    let text = format!("RELEASE SAVEPOINT zklock_guard; CLOSE zklock_guard; {query}");
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await;
+
+    // The body may have committed the record after closing the guard cursor, so repeats must fail too.
+    if let (Err(error), Some(pending_result)) = (&rows, pending_result)
+        && pg::is(error, &[pg::NO_ACTIVE_TRANSACTION])
+    {
+        once::mark_unfinished(connection, pending_result).await;
+    }
+
+    // After an unfinished COPY in the body, sqlx's replies lag one request behind. No earlier statement of zklock
+    // returns this column, and looking for it is cheaper than `run_checked`.
+    let rows = rows?;
+    let columns = if pending_result.is_some() { 2 } else { 1 };
+    let [row] = &rows[..] else { return Err(out_of_sync()) };
+    if row.len() != columns || row.try_column("synchronous_commit").is_err() {
+        return Err(out_of_sync());
+    }
+    let setting: &str = row.try_get(0)?;
+    identity.facts.lock().may_wait_for_replicas = !matches!(setting, "local" | "off");
+
+    let Some(PendingResult { once, table, answer }) = pending_result else { return Ok(Ok(())) };
+    Ok(once::store_as_claimed(connection, row.try_get(1)?, table, once, answer).await)
+}

@@ -96,7 +96,7 @@ mod tests {
     use crate::{
         token::Ensemble,
         transaction::{
-            driver::{Driver, function::Arguments},
+            driver::{Driver, entry::Entry},
             fence_row::Row,
             pool::tables::TABLE,
         },
@@ -141,9 +141,13 @@ mod tests {
                     );
                     *identity.limits.lock() = unset;
                     let row = &Row::named("/a", Ensemble::MEMORY, TABLE.into());
-                    Postgres::call_function(&mut connection, &identity, Arguments { row, once: None })
-                        .await
-                        .unwrap();
+                    Postgres::enter(
+                        &mut connection,
+                        &identity,
+                        Entry { rows: &[row], once: None, calls_function },
+                    )
+                    .await
+                    .unwrap();
                 } else {
                     let first = query(AssertSqlSafe(format!("SELECT true{}", unset.columns(["$1", "$2"]))));
                     first

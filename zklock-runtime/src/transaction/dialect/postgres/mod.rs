@@ -24,7 +24,7 @@ mod replicas;
 mod row_wait;
 mod row_write;
 mod schemas;
-mod snapshot;
+
 mod start_time;
 mod sync;
 mod transaction_lock;
@@ -48,12 +48,8 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+use self::{function::Arguments, limits::PendingLimits, schemas::LockOrder, sync::run_checked};
 pub(crate) use self::{function::DEFINITION, hints::Hints, once::store_in};
-use self::{
-    limits::PendingLimits,
-    schemas::LockOrder,
-    sync::{out_of_sync, run_checked},
-};
 use super::unread_error::leave_unread;
 use crate::{
     background::clock::Tick,
@@ -62,10 +58,11 @@ use crate::{
     sync::Mutex,
     transaction::{
         driver::{
-            DialectName, Driver, Found, Limits, MayRun, drain,
-            function::{Arguments, Called},
-            is_named, roll_back_all,
-            snapshots::Visibility,
+            Address, DialectName, Driver, Found, Limits, MayRun, drain,
+            entry::{Entered, Entry, Facts},
+            records::PendingResult,
+            roll_back_all,
+            row_locks::Visibility,
             statements::Statement,
             unwind,
         },
@@ -95,16 +92,9 @@ pub struct Identity {
     limits: Mutex<PendingLimits>,
     lock_order: Mutex<LockOrder>,
     origin: Mutex<Option<ServerInfo>>,
-    /// Set when an abort found the transaction open and confirmed that it was rolled back.
-    undone: AtomicBool,
+    facts: Mutex<Facts>,
     /// Set when a lookup found the commit on a server that has synchronous standbys.
     needs_standby: AtomicBool,
-    /// Set if `synchronous_commit` was `local` or `off` just before COMMIT.
-    commits_locally: AtomicBool,
-    /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
-    is_read_only: AtomicBool,
-    /// Whether the transaction runs above READ COMMITTED.
-    has_snapshot: AtomicBool,
     is_serializable: AtomicBool,
     /// A time before the transaction began. A server event that is older cannot have affected it.
     since: Tick,
@@ -149,28 +139,11 @@ impl Driver for Postgres {
         function::find(connection, fence_table, migrate).await
     }
 
-    async fn call_function(
-        connection: &mut PgConnection,
-        identity: &Identity,
-        arguments: Arguments<'_>,
-    ) -> sqlx::Result<Called> {
-        Ok(function::call(connection, identity, arguments, None).await?.called)
-    }
-
     async fn find_tables(
         connection: &mut PgConnection,
         search_path: Option<&str>,
     ) -> sqlx::Result<Option<Found>> {
         schemas::find_tables(connection, search_path).await.map(Some)
-    }
-
-    fn must_lock_first<'r>(identity: &Identity, rows: impl Iterator<Item = &'r Row>) -> bool {
-        let mut order = identity.lock_order.lock();
-        let is_too_late = matches!(*order, LockOrder::TooLate);
-        if is_too_late {
-            *order = LockOrder::BeforeSnapshot(schemas::keys_of(rows));
-        }
-        is_too_late
     }
 
     async fn has_custom_search_path(connection: &mut PgConnection) -> sqlx::Result<bool> {
@@ -187,12 +160,15 @@ impl Driver for Postgres {
         rows.first().map(|row| row.try_get(0)).transpose()
     }
 
-    fn location_query(table: &str) -> Option<String> {
-        Some(format!(
-            "SELECT concat_ws(' ', date_part('epoch', pg_postmaster_start_time())::numeric, current_database(), \
-             to_regclass({})::oid) AS value",
+    async fn location(connection: &mut PgConnection, table: &str) -> sqlx::Result<Option<Vec<u8>>> {
+        let text = format!(
+            "SELECT to_regclass({})::oid::text || ' ' || current_database()::text || ' ' || \
+             date_part('epoch', pg_postmaster_start_time())::text",
             fence::Text(table)
-        ))
+        );
+        let rows = raw_sql(AssertSqlSafe(format!("{ON_PRIMARY}{text}"))).fetch_all(connection).await?;
+        let location: Option<String> = rows.last().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
+        Ok(location.map(String::into_bytes))
     }
 
     fn identity(writer: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {
@@ -203,14 +179,17 @@ impl Driver for Postgres {
             lock_order: Mutex::default(),
             origin: Mutex::new(None),
             needs_standby: AtomicBool::new(false),
-            commits_locally: AtomicBool::new(false),
-            undone: AtomicBool::new(false),
-            is_read_only: AtomicBool::new(false),
-            has_snapshot: AtomicBool::new(false),
+            facts: Mutex::new(Facts { may_wait_for_replicas: true, ..Facts::default() }),
             is_serializable: AtomicBool::new(false),
             since: Tick::now(),
             pool_state: state.clone(),
         }
+    }
+
+    fn facts(identity: &Identity) -> Facts {
+        let database =
+            identity.origin.lock().as_ref().map(|origin| format!("{} {}", origin.server, origin.database));
+        Facts { database, ..*identity.facts.lock() }
     }
 
     async fn begin(connection: &mut PgConnection, identity: &Identity, limits: Limits) -> sqlx::Result<()> {
@@ -236,19 +215,25 @@ impl Driver for Postgres {
         }
     }
 
-    async fn advance(
+    async fn enter(
         connection: &mut PgConnection,
-        identity: Option<&Identity>,
-        row: &Row,
-    ) -> sqlx::Result<bool> {
-        let advanced = advance::bound(advance::text(identity, row), identity, row)
-            .fetch_optional(&mut *connection)
-            .await?;
-        let Some(advanced) = advanced else { return Ok(false) };
-        if let Some(identity) = identity {
-            advance::record(identity, &advanced)?;
+        identity: &Identity,
+        entry: Entry<'_>,
+    ) -> sqlx::Result<Entered> {
+        let Entry { rows, once, calls_function } = entry;
+        let entered = match rows.first() {
+            Some(row) if calls_function => {
+                function::call(connection, identity, Arguments { row, once }, None).await?.entered
+            }
+            row => Entered::Ran(advance::enter(connection, identity, row.copied(), once).await?),
+        };
+
+        let mut order = identity.lock_order.lock();
+        if matches!(*order, LockOrder::TooLate) {
+            *order = LockOrder::BeforeSnapshot(schemas::keys_of(rows.iter().copied()));
+            return Ok(Entered::OldSnapshot);
         }
-        Ok(true)
+        Ok(entered)
     }
 
     async fn advance_joined(
@@ -264,52 +249,26 @@ impl Driver for Postgres {
             .then_some(Visibility::Current))
     }
 
-    async fn identify(connection: &mut PgConnection, identity: &Identity) -> sqlx::Result<()> {
-        let told =
-            advance::with_limits(advance::identify(identity), identity).fetch_one(&mut *connection).await?;
-        advance::record_identity(identity, &told)
-    }
-
     async fn release_guard(
         connection: &mut PgConnection,
         identity: &Identity,
         _: Option<Duration>,
-    ) -> sqlx::Result<()> {
-        // Check that the reply belongs to this request. After an unfinished COPY in the user's
-        // function, sqlx's replies lag one request behind. No earlier statement of zklock returns the column
-        // of this SHOW, and looking for that column is cheaper than `run_checked`.
-        let text = format!("{}; SHOW synchronous_commit", guard::RELEASE);
-        let answer = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-        match &answer[..] {
-            [row] if row.len() == 1 && row.try_column("synchronous_commit").is_ok() => {
-                identity.record_synchronous_commit(row.try_get(0)?);
-                Ok(())
-            }
-            _ => Err(out_of_sync()),
-        }
+        pending_result: Option<&PendingResult>,
+    ) -> sqlx::Result<sqlx::Result<()>> {
+        guard::release(connection, identity, pending_result).await
     }
 
     async fn return_to(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<()> {
         run_checked(connection, &format!("ROLLBACK TO SAVEPOINT {savepoint};")).await
     }
 
-    fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool {
-        let Some(error) = error.as_database_error() else { return false };
-        match error.code().as_deref() {
-            Some(pg::UNKNOWN_SAVEPOINT) => is_named(error.message(), savepoint),
-            Some(pg::NO_ACTIVE_TRANSACTION) => true,
-            _ => false,
-        }
-    }
-
-    async fn plain_rollback(connection: &mut PgConnection) -> sqlx::Result<()> {
-        run_checked(connection, "ROLLBACK;").await
-    }
-
     async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
         let depth = PgTransactionManager::get_transaction_depth(connection);
         if depth == 0 {
-            return roll_back_all::<Self>(connection).await;
+            return roll_back_all::<Self>(connection, |connection| {
+                Box::pin(run_checked(connection, "ROLLBACK;"))
+            })
+            .await;
         }
 
         // Queue the rollbacks, and let `run_checked` send them. It also verifies that no reply is
@@ -327,10 +286,6 @@ impl Driver for Postgres {
                 outcome => return outcome,
             }
         }
-    }
-
-    fn is_undone(identity: &Identity) -> bool {
-        identity.undone.load(Ordering::Relaxed)
     }
 
     async fn savepoint(connection: &mut PgConnection) -> sqlx::Result<()> {
@@ -387,33 +342,14 @@ impl Driver for Postgres {
         or_forgotten(Transaction::begin(connection, None)).await
     }
 
-    fn is_read_only(identity: &Identity) -> bool {
-        identity.is_read_only.load(Ordering::Relaxed)
-    }
-
-    fn server_address(options: &PgConnectOptions) -> String {
-        match options.get_socket() {
-            Some(socket) => format!("{}:{}", socket.display(), options.get_port()),
-            None => format!("{}:{}", options.get_host(), options.get_port()),
-        }
-    }
-
-    fn is_same_address(one: &PgConnectOptions, other: &PgConnectOptions) -> bool {
-        let address = |options: &PgConnectOptions| {
-            let socket = options.get_socket().cloned();
-            let host = options.get_host().to_owned();
-            // Compare the user too, because a pooler may route each user to a different server.
-            let user = options.get_username().to_owned();
-            (socket, host, options.get_port(), options.get_database().map(str::to_owned), user)
-        };
-        address(one) == address(other)
-    }
-
-    fn is_same_database(one: &Identity, other: &Identity) -> bool {
-        let told = |identity: &Identity| {
-            identity.origin.lock().as_ref().map(|origin| (origin.server, origin.database.clone()))
-        };
-        told(one).is_some_and(|one| told(other) == Some(one))
+    fn address(options: &PgConnectOptions) -> Address {
+        Address::of_server(
+            options.get_socket(),
+            options.get_host(),
+            options.get_port(),
+            options.get_database(),
+            options.get_username(),
+        )
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
@@ -436,18 +372,6 @@ impl Driver for Postgres {
         error
             .try_downcast_ref::<PgDatabaseError>()
             .is_some_and(|error| error.severity() == PgSeverity::Error && is_listed(error.code()))
-    }
-
-    fn is_conflict(error: &sqlx::Error) -> bool {
-        pg::is(error, &[pg::SERIALIZATION_FAILURE, pg::DEADLOCK])
-    }
-
-    fn is_missing_table(error: &sqlx::Error) -> bool {
-        pg::is(error, &[pg::UNKNOWN_TABLE])
-    }
-
-    fn is_forbidden(error: &sqlx::Error) -> bool {
-        pg::is(error, &[pg::INSUFFICIENT_PRIVILEGE, pg::UNKNOWN_SCHEMA])
     }
 }
 
@@ -499,7 +423,7 @@ async fn begin(
 
 impl Identity {
     fn set_level(&self, isolation: &str) {
-        self.has_snapshot.store(!isolation.starts_with("read "), Ordering::Relaxed);
+        self.facts.lock().has_snapshot = !isolation.starts_with("read ");
         self.is_serializable.store(isolation == "serializable", Ordering::Relaxed);
     }
 
@@ -508,10 +432,6 @@ impl Identity {
         self.set_level(isolation);
         let was_expected = self.by_index.load(Ordering::Relaxed);
         self.pool_state.postgres.record_isolation(was_expected, isolation == "serializable");
-    }
-
-    fn record_synchronous_commit(&self, setting: &str) {
-        self.commits_locally.store(matches!(setting, "local" | "off"), Ordering::Relaxed);
     }
 }
 

@@ -3,24 +3,15 @@
 //! The statements that claim a key or write a result bind and return only text, so that they also run in the
 //! transaction of another library.
 
-use std::{fmt::Write, sync::atomic::Ordering, time::Duration};
+use std::{fmt::Write, sync::atomic::Ordering};
 
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, raw_sql};
 
-use super::{
-    Identity,
-    advance::{self, Query},
-    fence::SWEEP_SETTINGS,
-    function::Literal,
-    guard,
-    plans::FRESH_PLAN,
-    sync::out_of_sync,
-};
+use super::{fence::SWEEP_SETTINGS, function::Literal, plans::FRESH_PLAN, sync::out_of_sync};
 use crate::{
     error::code::pg,
     transaction::{
         driver::records::{Claimed, Claims, PendingResult, Record, Records, Scope},
-        fence_row::Row,
         joined::sql_transaction::{DynTransaction, SqlError, from_json},
         once::{BATCH, UNFINISHED, not_written},
         once_key::Once,
@@ -32,38 +23,6 @@ impl Records for Postgres {
     const ONCE_TABLE: &'static str = crate::store::postgres::companions::ONCE_TABLE;
 
     const STORES_AFTER_CHECK: bool = true;
-
-    /// In a call's own transaction, `guard` keeps the body from committing the record.
-    fn marks_record(scope: Scope) -> bool {
-        scope != Scope::Own
-    }
-
-    async fn advance_and_claim(
-        connection: &mut PgConnection,
-        identity: &Identity,
-        row: Option<&Row>,
-        table: &str,
-        once: &Once,
-    ) -> sqlx::Result<Claimed> {
-        // The claim is part of the transaction's first statement (the fence update or the
-        // identifying SELECT), which saves a round trip.
-        let first = match row {
-            Some(row) => advance::bound(
-                claim_after(&advance::text(Some(identity), row), 8, table),
-                Some(identity),
-                row,
-            ),
-            None => advance::with_limits(claim_after(&advance::identify(identity), 2, table), identity),
-        };
-        let claim = values(once).into_iter().fold(first, Query::bind);
-        let Some(claimed) = claim.fetch_optional(connection).await? else { return Ok(Claimed::Refused) };
-
-        match row {
-            Some(_) => advance::record(identity, &claimed)?,
-            None => advance::record_identity(identity, &claimed)?,
-        }
-        record_outcome(once, claimed.try_get("value")?)
-    }
 
     async fn read_committed(
         connection: &mut PgConnection,
@@ -107,39 +66,7 @@ impl Records for Postgres {
                 if row.try_get(1)? {
                     return Ok(());
                 }
-                written(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await)
-            }
-            _ => Err(out_of_sync()),
-        }
-    }
-
-    async fn release_guard_and_store(
-        connection: &mut PgConnection,
-        identity: &Identity,
-        _: Option<Duration>,
-        pending_result: &PendingResult,
-    ) -> sqlx::Result<sqlx::Result<()>> {
-        let PendingResult { once, table, answer } = pending_result;
-
-        // As in `release_guard`, the column's name shows that the reply belongs to this request. Reading
-        // the role in the same message saves a round trip.
-        let text = format!(
-            "{}; SELECT current_setting('role') AS zklock_role, current_setting('synchronous_commit')",
-            guard::RELEASE
-        );
-        let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
-            Err(error) if pg::is(&error, &[pg::NO_ACTIVE_TRANSACTION]) => {
-                // The body may have committed the record after closing the guard cursor, so repeats must fail too.
-                let _ = update(connection, table, once, UNFINISHED).await;
-                return Err(error);
-            }
-            rows => rows?,
-        };
-
-        match &rows[..] {
-            [row] if row.try_column("zklock_role").is_ok() => {
-                identity.record_synchronous_commit(row.try_get(1)?);
-                Ok(written(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await))
+                store_as_claimed(connection, row.try_get(0)?, table, once, answer).await
             }
             _ => Err(out_of_sync()),
         }
@@ -204,34 +131,34 @@ pub(crate) async fn store_in(
     let Some(body_role) = tx.query(text, &["role"]).await.map_err(SqlError::into_sqlx)? else {
         return Ok(());
     };
-    written(store_as_claimed(tx, &body_role, table, once, answer).await)
-}
-
-/// Converts the result of [`store_as_claimed`].
-fn written(stored: Result<bool, SqlError>) -> sqlx::Result<()> {
-    if stored.map_err(SqlError::into_sqlx)? { Ok(()) } else { Err(not_written()) }
+    store_as_claimed(tx, &body_role, table, once, answer).await
 }
 
 /// Stores `answer` under the role that claimed the key, because `body_role` may not see the record.
 /// The body's role is selected again afterwards, for deferred triggers and for an outer transaction.
-/// Returns `false` if no unfinished record was found.
-async fn store_as_claimed(
+pub(super) async fn store_as_claimed(
     tx: &mut dyn DynTransaction,
     body_role: &str,
     table: &str,
     once: &Once,
     answer: &str,
-) -> Result<bool, SqlError> {
+) -> sqlx::Result<()> {
     const SELECT_ROLE: &str = "SELECT set_config('role', $1::text, true) AS value";
+
     let role = once.role.lock().clone();
     if role != body_role {
-        tx.query(SELECT_ROLE, &[&role]).await?;
+        tx.query(SELECT_ROLE, &[&role]).await.map_err(SqlError::into_sqlx)?;
     }
-    let is_written = update(tx, table, once, answer).await?;
+    let is_written = update(tx, table, once, answer).await.map_err(SqlError::into_sqlx)?;
     if role != body_role {
-        tx.query(SELECT_ROLE, &[body_role]).await?;
+        tx.query(SELECT_ROLE, &[body_role]).await.map_err(SqlError::into_sqlx)?;
     }
-    Ok(is_written)
+    if is_written { Ok(()) } else { Err(not_written()) }
+}
+
+/// Tries to mark a record that the body has committed by itself.
+pub(super) async fn mark_unfinished(connection: &mut PgConnection, pending_result: &PendingResult) {
+    let _ = update(connection, &pending_result.table, &pending_result.once, UNFINISHED).await;
 }
 
 /// Writes `answer` to the key's record. Returns `false` if no unfinished record was found.
@@ -281,14 +208,14 @@ fn escaped(json: &str) -> String {
 /// Wraps the SQL statement `first` in a query that also inserts the record of the idempotency key,
 /// provided that `first` returns a row. The row gains the column of [`outcome`].
 /// `parameters` is the number of parameters that `first` uses.
-fn claim_after(first: &str, parameters: usize, table: &str) -> String {
+pub(super) fn claim_after(first: &str, parameters: usize, table: &str) -> String {
     let insert = insert(table, Scope::Own, parameters, " FROM told");
     let outcome = outcome(table);
     format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {outcome}, {PLANNER} FROM told")
 }
 
 /// Returns the parameters of [`insert`]. The values of `same` are sent as JSON, because they may be absent or empty.
-fn values(once: &Once) -> [String; 6] {
+pub(super) fn values(once: &Once) -> [String; 6] {
     [
         once.template.clone(),
         once.key.clone(),
@@ -305,7 +232,7 @@ fn values(once: &Once) -> [String; 6] {
 fn insert(table: &str, scope: Scope, before: usize, from: &str) -> String {
     let [template, key, function, parameters, path, keep] = std::array::from_fn(|index| before + index + 1);
     let answer =
-        if Postgres::marks_record(scope) { Literal(UNFINISHED).to_string() } else { "NULL".to_owned() };
+        if scope.marks_record::<Postgres>() { Literal(UNFINISHED).to_string() } else { "NULL".to_owned() };
     format!(
         "INSERT INTO {table} (template, once_key, function_name, parameters, path, answer, expires_at) \
          SELECT ${template}::text, ${key}::text, ${function}::text, ${parameters}::text::json #>> '{{}}', \
@@ -331,7 +258,7 @@ fn outcome(table: &str) -> String {
 }
 
 /// Records in `once` where and under which role its key was claimed, because the body may change both.
-fn record_outcome(once: &Once, outcome: &str) -> sqlx::Result<Claimed> {
+pub(super) fn record_outcome(once: &Once, outcome: &str) -> sqlx::Result<Claimed> {
     let (is_inserted, role, is_off_path, found_table) = from_json(outcome).map_err(SqlError::into_sqlx)?;
     *once.role.lock() = role;
     *once.found_table.lock() = found_table;

@@ -27,10 +27,6 @@ use crate::{
 };
 
 impl Replicas for Postgres {
-    fn may_wait_for_replicas(identity: &Identity) -> bool {
-        !identity.commits_locally.load(Ordering::Relaxed)
-    }
-
     async fn has_replicas(connection: &mut PgConnection) -> sqlx::Result<bool> {
         let names = raw_sql("SHOW synchronous_standby_names").fetch_one(connection).await?;
         Ok(!names.try_get::<&str, _>(0)?.is_empty())

@@ -8,18 +8,17 @@ use std::{
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool, Postgres, Row as _, raw_sql};
 
 use super::{Identity, fence::Text, join};
-use crate::{
-    error::code::pg,
-    transaction::{
-        driver::{
-            fence_table::FenceTable as _,
-            row_locks::{RowLocks, Writers},
-        },
-        fence_row::Row,
-        pool::{
-            second_connection::{self, IfPoolIsFull},
-            state::PoolState,
-        },
+use crate::transaction::{
+    driver::{
+        Driver as _,
+        fence_table::FenceTable as _,
+        row_locks::{RowLocks, Visibility, Waiter, Writers},
+    },
+    fence_row::Row,
+    limits::ROW_CHECK_WAIT,
+    pool::{
+        second_connection::{self, IfPoolIsFull},
+        state::PoolState,
     },
 };
 
@@ -27,20 +26,25 @@ impl RowLocks for Postgres {
     const CHECK_KEEPS_LOCKS: bool = false;
     const USUAL_WAIT: Option<Duration> = None;
 
-    async fn are_free(connection: &mut PgConnection, rows: &[&Row], limit: Duration) -> sqlx::Result<bool> {
-        Ok(wait(connection, rows, limit, Waiter::Writer).await? != RowState::Locked)
-    }
-
     async fn await_writers(
         connection: &mut PgConnection,
         rows: &[&Row],
         limit: Duration,
+        waiter: Waiter,
     ) -> sqlx::Result<Writers> {
-        Ok(match wait(connection, rows, limit, Waiter::Reader).await? {
+        Ok(match wait(connection, rows, limit, waiter).await? {
             RowState::Free | RowState::Changed => Writers::Ended,
             RowState::Locked => Writers::Open,
             RowState::Forbidden => Writers::Hidden,
         })
+    }
+
+    /// The server refuses a write to a row that has changed since the snapshot, which is all that a fenced call
+    /// needs. For the other calls, this provokes the same refusal without a write.
+    async fn compare_snapshot(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+        // A longer wait is useless, because the snapshot would not include the commit of an open writer either.
+        let state = wait(connection, rows, ROW_CHECK_WAIT, Waiter::Reader).await?;
+        Ok(if state == RowState::Free { Visibility::Current } else { Visibility::Outdated })
     }
 
     /// At SERIALIZABLE, both a search for a missing row and its insert would conflict with other calls.
@@ -56,7 +60,7 @@ impl RowLocks for Postgres {
         if !identity.is_serializable.load(Ordering::Relaxed) || rows.iter().all(|row| state.knows_row(row)) {
             return Ok(rows);
         }
-        let Some(table) = table_id(connection, &rows[0]).await? else { return Ok(rows) };
+        let Some(table) = Postgres::location(connection, &rows[0].table).await? else { return Ok(rows) };
 
         let job = Arc::new((table, rows.clone()));
         let existing = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
@@ -86,16 +90,12 @@ impl RowLocks for Postgres {
         let seconds: Option<f64> = read.fetch_one(connection).await?.try_get(0)?;
         Ok(seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).unwrap_or(Duration::MAX))
     }
-
-    fn is_wait_over(error: &sqlx::Error) -> bool {
-        pg::is(error, &[pg::LOCK_NOT_AVAILABLE])
-    }
 }
 
 /// Returns those of `rows` that exist. Returns them all if `connection` does not lead to `table`, or if an open
 /// transaction may have inserted one.
-async fn existing_rows(connection: &mut PgConnection, table: &str, rows: &[Row]) -> sqlx::Result<Vec<Row>> {
-    if table_id(connection, &rows[0]).await?.as_deref() != Some(table)
+async fn existing_rows(connection: &mut PgConnection, table: &[u8], rows: &[Row]) -> sqlx::Result<Vec<Row>> {
+    if Postgres::location(connection, &rows[0].table).await?.as_deref() != Some(table)
         || wait(connection, &Vec::from_iter(rows), Duration::ZERO, Waiter::Reader).await? != RowState::Free
     {
         return Ok(rows.to_vec());
@@ -108,30 +108,6 @@ async fn existing_rows(connection: &mut PgConnection, table: &str, rows: &[Row])
         }
     }
     Ok(existing)
-}
-
-/// Returns a text that identifies the server, the database and the table of `row`, unless that table is missing.
-async fn table_id(connection: &mut PgConnection, row: &Row) -> sqlx::Result<Option<String>> {
-    let text = format!(
-        "SELECT to_regclass({})::oid::text || ' ' || current_database()::text || ' ' || \
-         date_part('epoch', pg_postmaster_start_time())::text",
-        Text(&row.table)
-    );
-    raw_sql(AssertSqlSafe(text))
-        .fetch_all(connection)
-        .await?
-        .last()
-        .ok_or(sqlx::Error::RowNotFound)?
-        .try_get(0)
-}
-
-/// The kind of call that waits in [`wait`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Waiter {
-    /// The call is going to write the rows.
-    Writer,
-    /// The call may write nothing at all, so its check must not use a transaction id either.
-    Reader,
 }
 
 /// The result of [`wait`].

@@ -3,14 +3,11 @@
 
 use sqlx::{PgConnection, Postgres};
 
-use super::function::{self, Reply};
+use super::function::{self, Arguments, Reply};
 use crate::{
     error::code::{code, pg},
     transaction::{
-        driver::{
-            Driver, Limits,
-            function::{Arguments, Called},
-        },
+        driver::{Driver, Limits, entry::Entered},
         own::transaction_lock::{Attempt, TakeOutcome, TransactionLock},
     },
 };
@@ -20,10 +17,10 @@ impl TransactionLock for Postgres {
         let &Attempt { targets, identity, limits, once, records, .. } = attempt;
         Self::begin(connection, identity, Limits { calls_function: true, ..limits }).await?;
         let arguments = Arguments { row: &targets[0].row, once: once.map(|once| (records, once)) };
-        let Reply { called, lock } = function::call(connection, identity, arguments, Some(attempt)).await?;
-        Ok(lock.unwrap_or(match called {
-            Called::Ran(_) => TakeOutcome::Refused,
-            called => TakeOutcome::NoFunction(called),
+        let Reply { entered, lock } = function::call(connection, identity, arguments, Some(attempt)).await?;
+        Ok(lock.unwrap_or(match entered {
+            Entered::Ran(_) => TakeOutcome::Refused,
+            entered => TakeOutcome::NoFunction(entered),
         }))
     }
 

@@ -8,7 +8,7 @@ use super::Identity;
 use crate::{
     boxed::outlined,
     transaction::{
-        driver::{Abort, CommitOutcome, Driver, Options, fence_table::FenceTable, replicas::Replicas},
+        driver::{Abort, CommitOutcome, Options, fence_table::FenceTable, replicas::Replicas},
         fence_row::Row,
     },
 };
@@ -19,8 +19,7 @@ const WAIT: Duration = Duration::from_secs(5);
 impl Replicas for Sqlite {}
 
 impl Abort for Sqlite {
-    async fn stop(options: &Options<Self>, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
-        Self::interrupt(identity);
+    async fn stop(options: &Options<Self>, _: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
         // This connection cannot roll the transaction back, so wait until the interrupted call has done so.
         // SQLite has one writer at a time, so getting the write lock proves that the transaction has ended.
         let mut connection = outlined(options.clone().busy_timeout(WAIT).connect()).await?;

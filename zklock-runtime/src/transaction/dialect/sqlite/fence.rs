@@ -4,17 +4,12 @@ use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query, query_as, raw_sql};
 
 use super::Identity;
 use crate::transaction::{
-    driver::{
-        Driver,
-        fence_table::{FenceTable, Old},
-    },
+    driver::fence_table::{FenceTable, Old},
     fence::next_page,
     fence_row::{FLOOR, Row, Stored},
 };
 
 impl FenceTable for Sqlite {
-    const ADVANCE_CREATES_ROW: bool = true;
-
     async fn create_floor(
         connection: &mut SqliteConnection,
         _: &str,
@@ -32,19 +27,6 @@ impl FenceTable for Sqlite {
         .map(|done| done.rows_affected() == 1)
     }
 
-    async fn create_row(connection: &mut SqliteConnection, row: &Row, _: Option<&str>) -> sqlx::Result<bool> {
-        query(
-            "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT $1, $2, token, x'', x'' FROM zklock_fence WHERE path = $3 ON CONFLICT (path) DO NOTHING",
-        )
-        .bind(&row.key)
-        .bind(&row.ensemble[..])
-        .bind(&row.floor)
-        .execute(connection)
-        .await
-        .map(|done| done.rows_affected() == 1)
-    }
-
     async fn read_row(connection: &mut SqliteConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
         query("SELECT ensemble, token, attempt, writer FROM zklock_fence WHERE path = $1")
             .bind(key)
@@ -55,8 +37,8 @@ impl FenceTable for Sqlite {
             .transpose()
     }
 
-    async fn create_rows(connection: &mut SqliteConnection, rows: &[&Row]) -> sqlx::Result<()> {
-        let Some(Row { floor, ensemble, .. }) = rows.first() else { return Ok(()) };
+    async fn create_rows(connection: &mut SqliteConnection, rows: &[&Row], _: bool) -> sqlx::Result<bool> {
+        let Some(Row { floor, ensemble, .. }) = rows.first() else { return Ok(false) };
         let keys: serde_json::Value = rows.iter().map(|row| row.key.as_str()).collect();
         query(
             "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
@@ -68,18 +50,18 @@ impl FenceTable for Sqlite {
         .bind(floor)
         .execute(connection)
         .await
-        .map(drop)
+        .map(|done| done.rows_affected() > 0)
     }
 
     /// Runs one statement per row, which is cheap because SQLite has no network.
     async fn advance_rows(
         connection: &mut SqliteConnection,
-        identity: Option<&Identity>,
+        _: Option<&Identity>,
         rows: &[&Row],
     ) -> sqlx::Result<Vec<bool>> {
         let mut advanced = Vec::with_capacity(rows.len());
         for row in rows {
-            advanced.push(Self::advance(connection, identity, row).await?);
+            advanced.push(super::advance(connection, row).await?);
         }
         Ok(advanced)
     }

@@ -25,17 +25,10 @@ mod fence;
 mod once;
 mod row_wait;
 
-use std::{
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Connection, SqlSafeStr, Sqlite, SqliteConnection, query, query_scalar,
+    AssertSqlSafe, ConnectOptions, Row as _, SqlSafeStr, Sqlite, SqliteConnection, query, query_scalar,
     raw_sql,
     sqlite::{SqliteArguments, SqliteConnectOptions, SqliteTransactionManager},
 };
@@ -47,7 +40,11 @@ use crate::{
     sync::Mutex,
     transaction::{
         driver::{
-            DialectName, Driver, GUARD, Limits, MayRun, Options, is_named, snapshots::Snapshots,
+            Address, DialectName, Driver, GUARD, Limits, MayRun, Options,
+            entry::{Entered, Entry},
+            records::{Claimed, Claims as _, PendingResult, Scope},
+            roll_back_all,
+            row_locks::Visibility,
             statements::Statement,
         },
         fence_row::Row,
@@ -56,15 +53,13 @@ use crate::{
 };
 
 /// The state needed to interrupt a SQLite transaction. SQLite runs in this process, and its
-/// progress handler polls these fields.
+/// progress handler polls `may_run`.
 pub struct Identity {
     may_run: MayRun,
-    stopped: Arc<AtomicBool>,
+
     /// The connection's original `busy_timeout`, which is restored after the transaction.
     time_limit: Mutex<Option<i64>>,
 }
-
-impl Snapshots for Sqlite {}
 
 impl Driver for Sqlite {
     type Identity = Identity;
@@ -80,7 +75,6 @@ impl Driver for Sqlite {
     updated_at integer NOT NULL DEFAULT (CAST((julianday('now') - 2440587.5) * 86400000 AS integer))
 ) WITHOUT ROWID";
 
-    const DEPTH_IS_CURRENT: bool = false;
     const IN_PROCESS: bool = true;
     const TRANSACTIONAL_DDL: bool = true;
     const ONE_WRITER: bool = true;
@@ -94,7 +88,7 @@ impl Driver for Sqlite {
     }
 
     fn identity(_: Uuid, may_run: MayRun, _: &Arc<PoolState>) -> Identity {
-        Identity { may_run, stopped: Arc::default(), time_limit: Mutex::new(None) }
+        Identity { may_run, time_limit: Mutex::new(None) }
     }
 
     async fn begin(
@@ -107,10 +101,9 @@ impl Driver for Sqlite {
         *identity.time_limit.lock() = Some(own);
 
         {
-            let stopped = identity.stopped.clone();
             let may_run = identity.may_run.clone();
             let mut handle = connection.lock_handle().await?;
-            handle.set_progress_handler(STEPS, move || !stopped.load(Ordering::Relaxed) && may_run());
+            handle.set_progress_handler(STEPS, move || may_run());
         }
 
         let millis =
@@ -131,7 +124,7 @@ impl Driver for Sqlite {
         loop {
             let text = AssertSqlSafe(text.clone()).into_sql_str();
             match SqliteTransactionManager::begin(connection, Some(text)).await {
-                Err(error) if sqlite::is_busy(&error) && waited < wait && identity.may_run() => {
+                Err(error) if sqlite::is_busy(&error) && waited < wait && (identity.may_run)() => {
                     waited += 100;
                 }
                 outcome => return outcome,
@@ -139,23 +132,50 @@ impl Driver for Sqlite {
         }
     }
 
-    async fn advance(
+    async fn enter(
         connection: &mut SqliteConnection,
-        _: Option<&Identity>,
-        row: &Row,
-    ) -> sqlx::Result<bool> {
-        bind_advance(advance!(), row).execute(connection).await.map(|done| done.rows_affected() == 1)
+        _: &Identity,
+        entry: Entry<'_>,
+    ) -> sqlx::Result<Entered> {
+        Ok(Entered::Ran(match (entry.rows.first(), entry.once) {
+            (Some(row), Some((_, once))) => once::advance_and_claim(connection, row, once).await?,
+            (Some(row), None) => Claimed::without_key(advance(connection, row).await?),
+            (None, Some((table, once))) => Self::insert_record(connection, Scope::Own, table, once).await?,
+            (None, None) => Claimed::First,
+        }))
     }
 
-    async fn identify(_: &mut SqliteConnection, _: &Identity) -> sqlx::Result<()> {
-        Ok(())
+    async fn advance_joined(
+        connection: &mut SqliteConnection,
+        row: &Row,
+        _: Option<Duration>,
+        _: Option<&sqlx::SqlitePool>,
+        _: &PoolState,
+        _: bool,
+    ) -> sqlx::Result<Option<Visibility>> {
+        Ok(advance(connection, row).await?.then_some(Visibility::Current))
+    }
+
+    async fn location(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<Option<Vec<u8>>> {
+        let mut files = Vec::new();
+        for database in raw_sql("PRAGMA database_list").fetch_all(connection).await? {
+            match (database.try_get("name")?, database.try_get::<&str, _>("file")?) {
+                ("temp", _) => {}
+                // Databases in memory cannot be told apart.
+                (_, "") => return Ok(None),
+                (_, file) => files.extend(file.bytes().chain([0])),
+            }
+        }
+        Ok(Some(files))
     }
 
     async fn release_guard(
         connection: &mut SqliteConnection,
         _: &Identity,
         remaining: Option<Duration>,
-    ) -> sqlx::Result<()> {
+        pending_result: Option<&PendingResult>,
+    ) -> sqlx::Result<sqlx::Result<()>> {
+        debug_assert!(pending_result.is_none(), "the result is stored before the check");
         let mut text = String::new();
         if let Some(remaining) = remaining {
             // COMMIT waits for readers and cannot be interrupted, so limit that wait to the time
@@ -166,7 +186,7 @@ impl Driver for Sqlite {
             );
         }
         text.push_str("RELEASE SAVEPOINT zklock_guard");
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|_| Ok(()))
     }
 
     async fn return_to(connection: &mut SqliteConnection, savepoint: &str) -> sqlx::Result<()> {
@@ -182,32 +202,13 @@ impl Driver for Sqlite {
         Ok(())
     }
 
-    fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool {
-        error.as_database_error().is_some_and(|error| {
-            error.message().contains("no such savepoint") && is_named(error.message(), savepoint)
-        })
-    }
-
-    fn interrupt(identity: &Identity) {
-        identity.stopped.store(true, Ordering::Relaxed);
-    }
-
     async fn clear_interrupt(connection: &mut SqliteConnection) -> sqlx::Result<()> {
         connection.lock_handle().await?.remove_progress_handler();
         Ok(())
     }
 
-    async fn settle(connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        connection.ping().await
-    }
-
-    async fn plain_rollback(connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        match raw_sql("ROLLBACK").execute(connection).await {
-            // Error 1 means that no transaction is active: SQLite has already rolled back, or none
-            // was begun.
-            Err(error) if code(&error).is_some_and(|code| code.parse() == Ok(sqlite::ERROR)) => Ok(()),
-            outcome => outcome.map(drop),
-        }
+    async fn roll_back(connection: &mut SqliteConnection) -> sqlx::Result<()> {
+        roll_back_all::<Self>(connection, |connection| Box::pin(plain_rollback(connection))).await
     }
 
     async fn restore(connection: &mut SqliteConnection, identity: &Identity) -> sqlx::Result<()> {
@@ -221,19 +222,11 @@ impl Driver for Sqlite {
         Ok(())
     }
 
-    fn server_address(options: &SqliteConnectOptions) -> String {
-        options.get_filename().display().to_string()
-    }
-
-    fn is_same_address(one: &SqliteConnectOptions, other: &SqliteConnectOptions) -> bool {
-        if !is_shared(one) || !is_shared(other) {
-            return false;
-        }
-        let (one, other) = (one.get_filename(), other.get_filename());
-        // Different paths can lead to the same file, so also compare the canonical paths. In-memory
-        // databases have no file and are compared only by name.
-        one == other
-            || matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
+    fn address(options: &SqliteConnectOptions) -> Address {
+        // Different paths can lead to the same file. An in-memory database has only a name.
+        let name = options.get_filename();
+        let file = name.canonicalize().unwrap_or_else(|_| name.to_owned());
+        Address { server: file.display().to_string(), database: is_shared(options).then(String::new) }
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
@@ -242,18 +235,20 @@ impl Driver for Sqlite {
         // interrupt, can follow a commit.
         sqlite::is_busy(error) || sqlite::primary(error) == Some(sqlite::CONSTRAINT)
     }
+}
 
-    fn is_conflict(_: &sqlx::Error) -> bool {
-        false
+async fn plain_rollback(connection: &mut SqliteConnection) -> sqlx::Result<()> {
+    match raw_sql("ROLLBACK").execute(connection).await {
+        // Error 1 means that no transaction is active: SQLite has already rolled back, or none
+        // was begun.
+        Err(error) if code(&error).is_some_and(|code| code.parse() == Ok(sqlite::ERROR)) => Ok(()),
+        outcome => outcome.map(drop),
     }
+}
 
-    fn is_missing_table(error: &sqlx::Error) -> bool {
-        error.as_database_error().is_some_and(|error| error.message().contains("no such table: zklock_"))
-    }
-
-    fn is_forbidden(error: &sqlx::Error) -> bool {
-        sqlite::primary(error) == Some(sqlite::READONLY)
-    }
+/// Advances `row`, and returns whether that row has accepted the token.
+async fn advance(connection: &mut SqliteConnection, row: &Row) -> sqlx::Result<bool> {
+    bind_advance(advance!(), row).execute(connection).await.map(|done| done.rows_affected() == 1)
 }
 
 type Query = sqlx::query::Query<'static, Sqlite, SqliteArguments>;
@@ -302,13 +297,7 @@ fn is_shared(options: &Options<Sqlite>) -> bool {
     !says("mode", "memory") || says("cache", "shared")
 }
 
-impl Identity {
-    fn may_run(&self) -> bool {
-        !self.stopped.load(Ordering::Relaxed) && (self.may_run)()
-    }
-}
-
-impl_debug!(Identity, |identity| stopped: identity.stopped);
+impl_debug!(Identity);
 
 #[cfg(test)]
 mod tests {
@@ -347,7 +336,7 @@ mod tests {
             .execute(&mut connection),
         );
         begin_and_drop(SqliteTransactionManager::rollback(&mut connection));
-        Sqlite::settle(&mut connection).await.unwrap();
+        crate::transaction::driver::settle::<Sqlite>(&mut connection).await.unwrap();
         assert_eq!(SqliteTransactionManager::get_transaction_depth(&connection), 0);
 
         let identity =
@@ -371,11 +360,20 @@ mod tests {
             "sqlite://x?mode=memory",
         ] {
             let options = parse(url);
-            assert!(Sqlite::is_same_address(&options, &options.clone()), "{url}");
-            assert!(!Sqlite::is_same_address(&options, &parse("sqlite::memory:")), "{url}");
+            assert!(
+                crate::transaction::driver::is_same_address::<Sqlite>(&options, &options.clone()),
+                "{url}"
+            );
+            assert!(
+                !crate::transaction::driver::is_same_address::<Sqlite>(&options, &parse("sqlite::memory:")),
+                "{url}"
+            );
         }
         let own = parse("sqlite://x?mode=memory&cache=private");
-        assert!(!Sqlite::is_same_address(&own, &own.clone()), "each connection has one of its own");
+        assert!(
+            !crate::transaction::driver::is_same_address::<Sqlite>(&own, &own.clone()),
+            "each connection has one of its own"
+        );
     }
 
     #[tokio::test]

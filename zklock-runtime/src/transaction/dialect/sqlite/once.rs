@@ -1,8 +1,8 @@
 //! The SQLite statements for `once` records.
 
-use sqlx::{FromRow, Row as _, Sqlite, SqliteConnection, query, query_scalar, raw_sql};
+use sqlx::{FromRow, Sqlite, SqliteConnection, query, query_scalar, raw_sql};
 
-use super::{Identity, bind_advance};
+use super::bind_advance;
 use crate::transaction::{
     driver::records::{Claimed, Claims, Record, Records, Scope},
     fence_row::Row,
@@ -46,34 +46,6 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
 
     const STORES_AFTER_CHECK: bool = false;
 
-    async fn advance_and_claim(
-        connection: &mut SqliteConnection,
-        _: &Identity,
-        row: Option<&Row>,
-        table: &str,
-        once: &Once,
-    ) -> sqlx::Result<Claimed> {
-        let Some(row) = row else { return Self::insert_record(connection, Scope::Own, table, once).await };
-
-        // Send both statements in one query, because each sqlx call costs a round trip to the
-        // worker thread.
-        let text = concat!(
-            advance!(),
-            "; ",
-            insert!(),
-            "SELECT $7, $8, $9, $10, $11, $12, ",
-            now!(),
-            " + $13 WHERE changes() = 1 ON CONFLICT DO NOTHING"
-        );
-        let written = bind_record(bind_advance(text, row), once).execute(connection).await?;
-
-        // The count includes the fence row if that row has accepted the token.
-        Ok(match written.rows_affected() {
-            0 => Claimed::Refused,
-            count => Claimed::from_reply(count > 1),
-        })
-    }
-
     async fn read_committed(
         connection: &mut SqliteConnection,
         table: &str,
@@ -85,19 +57,6 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
             return Ok(None);
         }
         Self::read_record(connection, table, once).await
-    }
-
-    async fn location(connection: &mut SqliteConnection) -> sqlx::Result<Option<Vec<u8>>> {
-        let mut files = Vec::new();
-        for database in raw_sql("PRAGMA database_list").fetch_all(connection).await? {
-            match (database.try_get("name")?, database.try_get::<&str, _>("file")?) {
-                ("temp", _) => {}
-                // Databases in memory cannot be told apart.
-                (_, "") => return Ok(None),
-                (_, file) => files.extend(file.bytes().chain([0])),
-            }
-        }
-        Ok(Some(files))
     }
 
     async fn store_result(
@@ -165,6 +124,31 @@ impl Claims<SqliteConnection> for Sqlite {
         );
         keyed(text, once).execute(connection).await.map(drop)
     }
+}
+
+/// Advances `row`, and claims the key if that row accepts the token.
+pub(super) async fn advance_and_claim(
+    connection: &mut SqliteConnection,
+    row: &Row,
+    once: &Once,
+) -> sqlx::Result<Claimed> {
+    // Send both statements in one query, because each sqlx call costs a round trip to the
+    // worker thread.
+    let text = concat!(
+        advance!(),
+        "; ",
+        insert!(),
+        "SELECT $7, $8, $9, $10, $11, $12, ",
+        now!(),
+        " + $13 WHERE changes() = 1 ON CONFLICT DO NOTHING"
+    );
+    let written = bind_record(bind_advance(text, row), once).execute(connection).await?;
+
+    // The count includes the fence row if that row has accepted the token.
+    Ok(match written.rows_affected() {
+        0 => Claimed::Refused,
+        count => Claimed::from_reply(count > 1),
+    })
 }
 
 /// Binds the values for the columns of `insert!`. The last one is the time for which the record is kept.

@@ -29,6 +29,7 @@ use crate::{
         driver::{
             Database, DialectName,
             statements::{OnSqlx, Statement},
+            symptoms,
         },
         fence_row::Row,
         pool::{
@@ -69,7 +70,7 @@ impl PoolState {
             let claimant = Claimant::of(&floor);
 
             let mut verdict = claim::<DB>(connection, &claimant).await;
-            if verdict.as_ref().is_err_and(DB::is_missing_table) {
+            if verdict.as_ref().is_err_and(symptoms::is_missing_table) {
                 super::create::<DB>(connection, self, &floor, CreateIn::NoTransaction).await?;
                 verdict = claim::<DB>(connection, &claimant).await;
             }
@@ -166,15 +167,15 @@ pub(crate) async fn claim_for_joined<DB: Database>(
     }
 
     if let Some(pool) = pool
-        && let Some(query) = DB::location_query(&claimant.table)
+        && !DB::ONE_WRITER
     {
-        let location = DB::run_statement(connection, Statement::Read(query.clone())).await?;
-        let job = Arc::new((query, location, claimant.clone()));
+        let location = DB::location(connection, &claimant.table).await?;
+        let job = Arc::new((location, claimant.clone()));
         let verdict = second_connection::run(pool, IfPoolIsFull::Connect, remaining, |second| {
             let job = job.clone();
             Box::pin(async move {
-                let (query, location, claimant) = &*job;
-                if DB::run_statement(second, Statement::Read(query.clone())).await? != *location {
+                let (location, claimant) = &*job;
+                if DB::location(second, &claimant.table).await? != *location {
                     return Ok(None);
                 }
                 claim::<DB>(second, claimant).await.map(Some)
@@ -200,12 +201,12 @@ async fn claim<DB: Database>(connection: &mut DB::Connection, claimant: &Claiman
     let mut repeats = 0..8;
     loop {
         match claimant.claim(&mut OnSqlx::<DB>(connection)).await {
-            Err(error) if DB::is_conflict(&error) && repeats.next().is_some() => {}
-            Err(error) if DB::is_forbidden(&error) && claimant.server_table.is_some() => {
+            Err(error) if symptoms::is_conflict(&error) && repeats.next().is_some() => {}
+            Err(error) if symptoms::is_forbidden(&error) && claimant.server_table.is_some() => {
                 claimant.server_table = None;
             }
             // A role may be allowed to advance existing rows, but not to insert one.
-            Err(error) if DB::is_forbidden(&error) && claimant.may_write => claimant.may_write = false,
+            Err(error) if symptoms::is_forbidden(&error) && claimant.may_write => claimant.may_write = false,
             verdict => return verdict.map(Verdict::committed),
         }
     }

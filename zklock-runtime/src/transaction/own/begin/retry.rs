@@ -17,7 +17,7 @@ use crate::{
     hold::Hold,
     observe::log,
     transaction::{
-        driver::{Database, Limits, function::Called, records::is_missing_once_table},
+        driver::{Database, Limits, entry::Entered, symptoms},
         errors::failed,
         fence::{
             row_wait::{RowWait, TimeLeft},
@@ -67,7 +67,7 @@ impl<DB: Database> Begin<DB> {
             let limits_set = Tick::now();
             let limits = self.limits(calls_function, row_wait, &time_left);
             let began = DB::begin(transaction.connection()?, &running.identity, limits).await;
-            if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(DB::is_wait_over) {
+            if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(symptoms::is_wait_over) {
                 return Err(NotBegun::Blocked);
             }
             began.map_err(|error| self.to_error(error))?;
@@ -79,8 +79,8 @@ impl<DB: Database> Begin<DB> {
             let statements =
                 Box::pin(self.first_statements(connection, claim, &running, records, calls_function));
             let started = self.allow_for_key(statements).await;
-            if let Ok(Started::NoFunction(called)) = started {
-                self.state.record_call(called);
+            if let Ok(Started::Again(entered)) = started {
+                self.state.record_entry(entered);
             }
 
             let remedy =
@@ -112,7 +112,7 @@ impl<DB: Database> Begin<DB> {
                     for row in running.rows() {
                         self.state.forget_row(row);
                     }
-                    self.state.record_call(Called::Missing);
+                    self.state.record_entry(Entered::Missing);
                 }
                 Remedy::Pause { error, conflicts, at_least } => {
                     let pause = at_least + jitter(at_least);
@@ -142,16 +142,13 @@ impl<DB: Database> Begin<DB> {
         limits: Limits,
         elapsed: Duration,
     ) -> Outcome<(&'r Hold, &'r Row), sqlx::Error> {
-        let running = transaction.running();
         match started {
-            Ok(Started::Ready) if DB::must_lock_first(&running.identity, running.rows()) => {
-                Outcome::OldSnapshot
-            }
             Ok(Started::Ready) => Outcome::Ready {
                 elapsed,
                 is_key_new: transaction.claim.as_ref().is_some_and(Claim::is_first),
             },
-            Ok(Started::NoFunction(_)) => Outcome::NoFunction,
+            Ok(Started::Again(Entered::OldSnapshot)) => Outcome::OldSnapshot,
+            Ok(Started::Again(_)) => Outcome::NoFunction,
             Ok(Started::Refused(hold, row)) => Outcome::Refused((hold, row)),
             Err(error) => {
                 let symptoms = Symptoms {
@@ -161,10 +158,10 @@ impl<DB: Database> Begin<DB> {
                         && self.hold.check().is_ok(),
                     is_row_wait_over: !DB::ONE_WRITER
                         && limits.row_wait.is_some()
-                        && DB::is_wait_over(&error),
-                    lacks_once_table: is_missing_once_table::<DB>(&error),
-                    lacks_table: DB::is_missing_table(&error),
-                    is_conflict: DB::is_conflict(&error),
+                        && symptoms::is_wait_over(&error),
+                    lacks_once_table: symptoms::is_missing_once_table(&error),
+                    lacks_table: symptoms::is_missing_table(&error),
+                    is_conflict: symptoms::is_conflict(&error),
                 };
                 Outcome::Failed(error, symptoms)
             }

@@ -1,10 +1,7 @@
 //! The statements of one attempt to begin a transaction: those that prepare the fence rows before
 //! BEGIN, and those that advance the rows and claim the `once` key after it.
 
-use std::{
-    any::TypeId,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::Arc;
 
 use super::{
     Begin,
@@ -15,10 +12,11 @@ use crate::{
     transaction::{
         driver::{
             Database,
-            function::{Arguments, Called},
+            entry::{Entered, Entry},
             records::{Claimed, Scope},
+            row_locks::are_free,
         },
-        fence::{self, row_wait::RowWait},
+        fence::{self, row_check::end_implicit_transaction, row_wait::RowWait},
         fence_row::Row,
         once::{self, Claim},
         own::{
@@ -33,8 +31,8 @@ pub(super) enum Started<'a> {
     Ready,
     /// The fence row of this lock is missing or rejects its token.
     Refused(&'a Arc<Hold>, &'a Row),
-    /// zklock's PostgreSQL function did not run, so the transaction must begin again without it.
-    NoFunction(Called),
+    /// The transaction must begin again, for this reason.
+    Again(Entered),
 }
 
 impl<DB: Database> Begin<DB> {
@@ -56,13 +54,6 @@ impl<DB: Database> Begin<DB> {
         let searched = self.state.search_for_lock_tables::<DB>(connection, row.ensemble).await;
         searched.map_err(|error| self.to_error(error))?;
 
-        // A lock store in a database checks its own server when it connects.
-        if self.state.common.store.get() != Some(&TypeId::of::<DB>())
-            && !self.state.has_checked_cluster.swap(true, Ordering::Relaxed)
-        {
-            DB::warn_about_cluster(connection).await;
-        }
-
         let not_ready = |error| not_ready::<DB>(&self.hold, error);
         self.state.claim_table(connection, &self.pool, row).await.map_err(not_ready)?;
 
@@ -79,12 +70,11 @@ impl<DB: Database> Begin<DB> {
             && (creates_row || self.state.knows_row(row));
 
         if let Some(wait) = row_wait.take_if(|wait| !DB::ONE_WRITER && (wait.was_locked || !is_covered)) {
-            match DB::are_free(connection, &running.rows().collect::<Vec<_>>(), wait.limit).await {
+            match are_free::<DB>(connection, &running.rows().collect::<Vec<_>>(), wait.limit).await {
                 // The later statements deal with a missing table, or report the error.
                 Ok(true) | Err(sqlx::Error::Database(_)) => {}
                 Ok(false) => {
-                    // With `autocommit = 0`, the check has begun a transaction on MySQL.
-                    if !DB::CHECK_KEEPS_LOCKS || DB::plain_rollback(connection).await.is_ok() {
+                    if end_implicit_transaction::<DB>(connection).await.is_ok() {
                         transaction.enter(Phase::Idle);
                     }
                     return Err(NotBegun::Blocked);
@@ -109,48 +99,31 @@ impl<DB: Database> Begin<DB> {
         calls_function: bool,
     ) -> sqlx::Result<Started<'r>> {
         let identity = &running.identity;
-        let mut rows = self.hold.parts().iter().zip(running.rows());
-        let first = rows.next();
-        let row = first.map(|(_, row)| row);
+        let holds = self.hold.parts();
+        let rows: Vec<_> = running.rows().collect();
+        let once = self.once.as_deref().map(|once| (&**records, once));
 
-        let is_advanced = if let Some(row) = row.filter(|_| calls_function) {
-            let row = &self.state.with_server_table(row);
-            let once = self.once.as_deref().map(|once| (&**records, once));
-            let called = match DB::call_function(connection, identity, Arguments { row, once }).await? {
+        let claimed =
+            match DB::enter(connection, identity, Entry { rows: &rows, once, calls_function }).await? {
+                Entered::Ran(claimed) => claimed,
                 // The row was prepared before BEGIN, so it has rejected the token or was deleted since.
-                Called::HasSnapshot if self.state.has_snapshot(self.spec.isolation) => {
-                    Called::Ran(Claimed::Refused)
-                }
-                called => called,
+                Entered::HasSnapshot if self.state.has_snapshot(self.spec.isolation) => Claimed::Refused,
+                entered => return Ok(Started::Again(entered)),
             };
-
-            match (called, &self.once) {
-                (Called::Ran(claimed), None) => claimed != Claimed::Refused,
-                (Called::Ran(claimed), Some(once)) => {
-                    *claim =
-                        once::finish_claim::<DB, _>(connection, claimed, Scope::Own, records, once).await?;
-                    claim.is_some()
-                }
-                (called, _) => return Ok(Started::NoFunction(called)),
-            }
-        } else if let Some(once) = &self.once {
-            let claimed = DB::advance_and_claim(connection, identity, row, records, once).await?;
+        if let Some(once) = &self.once {
             *claim = once::finish_claim::<DB, _>(connection, claimed, Scope::Own, records, once).await?;
-            claim.is_some()
-        } else if let Some(row) = row {
-            DB::advance(connection, Some(identity), row).await?
-        } else {
-            DB::identify(connection, identity).await?;
-            true
-        };
-
-        if !is_advanced {
-            // Only a fence row can reject the transaction, so `first` is always `Some` here.
-            return first.map(|(hold, row)| Started::Refused(hold, row)).ok_or(sqlx::Error::RowNotFound);
         }
 
-        let (holds, rows): (Vec<_>, Vec<_>) = rows.unzip();
-        let refused = fence::advance_all::<DB>(connection, identity, &rows).await?;
-        Ok(refused.map_or(Started::Ready, |index| Started::Refused(holds[index], rows[index])))
+        // A stored result is valid even if the first row has rejected the token.
+        let refused = if claimed == Claimed::Refused && claim.is_none() {
+            Some(0)
+        } else {
+            let others = rows.get(1..).unwrap_or_default();
+            fence::advance_all::<DB>(connection, identity, others).await?.map(|index| index + 1)
+        };
+
+        // Only a fence row can reject the transaction, so `rows` has this index.
+        let Some(index) = refused else { return Ok(Started::Ready) };
+        rows.get(index).map(|row| Started::Refused(&holds[index], row)).ok_or(sqlx::Error::RowNotFound)
     }
 }

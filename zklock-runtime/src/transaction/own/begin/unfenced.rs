@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Begin, errors::NotBegun};
 use crate::transaction::{
-    driver::{Database, row_locks::Writers},
+    driver::{Database, entry::Entry, row_locks::Writers, symptoms},
     fence::{row_check, row_wait::RowWait},
     own::{
         running::Running,
@@ -57,10 +57,10 @@ impl<DB: Database> Begin<DB> {
             return Ok(());
         }
 
-        if DB::read_row(connection, TABLE, "").await.is_err_and(|error| DB::is_missing_table(&error)) {
+        if DB::read_row(connection, TABLE, "").await.is_err_and(|error| symptoms::is_missing_table(&error)) {
             // A privileged account could even write to a replica.
-            DB::identify(connection, &running.identity).await?;
-            if !DB::is_read_only(&running.identity)
+            DB::enter(connection, &running.identity, Entry::default()).await?;
+            if !DB::facts(&running.identity).is_read_only
                 && let Err(NotReady::Failed(error)) = create_unqualified::<DB>(connection, Table::Fence).await
             {
                 return Err(error);

@@ -24,7 +24,7 @@ use crate::{
     store::Expected,
     token::FencingToken,
     transaction::{
-        driver::{Database, Limits, function::Called},
+        driver::{Database, Limits, entry::Entered, symptoms},
         fence_row::Row,
         once_key::Once,
         own::begin::Begun,
@@ -98,7 +98,7 @@ pub(crate) enum TakeOutcome {
     Unsupported,
     /// The database function that takes the lock did not run.
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL has the function"))]
-    NoFunction(Called),
+    NoFunction(Entered),
 }
 
 /// The reason why an attempt did not get its locks.
@@ -271,8 +271,8 @@ impl<DB: TransactionLock> Contest<DB> {
             Ok(
                 TakeOutcome::Taken { .. } | TakeOutcome::Busy | TakeOutcome::GaveWay | TakeOutcome::Refused,
             ) => {}
-            Err(error) if DB::HAS_FUNCTION && DB::is_wait_over(error) => {}
-            Ok(TakeOutcome::NoFunction(called)) => self.state.record_call(*called),
+            Err(error) if DB::HAS_FUNCTION && symptoms::is_wait_over(error) => {}
+            Ok(TakeOutcome::NoFunction(called)) => self.state.record_entry(*called),
             Ok(TakeOutcome::Unsupported) => self.reservation.mark_unsupported(expected),
             Err(error) => {
                 // After a permanent error, such as a missing privilege, calls use the lock's queue for

@@ -18,10 +18,6 @@ use crate::{
 };
 
 impl Replicas for MySql {
-    fn may_wait_for_replicas(_: &Identity) -> bool {
-        true
-    }
-
     async fn has_replicas(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
         let text = "SHOW GLOBAL STATUS WHERE Value = 'ON' \
                     AND Variable_name IN ('Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status')";
