@@ -19,7 +19,7 @@ mod payment;
 mod processor;
 mod report;
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use anyhow::ensure;
 use clap::{Parser, Subcommand, ValueEnum};
@@ -71,6 +71,10 @@ struct Args {
     /// can be repeated.
     #[arg(long)]
     row: Vec<String>,
+
+    /// Turns `test_before_acquire` off in the pools of the payments, for zklock and for locking by hand.
+    #[arg(long)]
+    no_ping: bool,
 
     /// The length of one run in milliseconds.
     #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=600_000))]
@@ -131,11 +135,12 @@ enum Store {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let Args { stores, workloads, instances, traffic, rates, search, row, millis, rounds, child } =
+    let Args { stores, workloads, instances, traffic, rates, search, row, no_ping, millis, rounds, child } =
         Args::parse();
     if let Some(Child::Service(service)) = child {
         return service.run().await;
     }
+    payment::PINGS.store(!no_ping, Ordering::Relaxed);
     let plan = Plan { rounds: rounds.into(), time: Duration::from_millis(millis) };
     let rows = Rows(row);
     let steady = arrivals::Options {

@@ -148,15 +148,16 @@ async fn a_new_path_costs_no_more_requests_than_a_known_one() -> Outcome {
         let proxy = Proxy::start(&url).await?;
         let pool = PgPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
         let locks = Locks::builder(if is_in_memory { "memory:" } else { &url }).pool(pool).await?;
-        // The requests are BEGIN, the function, the body, the check and COMMIT. On a busy machine, an
-        // attempt can time out and cause more.
+        // The requests are BEGIN, the function, the body, the check and COMMIT. With another store, the first two
+        // share a message. On a busy machine, an attempt can time out and cause more.
+        let expected = if is_in_memory { 4 } else { 5 };
         let mut ids = 0..;
         let is_cheap = async || {
             let requests = proxy.count(Request::from(""));
             touch(&locks, ids.next().unwrap()).await.unwrap();
-            requests.seen() == 5
+            requests.seen() == expected
         };
-        wait_until(PATIENCE, "a call with five requests", is_cheap).await?;
+        wait_until(PATIENCE, "a call without further requests", is_cheap).await?;
     }
     Ok(())
 }

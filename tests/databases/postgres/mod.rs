@@ -12,6 +12,7 @@ mod paused;
 mod restore;
 mod search_paths;
 mod settings;
+mod shortcut;
 
 use zklock::{
     Locks,

@@ -1,6 +1,10 @@
 //! One instance of a payment service, on each database.
 
-use std::{convert::identity, time::Duration};
+use std::{
+    convert::identity,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use zklock::{
     Locks,
@@ -16,6 +20,9 @@ use crate::measure::Contestant;
 
 /// The usual size of an instance's pool.
 pub(super) const CONNECTIONS: u32 = 20;
+
+/// Whether a pool tests a connection before it hands that connection out, which is sqlx's default.
+pub(crate) static PINGS: AtomicBool = AtomicBool::new(true);
 
 /// The time limit for waiting and for holding. It is long so that a stall of the machine does not
 /// end the benchmark.
@@ -55,8 +62,11 @@ macro_rules! instance {
         impl Instance for $name {
             async fn connect(url: &str, store: Option<&str>, connections: u32) -> anyhow::Result<Self> {
                 let options = $configure(url.parse()?);
-                let pool =
-                    PoolOptions::<$database>::new().max_connections(connections).connect_with(options).await?;
+                let pool = PoolOptions::<$database>::new()
+                    .max_connections(connections)
+                    .test_before_acquire(PINGS.load(Ordering::Relaxed))
+                    .connect_with(options)
+                    .await?;
                 let builder = match store {
                     Some(store) => Locks::builder(store).pool(pool.clone()),
                     None => Locks::database(pool.clone()),

@@ -26,13 +26,14 @@ use zklock::sqlx::{
 };
 use zklock_testkit::{Folder, MariaDb, Postgres};
 
+pub(crate) use self::{
+    instance::PINGS,
+    on_zookeeper::{zookeeper_mariadb, zookeeper_postgres},
+    workload::Workload,
+};
 use self::{
     instance::{CONNECTIONS, Instance, OnMariaDb, OnPostgres, OnSqlite},
     workload::{ACCOUNTS, Load, Payment, Style, choose},
-};
-pub(crate) use self::{
-    on_zookeeper::{zookeeper_mariadb, zookeeper_postgres},
-    workload::Workload,
 };
 use crate::{
     delay,

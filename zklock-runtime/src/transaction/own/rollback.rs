@@ -86,7 +86,7 @@ impl<DB: Database> OwnTransaction<DB> {
                 return true;
             }
             Phase::Busy if !DB::IN_PROCESS => {
-                // Nothing was written, so closing the connection is enough. The server releases any
+                // The body has not run, so closing the connection is enough. The server releases any
                 // database locks when it notices the disconnect.
                 self.cut();
                 self.conclude();

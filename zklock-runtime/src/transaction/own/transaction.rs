@@ -56,7 +56,7 @@ pub(crate) struct OwnTransaction<DB: Database> {
 pub(crate) enum Phase {
     /// The connection is in the state in which it came from the pool.
     Idle,
-    /// BEGIN, or a statement before it, is in progress. There are no writes to roll back, but
+    /// BEGIN, or a statement before it, is in progress. The body has written nothing, and
     /// sqlx's transaction depth may be wrong.
     Busy,
     /// The transaction has begun. The body or the database may have ended it since.

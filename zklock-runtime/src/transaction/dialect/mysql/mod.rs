@@ -160,6 +160,7 @@ impl Driver for MySql {
         connection: &mut MySqlConnection,
         identity: &Identity,
         limits: Limits,
+        _: Option<&Row>,
     ) -> sqlx::Result<()> {
         *identity.origin.lock() = None;
         identity.delete_labels.lock().clear();

@@ -28,6 +28,8 @@ impl Abort for Postgres {
 
     async fn stop(options: &Options<Self>, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
         let mut connection = connect(options).await?;
+        let lacks_id = identity.origin.lock().as_ref().is_some_and(ServerInfo::lacks_id);
+        let found_id = if lacks_id { find_id(&mut connection, identity.key).await? } else { None };
         let is_found = signal(&mut connection, Signal::Terminate, identity.key).await?;
 
         // Wait for the transaction to end, by requesting the advisory lock that it holds until then.
@@ -36,11 +38,11 @@ impl Abort for Postgres {
         query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key).execute(&mut connection).await?;
 
         let origin = identity.origin.lock().clone();
-        if is_found && let Some(ServerInfo { xid: Some(xid), .. }) = &origin {
+        if is_found && let Some(xid) = origin.as_ref().and_then(|origin| origin.xid).or(found_id) {
             // The transaction was still open when it was terminated, so the user's function had not
             // committed it. The status `aborted` then proves that all of the function's writes were
             // undone.
-            let is_undone = status(&mut connection, *xid).await?.as_deref() == Some("aborted");
+            let is_undone = status(&mut connection, xid).await?.as_deref() == Some("aborted");
             identity.facts.lock().is_undone = is_undone;
         }
 
@@ -75,9 +77,7 @@ impl Abort for Postgres {
 
         let mut outcome = None;
         let is_original = origin.server == started(&mut connection).await?;
-        if let Some(xid) = origin.xid
-            && is_original
-        {
+        if is_original {
             // The transaction holds this advisory lock until it ends, so this statement waits for its
             // end.
             let over = query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key);
@@ -86,7 +86,11 @@ impl Abort for Postgres {
                 outcome => outcome.map(drop)?,
             }
 
-            outcome = match status(&mut connection, xid).await?.as_deref() {
+            let status = match origin.xid {
+                Some(xid) => status(&mut connection, xid).await?,
+                None => None,
+            };
+            outcome = match status.as_deref() {
                 Some("committed") if predates(&mut connection, LAST_CRASH, identity).await? => {
                     Some(CommitOutcome::Committed)
                 }
@@ -179,18 +183,37 @@ pub(super) async fn leave(mut connection: PgConnection) {
 /// Sends `signal` to the backend with the advisory lock `key`. Returns `false` if that backend was not
 /// found, or was not signalled, because its commit may be waiting for a standby.
 pub(super) async fn signal(connection: &mut PgConnection, signal: Signal, key: i64) -> sqlx::Result<bool> {
-    // `pg_locks` shows the key in two halves.
-    let class = key.cast_unsigned() >> 32;
-    let object = key.cast_unsigned() & u64::from(u32::MAX);
-    let holder = format!(
-        "SELECT pid::int8 FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted \
-         AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
-         AND classid::int8 = {class} AND objid::int8 = {object} AND objsubid = 1 AND pid IS NOT NULL"
-    );
+    let holder = holder_query(key);
     let found = raw_sql(AssertSqlSafe(holder.clone())).fetch_all(&mut *connection).await?;
     let Some(found) = found.first() else { return Ok(false) };
     let delivery = signal.send(connection, found.try_get(0)?, &format!("activity.pid IN ({holder})")).await?;
     Ok(delivery == Delivery::Sent)
+}
+
+/// Returns the query for the process id of the backend that holds the advisory lock `key`.
+fn holder_query(key: i64) -> String {
+    // `pg_locks` shows the key in two halves.
+    let class = key.cast_unsigned() >> 32;
+    let object = key.cast_unsigned() & u64::from(u32::MAX);
+    format!(
+        "SELECT pid::int8 FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted \
+         AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+         AND classid::int8 = {class} AND objid::int8 = {object} AND objsubid = 1 AND pid IS NOT NULL"
+    )
+}
+
+/// Returns the id of the open transaction that holds the advisory lock `key`. The id is certain only if that lock is
+/// still held afterwards.
+async fn find_id(connection: &mut PgConnection, key: i64) -> sqlx::Result<Option<i64>> {
+    // Every role may read `backend_xid`, which has the lower 32 bits of the id. All open transactions are within 2^31
+    // of any snapshot, so the snapshot supplies the upper bits.
+    let text = format!(
+        "SELECT near + (backend_xid::text::int8 - near)::bit(32)::int4 \
+         FROM ({}) holder, pg_stat_get_activity(holder.pid::int4), txid_snapshot_xmax(txid_current_snapshot()) near",
+        holder_query(key)
+    );
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    rows.first().map_or(Ok(None), |row| row.try_get(0))
 }
 
 /// Returns the `txid_status` of the transaction `xid`, such as `committed` or `aborted`. Returns

@@ -21,7 +21,9 @@ use sqlx::{
     raw_sql,
 };
 
-use super::{Identity, ServerInfo, fence::Text, guard, limits::PendingLimits, row_wait, start_time};
+use super::{
+    Identity, ServerInfo, begin::FirstStep, fence::Text, guard, limits::PendingLimits, row_wait, start_time,
+};
 use crate::{
     background::clock::Tick,
     error::code::{code, pg},
@@ -139,7 +141,17 @@ pub(super) async fn call(
     let reply = |entered| Reply { entered, lock: None };
     let refused = |lock| Reply { entered: Entered::Ran(Claimed::Refused), lock };
 
-    let (values, token) = match send(connection, identity, arguments, lock).await {
+    let first_step = std::mem::take(&mut *identity.first_step.lock());
+    let is_instructive = matches!(first_step, FirstStep::Instructive);
+    let sent = match first_step {
+        FirstStep::Done(Ok(())) => {
+            *identity.limits.lock() = PendingLimits::default();
+            return Ok(reply(Entered::Ran(claim(connection, arguments).await?)));
+        }
+        FirstStep::Done(Err(error)) => Err(error),
+        FirstStep::Separate | FirstStep::Instructive => send(connection, identity, arguments.row, lock).await,
+    };
+    let (values, token) = match sent {
         Err(error) if is_missing(&error) => return Ok(reply(Entered::Missing)),
         sent => sent?,
     };
@@ -158,18 +170,19 @@ pub(super) async fn call(
 
     identity.record_isolation(isolation);
     identity.lock_order.lock().record(isolation, is_split == "true");
-    *identity.origin.lock() = Some(ServerInfo {
+    let origin = ServerInfo {
         server: parse::<i64>(started)? - WIRE_EPOCH,
         database: database.to_owned(),
         xid: Some(parse(xid)?),
         table: Some(Oid(parse(table)?)),
         role: (role != "none").then(|| role.to_owned()),
-    });
-
-    let claimed = match arguments.once {
-        Some((table, once)) => Postgres::insert_record(connection, Scope::Own, table, once).await?,
-        None => Claimed::First,
     };
+    if is_instructive {
+        identity.pool_state.postgres.shortcut.learn(&values, &origin);
+    }
+    *identity.origin.lock() = Some(origin);
+
+    let claimed = claim(connection, arguments).await?;
     if claimed == Claimed::Repeat && isolation == "serializable" {
         // The call reads its record next, and a sequential scan would conflict with every other
         // write to the table.
@@ -183,15 +196,21 @@ pub(super) async fn call(
     })
 }
 
+/// Inserts the record of the `once` key, if there is one.
+async fn claim(connection: &mut PgConnection, arguments: Arguments<'_>) -> sqlx::Result<Claimed> {
+    let Some((table, once)) = arguments.once else { return Ok(Claimed::First) };
+    Postgres::insert_record(connection, Scope::Own, table, once).await
+}
+
 /// Returns the function's result, and the token of the locks if the function has taken any and the call keeps them.
 async fn send(
     connection: &mut PgConnection,
     identity: &Identity,
-    arguments: Arguments<'_>,
+    row: &Row,
     lock: Option<&Attempt<'_, Postgres>>,
 ) -> sqlx::Result<(Vec<String>, Option<FencingToken>)> {
     let limits = std::mem::take(&mut *identity.limits.lock());
-    let text = message(identity, &limits, arguments, lock, None);
+    let text = message(identity, &limits, row, lock, None);
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
     let mut values = result(&rows)?;
 
@@ -205,7 +224,7 @@ async fn send(
 
     // An early transaction began before that of the previous holder. `start_time` explains why it begins again.
     if is_early {
-        let text = message(identity, &limits, arguments, Some(lock), Some(token));
+        let text = message(identity, &limits, row, Some(lock), Some(token));
         values = result(&start_time::begin_again(connection, lock, &holder_label(lock), &text).await?)?;
     }
     Ok((values, Some(token)))
@@ -225,12 +244,37 @@ fn parse<T: FromStr<Err = ParseIntError>>(number: &str) -> sqlx::Result<T> {
 fn message(
     identity: &Identity,
     limits: &PendingLimits,
-    arguments: Arguments<'_>,
+    row: &Row,
     lock: Option<&Attempt<'_, Postgres>>,
     granted: Option<FencingToken>,
 ) -> String {
-    let row = arguments.row;
-    let or_null = |limit: &str| if limit.is_empty() { "NULL".to_owned() } else { Literal(limit).to_string() };
+    let text = call_text(identity, limits, row, lock, granted);
+    let statement = or_null(&limits.values[0]);
+    if lock.is_none() || granted.is_some() {
+        return format!("SELECT {text}; {}", guard::SET);
+    }
+
+    // With `lock_keys`, the function has no limit of its own for a locked fence row, and its advisory lock
+    // stops all grants while it waits there. So lower `lock_timeout` before the call. The function keeps that
+    // lower value, so the last column sets the value that the function would have chosen.
+    format!(
+        "SELECT set_config('zklock.lock_timeout', current_setting('lock_timeout'), true), \
+         set_config('lock_timeout', '{ROW_WAIT_MILLIS}', true), {text}, set_config('lock_timeout', \
+         CASE WHEN nullif(current_setting('zklock.lock_timeout'), '0')::interval <= {statement}::interval \
+         THEN current_setting('zklock.lock_timeout') \
+         ELSE coalesce({statement}, current_setting('zklock.lock_timeout')) END, true); {}",
+        guard::SET
+    )
+}
+
+/// Returns the call of the function, with the alias `result`.
+pub(super) fn call_text(
+    identity: &Identity,
+    limits: &PendingLimits,
+    row: &Row,
+    lock: Option<&Attempt<'_, Postgres>>,
+    granted: Option<FencingToken>,
+) -> String {
     let [statement, idle] = limits.values.each_ref().map(|limit| or_null(limit));
 
     let array = |items: String| format!("ARRAY[{items}]");
@@ -279,22 +323,11 @@ fn message(
         Some(lock) => write!(text, ", '{}') AS result", lock.wait.as_millis()),
         None => write!(text, ", '{}') AS result", limits.row_wait.map_or(0, row_wait::millis)),
     };
+    text
+}
 
-    if lock.is_none() {
-        return format!("SELECT {text}; {}", guard::SET);
-    }
-
-    // With `lock_keys`, the function has no limit of its own for a locked fence row, and its advisory lock
-    // stops all grants while it waits there. So lower `lock_timeout` before the call. The function keeps that
-    // lower value, so the last column sets the value that the function would have chosen.
-    format!(
-        "SELECT set_config('zklock.lock_timeout', current_setting('lock_timeout'), true), \
-         set_config('lock_timeout', '{ROW_WAIT_MILLIS}', true), {text}, set_config('lock_timeout', \
-         CASE WHEN nullif(current_setting('zklock.lock_timeout'), '0')::interval <= {statement}::interval \
-         THEN current_setting('zklock.lock_timeout') \
-         ELSE coalesce({statement}, current_setting('zklock.lock_timeout')) END, true); {}",
-        guard::SET
-    )
+fn or_null(limit: &str) -> String {
+    if limit.is_empty() { "NULL".to_owned() } else { Literal(limit).to_string() }
 }
 
 fn holder_label(lock: &Attempt<'_, Postgres>) -> String {

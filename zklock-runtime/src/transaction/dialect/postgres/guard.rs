@@ -13,7 +13,7 @@
 
 use sqlx::{AssertSqlSafe, PgConnection, Row as _, raw_sql};
 
-use super::{Identity, once, sync::out_of_sync};
+use super::{Identity, ServerInfo, once, sync::out_of_sync};
 use crate::{error::code::pg, transaction::driver::records::PendingResult};
 
 /// The statements that precede the body.
@@ -26,11 +26,16 @@ pub(super) async fn release(
     identity: &Identity,
     pending_result: Option<&PendingResult>,
 ) -> sqlx::Result<sqlx::Result<()>> {
-    // A result is stored under the role that claimed its key, and reading the role here saves a round trip.
-    let query = if pending_result.is_some() {
-        "SELECT current_setting('synchronous_commit') AS synchronous_commit, current_setting('role')"
+    // A result is stored under the role that claimed its key, and the lookup of a lost COMMIT needs the id that the
+    // `shortcut` has not read. Reading both here saves round trips, but costs the server more than SHOW does.
+    let lacks_id = identity.origin.lock().as_ref().is_some_and(ServerInfo::lacks_id);
+    let (query, columns) = if pending_result.is_some() || lacks_id {
+        (
+            "SELECT current_setting('synchronous_commit') AS synchronous_commit, current_setting('role'), txid_current()",
+            3,
+        )
     } else {
-        "SHOW synchronous_commit"
+        ("SHOW synchronous_commit", 1)
     };
     let text = format!("RELEASE SAVEPOINT zklock_guard; CLOSE zklock_guard; {query}");
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await;
@@ -45,13 +50,16 @@ pub(super) async fn release(
     // After an unfinished COPY in the body, sqlx's replies lag one request behind. No earlier statement of zklock
     // returns this column, and looking for it is cheaper than `run_checked`.
     let rows = rows?;
-    let columns = if pending_result.is_some() { 2 } else { 1 };
+
     let [row] = &rows[..] else { return Err(out_of_sync()) };
     if row.len() != columns || row.try_column("synchronous_commit").is_err() {
         return Err(out_of_sync());
     }
     let setting: &str = row.try_get(0)?;
     identity.facts.lock().may_wait_for_replicas = !matches!(setting, "local" | "off");
+    if lacks_id && let Some(origin) = &mut *identity.origin.lock() {
+        origin.xid = Some(row.try_get(2)?);
+    }
 
     let Some(PendingResult { once, table, answer }) = pending_result else { return Ok(Ok(())) };
     Ok(once::store_as_claimed(connection, row.try_get(1)?, table, once, answer).await)

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
+use super::shortcut::Shortcut;
 use crate::sync::Mutex;
 
 #[derive(Default)]
@@ -15,6 +16,7 @@ pub(crate) struct Hints {
     pub(super) refuses_client_check: AtomicBool,
     /// The physical address (`ctid`) at which a joined transaction has last seen the floor row.
     pub(super) floor_address: Mutex<Option<String>>,
+    pub(super) shortcut: Shortcut,
 }
 
 const UNKNOWN: u8 = 0;

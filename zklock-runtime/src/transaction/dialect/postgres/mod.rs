@@ -6,10 +6,12 @@
 //! That statement normally calls the `function` in `begin.sql`, which can also take the lock
 //! (`transaction_lock`). A second statement then claims the `once` key (G14). The plain statements in
 //! `advance`, `join`, `limits` and `once` serve unfenced and joined calls, and databases that lack the function.
-//! While the body runs, `guard` keeps it from committing (G12).
+//! `begin` can send the call with BEGIN, which is the `shortcut`. While the body runs,
+//! `guard` keeps it from committing (G12).
 
 mod abort;
 mod advance;
+mod begin;
 mod fence;
 mod floor;
 mod function;
@@ -24,6 +26,7 @@ mod replicas;
 mod row_wait;
 mod row_write;
 mod schemas;
+mod shortcut;
 
 mod start_time;
 mod sync;
@@ -31,7 +34,6 @@ mod transaction_lock;
 pub(crate) mod until_commit;
 
 use std::{
-    fmt::Write,
     mem::ManuallyDrop,
     sync::{
         Arc,
@@ -41,14 +43,16 @@ use std::{
 };
 
 use sqlx::{
-    AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, SqlSafeStr, Transaction,
+    AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, Transaction,
     postgres::{PgConnectOptions, PgDatabaseError, PgSeverity, PgTransactionManager, types::Oid},
     raw_sql,
 };
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use self::{function::Arguments, limits::PendingLimits, schemas::LockOrder, sync::run_checked};
+use self::{
+    begin::FirstStep, function::Arguments, limits::PendingLimits, schemas::LockOrder, sync::run_checked,
+};
 pub(crate) use self::{function::DEFINITION, hints::Hints, once::store_in};
 use super::unread_error::leave_unread;
 use crate::{
@@ -68,7 +72,6 @@ use crate::{
         },
         fence_row::Row,
         pool::state::PoolState,
-        spec::Isolation,
     },
 };
 
@@ -92,6 +95,7 @@ pub struct Identity {
     limits: Mutex<PendingLimits>,
     lock_order: Mutex<LockOrder>,
     origin: Mutex<Option<ServerInfo>>,
+    first_step: Mutex<FirstStep>,
     facts: Mutex<Facts>,
     /// Set when a lookup found the commit on a server that has synchronous standbys.
     needs_standby: AtomicBool,
@@ -109,13 +113,20 @@ struct ServerInfo {
     server: i64,
     database: String,
     /// The transaction id. It is `None` for an unfenced transaction, because ids are assigned at
-    /// the first write.
+    /// the first write. After the `shortcut`, it is `None` until the check before COMMIT.
     xid: Option<i64>,
     /// The OID of the fence table. The name is not enough, because a fresh connection may have
     /// another search path than the pool's connections.
     table: Option<Oid>,
     /// The current role, if it differs from the login user.
     role: Option<String>,
+}
+
+impl ServerInfo {
+    /// Returns whether the transaction is fenced, and so has an id, but zklock has not read that id yet.
+    fn lacks_id(&self) -> bool {
+        self.table.is_some() && self.xid.is_none()
+    }
 }
 
 impl Driver for Postgres {
@@ -178,6 +189,7 @@ impl Driver for Postgres {
             limits: Mutex::default(),
             lock_order: Mutex::default(),
             origin: Mutex::new(None),
+            first_step: Mutex::default(),
             needs_standby: AtomicBool::new(false),
             facts: Mutex::new(Facts { may_wait_for_replicas: true, ..Facts::default() }),
             is_serializable: AtomicBool::new(false),
@@ -192,27 +204,13 @@ impl Driver for Postgres {
         Facts { database, ..*identity.facts.lock() }
     }
 
-    async fn begin(connection: &mut PgConnection, identity: &Identity, limits: Limits) -> sqlx::Result<()> {
-        *identity.origin.lock() = None;
-
-        let hints = &identity.pool_state.postgres;
-        let is_serializable = limits.isolation.map_or_else(
-            || hints.default_may_be_serializable(),
-            |isolation| isolation == Isolation::Serializable,
-        );
-        let by_index = limits.fenced && is_serializable;
-        identity.by_index.store(by_index, Ordering::Relaxed);
-        *identity.limits.lock() = PendingLimits::new(limits, connection);
-
-        let checked = can_check_client(connection, identity);
-        match begin(connection, identity, limits, checked).await {
-            Err(error) if checked && pg::is(&error, &[pg::INVALID_PARAMETER_VALUE]) => {
-                hints.refuses_client_check.store(true, Ordering::Relaxed);
-                raw_sql("ROLLBACK").execute(&mut *connection).await?;
-                begin(connection, identity, limits, false).await
-            }
-            outcome => outcome,
-        }
+    async fn begin(
+        connection: &mut PgConnection,
+        identity: &Identity,
+        limits: Limits,
+        row: Option<&Row>,
+    ) -> sqlx::Result<()> {
+        begin::run(connection, identity, limits, row).await
     }
 
     async fn enter(
@@ -378,48 +376,6 @@ impl Driver for Postgres {
 /// The prefix that keeps Pgpool-II from sending a SELECT to a standby, which may lack a new table or row.
 /// `tests/databases/postgres/new_tables.rs` tests this.
 const ON_PRIMARY: &str = "/*NO LOAD BALANCE*/ ";
-
-/// Makes the server end a running statement soon after its client has gone.
-///
-/// Without this setting, the server notices a closed connection only when it next uses the socket:
-/// <https://www.postgresql.org/docs/15/runtime-config-connection.html#GUC-CLIENT-CONNECTION-CHECK-INTERVAL>.
-const CHECK_CLIENT: &str = "; SET LOCAL client_connection_check_interval = 50";
-
-fn can_check_client(connection: &PgConnection, identity: &Identity) -> bool {
-    connection.server_version_num() >= Some(14_00_00)
-        && !identity.pool_state.postgres.refuses_client_check.load(Ordering::Relaxed)
-}
-
-async fn begin(
-    connection: &mut PgConnection,
-    identity: &Identity,
-    limits: Limits,
-    checked: bool,
-) -> sqlx::Result<()> {
-    let mut text = String::with_capacity(160);
-    text.push_str("BEGIN");
-    // Writing to a `String` cannot fail.
-    if let Some(isolation) = limits.isolation {
-        let _ = write!(text, " ISOLATION LEVEL {}", isolation.sql());
-    }
-
-    if identity.by_index.load(Ordering::Relaxed) && !limits.calls_function {
-        text.push_str("; SET LOCAL enable_seqscan = off");
-    }
-    if checked {
-        text.push_str(CHECK_CLIENT);
-    }
-    if !limits.fenced {
-        let _ = write!(text, "; SELECT pg_advisory_xact_lock({})", identity.key);
-    }
-
-    let mut text = schemas::with_locks_first(text, identity);
-    if !limits.calls_function {
-        let _ = write!(text, "; {}", guard::SET);
-    }
-
-    PgTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
-}
 
 impl Identity {
     fn set_level(&self, isolation: &str) {

@@ -13,7 +13,10 @@
 
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, postgres::PgRow, raw_sql};
 
-use super::{CHECK_CLIENT, can_check_client, function::Literal};
+use super::{
+    begin::{CHECK_CLIENT, can_check_client},
+    function::Literal,
+};
 use crate::{store::postgres::Keys, transaction::own::transaction_lock::Attempt};
 
 /// Replaces the open transaction with a new one that has the same locks and the holder's `label`, and

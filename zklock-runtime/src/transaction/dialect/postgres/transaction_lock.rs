@@ -15,7 +15,7 @@ use crate::{
 impl TransactionLock for Postgres {
     async fn take(connection: &mut PgConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<TakeOutcome> {
         let &Attempt { targets, identity, limits, once, records, .. } = attempt;
-        Self::begin(connection, identity, Limits { calls_function: true, ..limits }).await?;
+        Self::begin(connection, identity, Limits { calls_function: true, ..limits }, None).await?;
         let arguments = Arguments { row: &targets[0].row, once: once.map(|once| (records, once)) };
         let Reply { entered, lock } = function::call(connection, identity, arguments, Some(attempt)).await?;
         Ok(lock.unwrap_or(match entered {

@@ -13,6 +13,7 @@ use crate::{
     error::{Error, code::is_dead_connection},
     transaction::{
         driver::Database,
+        fence::row_wait::RowWait,
         own::transaction::{OwnTransaction, Phase},
     },
 };
@@ -25,13 +26,16 @@ impl<DB: Database> Begin<DB> {
         records: &Arc<str>,
     ) -> Result<(), NotBegun> {
         let mut untested = self.untested_connections();
+        let mut row_wait = self.row_wait;
         loop {
-            let error = match self.start(transaction, records).await {
-                // In a later phase, the server may still have a transaction that holds the fence rows.
+            let error = match self.start(transaction, records, row_wait).await {
+                // In a later phase, the connection has worked, so it was not one of the untested ones.
                 Err(NotBegun::Failed(error)) if untested > 0 && transaction.phase == Phase::Busy => error,
                 started => return started,
             };
 
+            // BEGIN may have advanced the fence row before the connection broke, and that transaction may linger.
+            row_wait = row_wait.map(|wait| RowWait { was_locked: true, ..wait });
             transaction.cut();
             transaction.connection = Some(self.replace_dead_connection(error, &mut untested).await?);
         }

@@ -42,9 +42,9 @@ impl<DB: Database> Begin<DB> {
         &self,
         transaction: &mut OwnTransaction<DB>,
         records: &Arc<str>,
+        mut row_wait: Option<RowWait>,
     ) -> Result<(), NotBegun> {
         let running = transaction.running().clone();
-        let mut row_wait = self.row_wait;
         let time_left = TimeLeft::of(&self.hold, self.row_wait);
         if DB::ONE_WRITER {
             self.take_writers_turn(transaction).await?;
@@ -66,7 +66,10 @@ impl<DB: Database> Begin<DB> {
 
             let limits_set = Tick::now();
             let limits = self.limits(calls_function, row_wait, &time_left);
-            let began = DB::begin(transaction.connection()?, &running.identity, limits).await;
+            // A wait inside BEGIN must be short, because only closing the connection could end it. The row must also
+            // show the outcome after a broken connection, which it cannot if an earlier transaction had the same token.
+            let early_row = running.rows().next().filter(|_| row_wait.is_some() && !self.hold.is_nested());
+            let began = DB::begin(transaction.connection()?, &running.identity, limits, early_row).await;
             if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(symptoms::is_wait_over) {
                 return Err(NotBegun::Blocked);
             }

@@ -1,0 +1,144 @@
+//! Sends BEGIN, with the settings that must precede a transaction's first statement.
+
+use std::{fmt::Write, sync::atomic::Ordering};
+
+use sqlx::{AssertSqlSafe, PgConnection, SqlSafeStr as _, postgres::PgTransactionManager, raw_sql};
+use sqlx_core::transaction::TransactionManager as _;
+
+use super::{Identity, function, guard, limits::PendingLimits, schemas, shortcut};
+use crate::{
+    error::code::{is_dead_connection, pg},
+    transaction::{driver::Limits, fence_row::Row, spec::Isolation},
+};
+
+/// Makes the server end a running statement soon after its client has gone.
+///
+/// Without this setting, the server notices a closed connection only when it next uses the socket:
+/// <https://www.postgresql.org/docs/15/runtime-config-connection.html#GUC-CLIENT-CONNECTION-CHECK-INTERVAL>.
+pub(super) const CHECK_CLIENT: &str = "; SET LOCAL client_connection_check_interval = 50";
+
+/// How the call of zklock's function relates to BEGIN.
+#[derive(Debug, Default)]
+pub(super) enum FirstStep {
+    /// The call needs a message of its own.
+    #[default]
+    Separate,
+    /// The same holds, but the result shows whether later transactions can take the `shortcut`.
+    Instructive,
+    /// The call was sent with BEGIN, and had this outcome.
+    Done(sqlx::Result<()>),
+}
+
+/// Implements `Driver::begin`.
+pub(super) async fn run(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    limits: Limits,
+    row: Option<&Row>,
+) -> sqlx::Result<()> {
+    let hints = &identity.pool_state.postgres;
+    let is_serializable = limits.isolation.map_or_else(
+        || hints.default_may_be_serializable(),
+        |isolation| isolation == Isolation::Serializable,
+    );
+    identity.by_index.store(limits.fenced && is_serializable, Ordering::Relaxed);
+    *identity.origin.lock() = None;
+    *identity.limits.lock() = PendingLimits::new(limits, connection);
+
+    // If the locks are in this database, most calls take them in the function, and must read their token.
+    let row = row.filter(|row| {
+        limits.calls_function
+            && limits.isolation.is_none()
+            && identity.pool_state.lock_tables.server_table(row.ensemble).is_none()
+    });
+    *identity.first_step.lock() = if row.is_some() { FirstStep::Instructive } else { FirstStep::Separate };
+    if let Some(row) = row
+        && take_shortcut(connection, identity, limits, row).await?
+    {
+        return Ok(());
+    }
+
+    let checked = can_check_client(connection, identity);
+    let guard = (!limits.calls_function).then_some(guard::SET);
+    match send(connection, identity, limits, checked, guard).await {
+        Err(error) if checked && pg::is(&error, &[pg::INVALID_PARAMETER_VALUE]) => {
+            hints.refuses_client_check.store(true, Ordering::Relaxed);
+            raw_sql("ROLLBACK").execute(&mut *connection).await?;
+            send(connection, identity, limits, false, guard).await
+        }
+        outcome => outcome,
+    }
+}
+
+/// Tries to begin the transaction and to advance `row` in one message. If this returns `false`, no transaction is
+/// open.
+async fn take_shortcut(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    limits: Limits,
+    row: &Row,
+) -> sqlx::Result<bool> {
+    let hint = &identity.pool_state.postgres.shortcut;
+    let Some(usual) = hint.usual() else { return Ok(false) };
+
+    let call = function::call_text(identity, &identity.limits.lock(), row, None, None);
+    let then = format!("{}; {}", usual.assertion(&call), guard::SET);
+    let checked = can_check_client(connection, identity);
+    let error = match send(connection, identity, limits, checked, Some(&then)).await {
+        Ok(()) => {
+            identity.set_level("read committed");
+            *identity.origin.lock() = Some(usual.origin);
+            *identity.first_step.lock() = FirstStep::Done(Ok(()));
+            return Ok(true);
+        }
+        Err(error @ sqlx::Error::Database(_)) if !is_dead_connection(&error) => error,
+        Err(error) => return Err(error),
+    };
+
+    // After a failover, the new server may refuse a setting of BEGIN. Any other error, such as the end of the wait
+    // for the row, is the function's own, and its caller expects an open transaction.
+    if shortcut::is_miss(&error) || pg::is(&error, &[pg::INVALID_PARAMETER_VALUE]) {
+        hint.pause();
+    } else {
+        *identity.first_step.lock() = FirstStep::Done(Err(error));
+    }
+    raw_sql("ROLLBACK").execute(connection).await.map(|_| false)
+}
+
+pub(super) fn can_check_client(connection: &PgConnection, identity: &Identity) -> bool {
+    connection.server_version_num() >= Some(14_00_00)
+        && !identity.pool_state.postgres.refuses_client_check.load(Ordering::Relaxed)
+}
+
+/// Sends BEGIN, followed by the statements `then`.
+async fn send(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    limits: Limits,
+    checked: bool,
+    then: Option<&str>,
+) -> sqlx::Result<()> {
+    let mut text = String::with_capacity(160);
+    text.push_str("BEGIN");
+    // Writing to a `String` cannot fail.
+    if let Some(isolation) = limits.isolation {
+        let _ = write!(text, " ISOLATION LEVEL {}", isolation.sql());
+    }
+
+    if identity.by_index.load(Ordering::Relaxed) && !limits.calls_function {
+        text.push_str("; SET LOCAL enable_seqscan = off");
+    }
+    if checked {
+        text.push_str(CHECK_CLIENT);
+    }
+    if !limits.fenced {
+        let _ = write!(text, "; SELECT pg_advisory_xact_lock({})", identity.key);
+    }
+
+    let mut text = schemas::with_locks_first(text, identity);
+    if let Some(then) = then {
+        let _ = write!(text, "; {then}");
+    }
+
+    PgTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
+}
