@@ -111,6 +111,7 @@ async fn g12_the_transaction_id_settles_a_lost_reply_after_the_shortcut() -> Out
             .await?;
         // This stands for the next holder, after which the fence row no longer shows the outcome.
         shop.sql(r"UPDATE zklock_fence SET token = '\xfe', writer = '' WHERE path = '/orders'").await?;
+        shop.proxy.cut();
         Outcome::Ok(shop.proxy.heal()?)
     };
     let (paid, lost) = tokio::join!(pay(&shop.locks, async {}), lose_the_reply);
