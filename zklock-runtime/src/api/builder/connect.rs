@@ -2,6 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+#[cfg(feature = "sqlx")]
+use futures_util::TryFutureExt as _;
+
 use super::{LocksBuilder, ServerOptions, address, warnings};
 #[cfg(any(feature = "sqlx", feature = "redis"))]
 use crate::store::queue::{Connect, Settings};
@@ -12,7 +15,7 @@ use crate::store::{lazy::awaits_call, sql};
 #[cfg(feature = "zookeeper")]
 use crate::{
     background::clock::Tick,
-    store::zookeeper::{Address, Config, Known, Limit, Sessions},
+    store::zookeeper::{Address, Config, Known, Limit, Sessions, ZooKeeperAdmin},
     typed::{auth_name, has_ambiguous_login},
 };
 use crate::{
@@ -28,8 +31,16 @@ use crate::{
     typed::{library_or_command, without_secrets},
 };
 
-/// One attempt to connect to a store whose address and options have been checked. The flag is set
-/// if no caller is waiting for the attempt, which must then create no tables.
+/// A lock store whose address and options have been checked, but which has not been contacted.
+pub(super) struct Target {
+    attempt: Attempt,
+    /// The operator's view of the store, or the reason why the address is unfit for operators.
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+    pub(super) admin: Result<Arc<dyn crate::store::admin::AdminStore>, Error>,
+}
+
+/// One attempt to connect. The flag is set if no caller is waiting for the attempt, which must then
+/// create no tables.
 type Attempt =
     Box<dyn FnOnce(Arc<Background>, bool) -> BoxFuture<'static, Result<Arc<dyn Store>, Error>> + Send>;
 
@@ -54,7 +65,7 @@ impl LocksBuilder {
             return self.open_memory();
         }
         self.check_test_options()?;
-        let attempt = self.attempt()?;
+        let attempt = self.target()?.attempt;
         let background = start_background()?;
         match attempt(background.clone(), false).await {
             Ok(store) => Ok(Locks::assemble(store, None, background, self.take_parts())),
@@ -103,9 +114,8 @@ impl LocksBuilder {
         }
 
         self.check_test_options()?;
-        // Building an attempt checks the address and the options without connecting, so the caller gets
-        // those errors now.
-        drop(self.attempt()?);
+        // Check the address and the options without connecting, so that the caller gets those errors now.
+        self.target()?;
 
         let parts = self.take_parts();
         let ServerOptions { session_timeout, outage_wait, .. } = self.server;
@@ -120,8 +130,8 @@ impl LocksBuilder {
 
         let background = start_background()?;
         let thread = background.clone();
-        let lazy = Lazy::start(&background, settings, move |is_idle| match self.attempt() {
-            Ok(attempt) => attempt(thread.clone(), is_idle),
+        let lazy = Lazy::start(&background, settings, move |is_idle| match self.target() {
+            Ok(target) => (target.attempt)(thread.clone(), is_idle),
             Err(error) => Box::pin(async { Err(error) }),
         });
         Ok(Locks::assemble(Arc::new(lazy.clone()), Some(lazy), background, parts))
@@ -165,24 +175,24 @@ impl LocksBuilder {
     }
 
     /// Chooses the store, and checks its address and options without contacting it.
-    pub(super) fn attempt(&self) -> Result<Attempt, Error> {
+    pub(super) fn target(&self) -> Result<Target, Error> {
         #[cfg(feature = "zookeeper")]
         if self.url.starts_with("zk://") {
-            return self.zookeeper_attempt();
+            return self.zookeeper_target();
         }
         #[cfg(feature = "redis")]
         if redis::is_address(&self.url) {
-            return self.redis_attempt();
+            return self.redis_target();
         }
         #[cfg(feature = "sqlx")]
         if let Some(database) = &self.database {
-            return self.queue_attempt(database());
+            return self.queue_target(database(self.migrate));
         }
         #[cfg(feature = "sqlx")]
         check_ignored_settings(&self.url)?;
         #[cfg(feature = "sqlx")]
-        if let Some(database) = sql::at_address(&self.url) {
-            return self.database_attempt(database);
+        if let Some(database) = sql::at_address(&self.url, self.migrate) {
+            return self.database_target(database);
         }
 
         #[cfg(feature = "zookeeper")]
@@ -239,58 +249,55 @@ impl LocksBuilder {
     }
 
     #[cfg(feature = "zookeeper")]
-    fn zookeeper_attempt(&self) -> Result<Attempt, Error> {
+    fn zookeeper_target(&self) -> Result<Target, Error> {
         let config = self.zookeeper_config()?;
+        let admin = Arc::new(ZooKeeperAdmin(config.clone()));
         let connect_timeout = self.server.connect_timeout;
-        Ok(Box::new(move |background, _| {
+        let attempt: Attempt = Box::new(move |background, _| {
             Box::pin(async move {
                 let sessions = Sessions::connect(background, config, Tick::now() + connect_timeout).await?;
                 Ok(Arc::new(sessions) as Arc<dyn Store>)
             })
-        }))
+        });
+        Ok(Target { attempt, admin: Ok(admin) })
     }
 
     #[cfg(any(feature = "sqlx", feature = "redis"))]
-    fn queue_attempt(&self, store: Connect) -> Result<Attempt, Error> {
-        let ServerOptions { session_timeout, connect_timeout, outage_wait, .. } = self.server;
-        let session_timeout = checked_session_timeout(session_timeout)?;
-        let identity = self.identity.as_str().into();
+    fn queue_target(&self, store: Connect) -> Result<Target, Error> {
         let settings = Settings {
-            outage_wait,
-            lease: session_timeout,
-            connect_timeout,
-            identity,
-            migrate: self.migrate,
+            outage_wait: self.server.outage_wait,
+            lease: checked_session_timeout(self.server.session_timeout)?,
+            connect_timeout: self.server.connect_timeout,
+            identity: self.identity.as_str().into(),
             is_idle: false,
             last_cause: self.server.last_cause.clone(),
             watched_path: self.server.watched_path.clone(),
         };
-        Ok(Box::new(move |background, is_idle| store.run(background, Settings { is_idle, ..settings })))
+        let admin = Ok(store.admin());
+        let attempt = move |background, is_idle| store.run(background, Settings { is_idle, ..settings });
+        Ok(Target { attempt: Box::new(attempt), admin })
     }
 
-    /// Prepares an attempt to connect to the database at the builder's URL. If the URL seems to
-    /// have its password in the wrong place, the driver's errors could reveal the password, so they
-    /// are replaced with a fixed message. The URL is still tried, because a database may really
-    /// have an `@` in its name.
+    /// Checks the database at the builder's URL. If the URL seems to have its password in the wrong
+    /// place, the errors of the driver and the server could reveal the password, so they are replaced
+    /// with a fixed message. A service still tries the URL, because a database may really have an `@`
+    /// in its name, whereas an operator gets that message at once.
     #[cfg(feature = "sqlx")]
-    fn database_attempt(&self, database: Result<Connect, Error>) -> Result<Attempt, Error> {
+    fn database_target(&self, database: Result<Connect, Error>) -> Result<Target, Error> {
         let Some(reason) = address::misplaced_password(&self.url) else {
-            return self.queue_attempt(database?);
+            return self.queue_target(database?);
         };
-        let reason = format!("cannot connect to {:?}: {reason}", without_secrets(&self.url));
-        let error = Error::config(reason);
-        let attempt = self.queue_attempt(database.map_err(|_| error.clone())?)?;
-        Ok(Box::new(|background, is_idle| {
-            Box::pin(async move {
-                attempt(background, is_idle)
-                    .await
-                    .map_err(|failure| if awaits_call(&failure) { failure } else { error })
-            })
-        }))
+        let error = Error::config(format!("cannot connect to {:?}: {reason}", without_secrets(&self.url)));
+        let unmasked = self.queue_target(database.map_err(|_| error.clone())?)?.attempt;
+        let admin = Err(error.clone());
+        let mask = |failure| if awaits_call(&failure) { failure } else { error };
+        let attempt: Attempt =
+            Box::new(|background, is_idle| Box::pin(unmasked(background, is_idle).map_err(mask)));
+        Ok(Target { attempt, admin })
     }
 
     #[cfg(feature = "redis")]
-    fn redis_attempt(&self) -> Result<Attempt, Error> {
+    fn redis_target(&self) -> Result<Target, Error> {
         let ServerOptions { session_timeout, connect_timeout, .. } = self.server;
         let lease = checked_session_timeout(session_timeout)?;
 
@@ -301,7 +308,7 @@ impl LocksBuilder {
                 "{url:?} is not a Redis address, such as \"redis://user:password@host:6379/0\": {reason}"
             ))
         })?;
-        self.queue_attempt(store)
+        self.queue_target(store)
     }
 
     fn take_parts(&mut self) -> Parts {

@@ -58,10 +58,10 @@ const LONGEST_IDENTITY: usize = 255;
 #[must_use = "nothing happens until it is awaited"]
 pub struct LocksBuilder {
     url: String,
-    /// Prepares an attempt to connect to the database given to `Locks::database`. If this is set,
-    /// that database stores the locks and `url` is empty.
+    /// Builds the store for the database given to `Locks::database`, from the value of `migrate`. If
+    /// this is set, that database stores the locks and `url` is empty.
     #[cfg(feature = "sqlx")]
-    database: Option<Box<dyn Fn() -> Connect + Send + Sync>>,
+    database: Option<Box<dyn Fn(bool) -> Connect + Send + Sync>>,
     /// Whether `Locks::database` was given an SQLite pool.
     has_sqlite_pool: bool,
     identity: String,
@@ -72,7 +72,7 @@ pub struct LocksBuilder {
     observer: Option<Arc<dyn Observer>>,
     clock: Option<TestClock>,
     server: ServerOptions,
-    #[cfg(any(feature = "sqlx", feature = "redis"))]
+    #[cfg(feature = "sqlx")]
     migrate: bool,
     #[cfg(feature = "sqlx")]
     databases: crate::transaction::Databases,
@@ -155,7 +155,7 @@ impl Locks {
             observer: None,
             clock: None,
             server: ServerOptions::default(),
-            #[cfg(any(feature = "sqlx", feature = "redis"))]
+            #[cfg(feature = "sqlx")]
             migrate: true,
             #[cfg(feature = "sqlx")]
             databases: crate::transaction::Databases::default(),
@@ -185,7 +185,7 @@ impl Locks {
     pub fn database<DB: LockDatabase>(pool: sqlx::Pool<DB>) -> LocksBuilder {
         let builder = Self::builder("").pool(pool.clone());
         LocksBuilder {
-            database: Some(Box::new(move || DB::connect(pool.clone()))),
+            database: Some(Box::new(move |migrate| DB::connect(pool.clone(), migrate))),
             has_sqlite_pool: DB::URL_SCHEMES.contains(&"sqlite"),
             ..builder
         }

@@ -13,13 +13,13 @@ use crate::store::sql::{
 impl Home for Db {
     const LOCK_TABLES: &'static str = TABLES;
 
-    fn connect(pool: MySqlPool) -> Connect {
-        Connect::to(|migrate| MySql { options: Options::OfPool(pool), migrate, location: OnceLock::new() })
+    fn connect(pool: MySqlPool, migrate: bool) -> Connect {
+        Connect::to(MySql { options: Options::OfPool(pool), migrate, location: OnceLock::new() })
     }
 }
 
 /// Returns the store for a database that was given by URL instead of by pool.
-pub(in crate::store) fn connect(options: MySqlConnectOptions) -> Connect {
+pub(in crate::store) fn connect(options: MySqlConnectOptions, migrate: bool) -> Connect {
     let options = Options::Own(Arc::new(options));
-    Connect::to(|migrate| MySql { options, migrate, location: OnceLock::new() })
+    Connect::to(MySql { options, migrate, location: OnceLock::new() })
 }

@@ -13,12 +13,12 @@ use crate::store::sql::{
 impl Home for Db {
     const LOCK_TABLES: &'static str = TABLES;
 
-    fn connect(pool: PgPool) -> Connect {
-        Connect::to(|migrate| Postgres::new(Options::OfPool(pool), migrate))
+    fn connect(pool: PgPool, migrate: bool) -> Connect {
+        Connect::to(Postgres::new(Options::OfPool(pool), migrate))
     }
 }
 
 /// Returns the store for a database that was given by URL instead of by pool.
-pub(in crate::store) fn connect(options: PgConnectOptions) -> Connect {
-    Connect::to(|migrate| Postgres::new(Options::Own(Arc::new(options)), migrate))
+pub(in crate::store) fn connect(options: PgConnectOptions, migrate: bool) -> Connect {
+    Connect::to(Postgres::new(Options::Own(Arc::new(options)), migrate))
 }

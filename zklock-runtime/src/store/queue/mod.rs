@@ -109,7 +109,7 @@ struct QueueStore {
 
 impl QueueStore {
     async fn connect<S: JobServer + AdminStore>(
-        server: S,
+        server: Arc<S>,
         background: Arc<Background>,
         settings: Settings,
     ) -> Result<Self, Error> {
@@ -117,7 +117,6 @@ impl QueueStore {
         let (started, opened) = oneshot::channel();
         let (jobs, job_attempts) = jobs::requests::queues();
         let (alive, running) = watch::channel(());
-        let server = Arc::new(server);
         let timers = background.timers().clone();
         let admin = server.clone();
         #[cfg(feature = "sqlx")]
@@ -326,30 +325,21 @@ impl_debug!(QueueStore, |store| server: store.shared.server);
 
 /// A configured store that has not connected yet.
 #[cfg_attr(not(feature = "sqlx"), allow(unreachable_pub, reason = "`LockDatabase` needs it public"))]
-pub struct Connect(Box<dyn Configured>);
+pub struct Connect(Arc<dyn AnyServer>);
 
-/// A function that builds a server, with the server's type erased.
-trait Configured: Send + Sync {
-    fn run(self: Box<Self>, background: Arc<Background>, settings: Settings)
+/// A server whose type is erased.
+trait AnyServer: AdminStore {
+    fn run(self: Arc<Self>, background: Arc<Background>, settings: Settings)
     -> BoxFuture<'static, Connected>;
-    fn admin(self: Box<Self>) -> Arc<dyn AdminStore>;
 }
 
-impl<S: JobServer + AdminStore, F: FnOnce(bool) -> S + Send + Sync> Configured for F {
+impl<S: JobServer + AdminStore> AnyServer for S {
     fn run(
-        self: Box<Self>,
+        self: Arc<Self>,
         background: Arc<Background>,
         settings: Settings,
     ) -> BoxFuture<'static, Connected> {
-        let server = self(settings.migrate);
-        Box::pin(async move {
-            let locks = QueueStore::connect(server, background, settings).await?;
-            Ok(Arc::new(locks) as Arc<dyn Store>)
-        })
-    }
-
-    fn admin(self: Box<Self>) -> Arc<dyn AdminStore> {
-        Arc::new(self(false))
+        Box::pin(async move { Ok(Arc::new(QueueStore::connect(self, background, settings).await?) as _) })
     }
 }
 
@@ -362,8 +352,6 @@ pub(crate) struct Settings {
     pub(crate) connect_timeout: Duration,
     pub(crate) identity: Arc<str>,
     pub(crate) outage_wait: Option<Duration>,
-    /// Whether zklock creates missing tables.
-    pub(crate) migrate: bool,
     /// Whether this is an attempt of `connect_lazy` for which no call is waiting.
     pub(crate) is_idle: bool,
     /// The path whose dead holders are watched while connecting, however long that takes.
@@ -372,16 +360,13 @@ pub(crate) struct Settings {
 }
 
 impl Connect {
-    /// Wraps a function that builds the server. Its argument says whether to create missing tables.
-    pub(crate) fn to<S: JobServer + AdminStore>(
-        server: impl FnOnce(bool) -> S + Send + Sync + 'static,
-    ) -> Self {
-        Self(Box::new(server))
+    pub(crate) fn to(server: impl JobServer + AdminStore) -> Self {
+        Self(Arc::new(server))
     }
 
     /// Returns the operator's view of the store, without connecting to it.
-    pub(crate) fn admin(self) -> Arc<dyn AdminStore> {
-        self.0.admin()
+    pub(crate) fn admin(&self) -> Arc<dyn AdminStore> {
+        self.0.clone()
     }
 
     pub(crate) fn run(

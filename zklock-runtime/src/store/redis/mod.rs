@@ -77,7 +77,7 @@ pub(crate) fn at_address(
 ) -> Result<Connect, String> {
     let address = Arc::new(address::parse(url)?);
     let connect_until = Tick::now() + connect_timeout;
-    Ok(Connect::to(move |_| Redis { address, lease, connect_until, last_cause }))
+    Ok(Connect::to(Redis { address, lease, connect_until, last_cause }))
 }
 
 #[derive(Debug)]

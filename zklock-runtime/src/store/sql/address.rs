@@ -8,16 +8,18 @@ use crate::{
 
 /// Returns the store for a database URL, or `None` if the scheme is not that of an enabled
 /// database.
-pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
+pub(crate) fn at_address(url: &str, migrate: bool) -> Option<Result<Connect, Error>> {
     let (scheme, rest) = url.split_once(':')?;
     let connect = match scheme {
         #[cfg(feature = "sqlite")]
-        "sqlite" => url.parse().map(crate::store::sqlite::connect),
+        "sqlite" => url.parse().map(|options| crate::store::sqlite::connect(options, migrate)),
         _ if !rest.starts_with("//") => return None,
         #[cfg(feature = "postgres")]
-        "postgres" | "postgresql" => url.parse().map(crate::store::postgres::connect),
+        "postgres" | "postgresql" => {
+            url.parse().map(|options| crate::store::postgres::connect(options, migrate))
+        }
         #[cfg(feature = "mysql")]
-        "mysql" | "mariadb" => url.parse().map(crate::store::mysql::connect),
+        "mysql" | "mariadb" => url.parse().map(|options| crate::store::mysql::connect(options, migrate)),
         _ => return None,
     };
 

@@ -10,6 +10,6 @@ pub trait Home: sqlx::Database {
     const LOCK_TABLES: &'static str;
 
     /// Returns the store that keeps locks in the pool's database. The store uses only the pool's
-    /// options, not its connections.
-    fn connect(pool: Pool<Self>) -> Connect;
+    /// options, not its connections. `migrate` says whether the store creates missing tables.
+    fn connect(pool: Pool<Self>, migrate: bool) -> Connect;
 }

@@ -18,15 +18,15 @@ use crate::{
 impl Home for Db {
     const LOCK_TABLES: &'static str = TABLES;
 
-    fn connect(pool: SqlitePool) -> Connect {
+    fn connect(pool: SqlitePool, migrate: bool) -> Connect {
         let data = SqliteConnectOptions::clone(&pool.connect_options());
         let location = Location::beside(&data);
-        Connect::to(|migrate| Sqlite { data, location, migrate, highest_run: Arc::default() })
+        Connect::to(Sqlite { data, location, migrate, highest_run: Arc::default() })
     }
 }
 
 /// Returns the store for a database that was given by URL instead of by pool.
-pub(in crate::store) fn connect(data: SqliteConnectOptions) -> Connect {
+pub(in crate::store) fn connect(data: SqliteConnectOptions, migrate: bool) -> Connect {
     let location = match Location::beside(&data) {
         Ok(Location::Memory(_))
             if data.get_filename().as_os_str().as_encoded_bytes().starts_with(b"file:") =>
@@ -36,7 +36,7 @@ pub(in crate::store) fn connect(data: SqliteConnectOptions) -> Connect {
         }
         location => location,
     };
-    Connect::to(|migrate| Sqlite { data, location, migrate, highest_run: Arc::default() })
+    Connect::to(Sqlite { data, location, migrate, highest_run: Arc::default() })
 }
 
 /// The location of the lock database.

@@ -242,7 +242,6 @@ fn settings() -> Settings {
         connect_timeout: SESSION_TIMEOUT,
         identity: "process".into(),
         outage_wait: None,
-        migrate: true,
         is_idle: false,
         watched_path: None,
         last_cause: crate::store::last_cause::LastCause::default(),
