@@ -169,3 +169,16 @@ pub struct QueueEntry {
     #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "only inner locks need it"))]
     pub(crate) permits: Option<u32>,
 }
+
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+impl QueueEntry {
+    /// Describes a waiter that is not in the queue of a semaphore.
+    pub(crate) fn new(
+        name: String,
+        identity: Option<String>,
+        function: Option<String>,
+        since: Option<SystemTime>,
+    ) -> Self {
+        Self { is_holder: false, identity, function, since, name, permits: None }
+    }
+}

@@ -12,6 +12,8 @@ use std::{
 use serde::{Serialize, Serializer};
 use tokio::sync::mpsc::UnboundedSender;
 
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+use crate::observe::QueueEntry;
 use crate::{error::Error, kind::Kind, path::LockPath};
 
 /// The operator's view of a store. The caller applies the time limit.
@@ -151,6 +153,18 @@ pub(crate) fn count_holders(kinds: impl IntoIterator<Item = Kind>) -> usize {
     let holds =
         |&(ahead, kind): &(usize, Kind)| kind.may_hold(ahead, kind.shares_with(*first.get_or_insert(kind)));
     kinds.into_iter().enumerate().take_while(holds).count()
+}
+
+/// Fills in which entries of a queue hold the lock, and the number of permits of each.
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+pub(crate) fn mark_holders(queue: impl Iterator<Item = (Kind, QueueEntry)>) -> Vec<QueueEntry> {
+    let mut first = None;
+    let mut all_share = true;
+    let mark = |(ahead, (kind, entry)): (usize, (Kind, QueueEntry))| {
+        all_share &= kind.shares_with(*first.get_or_insert(kind));
+        QueueEntry { is_holder: kind.may_hold(ahead, all_share), permits: kind.permits(), ..entry }
+    };
+    queue.enumerate().map(mark).collect()
 }
 
 /// One holder or waiter of a lock.

@@ -43,10 +43,10 @@ use std::{
     collections::{HashMap, HashSet},
     io,
     sync::OnceLock,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
-use sqlx::{MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
+use sqlx::{FromRow, MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
 use uuid::Uuid;
 
 pub(super) use self::address::connect;
@@ -69,7 +69,7 @@ use crate::{
             Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected,
             Predecessor, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
         },
-        sql::{kinds, options::Options},
+        sql::{admin::time, kinds, options::Options},
     },
     token::Ensemble,
 };
@@ -283,32 +283,20 @@ impl Server for MySql {
         };
         if count(statements::PATH) > count(statements::FREE_PATH) {
             let label = label::labels(&mut connection.inner, &[path]).await?.pop();
-            let entry = QueueEntry {
-                permits: None,
-                is_holder: true,
-                identity: Some(label.as_ref().map_or("a transaction", |label| &label.identity).to_owned()),
-                since: label.as_ref().and_then(Label::time),
-                function: label.map(|label| label.function),
-                name: "transaction".to_owned(),
-            };
-            entries.push((Kind::Fair, None, entry));
+            let identity = label.as_ref().map_or("a transaction", |label| &label.identity).to_owned();
+            let since = label.as_ref().and_then(Label::time);
+            let function = label.map(|label| label.function);
+            entries.push((
+                Kind::Fair,
+                None,
+                QueueEntry::new("transaction".to_owned(), Some(identity), function, since),
+            ));
         }
 
         for row in &rows {
-            if row.try_get::<i64, _>(0)? != statements::NOTHING {
-                continue;
+            if row.try_get::<i64, _>(0)? == statements::NOTHING {
+                entries.push(inspected(row)?);
             }
-
-            let since: i64 = row.try_get(4)?;
-            let entry = QueueEntry {
-                permits: None,
-                is_holder: false,
-                identity: row.try_get(1)?,
-                function: row.try_get(2)?,
-                since: Some(SystemTime::UNIX_EPOCH + Duration::from_micros(since.unsigned_abs())),
-                name: row.try_get(3)?,
-            };
-            entries.push((Kind::of_code(row.try_get(5)?), Uuid::from_slice(row.try_get(6)?).ok(), entry));
         }
         Ok(entries)
     }
@@ -333,6 +321,12 @@ impl Server for MySql {
     fn is_refusal(error: &sqlx::Error) -> bool {
         my::is_access_denied(error)
     }
+}
+
+fn inspected(row: &MySqlRow) -> sqlx::Result<Inspected> {
+    let (_, identity, function, name, since, kind): (i64, _, _, _, _, _) = FromRow::from_row(row)?;
+    let session = Uuid::from_slice(row.try_get(6)?).ok();
+    Ok((Kind::of_code(kind), session, QueueEntry::new(name, identity, function, time(since))))
 }
 
 fn entry_ahead(row: &MySqlRow) -> sqlx::Result<EntryAhead> {

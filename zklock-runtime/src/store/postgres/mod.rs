@@ -40,11 +40,11 @@ use std::{
         OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use sha2::{Digest, Sha256};
-use sqlx::{Postgres as Db, Row, postgres::PgRow};
+use sqlx::{FromRow, Postgres as Db, Row, postgres::PgRow};
 use uuid::Uuid;
 
 pub(super) use self::address::connect;
@@ -62,7 +62,7 @@ use crate::{
             Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose,
             Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
         },
-        sql::{kinds, options::Options},
+        sql::{admin::time, kinds, options::Options},
     },
     token::Ensemble,
 };
@@ -307,22 +307,7 @@ impl Server for Postgres {
     async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
         let rows = connection.run(statements::begin() + &statements::inspect(path)).await?;
 
-        let mut entries = Vec::new();
-        for row in rows {
-            let since: Option<i64> = row.try_get(4)?;
-            let entry = QueueEntry {
-                permits: None,
-                is_holder: false,
-                identity: row.try_get(1)?,
-                function: row.try_get(2)?,
-                since: since
-                    .map(|since| SystemTime::UNIX_EPOCH + Duration::from_micros(since.unsigned_abs())),
-                name: row.try_get(3)?,
-            };
-            let session = row.try_get::<Option<&str>, _>(6)?.and_then(|id| id.parse().ok());
-            entries.push((Kind::of_code(row.try_get(5)?), session, entry));
-        }
-        Ok(entries)
+        rows.iter().map(inspected).collect()
     }
 
     async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> sqlx::Result<Wakeup> {
@@ -355,6 +340,12 @@ impl Server for Postgres {
     fn is_refusal(error: &sqlx::Error) -> bool {
         pg::is(error, &[pg::INSUFFICIENT_PRIVILEGE])
     }
+}
+
+fn inspected(row: &PgRow) -> sqlx::Result<Inspected> {
+    let (_, identity, function, name, since, kind): (i32, _, _, _, _, _) = FromRow::from_row(row)?;
+    let session = row.try_get::<Option<&str>, _>(6)?.and_then(|id| id.parse().ok());
+    Ok((Kind::of_code(kind), session, QueueEntry::new(name, identity, function, time(since))))
 }
 
 fn entry_ahead(row: &PgRow) -> sqlx::Result<EntryAhead> {

@@ -11,12 +11,13 @@ use super::{
     jobs::{self, JobServer},
     poll::{self, Activity, Wakeups},
     reconnect::{ReconnectPause, Renewal},
-    server::{AwaitedTurn, Batch, Failure, Heartbeat, Inspected, Purpose, Reply, Server, Wakeup, valid_for},
+    server::{AwaitedTurn, Batch, Failure, Heartbeat, Purpose, Reply, Server, Wakeup, valid_for},
     session::{OwnSession, connect, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
 use crate::{
-    background::clock::Tick, backoff::Backoff, boxed::outlined, error::Error, observe::log, store::QueueEntry,
+    background::clock::Tick, backoff::Backoff, boxed::outlined, error::Error, observe::log,
+    store::admin::mark_holders,
 };
 
 /// This process regularly compares its queue entries with those on the server, one page at a time.
@@ -441,7 +442,10 @@ impl<S: JobServer> Driver<S> {
 
         let reply = async {
             match &admin_request.command {
-                AdminCommand::Inspect(path) => self.server.inspect(connection, path).await.map(mark_holders),
+                AdminCommand::Inspect(path) => {
+                    let queue = self.server.inspect(connection, path).await?;
+                    Ok(mark_holders(queue.into_iter().map(|(kind, _, entry)| (kind, entry))))
+                }
                 AdminCommand::Amend(amendment) => {
                     self.last_check = Tick::from_nanos(0);
                     self.server.amend(connection, session.id, amendment).await.map(|()| Vec::new())
@@ -496,14 +500,4 @@ fn log_lost_connection(server: &str, error: &Error) {
         error => error.to_string(),
     };
     log!(warn: server, %error, "lost the connection to the lock store; zklock is reconnecting automatically");
-}
-
-fn mark_holders(queue: Vec<Inspected>) -> Vec<QueueEntry> {
-    let Some(&(first, ..)) = queue.first() else { return Vec::new() };
-    let mut all_share = true;
-    let mark = |(ahead, (kind, _, entry)): (usize, Inspected)| {
-        all_share &= kind.shares_with(first);
-        QueueEntry { is_holder: kind.may_hold(ahead, all_share), permits: kind.permits(), ..entry }
-    };
-    queue.into_iter().enumerate().map(mark).collect()
 }

@@ -238,8 +238,7 @@ impl Server for Redis {
             connection.run_admin(Uuid::nil(), ("inspect", path.as_str())).await?;
         let entries = members.into_iter().map(|(ticket, session, kind, identity, function)| {
             let since = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(ticket));
-            let name = format!("ticket {ticket}");
-            let entry = QueueEntry { permits: None, is_holder: false, identity, function, since, name };
+            let entry = QueueEntry::new(format!("ticket {ticket}"), identity, function, since);
             (Kind::of_code(kind), session.parse().ok(), entry)
         });
         Ok(entries.collect())

@@ -34,7 +34,7 @@ use std::{
 };
 
 use sqlx::{
-    Row,
+    FromRow, Row,
     sqlite::{SqliteConnectOptions, SqliteRow},
 };
 use tokio::time::sleep;
@@ -245,21 +245,7 @@ impl Server for Sqlite {
     }
 
     async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
-        let rows = connection.run(|| statements::inspect(path)).await?;
-        let mut entries = Vec::new();
-        for row in rows {
-            let since = Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs());
-            let entry = QueueEntry {
-                permits: None,
-                is_holder: false,
-                identity: row.try_get(0)?,
-                function: row.try_get(1)?,
-                since: SystemTime::UNIX_EPOCH.checked_add(since),
-                name: row.try_get(2)?,
-            };
-            entries.push((Kind::of_code(row.try_get(4)?), uuid(row.try_get(5)?).ok(), entry));
-        }
-        Ok(entries)
+        connection.run(|| statements::inspect(path)).await?.iter().map(inspected).collect()
     }
 
     /// SQLite has no notifications, so this method polls the file's `data_version`, which is very
@@ -311,6 +297,12 @@ fn missing(location: &Location) -> Error {
     Error::config(format!(
         "the lock tables are missing in {location}; create them there once with:\n{TABLES}"
     ))
+}
+
+fn inspected(row: &SqliteRow) -> sqlx::Result<Inspected> {
+    let (identity, function, name, millis, kind, session): (_, _, _, i64, _, _) = FromRow::from_row(row)?;
+    let since = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(millis.unsigned_abs()));
+    Ok((Kind::of_code(kind), uuid(session).ok(), QueueEntry::new(name, identity, function, since)))
 }
 
 fn entry_ahead(row: &SqliteRow) -> sqlx::Result<EntryAhead> {

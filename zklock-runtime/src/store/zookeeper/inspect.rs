@@ -14,7 +14,12 @@ use super::{
     session::{Session, read_limiter::Holder},
     shared::{entries, permits},
 };
-use crate::{boxed::outlined, kind::Kind, path::LockPath, store::QueueEntry};
+use crate::{
+    boxed::outlined,
+    kind::Kind,
+    path::LockPath,
+    store::{QueueEntry, admin::mark_holders},
+};
 
 /// The maximum number of queue nodes to read. Operators mainly care about the front of a queue.
 const MOST: usize = 1000;
@@ -72,7 +77,9 @@ pub(crate) async fn read(
         })
         .await?;
     match answer {
-        Ok((data, stat)) if is_held(&stat) => return Ok(vec![entry(node, true, &data, &stat)]),
+        Ok((data, stat)) if is_held(&stat) => {
+            return Ok(vec![QueueEntry { is_holder: true, ..entry(node, &data, &stat) }]);
+        }
         Err(zk::Error::NoNode) => return Ok(Vec::new()),
         // Ignore errors here. Listing the children needs the same permission, and reports the error
         // below.
@@ -104,14 +111,10 @@ pub(crate) async fn read(
 
                 let mut answers = Vec::with_capacity(asked.len());
                 for answer in asked {
-                    answers.push(match answer.await {
-                        Ok(answer) => Some(Some(answer)),
-                        Err(zk::Error::NoNode) => None,
-                        // Another program created this node, with an ACL that does not let us read
-                        // it.
-                        Err(zk::Error::NoAuth) => Some(None),
+                    match answer.await {
+                        answer @ (Ok(_) | Err(zk::Error::NoNode | zk::Error::NoAuth)) => answers.push(answer),
                         Err(error) => return Err(error),
-                    });
+                    }
                 }
                 Ok(answers)
             })
@@ -122,24 +125,14 @@ pub(crate) async fn read(
             let name = contender.telling_name();
             let kind = contender.kind;
             match answer {
-                Some(Some((data, stat))) => {
-                    entries.push((stat.czxid, kind, entry(name, false, &data, &stat)));
-                }
-                Some(None) => {
-                    // We may not read this node, so we know only its name and position.
+                Ok((data, stat)) => entries.push((stat.czxid, kind, entry(name, &data, &stat))),
+                // Another program created this node, with an ACL that does not let us read it. We know
+                // only its name and position.
+                Err(zk::Error::NoAuth) => {
                     let czxid = entries.last().map_or(0, |(czxid, ..)| *czxid);
-                    let name = name.to_owned();
-                    let unknown = QueueEntry {
-                        is_holder: false,
-                        identity: None,
-                        function: None,
-                        since: None,
-                        name,
-                        permits: None,
-                    };
-                    entries.push((czxid, kind, unknown));
+                    entries.push((czxid, kind, QueueEntry::new(name.to_owned(), None, None, None)));
                 }
-                None => {}
+                Err(_) => {}
             }
         }
     }
@@ -149,26 +142,12 @@ pub(crate) async fn read(
     }
 
     let stored = permits::stored(session, path, &children).await?;
-    let first = entries.first().map_or(Kind::Fair, |(_, kind, _)| *kind);
-    let sharing = entries.iter().take_while(|(_, kind, _)| kind.shares_with(first)).count();
-
-    let entries = entries.into_iter().enumerate().map(|(ahead, (_, kind, entry))| QueueEntry {
-        is_holder: kind.with_permits(stored).may_hold(ahead, ahead < sharing),
-        permits: kind.with_permits(stored).permits(),
-        ..entry
-    });
-    Ok(entries.collect())
+    Ok(mark_holders(entries.into_iter().map(|(_, kind, entry)| (kind.with_permits(stored), entry))))
 }
 
-fn entry(name: &str, is_holder: bool, data: &[u8], stat: &zk::Stat) -> QueueEntry {
+fn entry(name: &str, data: &[u8], stat: &zk::Stat) -> QueueEntry {
     let tag = Tag::read(data);
     let created = u64::try_from(stat.ctime).ok().map(Duration::from_millis);
-    QueueEntry {
-        is_holder,
-        permits: None,
-        identity: tag.identity,
-        function: tag.function,
-        since: created.and_then(|created| UNIX_EPOCH.checked_add(created)),
-        name: name.rsplit('/').next().unwrap_or_default().to_owned(),
-    }
+    let since = created.and_then(|created| UNIX_EPOCH.checked_add(created));
+    QueueEntry::new(name.rsplit('/').next().unwrap_or_default().to_owned(), tag.identity, tag.function, since)
 }
