@@ -3,7 +3,10 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 use uuid::Uuid;
 
 use super::{
@@ -435,53 +438,52 @@ impl<S: JobServer> Driver<S> {
         connection: &mut S::Connection,
         admin_request: AdminRequest,
     ) -> Result<(), End> {
-        let asked = Tick::now();
-        if admin_request.reply.is_closed() {
+        let AdminRequest { command, reply } = admin_request;
+        if reply.is_closed() {
             return Ok(());
         }
 
-        let reply = async {
-            match &admin_request.command {
+        if let AdminCommand::Amend(_) = command {
+            self.last_check = Tick::from_nanos(0);
+        }
+        let request = async {
+            match &command {
                 AdminCommand::Inspect(path) => {
                     let queue = self.server.inspect(connection, path).await?;
                     Ok(mark_holders(queue.into_iter().map(|(kind, _, entry)| (kind, entry))))
                 }
                 AdminCommand::Amend(amendment) => {
-                    self.last_check = Tick::from_nanos(0);
                     self.server.amend(connection, session.id, amendment).await.map(|()| Vec::new())
                 }
             }
         };
-        let error = match timeout(request_timeout(self.session_timeout), reply).await {
-            Ok(Ok(queue)) => {
-                let _ = admin_request.reply.send(Ok(queue));
-                return Ok(());
-            }
-            Ok(Err(error)) if error.is_server_reply() && !S::is_redirect(&error) => {
-                let _ = admin_request.reply.send(Err(convert_error(error, &*self.server)));
-                return Ok(());
-            }
-            Ok(Err(error)) => convert_error(error, &*self.server),
-            Err(_) => self.unavailable(asked),
-        };
-
-        let _ = admin_request.reply.send(Err(error.clone()));
-        Err(End::Broken(error))
+        self.relay(request, reply, convert_error).await
     }
 
     /// Sends a pending request for a job's record.
-    async fn run_job_request(&mut self, connection: &mut S::Connection) -> Result<(), End> {
+    async fn run_job_request(&self, connection: &mut S::Connection) -> Result<(), End> {
         let pending = self.shared.lock().job_request.take();
         let Some((request, reply)) = pending.filter(|(_, reply)| !reply.is_closed()) else { return Ok(()) };
 
-        let asked = Tick::now();
         let exchange = outlined(jobs::server::try_exchange::<S>(connection, &request.path, request.change));
-        let error = match timeout(request_timeout(self.session_timeout), exchange).await {
+        self.relay(exchange, reply, jobs::server::convert).await
+    }
+
+    /// Runs a caller's `request` on the lock connection, and sends the result to `reply`. If the server rejects
+    /// the request, the caller gets the error from `convert_rejection`. Any other failure ends the connection.
+    async fn relay<T>(
+        &self,
+        request: impl Future<Output = Result<T, S::Error>>,
+        reply: oneshot::Sender<Result<T, Error>>,
+        convert_rejection: fn(S::Error, &S) -> Error,
+    ) -> Result<(), End> {
+        let asked = Tick::now();
+        let error = match timeout(request_timeout(self.session_timeout), request).await {
             Ok(Err(error)) if !error.is_server_reply() || S::is_redirect(&error) => {
                 convert_error(error, &*self.server)
             }
             Ok(result) => {
-                let _ = reply.send(result.map_err(|error| jobs::server::convert(error, &*self.server)));
+                let _ = reply.send(result.map_err(|error| convert_rejection(error, &self.server)));
                 return Ok(());
             }
             Err(_) => self.unavailable(asked),
