@@ -4,17 +4,14 @@
 //! its own and registers nothing in the store. It therefore cannot delay a heartbeat, and a request
 //! that only reads needs only the right to read.
 
-use std::{
-    pin::Pin,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Serialize, Serializer};
 use tokio::sync::mpsc::UnboundedSender;
 
 #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 use crate::observe::QueueEntry;
-use crate::{error::Error, kind::Kind, path::LockPath};
+use crate::{boxed::BoxFuture, error::Error, kind::Kind, path::LockPath};
 
 /// The operator's view of a store. The caller applies the time limit.
 pub(crate) trait AdminStore: Send + Sync {
@@ -41,16 +38,12 @@ pub(crate) trait AdminStore: Send + Sync {
     /// transaction, and `attempt` is the id of the lock's acquisition. Each store names its notes
     /// after one of them. The result is `false` if the note cannot be read.
     #[cfg(feature = "sqlx")]
-    fn has_break_note(
-        &self,
-        _writer: [u8; 16],
-        _attempt: [u8; 16],
-    ) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+    fn has_break_note(&self, _writer: [u8; 16], _attempt: [u8; 16]) -> BoxFuture<'_, bool> {
         Box::pin(async { false })
     }
 }
 
-pub(crate) type AdminReply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+pub(crate) type AdminReply<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 /// A part of the result of [`AdminStore::jobs`].
 #[derive(Default)]

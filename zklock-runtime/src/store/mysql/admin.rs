@@ -177,7 +177,7 @@ impl AdminServer for MySql {
         match my::number(&error) {
             // No database is selected, or a table does not exist.
             Some(my::NO_DATABASE_SELECTED | my::UNKNOWN_TABLE) => admin::no_tables(&self.address()),
-            Some(my::TLS_REQUIRED) => admin::refused(&error),
+            Some(my::TLS_REQUIRED) => Error::refused_by_database(&error),
             _ if my::is_login_rejected(&error) || my::is_access_denied(&error) => self.refused(&error),
             _ => self
                 .options

@@ -170,7 +170,7 @@ impl AdminServer for Postgres {
         match code(&error).as_deref() {
             Some(pg::UNKNOWN_TABLE) => admin::no_tables(&self.address()),
             _ if pg::is_login_rejected(&error) || pg::is(&error, &[pg::INSUFFICIENT_PRIVILEGE]) => {
-                admin::refused(&error)
+                Error::refused_by_database(&error)
             }
             _ => self
                 .options

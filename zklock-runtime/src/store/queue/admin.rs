@@ -176,39 +176,19 @@ impl<S: AdminServer> AdminStore for S {
     }
 
     fn list<'a>(&'a self, range: PathRange<'a>) -> AdminReply<'a, LockPage> {
-        Box::pin(async move {
-            let mut connection = self.open().await?;
-            let page = read_page::<S>(&mut connection, range).await;
-            S::close(connection).await;
-            page.map_err(|error| self.convert(error))
-        })
+        Box::pin(read(self, async move |connection| read_page::<S>(connection, range).await))
     }
 
     fn show<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, LockStatus> {
-        Box::pin(async move {
-            let mut connection = self.open().await?;
-            let status = read_status::<S>(&mut connection, path).await;
-            S::close(connection).await;
-            status.map_err(|error| self.convert(error))
-        })
+        Box::pin(read(self, async |connection| read_status::<S>(connection, path).await))
     }
 
     fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>> {
-        Box::pin(async move {
-            let mut connection = self.open().await?;
-            let stored = S::job_record(&mut connection, &key(path.as_str())).await;
-            S::close(connection).await;
-            stored.map_err(|error| self.convert(error))
-        })
+        Box::pin(read(self, async |connection| S::job_record(connection, &key(path.as_str())).await))
     }
 
     fn jobs<'a>(&'a self, prefix: &'a str, pages: UnboundedSender<JobPage>) -> AdminReply<'a, ()> {
-        Box::pin(async move {
-            let mut connection = self.open().await?;
-            let result = read_jobs::<S>(&mut connection, &key(prefix), &pages).await;
-            S::close(connection).await;
-            result.map_err(|error| self.convert(error))
-        })
+        Box::pin(read(self, async move |connection| read_jobs::<S>(connection, &key(prefix), &pages).await))
     }
 
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
@@ -234,19 +214,22 @@ impl<S: AdminServer> AdminStore for S {
     }
 
     #[cfg(feature = "sqlx")]
-    fn has_break_note(
-        &self,
-        writer: [u8; 16],
-        attempt: [u8; 16],
-    ) -> std::pin::Pin<Box<dyn Future<Output = bool> + Send + '_>> {
-        Box::pin(async move {
-            let Ok(mut connection) = self.open().await else { return false };
-            let [writer, attempt] = [writer, attempt].map(uuid::Uuid::from_bytes);
-            let found = S::find_break_note(&mut connection, writer, attempt).await;
-            S::close(connection).await;
-            found.unwrap_or(false)
-        })
+    fn has_break_note(&self, writer: [u8; 16], attempt: [u8; 16]) -> crate::boxed::BoxFuture<'_, bool> {
+        let [writer, attempt] = [writer, attempt].map(uuid::Uuid::from_bytes);
+        let found = read(self, async move |connection| S::find_break_note(connection, writer, attempt).await);
+        Box::pin(async { found.await.unwrap_or(false) })
     }
+}
+
+/// Runs `request` on a connection of its own.
+async fn read<S: AdminServer, T>(
+    server: &S,
+    request: impl AsyncFnOnce(&mut S::Connection) -> Result<T, S::Error>,
+) -> Result<T, Error> {
+    let mut connection = server.open().await?;
+    let result = request(&mut connection).await;
+    S::close(connection).await;
+    result.map_err(|error| server.convert(error))
 }
 
 /// Stores the break note for `holder`. Logs a warning and returns `false` if that fails.

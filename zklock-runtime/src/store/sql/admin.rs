@@ -66,10 +66,6 @@ pub(in crate::store) fn no_tables(server: &str) -> Error {
     ))
 }
 
-pub(in crate::store) fn refused(error: &sqlx::Error) -> Error {
-    Error::refused_by_database(error)
-}
-
 /// Converts an error that needs no special explanation.
 pub(in crate::store) fn failed(server: String, error: sqlx::Error) -> Error {
     match error {

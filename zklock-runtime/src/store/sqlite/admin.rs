@@ -90,8 +90,7 @@ impl AdminServer for Sqlite {
                  may read the file and write to its folder",
                 self.address()
             )),
-            // `SQLITE_PERM`, `SQLITE_READONLY` and `SQLITE_AUTH`.
-            Some(sqlite::PERM | sqlite::READONLY | sqlite::AUTH) => admin::refused(&error),
+            _ if Self::is_refusal(&error) => Error::refused_by_database(&error),
             _ => admin::failed(self.address(), error),
         }
     }
