@@ -6,6 +6,7 @@ use std::{
     ops::Range,
 };
 
+use percent_encoding::percent_encode_byte;
 use sha2::{Digest, Sha256};
 
 use super::{LockPath, MAX_PATH, find_reserved};
@@ -172,7 +173,7 @@ impl Encoder {
     /// adjusts the ranges of the values.
     fn escape(&mut self, at: usize) {
         let byte = self.text.as_bytes()[at];
-        self.text.replace_range(at..=at, &format!("%{byte:02X}"));
+        self.text.replace_range(at..=at, percent_encode_byte(byte));
         for value in self.value.iter_mut().chain(&mut self.more) {
             if value.start > at {
                 value.start += 2;
@@ -211,7 +212,7 @@ fn write_value(path: &mut String, raw: &str, is_separator: impl Fn(char) -> bool
             path.push(c);
         } else {
             for byte in c.encode_utf8(&mut [0; 4]).bytes() {
-                push_escaped(path, byte);
+                path.push_str(percent_encode_byte(byte));
                 if path.len() - start <= KEPT_OF_LONG_VALUE {
                     cut = path.len();
                 }
@@ -231,13 +232,6 @@ fn write_value(path: &mut String, raw: &str, is_separator: impl Fn(char) -> bool
 
 fn is_kept(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':' | '@' | '+' | '=' | ',')
-}
-
-fn push_escaped(path: &mut String, byte: u8) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    path.push('%');
-    path.push(char::from(DIGITS[usize::from(byte >> 4)]));
-    path.push(char::from(DIGITS[usize::from(byte & 15)]));
 }
 
 /// Returns `true` if `c` occurs in the literal text between two placeholders. Such a character
