@@ -181,7 +181,7 @@ impl Server for MySql {
         for row in &rows {
             match row.try_get::<i64, _>(0)? {
                 statements::ALIVE => reply.is_expired = false,
-                statements::RUN => tokens.run = Some((row.try_get(1)?, row.try_get(2)?)),
+                statements::RUN => (tokens.run, tokens.started) = (row.try_get(1)?, Some(row.try_get(2)?)),
                 statements::STATUS => reply.statuses.push(status(row, batch, &taken, &mut tokens)?),
                 statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(row)?),
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
@@ -345,38 +345,24 @@ fn uuid(row: &MySqlRow) -> sqlx::Result<Uuid> {
 /// Builds a fencing token from `id`, a `UUID_SHORT()` value, and the run number `run`, which forms
 /// the token's high-order part. A run is valid only until the server restarts, and `started`
 /// identifies the server start to which `run` belongs. Returns `None` if the server has restarted
-/// since.
+/// or changed since, because the token might then be lower than earlier ones.
 pub(crate) fn token(run: i64, started: Option<u64>, id: u64) -> sqlx::Result<Option<Token>> {
-    Tokens { run: started.map(|started| (run, started)), ..Tokens::default() }.token(id)
+    if started != Some(id >> 24) {
+        return Ok(None);
+    }
+    let run = u32::try_from(run).map_err(|error| sqlx::Error::Decode(error.into()))?;
+    Ok(Some(Token { run, number: id & 0xff_ffff }))
 }
 
-/// Converts the `UUID_SHORT()` values in one reply to tokens.
+/// What one reply says about its tokens.
 #[derive(Default)]
 struct Tokens {
-    /// The run (the high-order part of each token), and a number that identifies the server start
-    /// for which that run is valid.
-    run: Option<(i64, u64)>,
+    /// The arguments for [`token`]. `started` is `None` if the reply has no run.
+    run: i64,
+    started: Option<u64>,
     /// Whether a token could not be issued, because the server has restarted or changed since the
     /// stored run began.
     are_missing: bool,
-}
-
-impl Tokens {
-    /// Converts `id`, a `UUID_SHORT()` value, to a fencing token. Returns `None` if the server has
-    /// restarted or changed since the stored run began, because the token might then be lower than
-    /// earlier ones.
-    fn token(&mut self, id: u64) -> sqlx::Result<Option<Token>> {
-        match self.run {
-            Some((run, started)) if id >> 24 == started => {
-                let run = u32::try_from(run).map_err(|error| sqlx::Error::Decode(error.into()))?;
-                Ok(Some(Token { run, number: id & 0xff_ffff }))
-            }
-            _ => {
-                self.are_missing = true;
-                Ok(None)
-            }
-        }
-    }
 }
 
 /// The lock requests whose path another transaction holds directly. Maps each request's id to its
@@ -428,7 +414,9 @@ fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens)
             GrantState::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
         }
         (None, Some(id)) if !taken.contains_key(&entry) => {
-            tokens.token(id)?.map_or(GrantState::Blocked, GrantState::Granted)
+            let token = token(tokens.run, tokens.started, id)?;
+            tokens.are_missing |= token.is_none();
+            token.map_or(GrantState::Blocked, GrantState::Granted)
         }
         (None, _) => GrantState::Blocked,
     };
