@@ -63,8 +63,7 @@ impl EntryLocks {
         }
 
         let ensemble = ensemble.to_bytes();
-        let paths =
-            batch.joins.iter().map(|join| &join.path).chain(batch.checks.iter().map(|check| &check.path));
+        let paths = batch.checked().map(|(_, path)| path);
         let deciding_locks: Vec<_> =
             paths.map(|path| deciding(&Hex(&ensemble), &Hex(path.as_str().as_bytes()))).collect();
 

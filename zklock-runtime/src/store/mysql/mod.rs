@@ -168,12 +168,8 @@ impl Server for MySql {
             }
         }
 
-        let joins = batch.joins.iter().map(|join| (&join.path, join.entry));
-        let entries = joins.chain(batch.checks.iter().map(|check| (&check.path, check.entry)));
-        let taken: Taken<'_> = entries
-            .filter(|(path, _)| taken.contains(path.as_str().as_bytes()))
-            .map(|(path, entry)| (entry, path))
-            .collect();
+        let is_taken = |(_, path): &(i64, &LockPath)| taken.contains(path.as_str().as_bytes());
+        let taken: Taken<'_> = batch.checked().filter(is_taken).collect();
 
         // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
         let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };

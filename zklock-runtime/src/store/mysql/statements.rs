@@ -155,7 +155,7 @@ pub(super) fn open(session: &SessionRow) -> String {
 /// `ensemble` is the lock store's id when the session began. If the database now has another id,
 /// the session counts as expired, because other processes would not accept its fencing tokens.
 pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch: &Batch, leaves: &[i64]) {
-    let Batch { heartbeat, joins, positions, checks, reconcile, acknowledged, watch, .. } = batch;
+    let Batch { heartbeat, joins, positions, reconcile, acknowledged, watch, .. } = batch;
     let id = Hex(session.as_bytes());
     let server = format!("zklock_server WHERE only_row = 1 AND ensemble = {}", Hex(&ensemble.to_bytes()));
 
@@ -185,8 +185,7 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
     }
 
     entries_ahead(text, positions);
-    let checked = joins.iter().map(|join| (join.entry, &join.path));
-    let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
+    let checked: Vec<_> = batch.checked().collect();
     if !checked.is_empty() {
         let _ = write!(text, "SELECT {RUN}, run, started FROM {server} AND server = {SERVER}; ");
         text.push_str(&check(session, ensemble, &checked, &Rule::with_predecessor(batch, PREDECESSOR)));

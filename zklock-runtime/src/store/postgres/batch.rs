@@ -32,18 +32,8 @@ const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
 pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) -> Vec<Statement> {
-    let Batch {
-        heartbeat,
-        skips_write,
-        leaves,
-        joins,
-        positions,
-        checks,
-        reconcile,
-        acknowledged,
-        watch,
-        ..
-    } = batch;
+    let Batch { heartbeat, skips_write, leaves, joins, positions, reconcile, acknowledged, watch, .. } =
+        batch;
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
     let mut all = Vec::new();
@@ -83,8 +73,7 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
         all.push(entries_ahead(positions));
     }
 
-    let checked = joins.iter().map(|join| (join.entry, &join.path));
-    let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
+    let checked: Vec<_> = batch.checked().collect();
     let rule = Rule::of(batch);
     if !checked.is_empty() {
         let check = check(&session, &checked, &rule, &holder_name(batch, connection), connection);

@@ -137,7 +137,5 @@ fn orphaned_path<'a>(batch: &'a Batch, reply: &Reply) -> Option<&'a LockPath> {
     let mut statuses = reply.statuses.iter();
     let status = statuses
         .find(|status| matches!(&status.turn, GrantState::Behind { holder, .. } if holder.is_empty()))?;
-    let joins = batch.joins.iter().map(|join| (join.entry, &join.path));
-    let mut entries = joins.chain(batch.checks.iter().map(|check| (check.entry, &check.path)));
-    entries.find(|(entry, _)| *entry == status.entry).map(|(_, path)| path)
+    batch.checked().find(|(entry, _)| *entry == status.entry).map(|(_, path)| path)
 }

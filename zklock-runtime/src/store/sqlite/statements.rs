@@ -93,9 +93,8 @@ const WATCH: &str = "SELECT 4, id, beat, lease, process FROM (\
 const COMMIT: &str = "COMMIT";
 
 pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
-    let Batch { heartbeat, leaves, joins, positions, checks, reconcile, acknowledged, watch, .. } = batch;
-    let checked: Vec<i64> =
-        joins.iter().map(|join| join.entry).chain(checks.iter().map(|check| check.entry)).collect();
+    let Batch { heartbeat, leaves, joins, positions, reconcile, acknowledged, watch, .. } = batch;
+    let checked: Vec<i64> = batch.checked().map(|(entry, _)| entry).collect();
     let tries = kinds::tries(joins);
     let permits = kinds::permits(joins);
     let rule = Rule::of(batch);

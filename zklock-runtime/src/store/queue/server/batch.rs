@@ -62,6 +62,12 @@ impl Batch {
             || !self.checks.is_empty()
             || self.reconcile.is_some()
     }
+
+    /// Returns the id and the path of each entry that gets a status, starting with the new entries.
+    pub(crate) fn checked(&self) -> impl Iterator<Item = (i64, &LockPath)> {
+        let joins = self.joins.iter().map(|join| (join.entry, &join.path));
+        joins.chain(self.checks.iter().map(|check| (check.entry, &check.path)))
+    }
 }
 
 /// A request for the entries of this session whose ids are between `from` and `until`, inclusive.

@@ -98,9 +98,7 @@ impl<W, H, D> QueueState<W, H, D> {
     /// Returns the paths for which `batch` has work. `None` stands for entries whose path is unknown.
     pub(crate) fn paths_of(&self, batch: &Batch) -> BTreeSet<Option<LockPath>> {
         let left = batch.leaves.iter().filter_map(|entry_id| Some(self.leaving.get(entry_id)?.path.clone()));
-        let asked =
-            batch.joins.iter().map(|join| &join.path).chain(batch.checks.iter().map(|check| &check.path));
-        asked.cloned().map(Some).chain(left).collect()
+        batch.checked().map(|(_, path)| Some(path.clone())).chain(left).collect()
     }
 
     /// Selects the queue entries that a batch removes, if it is to add the entries `new`.
