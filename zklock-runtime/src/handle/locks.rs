@@ -173,7 +173,7 @@ impl Locks {
             #[cfg(feature = "sqlx")]
             databases: parts.databases,
             #[cfg(feature = "sqlx")]
-            waiting_rooms: crate::sync::Mutex::new(super::waiting_room::WaitingRooms::new()),
+            waiting_rooms: crate::sync::Mutex::default(),
             #[cfg(feature = "sqlx")]
             work_ledger: Arc::default(),
             #[cfg(feature = "sqlx")]

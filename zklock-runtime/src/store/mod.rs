@@ -75,7 +75,9 @@ pub(crate) type Granting = BoxFuture<'static, Result<Arc<Hold>, Error>>;
 /// because the store runs its timers and I/O on the background thread of its `Locks`.
 pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// Returns whether the store supports this kind of lock. Callers never request other kinds.
-    fn supports(&self, kind: Kind) -> bool;
+    fn supports(&self, kind: Kind) -> bool {
+        !matches!(kind, Kind::Ttl(_))
+    }
 
     /// Stores a number of permits that overrides the number declared by the callers of `path`.
     /// `None` removes the override.

@@ -58,7 +58,9 @@ impl Clock {
 ///
 /// Unlike `std::time::Instant`, this clock keeps running while the machine is suspended. A machine
 /// that slept through its session timeout must know at once that it has lost its locks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+///
+/// The default is earlier than every reading of the clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Tick(u64);
 
 impl Tick {

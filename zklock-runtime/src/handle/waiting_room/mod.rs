@@ -44,7 +44,7 @@ const DEADLOCK_MEMORY: Duration = Duration::from_secs(30);
 const LONG_AGO: Tick = Tick::from_nanos(0);
 
 /// The rooms that one `Locks` has met recently, by a hash of their paths.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct WaitingRooms {
     rooms: HashMap<u64, Room>,
     last_visit: u64,
@@ -56,7 +56,7 @@ pub(crate) struct WaitingRooms {
 }
 
 /// What a process knows about one room.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Room {
     /// The head at the latest check, or `None` if the room was empty.
     head: Option<Head>,
@@ -91,16 +91,6 @@ enum Head {
 }
 
 impl WaitingRooms {
-    pub(crate) fn new() -> Self {
-        Self {
-            rooms: HashMap::new(),
-            last_visit: 0,
-            next_early_check: LONG_AGO,
-            next_busy_check: LONG_AGO,
-            eager_until: LONG_AGO,
-        }
-    }
-
     /// Returns whether calls are known to wait in the room, so that a newcomer must not pass them.
     pub(crate) fn has_waiters(&self, key: u64, now: Tick) -> bool {
         self.get(key, now).is_some_and(|room| room.head.is_some() && !room.is_draining)
@@ -163,18 +153,7 @@ impl WaitingRooms {
 
 impl Room {
     fn new(now: Tick) -> Self {
-        Self {
-            head: None,
-            head_since: now,
-            seen: LONG_AGO,
-            is_head_blocked: false,
-            asked: LONG_AGO,
-            slow: now,
-            is_draining: false,
-            expects_owner_until: LONG_AGO,
-            next_row_check: LONG_AGO,
-            expires: now,
-        }
+        Self { head_since: now, slow: now, expires: now, ..Self::default() }
     }
 
     fn has_local_head(&self) -> bool {

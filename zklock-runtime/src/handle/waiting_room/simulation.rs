@@ -135,7 +135,7 @@ impl Model {
             seed,
             now: 0,
             latency: [1, 3, 25][usize::try_from(seed % 3).unwrap()],
-            processes: (0..processes).map(|_| WaitingRooms::new()).collect(),
+            processes: (0..processes).map(|_| WaitingRooms::default()).collect(),
             workers: jobs.into_iter().enumerate().map(worker).collect(),
             path: Queue::default(),
             room: Queue::default(),
@@ -455,7 +455,7 @@ fn ten_times_the_waiters_at_most_double_the_requests_per_call() {
 
 #[test]
 fn a_process_remembers_a_bounded_number_of_rooms() {
-    let mut rooms = WaitingRooms::new();
+    let mut rooms = WaitingRooms::default();
     for key in 0..10_000 {
         rooms.on_head_read(key, Some("head".to_owned()), tick(0));
         assert!(rooms.rooms.len() <= MAX_ROOMS);

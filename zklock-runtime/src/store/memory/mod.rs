@@ -100,10 +100,6 @@ impl Memory {
 }
 
 impl Store for Memory {
-    fn supports(&self, kind: Kind) -> bool {
-        !matches!(kind, Kind::Ttl(_))
-    }
-
     fn health(&self) -> Health {
         Health::Ready
     }

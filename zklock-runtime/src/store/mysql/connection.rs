@@ -56,7 +56,7 @@ impl Connection {
             ensemble,
             statement_timeout,
             entry_locks: EntryLocks::default(),
-            listeners: Listeners::new(),
+            listeners: Listeners::default(),
         }
     }
 

@@ -218,7 +218,7 @@ impl Server for MySql {
     }
 
     fn connection_lifetime(&self) -> Option<Duration> {
-        self.options.max_lifetime()
+        self.options.of_pool().get_max_lifetime()
     }
 
     async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {

@@ -243,7 +243,7 @@ impl Server for Postgres {
     }
 
     fn connection_lifetime(&self) -> Option<Duration> {
-        let lifetime = self.options.max_lifetime();
+        let lifetime = self.options.of_pool().get_max_lifetime();
         if self.may_be_retired.load(Ordering::Relaxed) {
             return Some(lifetime.map_or(RETIRED_LIFETIME, |lifetime| lifetime.min(RETIRED_LIFETIME)));
         }

@@ -75,7 +75,6 @@ use crate::{
     boxed::{BoxFuture, boxed},
     error::Error,
     hold::{Hold, reaper::Reaper},
-    kind::Kind,
     observe::Health,
     path::LockPath,
 };
@@ -230,10 +229,6 @@ async fn in_use<S: server::Server>(server: Arc<S>, session_timeout: Duration) ->
 }
 
 impl Store for QueueStore {
-    fn supports(&self, kind: Kind) -> bool {
-        !matches!(kind, Kind::Ttl(_))
-    }
-
     fn job(&self, request: JobRequest) -> BoxFuture<'static, Result<JobReply, Error>> {
         self.request_job(request)
     }

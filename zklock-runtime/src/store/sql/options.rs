@@ -31,21 +31,11 @@ impl<DB: sqlx::Database> Options<DB> {
         Arc::unwrap_or_clone(self.now()).disable_statement_logging()
     }
 
-    /// Returns the age at which the pool replaces its connections. Without a pool, this is sqlx's
-    /// default.
-    pub(in crate::store) fn max_lifetime(&self) -> Option<Duration> {
+    /// Returns the limits of the pool. Without a pool, these are sqlx's defaults.
+    pub(in crate::store) fn of_pool(&self) -> sqlx::pool::PoolOptions<DB> {
         match self {
-            Self::Own(_) => sqlx::pool::PoolOptions::<DB>::new().get_max_lifetime(),
-            Self::OfPool(pool) => pool.options().get_max_lifetime(),
-        }
-    }
-
-    /// Returns the most connections that the pool opens. Without a pool, this is sqlx's default.
-    #[cfg(feature = "mysql")]
-    pub(in crate::store) fn max_connections(&self) -> u32 {
-        match self {
-            Self::Own(_) => sqlx::pool::PoolOptions::<DB>::new().get_max_connections(),
-            Self::OfPool(pool) => pool.options().get_max_connections(),
+            Self::Own(_) => sqlx::pool::PoolOptions::new(),
+            Self::OfPool(pool) => pool.options().clone(),
         }
     }
 

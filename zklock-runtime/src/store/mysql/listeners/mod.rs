@@ -53,6 +53,7 @@ const LOGIN_PERIOD: Duration = Duration::from_mins(10);
 const BUDGET_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The listeners that belong to one lock connection. Dropping this value closes their connections.
+#[derive(Default)]
 pub(super) struct Listeners {
     open: Vec<Listener>,
     /// The predecessors whose locks were free. If such an entry is still there, it has no lock, for example
@@ -80,19 +81,6 @@ enum State {
 }
 
 impl Listeners {
-    pub(super) fn new() -> Self {
-        Self {
-            open: Vec::new(),
-            released: Vec::new(),
-            waits_in_a_row: 0,
-            last_wait: Tick::from_nanos(0),
-            budget: None,
-            next_budget: Tick::from_nanos(0),
-            next_logins: [Tick::from_nanos(0); MAX_LISTENERS],
-            is_refused: false,
-        }
-    }
-
     /// Returns the query for the budget if `batch` should read it, and otherwise an empty string.
     pub(super) fn budget_query(&self, batch: &Batch) -> String {
         let is_due = self.keeps_waiting() && batch.concerns_grants() && Tick::now() >= self.next_budget;
@@ -167,9 +155,8 @@ impl Listeners {
 
     /// Returns whether an idle listener has begun to wait for `predecessor`.
     fn start_wait(&mut self, options: &Options<Db>, ensemble: Ensemble, predecessor: &Predecessor) -> bool {
-        let Some(highest_peak) =
-            self.budget.and_then(|budget| budget.highest_peak(options.max_connections()))
-        else {
+        let pool_size = options.of_pool().get_max_connections();
+        let Some(highest_peak) = self.budget.and_then(|budget| budget.highest_peak(pool_size)) else {
             return false;
         };
 

@@ -13,7 +13,7 @@ use sqlx::{
 };
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
-    task::JoinHandle,
+    task::JoinSet,
     time::timeout,
 };
 
@@ -34,7 +34,7 @@ const SPARE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Task {
     names: UnboundedSender<String>,
     events: UnboundedReceiver<Event>,
-    handle: JoinHandle<()>,
+    _task: JoinSet<()>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,8 @@ impl Task {
         let (names, name_receiver) = unbounded_channel();
         let (event_sender, events) = unbounded_channel();
 
-        let handle = tokio::spawn(boxed(async move {
+        let mut task = JoinSet::new();
+        task.spawn(boxed(async move {
             match run(options, highest_peak, name_receiver, &event_sender).await {
                 Ok(last_event) => _ = event_sender.send(last_event),
                 Err(error) => {
@@ -65,7 +66,7 @@ impl Task {
                 }
             }
         }));
-        Self { names, events, handle }
+        Self { names, events, _task: task }
     }
 
     /// Starts a wait for the named lock `name`. The next event reports the end of that wait.
@@ -75,12 +76,6 @@ impl Task {
 
     pub(super) fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Event> {
         self.events.poll_recv(context).map(|event| event.unwrap_or(Event::Closed))
-    }
-}
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.handle.abort();
     }
 }
 
