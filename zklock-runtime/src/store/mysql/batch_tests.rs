@@ -104,7 +104,7 @@ async fn database() -> String {
     MariaDb::shared().await.unwrap().create_database("batches").await.unwrap()
 }
 
-fn at(url: &str) -> MySql {
+pub(super) fn at(url: &str) -> MySql {
     MySql { options: Options::Own(Arc::new(url.parse().unwrap())), migrate: true, location: OnceLock::new() }
 }
 

@@ -14,7 +14,10 @@ use super::{
     statements::{ALIVE, STATUS, begin, begin_with_timeout},
     *,
 };
-use crate::store::queue::server::{Check, Join, MAX_AHEAD, PositionQuery};
+use crate::store::queue::{
+    batch_tests::{path, request},
+    server::{Check, MAX_AHEAD, PositionQuery},
+};
 
 /// A number of iterations that `BENCHMARK` never finishes.
 const ENDLESS: u64 = 1 << 50;
@@ -210,14 +213,4 @@ fn with_stall(text: &str, part: &str, stalled: &str) -> String {
 
 fn assert_transient(error: &sqlx::Error) {
     assert!(MySql::is_transient(error), "{error}");
-}
-
-/// Returns a batch that asks for the lock. `entry` is also the number of its heartbeat.
-fn request(entry: i64) -> Batch {
-    let join = Join { path: path(), entry, kind: Kind::Fair, function: "test", is_try: false };
-    Batch { heartbeat: Some(entry), joins: vec![join], ..Batch::default() }
-}
-
-fn path() -> LockPath {
-    LockPath::new("/held").unwrap()
 }

@@ -1,35 +1,25 @@
 //! Tests the entry locks and the listeners without the driver, whose polls would hide a missing wakeup.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Row as _, raw_sql};
 use tokio::time::timeout;
-use uuid::Uuid;
 use zklock_testkit::{MariaDb, wait_until};
 
-use super::{Connection, Hex, MySql, deciding, entry_locks};
+use super::{Hex, MySql, batch_tests::at, deciding, entry_locks};
 use crate::{
     kind::Kind,
-    path::LockPath,
-    store::{
-        queue::server::{
-            Batch, Check, Connecting, Join, Predecessor, Purpose, Reconcile, Reply, Server, SessionRow,
-            Wakeup,
-        },
-        sql::options::Options,
+    store::queue::{
+        batch_tests::{LIMIT, Process, path, request},
+        server::{Batch, Check, Predecessor, Reconcile, Server, Wakeup},
     },
 };
-
-const LIMIT: Duration = Duration::from_mins(1);
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn an_entry_has_its_named_lock_until_it_leaves_or_is_found_missing() {
     let url = MariaDb::shared().await.unwrap().create_database("wakeups").await.unwrap();
-    let mut process = Process::connect(&url).await;
+    let mut process = Process::connect(at(&url)).await;
     let mut names = Vec::new();
     for entry in 1..=3 {
         let ticket = process.join(entry, Kind::Fair).await;
@@ -40,13 +30,13 @@ async fn an_entry_has_its_named_lock_until_it_leaves_or_is_found_missing() {
     process.server.inspect(&mut process.connection, &path()).await.unwrap();
     assert_eq!(process.holds(&names).await, [true, true, true]);
 
-    process.send(Batch { leaves: vec![1], ..Batch::default() }).await;
+    process.send(&Batch { leaves: vec![1], ..Batch::default() }).await;
     assert_eq!(process.holds(&names).await, [false, true, true]);
 
     raw_sql("DELETE FROM zklock_line WHERE place = 2").execute(&mut process.connection.inner).await.unwrap();
     for _ in 0..2 {
         let page = Reconcile { from: 0, until: i64::MAX, expected: Vec::new() };
-        process.send(Batch { reconcile: Some(page), ..Batch::default() }).await;
+        process.send(&Batch { reconcile: Some(page), ..Batch::default() }).await;
     }
     assert_eq!(process.holds(&names).await, [false, false, true]);
 }
@@ -55,7 +45,7 @@ async fn an_entry_has_its_named_lock_until_it_leaves_or_is_found_missing() {
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g08_a_batch_that_keeps_entry_locks_keeps_no_deciding_lock() {
     let url = MariaDb::shared().await.unwrap().create_database("wakeups").await.unwrap();
-    let mut process = Process::connect(&url).await;
+    let mut process = Process::connect(at(&url)).await;
     let ensemble = process.connection.ensemble;
     let ticket = process.join(1, Kind::Read).await;
     process.join(2, Kind::Read).await;
@@ -65,13 +55,13 @@ async fn g08_a_batch_that_keeps_entry_locks_keeps_no_deciding_lock() {
     let checks = || [1, 2].map(|entry| Check { path: path(), kind: Kind::Read, entry }).into();
 
     // Each granted reader takes the lock once.
-    process.send(Batch { checks: checks(), ..Batch::default() }).await;
+    process.send(&Batch { checks: checks(), ..Batch::default() }).await;
     assert_eq!(process.holds(&names).await, [false, true]);
 
     // If the server has taken the lock more often than that, the entry locks go with it.
     let again = AssertSqlSafe(format!("DO GET_LOCK({deciding}, 0)"));
     raw_sql(again).execute(&mut process.connection.inner).await.unwrap();
-    process.send(Batch { checks: checks(), ..Batch::default() }).await;
+    process.send(&Batch { checks: checks(), ..Batch::default() }).await;
     assert_eq!(process.holds(&names).await, [false, false]);
 }
 
@@ -81,8 +71,8 @@ async fn a_listener_reports_the_removal_of_its_predecessor_and_does_not_wait_for
     // Other tests could use so many connections of a shared server that it spares none.
     let server = MariaDb::start().await.unwrap();
     let url = server.create_database("wakeups").await.unwrap();
-    let mut holder = Process::connect(&url).await;
-    let mut waiter = Process::connect(&url).await;
+    let mut holder = Process::connect(at(&url)).await;
+    let mut waiter = Process::connect(at(&url)).await;
     let ticket = holder.join(1, Kind::Fair).await;
     let predecessors = [Predecessor { path: path(), ticket, waiter: 1, is_in_first_turn: true }];
 
@@ -96,7 +86,7 @@ async fn a_listener_reports_the_removal_of_its_predecessor_and_does_not_wait_for
     };
     wait_until(LIMIT, "a listener", is_listening).await.unwrap();
 
-    holder.send(Batch { leaves: vec![1], ..Batch::default() }).await;
+    holder.send(&Batch { leaves: vec![1], ..Batch::default() }).await;
 
     // The first wait may have reached its time limit on a slow machine, but a second one finds the lock free.
     for _ in 0..2 {
@@ -110,40 +100,12 @@ async fn a_listener_reports_the_removal_of_its_predecessor_and_does_not_wait_for
     panic!("the listener keeps waiting for an entry that has left");
 }
 
-fn path() -> LockPath {
-    LockPath::new("/orders").unwrap()
-}
-
-/// A session and its lock connection.
-struct Process {
-    server: MySql,
-    connection: Connection,
-    session: Uuid,
-    heartbeat: i64,
-}
-
-impl Process {
-    async fn connect(url: &str) -> Self {
-        let options = Options::Own(Arc::new(url.parse().unwrap()));
-        let server = MySql { options, migrate: true, location: OnceLock::new() };
-        let connecting = Connecting { purpose: Purpose::Start, is_idle: false, request_timeout: LIMIT };
-        let (mut connection, _) = server.connect(connecting).await.unwrap();
-
-        let session = SessionRow { id: Uuid::new_v4(), lease: LIMIT, identity: "a tester".to_owned() };
-        server.open(&mut connection, &session).await.unwrap();
-        Self { server, connection, session: session.id, heartbeat: 0 }
-    }
-
+impl Process<MySql> {
     /// Adds an entry, and returns its ticket.
     async fn join(&mut self, entry: i64, kind: Kind) -> i64 {
-        self.heartbeat += 1;
-        let joins = vec![Join { path: path(), entry, kind, function: "test", is_try: false }];
-        self.send(Batch { heartbeat: Some(self.heartbeat), joins, ..Batch::default() }).await.statuses[0]
-            .ticket
-    }
-
-    async fn send(&mut self, batch: Batch) -> Reply {
-        self.server.send_batch(&mut self.connection, self.session, &batch).await.unwrap()
+        let mut batch = request(entry);
+        batch.joins[0].kind = kind;
+        self.send(&batch).await.statuses[0].ticket
     }
 
     /// Returns whether the lock connection holds each named lock. The `names` are SQL expressions.

@@ -1,30 +1,20 @@
 //! A test of the reply to a [`PositionQuery`], which each database runs on its own server.
 
-use std::time::Duration;
-
-use uuid::Uuid;
-
-use super::server::{
-    Amendment, Batch, Connecting, Join, MAX_AHEAD, PositionQuery, Purpose, Server, SessionRow,
-};
-use crate::{kind::Kind, path::LockPath};
+use super::server::{Amendment, Batch, Join, MAX_AHEAD, PositionQuery, Server};
+use crate::{kind::Kind, path::LockPath, store::queue::batch_tests::Process};
 
 pub(in crate::store) async fn lists_the_front_of_a_queue(server: impl Server) {
-    let limit = Duration::from_mins(1);
-    let connecting = Connecting { purpose: Purpose::Start, is_idle: false, request_timeout: limit };
-    let (mut connection, _) = server.connect(connecting).await.unwrap();
-    let session = SessionRow { id: Uuid::new_v4(), lease: limit, identity: "a tester".to_owned() };
-    server.open(&mut connection, &session).await.unwrap();
+    let Process { server, mut connection, session } = Process::connect(server).await;
 
     // The queue has 300 requests for a semaphore, whose stored number of permits differs from theirs.
     let path = LockPath::new("/exports").unwrap();
     let kind = Kind::Permit(2);
     let permits = Amendment::Permits { path: path.clone(), permits: Some(5) };
-    server.amend(&mut connection, session.id, &permits).await.unwrap();
+    server.amend(&mut connection, session, &permits).await.unwrap();
 
     let join = |entry| Join { path: path.clone(), entry, kind, function: "test", is_try: false };
     let batch = Batch { heartbeat: Some(1), joins: (0..300).map(join).collect(), ..Batch::default() };
-    let mut queue = server.send_batch(&mut connection, session.id, &batch).await.unwrap().statuses;
+    let mut queue = server.send_batch(&mut connection, session, &batch).await.unwrap().statuses;
     queue.sort_by_key(|status| status.ticket);
 
     let waiters = [0, 7, 299];
@@ -35,13 +25,13 @@ pub(in crate::store) async fn lists_the_front_of_a_queue(server: impl Server) {
         ticket: queue[index].ticket,
     };
     let batch = Batch { positions: waiters.map(query).into(), ..Batch::default() };
-    let mut reply = server.send_batch(&mut connection, session.id, &batch).await.unwrap();
+    let mut reply = server.send_batch(&mut connection, session, &batch).await.unwrap();
 
     for index in waiters {
         let ahead = reply.ahead.remove(&queue[index].entry).unwrap_or_default();
         let listed = ahead.iter().map(|entry| (entry.ticket, entry.session, entry.kind));
         let front = &queue[..index.min(MAX_AHEAD)];
-        let expected = front.iter().map(|status| (status.ticket, session.id, Kind::Permit(5)));
+        let expected = front.iter().map(|status| (status.ticket, session, Kind::Permit(5)));
         assert!(listed.eq(expected), "ahead of waiter {index}: {ahead:?}");
     }
 }
