@@ -168,32 +168,21 @@ impl Hold {
     /// from a queue, or if the transaction has another type or has already been taken.
     #[cfg(feature = "sqlx")]
     pub(crate) fn take_transaction<T: 'static>(self: &Arc<Self>) -> Option<T> {
-        match &mut self.parts()[0].slot.lock().entry {
-            Some(StoreEntry::Contender(contender)) => {
-                contender.transaction()?.downcast_mut::<Option<T>>()?.take()
-            }
-            _ => None,
-        }
+        self.parts()[0].slot.lock().contender()?.transaction()?.downcast_mut::<Option<T>>()?.take()
     }
 
     /// Returns whether this lock was acquired inside a transaction, and not from a queue.
     #[cfg(feature = "sqlx")]
     pub(crate) fn has_transaction(self: &Arc<Self>) -> bool {
-        match &mut self.parts()[0].slot.lock().entry {
-            Some(StoreEntry::Contender(contender)) => contender.transaction().is_some(),
-            _ => false,
-        }
+        self.parts()[0].slot.lock().contender().and_then(Contender::transaction).is_some()
     }
 
     pub(crate) fn resume_id(&self) -> Option<Uuid> {
-        match &self.slot.lock().entry {
-            Some(StoreEntry::Contender(contender)) => contender.resume_id(),
-            _ => None,
-        }
+        self.slot.lock().contender()?.resume_id()
     }
 
     pub(crate) fn detach_on_release(&self, detach: bool) {
-        if let Some(StoreEntry::Contender(contender)) = &mut self.slot.lock().entry {
+        if let Some(contender) = self.slot.lock().contender() {
             contender.detach_on_release(detach);
         }
     }
@@ -203,7 +192,7 @@ impl Hold {
     /// knows when that transaction ends.
     #[cfg(feature = "postgres")]
     pub(crate) fn forbid_handover(&self) {
-        if let Some(StoreEntry::Contender(contender)) = &mut self.root().slot.lock().entry {
+        if let Some(contender) = self.root().slot.lock().contender() {
             contender.forbid_handover();
         }
     }

@@ -362,6 +362,14 @@ impl Slot {
         self.overseer.as_ref().or_else(|| self.entry.as_ref()?.overseer())
     }
 
+    fn contender(&mut self) -> Option<&mut (dyn Contender + 'static)> {
+        if let Some(StoreEntry::Contender(contender)) = &mut self.entry {
+            Some(&mut **contender)
+        } else {
+            None
+        }
+    }
+
     fn work(&mut self) -> &mut Work {
         self.work.get_or_insert_default()
     }
