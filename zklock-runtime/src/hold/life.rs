@@ -18,8 +18,9 @@ use super::{AtomicU64, LostReason};
 /// Held --release-------> Released
 /// Held --end-----------> Ended(reason)
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum State {
+    #[default]
     Held,
     /// A COMMIT under this lock is in flight, from this call or from a reentrant inner call. The
     /// database's reply decides the outcome, so the lock cannot be taken away now.
@@ -33,7 +34,7 @@ pub(crate) enum State {
 
 /// The [`State`] of a granted lock, together with the flags and counters that must change
 /// atomically with that state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags record independent facts")]
 pub(super) struct Life {
     /// The state of the lock, ignoring any COMMITs of inner calls.
@@ -82,19 +83,6 @@ pub(super) enum DeferredEnd {
 }
 
 impl Life {
-    const NEW: Self = Self {
-        own: State::Held,
-        nested_commits: 0,
-        deferred_end: None,
-        is_commit_counted: false,
-        is_removed: false,
-        is_watched: false,
-        has_written_timeout: false,
-        is_given_away: false,
-        is_blocking: false,
-        has_plain_guard: false,
-    };
-
     pub(super) fn state(self) -> State {
         match self.own {
             State::Held if self.nested_commits > 0 => State::Committing,
@@ -261,7 +249,7 @@ pub(super) struct AtomicLife(AtomicU64);
 
 impl AtomicLife {
     pub(super) fn new() -> Self {
-        Self(AtomicU64::new(Life::NEW.pack()))
+        Self(AtomicU64::new(Life::default().pack()))
     }
 
     pub(super) fn load(&self) -> Life {
