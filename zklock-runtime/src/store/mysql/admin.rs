@@ -51,18 +51,13 @@ const DIRTY: &str = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED";
 const LOCK_WAIT_POLL: Duration = Duration::from_millis(150);
 
 impl AdminServer for MySql {
-    type Connection = MySqlConnection;
-    type Error = sqlx::Error;
+    type Client = MySqlConnection;
 
-    fn describe(&self) -> String {
-        self.address()
-    }
-
-    async fn open(&self) -> Result<MySqlConnection, Error> {
+    async fn open_client(&self) -> Result<MySqlConnection, Error> {
         self.connect_admin().await.map_err(|error| self.convert(error))
     }
 
-    async fn close(connection: MySqlConnection) {
+    async fn close_client(connection: MySqlConnection) {
         let _ = connection.close().await;
     }
 

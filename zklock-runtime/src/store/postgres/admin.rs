@@ -41,14 +41,9 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY; SET LOCAL 
                      SET LOCAL jit = off; ";
 
 impl AdminServer for Postgres {
-    type Connection = Connection;
-    type Error = sqlx::Error;
+    type Client = Connection;
 
-    fn describe(&self) -> String {
-        self.address()
-    }
-
-    async fn open(&self) -> Result<Connection, Error> {
+    async fn open_client(&self) -> Result<Connection, Error> {
         self.open_connection().await.map_err(|error| self.convert(error))
     }
 

@@ -7,7 +7,7 @@ use tokio::{sync::mpsc::UnboundedSender, time::timeout};
 
 use super::{
     jobs::server::{KEY_PREFIX, key},
-    server::{ENDED, TryFuture},
+    server::{ENDED, Server, TryFuture},
 };
 use crate::{
     error::Error,
@@ -28,24 +28,21 @@ pub(in crate::store) const CHUNK: usize = 1000;
 const NOTE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The operations that a server provides for operators. None of them creates a table or a session.
-pub(in crate::store) trait AdminServer: Send + Sync {
-    type Connection: Send;
-    type Error: Send;
+pub(in crate::store) trait AdminServer: Server {
+    /// The connection for one request of an operator.
+    type Client: Send;
 
-    /// Describes the server for error messages. The text never contains a password.
-    fn describe(&self) -> String;
-
-    fn open(&self) -> impl TryFuture<Self::Connection, Error>;
+    fn open_client(&self) -> impl TryFuture<Self::Client, Error>;
 
     /// Closes the connection in an orderly way, so that the server does not log an aborted one.
-    fn close(connection: Self::Connection) -> impl Future<Output = ()> + Send {
+    fn close_client(connection: Self::Client) -> impl Future<Output = ()> + Send {
         async { drop(connection) }
     }
 
     /// Returns the queue entries that sort after `(path, ticket)`, ordered by path and ticket. The
     /// result has at most [`CHUNK`] entries, and is empty only if no such entry exists.
     fn entries_after(
-        connection: &mut Self::Connection,
+        connection: &mut Self::Client,
         path: &str,
         ticket: i64,
     ) -> impl TryFuture<Vec<Row>, Self::Error>;
@@ -55,7 +52,7 @@ pub(in crate::store) trait AdminServer: Send + Sync {
     /// `queued` lists the page's paths that have queue entries. If those paths fill the page, `end`
     /// is the first path of the next page, and the search may stop there.
     fn transactions(
-        _connection: &mut Self::Connection,
+        _connection: &mut Self::Client,
         _range: PathRange<'_>,
         _queued: &[&str],
         _end: Option<&str>,
@@ -65,30 +62,30 @@ pub(in crate::store) trait AdminServer: Send + Sync {
 
     /// Returns the holder of the transaction lock on `path`.
     fn transaction_on(
-        _connection: &mut Self::Connection,
+        _connection: &mut Self::Client,
         _path: &LockPath,
     ) -> impl TryFuture<Option<LockEntry>, Self::Error> {
         async { Ok(None) }
     }
 
     /// Returns the record of a job, which is stored under `key`.
-    fn job_record(connection: &mut Self::Connection, key: &str) -> impl TryFuture<Option<i64>, Self::Error>;
+    fn job_record(connection: &mut Self::Client, key: &str) -> impl TryFuture<Option<i64>, Self::Error>;
 
     /// Reads about [`CHUNK`] of the records whose keys start with `prefix`, and possibly other keys.
     /// `cursor` is the `next` of the previous chunk.
     fn job_records(
-        connection: &mut Self::Connection,
+        connection: &mut Self::Client,
         prefix: &str,
         cursor: Option<&str>,
     ) -> impl TryFuture<JobChunk, Self::Error>;
 
     /// Deletes the holder's queue entry, or ends its transaction. Returns `false` if the holder no
     /// longer exists.
-    fn remove(&self, connection: &mut Self::Connection, holder: &LockEntry) -> impl TryFuture<bool, Error>;
+    fn remove(&self, connection: &mut Self::Client, holder: &LockEntry) -> impl TryFuture<bool, Error>;
 
     /// Stores a note from which the holder of a transaction lock can learn that it was broken.
     fn write_break_note(
-        _connection: &mut Self::Connection,
+        _connection: &mut Self::Client,
         _holder: &LockEntry,
     ) -> impl TryFuture<(), Self::Error> {
         async { Ok(()) }
@@ -97,7 +94,7 @@ pub(in crate::store) trait AdminServer: Send + Sync {
     /// Deletes the note of a holder whose lock was not broken. If the holder has left, the note stays,
     /// because the break may have taken effect after all.
     fn withdraw_break_note(
-        _connection: &mut Self::Connection,
+        _connection: &mut Self::Client,
         _holder: &LockEntry,
     ) -> impl TryFuture<(), Self::Error> {
         async { Ok(()) }
@@ -106,7 +103,7 @@ pub(in crate::store) trait AdminServer: Send + Sync {
     /// Returns whether a transaction lock has a break note. See [`AdminStore::has_break_note`].
     #[cfg(feature = "sqlx")]
     fn find_break_note(
-        _connection: &mut Self::Connection,
+        _connection: &mut Self::Client,
         _writer: uuid::Uuid,
         _attempt: uuid::Uuid,
     ) -> impl TryFuture<bool, Self::Error> {
@@ -172,7 +169,7 @@ type Queues = BTreeMap<String, Vec<(Kind, LockEntry)>>;
 
 impl<S: AdminServer> AdminStore for S {
     fn describe(&self) -> String {
-        AdminServer::describe(self)
+        self.address()
     }
 
     fn list<'a>(&'a self, range: PathRange<'a>) -> AdminReply<'a, LockPage> {
@@ -193,14 +190,14 @@ impl<S: AdminServer> AdminStore for S {
 
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
         Box::pin(async move {
-            let mut connection = self.open().await?;
+            let mut connection = self.open_client().await?;
 
             // Store the note first, because the holder looks for it as soon as its connection closes.
             let is_transaction = holder.kind == EntryKind::Transaction;
             let is_noted = is_transaction && try_to_note(self, &mut connection, holder).await;
             if is_transaction && !is_noted {
                 // The old connection may still be busy with the note.
-                connection = self.open().await?;
+                connection = self.open_client().await?;
             }
 
             let removed = self.remove(&mut connection, holder).await;
@@ -208,7 +205,7 @@ impl<S: AdminServer> AdminStore for S {
                 let _ = S::withdraw_break_note(&mut connection, holder).await;
             }
 
-            S::close(connection).await;
+            S::close_client(connection).await;
             removed
         })
     }
@@ -224,16 +221,16 @@ impl<S: AdminServer> AdminStore for S {
 /// Runs `request` on a connection of its own.
 async fn read<S: AdminServer, T>(
     server: &S,
-    request: impl AsyncFnOnce(&mut S::Connection) -> Result<T, S::Error>,
+    request: impl AsyncFnOnce(&mut S::Client) -> Result<T, S::Error>,
 ) -> Result<T, Error> {
-    let mut connection = server.open().await?;
+    let mut connection = server.open_client().await?;
     let result = request(&mut connection).await;
-    S::close(connection).await;
+    S::close_client(connection).await;
     result.map_err(|error| server.convert(error))
 }
 
 /// Stores the break note for `holder`. Logs a warning and returns `false` if that fails.
-async fn try_to_note<S: AdminServer>(server: &S, connection: &mut S::Connection, holder: &LockEntry) -> bool {
+async fn try_to_note<S: AdminServer>(server: &S, connection: &mut S::Client, holder: &LockEntry) -> bool {
     let error = match timeout(NOTE_TIMEOUT, S::write_break_note(connection, holder)).await {
         Ok(Ok(())) => return true,
         Ok(Err(error)) => server.convert(error).to_string(),
@@ -245,7 +242,7 @@ async fn try_to_note<S: AdminServer>(server: &S, connection: &mut S::Connection,
 }
 
 async fn read_jobs<S: AdminServer>(
-    connection: &mut S::Connection,
+    connection: &mut S::Client,
     prefix: &str,
     pages: &UnboundedSender<JobPage>,
 ) -> Result<(), S::Error> {
@@ -264,7 +261,7 @@ async fn read_jobs<S: AdminServer>(
 }
 
 async fn read_page<S: AdminServer>(
-    connection: &mut S::Connection,
+    connection: &mut S::Client,
     range: PathRange<'_>,
 ) -> Result<LockPage, S::Error> {
     let (mut queues, unread) = read_queues::<S>(connection, range).await?;
@@ -287,7 +284,7 @@ async fn read_page<S: AdminServer>(
 }
 
 async fn read_status<S: AdminServer>(
-    connection: &mut S::Connection,
+    connection: &mut S::Client,
     path: &LockPath,
 ) -> Result<LockStatus, S::Error> {
     let range = PathRange { prefix: path.as_str(), from: path.as_str(), limit: 1 };
@@ -302,7 +299,7 @@ async fn read_status<S: AdminServer>(
 /// Reads the queues of as many paths from `range` as fit on one page. A queue is never split
 /// between pages. Also returns the first path that did not fit, if there is one.
 async fn read_queues<S: AdminServer>(
-    connection: &mut S::Connection,
+    connection: &mut S::Client,
     range: PathRange<'_>,
 ) -> Result<(Queues, Option<String>), S::Error> {
     let mut queues = Queues::new();

@@ -56,14 +56,9 @@ pub(super) async fn open(
 }
 
 impl AdminServer for Redis {
-    type Connection = Connection;
-    type Error = RedisError;
+    type Client = Connection;
 
-    fn describe(&self) -> String {
-        self.address()
-    }
-
-    async fn open(&self) -> Result<Connection, Error> {
+    async fn open_client(&self) -> Result<Connection, Error> {
         let (node, _) = open(&self.address, self.lease).await?;
         Ok(Connection { address: self.address.clone(), node })
     }

@@ -19,14 +19,9 @@ use crate::{
 };
 
 impl AdminServer for Sqlite {
-    type Connection = Connection;
-    type Error = sqlx::Error;
+    type Client = Connection;
 
-    fn describe(&self) -> String {
-        self.address()
-    }
-
-    async fn open(&self) -> Result<Connection, Error> {
+    async fn open_client(&self) -> Result<Connection, Error> {
         let location = self.location.clone().map_err(Error::config)?;
         if let Location::File(file) = &location {
             check_sqlite_listing(file)?;
@@ -35,7 +30,7 @@ impl AdminServer for Sqlite {
         Connection::open(&location, &self.data, false).await.map_err(|error| self.convert(error))
     }
 
-    async fn close(connection: Connection) {
+    async fn close_client(connection: Connection) {
         connection.close().await;
     }
 
