@@ -13,7 +13,6 @@ mod runtime;
 
 use std::{
     collections::HashMap,
-    fmt,
     future::poll_fn,
     process,
     sync::{
@@ -54,11 +53,7 @@ pub(crate) struct PendingReleases {
     is_stalled: AtomicBool,
 }
 
-impl fmt::Debug for PendingReleases {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("PendingReleases").finish_non_exhaustive()
-    }
-}
+impl_debug!(PendingReleases);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Session {

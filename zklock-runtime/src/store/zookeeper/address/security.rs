@@ -3,8 +3,6 @@
 //! A mistyped option is an error, because ignoring it could leave a connection unencrypted. No
 //! error quotes the options, because any part of them may belong to the password.
 
-use std::fmt;
-
 use crate::typed::{is_blank, unescaped};
 
 /// How the connections and the nodes are secured. The default is plain text without a login.
@@ -131,11 +129,7 @@ fn decode(name: &str, text: &str) -> Result<String, &'static str> {
     }
 }
 
-impl fmt::Debug for Login {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
-    }
-}
+impl_debug!(Login, |login| user: login.user);
 
 #[cfg(test)]
 mod tests {

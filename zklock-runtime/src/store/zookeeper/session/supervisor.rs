@@ -167,7 +167,7 @@ struct Monitor<'a> {
     /// The time at which we abandon the session, unless a heartbeat is answered first.
     last_chance: Option<Instant>,
     /// The unanswered heartbeats of the current connection.
-    in_flight: JoinSet<Outcome>,
+    in_flight: JoinSet<Option<Answered>>,
     /// The number of heartbeats that have failed since the last one was answered.
     failures: u32,
     next_heartbeat: Instant,
@@ -182,13 +182,10 @@ struct Monitor<'a> {
     polling: Weak<()>,
 }
 
-enum Outcome {
-    /// The heartbeat was answered. `is_write` means that a quorum committed it.
-    Answered {
-        heartbeat: Heartbeat,
-        is_write: bool,
-    },
-    Failed,
+struct Answered {
+    heartbeat: Heartbeat,
+    /// Whether a quorum committed the heartbeat.
+    is_write: bool,
 }
 
 impl<'a> Monitor<'a> {
@@ -232,7 +229,7 @@ impl<'a> Monitor<'a> {
                     self.reconnected(connection, write);
                 }
                 Some(outcome) = self.in_flight.join_next() => {
-                    if let Ok(Outcome::Answered { heartbeat, is_write }) = outcome {
+                    if let Ok(Some(Answered { heartbeat, is_write })) = outcome {
                         self.confirmed(heartbeat, is_write);
                     } else {
                         self.wrote = None;
@@ -396,16 +393,13 @@ const POLLS_PER_SWEEP: usize = 200;
 /// In ZooKeeper 3.8.0, `FollowerRequestProcessor` forwards writes and `sync` to the leader, but no
 /// reads. `a_holder_on_an_isolated_follower_stops_before_the_next_grant` in
 /// `store/zookeeper/tests/ensemble.rs` tests this.
-async fn heartbeat(session: Arc<Session>, is_write: bool) -> Outcome {
+async fn heartbeat(session: Arc<Session>, is_write: bool) -> Option<Answered> {
     let sent = Tick::now();
-    let Ok(client) = session.client() else { return Outcome::Failed };
+    let client = session.client().ok()?;
     let answered =
         if is_write { session.check_quorum(&client).await } else { client.sync("/").await.map(|()| false) };
     let heartbeat = Heartbeat { sent, answered: Tick::now() };
-    match answered {
-        Ok(is_write) => Outcome::Answered { heartbeat, is_write },
-        Err(_) => Outcome::Failed,
-    }
+    Some(Answered { heartbeat, is_write: answered.ok()? })
 }
 
 #[cfg(test)]
