@@ -135,17 +135,3 @@ impl Background {
         while running.changed().await.is_ok() {}
     }
 }
-
-/// Sleeps until `tick` on the runtime behind `handle`, or until that runtime shuts down.
-///
-/// The timer runs in a task of its own, because a plain Tokio timer would panic in the user's task
-/// if it were polled after its runtime had shut down.
-#[cfg(feature = "zookeeper")]
-pub(crate) async fn sleep_until(handle: &Handle, tick: Tick) {
-    if tick == Tick::NEVER {
-        return std::future::pending().await;
-    }
-    let mut timer = tokio::task::JoinSet::new();
-    timer.spawn_on(async move { tokio::time::sleep(tick.remaining()).await }, handle);
-    timer.join_next().await;
-}

@@ -1,21 +1,18 @@
 //! Opens more sessions when one session cannot take any more nodes.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use uuid::Uuid;
 
 use super::{
     admin::ZooKeeperAdmin,
-    call::{
-        Call,
-        common::{Common, Current},
-        reply::Reply,
-    },
+    call::{Call, common::Common, reply::Reply},
     config::Config,
     errors::after,
     job,
     session::weight::Full,
     store::ZooKeeper,
+    ttl::resume::resume,
 };
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
@@ -157,19 +154,15 @@ impl Store for Sessions {
     }
 
     fn lease(&self) -> Option<Arc<Lease>> {
-        match &*self.first.common.current.borrow() {
-            Current::Live(session) => Some(session.lease.clone()),
-            Current::None(_) | Current::Closed => None,
-        }
+        Some(self.first.common.current.borrow().session()?.lease.clone())
     }
 
     /// Reports the health from the connection and the heartbeats, and not from the lease's expiry
     /// time. Only writes extend the lease, so the lease of a healthy but idle session runs out.
     /// Every session counts, because a call goes to a later one whenever the earlier ones are full.
     fn health(&self) -> Health {
-        let is_ready = |store: &ZooKeeper| match &*store.common.current.borrow() {
-            Current::Live(session) => session.lease.is_connected() && session.may_ask(),
-            Current::None(_) | Current::Closed => false,
+        let is_ready = |store: &ZooKeeper| {
+            store.common.current.borrow().session().is_some_and(|session| session.is_ready())
         };
 
         let more = self.more.opened.lock();
@@ -178,7 +171,9 @@ impl Store for Sessions {
     }
 
     fn resume(&self, request: Request, id: Uuid) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
-        self.first.resume(request, id)
+        let tasks = self.first.common.tasks.clone();
+        let resume = resume(self.first.common.clone(), request, id);
+        Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::closed())) })
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
@@ -194,12 +189,19 @@ impl Store for Sessions {
 
     #[cfg(feature = "sqlx")]
     fn ensemble(&self, wait_until: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
-        self.first.ensemble(wait_until)
+        let common = self.first.common.clone();
+        let started = Tick::now();
+        Box::pin(async move {
+            tokio::select! {
+                session = super::call::common::live(&common.current, None) => Ok(session?.id_node.ensemble),
+                () = common.background.sleep_until(wait_until) => Err(after(started, common.config.unanswered())),
+            }
+        })
     }
 
     #[cfg(feature = "sqlx")]
     fn fence_key(&self, path: &LockPath) -> String {
-        self.first.fence_key(path)
+        format!("{}{path}", self.more.config.address.chroot())
     }
 
     fn admin(&self, _: &Arc<Reaper>) -> Option<Arc<dyn AdminStore>> {
@@ -221,7 +223,9 @@ impl Store for Sessions {
 
     #[cfg(feature = "sqlx")]
     fn inspect_front(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
-        self.first.inspect_front(path)
+        self.first.briefly(path, |session, path| async move {
+            crate::boxed::outlined(super::inspect::read(&session, &path, 1)).await
+        })
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {
@@ -237,12 +241,7 @@ impl Store for Sessions {
     }
 }
 
-impl fmt::Debug for Sessions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let more = self.more.opened.lock().as_ref().map_or(0, Vec::len);
-        f.debug_struct("Sessions").field("first", &self.first).field("more", &more).finish_non_exhaustive()
-    }
-}
+impl_debug!(Sessions, |sessions| first: sessions.first, more: sessions.more.opened.lock().as_ref().map_or(0, Vec::len));
 
 #[cfg(test)]
 mod tests {

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::sync::{oneshot, watch};
-use uuid::Uuid;
 
 use super::{
     call::common::{Common, Current},
@@ -12,21 +11,14 @@ use super::{
     inspect,
     session::{Session, ensemble_check, io::Io, probe, supervisor},
     shared::state::Recipe,
-    ttl::resume::resume,
 };
-#[cfg(feature = "sqlx")]
-use crate::token::Ensemble;
 use crate::{
-    background::{
-        clock::Tick,
-        thread::{Background, sleep_until},
-    },
+    background::{clock::Tick, thread::Background},
     backoff::Backoff,
     boxed::{BoxFuture, boxed, outlined},
     error::Error,
-    hold::Hold,
     path::LockPath,
-    store::{Deletes, QueueEntry, Request},
+    store::{Deletes, QueueEntry},
 };
 
 /// The store on a single session, which is replaced whenever it expires.
@@ -56,11 +48,11 @@ impl ZooKeeper {
             let mut last = None;
             let opened = tokio::select! {
                 opened = open(&opening, &io, &mut last) => opened,
-                () = sleep_until(&handle, wait_until) => Err(match last {
+                () = tokio::time::sleep(wait_until.remaining()) => Err(match last {
                     Some(error @ Error::Unavailable { .. }) => error,
                     _ => opening.unavailable(None),
                 }),
-                () = gone => Err(Error::closed()),
+                _ = gone => Err(Error::closed()),
             };
 
             let first = opened.map_err(|error| after(started, error))?;
@@ -114,54 +106,21 @@ impl ZooKeeper {
                 tokio::select! {
                     done = common.on_any_session(|session| task(session, path.clone())) => done,
                     () = expiry => Err(after(started, common.config.unanswered())),
-                    () = gone => Err(Error::closed()),
+                    _ = gone => Err(Error::closed()),
                 }
             })
             .await
         })
     }
 
-    pub(super) fn resume(&self, request: Request, id: Uuid) -> BoxFuture<'static, Result<Arc<Hold>, Error>> {
-        let tasks = self.common.tasks.clone();
-        let resume = resume(self.common.clone(), request, id);
-        Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::closed())) })
-    }
-
-    #[cfg(feature = "sqlx")]
-    pub(super) fn ensemble(&self, wait_until: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
-        let common = self.common.clone();
-        let started = Tick::now();
-        Box::pin(async move {
-            tokio::select! {
-                session = super::call::common::live(&common.current, None) => Ok(session?.id_node.ensemble),
-                () = common.background.sleep_until(wait_until) => Err(after(started, common.config.unanswered())),
-            }
-        })
-    }
-
-    #[cfg(feature = "sqlx")]
-    pub(super) fn fence_key(&self, path: &LockPath) -> String {
-        format!("{}{path}", self.common.config.address.chroot())
-    }
-
     pub(super) fn deletes(&self) -> Deletes {
-        let deletes = match &*self.common.current.borrow() {
-            Current::Live(session) => session.janitor.deletes(),
-            Current::None(_) | Current::Closed => Deletes::default(),
-        };
+        let deletes = self.common.current.borrow().session().map(|session| session.janitor.deletes());
+        let deletes = deletes.unwrap_or_default();
         Deletes { pending: deletes.pending + self.common.recipe.pending_deletes(), ..deletes }
     }
 
     pub(super) fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
         self.briefly(path, |session, path| async move { inspect::queue_of(&session, &path).await })
-    }
-
-    #[cfg(feature = "sqlx")]
-    pub(super) fn inspect_front(
-        &self,
-        path: &LockPath,
-    ) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
-        self.briefly(path, |session, path| async move { outlined(inspect::read(&session, &path, 1)).await })
     }
 
     pub(super) fn close(&self) -> BoxFuture<'static, ()> {
@@ -221,8 +180,11 @@ async fn open(config: &Arc<Config>, io: &Io, last: &mut Option<Error>) -> Result
 }
 
 /// Runs `task` on the background thread, so that the caller can use any executor. `task` receives a
-/// future that resolves when the caller has gone.
-async fn on_background<T, F>(background: &Background, task: impl FnOnce(Gone) -> F) -> Result<T, Error>
+/// channel that closes when the caller has gone. No value is ever sent on it.
+async fn on_background<T, F>(
+    background: &Background,
+    task: impl FnOnce(oneshot::Receiver<()>) -> F,
+) -> Result<T, Error>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, Error>> + Send + 'static,
@@ -230,10 +192,7 @@ where
     let (answer, answered) = oneshot::channel();
     let (here, gone) = oneshot::channel::<()>();
 
-    let task = task(Box::pin(async move {
-        // No value is ever sent. This returns when the sender is dropped.
-        let _ = gone.await;
-    }));
+    let task = task(gone);
 
     background.handle().spawn(boxed(async move {
         // If the caller has gone, the result is dropped here, which releases any lock in it.
@@ -245,7 +204,5 @@ where
     // The sender is dropped without a reply only if the background thread has stopped.
     answer.unwrap_or(Err(Error::closed()))
 }
-
-type Gone = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl_debug!(ZooKeeper, |keeper| config: keeper.common.config);

@@ -52,6 +52,12 @@ pub(crate) enum Current {
     Closed,
 }
 
+impl Current {
+    pub(crate) fn session(&self) -> Option<&Arc<Session>> {
+        if let Self::Live(session) = self { Some(session) } else { None }
+    }
+}
+
 /// Waits for a live session other than `last`.
 pub(crate) async fn live(
     current: &watch::Receiver<Current>,

@@ -96,10 +96,7 @@ impl Call {
         let answers = match &*self.common.current.borrow() {
             // Just after an outage, a session may exist but be unable to grant locks yet. Treat
             // that as an unavailable server, because other holders are not the cause.
-            Current::Live(session) => {
-                let is_there = session.lease.is_connected() && session.may_ask();
-                is_there.then(|| session.last_confirmed())
-            }
+            Current::Live(session) => session.is_ready().then(|| session.last_confirmed()),
             Current::None(_) => None,
             Current::Closed => return Error::closed(),
         };
@@ -155,10 +152,7 @@ impl Call {
     }
 
     async fn holder(&self) -> Option<String> {
-        let session = match &*self.common.current.borrow() {
-            Current::Live(session) => session.clone(),
-            Current::None(_) | Current::Closed => return None,
-        };
+        let session = self.common.current.borrow().session()?.clone();
         tokio::time::timeout(LOOK_UP, inspect::holder_of(&session, &self.request.path)).await.ok()?
     }
 }

@@ -325,6 +325,11 @@ impl Session {
         self.lease.verdict(now).is_none() || (self.lease.is_connected() && now < self.deadlines.heard())
     }
 
+    /// Returns whether the session has a connection, and could grant a lock.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.lease.is_connected() && self.may_ask()
+    }
+
     /// Waits until the session is healthy enough to create a lock node. See [`Self::may_ask`].
     pub(crate) async fn answers(&self) -> Result<(), AttemptError> {
         self.wait_until(|| self.may_ask()).await
