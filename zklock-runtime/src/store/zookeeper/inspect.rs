@@ -8,7 +8,7 @@ use std::{
 use zookeeper_client as zk;
 
 use super::{
-    errors::{AttemptError, refused},
+    errors::AttemptError,
     mutex::fair::position,
     nodes::{exists::is_held, tag::Tag},
     session::{Session, read_limiter::Holder},
@@ -65,10 +65,7 @@ pub(crate) async fn read(
     most: usize,
 ) -> Result<Vec<QueueEntry>, AttemptError> {
     let node = path.as_str();
-    let failed = |error| {
-        let node = format!("{}{node}", session.config.address.chroot());
-        AttemptError::from(refused(Some(path), "READ", &node, error))
-    };
+    let failed = |error| session.refusal(path, "READ", node, error);
 
     let answer = session
         .ask(|client| async move {

@@ -5,12 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::sleep};
 use zookeeper_client as zk;
 
-use super::{
-    errors::{AttemptError, refused},
-    nodes::parents,
-    session::Session,
-    shared::{probe, refusal::refusal},
-};
+use super::{errors::AttemptError, nodes::parents, session::Session, shared::probe};
 use crate::{
     background::clock::Tick,
     boxed::boxed,
@@ -101,7 +96,7 @@ async fn exchange(
             Ok(()) => return Ok(JobReply { stored: Some(change.to), ..reply }),
             // The node has changed, possibly through this very write if its first reply was lost.
             Err(zk::Error::BadVersion | zk::Error::NodeExists | zk::Error::NoNode) => {}
-            Err(error) => return Err(record_refusal(session, path, "WRITE", error)),
+            Err(error) => return Err(session.refusal(path, "WRITE", node, error)),
         }
     }
 }
@@ -127,9 +122,7 @@ async fn read(
             let (stored, version) = match found.await {
                 Ok((data, stat)) => (Some(parse(&data)), Some(stat.version)),
                 Err(zk::Error::NoNode) => (None, None),
-                Err(error @ zk::Error::NoAuth) => {
-                    return Ok(Err(record_refusal(session, path, "READ", error)));
-                }
+                Err(error @ zk::Error::NoAuth) => return Ok(Err(session.refusal(path, "READ", node, error))),
                 Err(error) => return Err(error),
             };
             Ok(Ok((JobReply { stored, now, sent }, version)))
@@ -138,12 +131,7 @@ async fn read(
         match replies.await? {
             Ok(result) => return result,
             Err(zk::Error::NoNode) => parents::make_directory(session, path, path.as_str()).await?,
-            Err(error) => return Err(refusal(session, path, "CREATE or DELETE", error)),
+            Err(error) => return Err(session.refusal(path, "CREATE or DELETE", path.as_str(), error)),
         }
     }
-}
-
-fn record_refusal(session: &Session, path: &LockPath, right: &str, error: zk::Error) -> AttemptError {
-    let node = format!("{}{path}/{NODE}", session.config.address.chroot());
-    refused(Some(path), right, &node, error).into()
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use uuid::Uuid;
+use zookeeper_client as zk;
 
 use super::{Call, progress::Stage};
 use crate::{
@@ -35,6 +36,17 @@ impl Attempt<'_> {
 
     pub(crate) fn tag(&self, uuid: Uuid) -> Vec<u8> {
         Tag::new(&self.session.config.identity, &self.call.request.options, uuid).to_bytes()
+    }
+
+    /// Builds the error for a request that needs `right` on the lock's node, and that the server has refused.
+    pub(crate) fn refusal(&self, right: &str, error: zk::Error) -> AttemptError {
+        self.session.refusal(self.path(), right, self.node(), error)
+    }
+
+    /// Builds the error for a lock's node or directory that the server has refused to create.
+    pub(crate) fn cannot_create(&self, error: zk::Error) -> AttemptError {
+        let above = self.node().rsplit_once('/').map_or("/", |(above, _)| above);
+        self.session.refusal(self.path(), "CREATE", above, error)
     }
 
     /// Records what the call is now waiting for.

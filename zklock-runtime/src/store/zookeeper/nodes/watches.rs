@@ -1,7 +1,8 @@
 //! Watches nodes for deletion, or polls them if the session already has too many watches.
 
-use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use futures_util::future::poll_immediate;
 use zookeeper_client as zk;
 
 use super::{exists, node::Node, unreadable};
@@ -10,7 +11,7 @@ use crate::{
     boxed::{BoxFuture, boxed, outlined},
     store::zookeeper::{
         call::attempt::Attempt,
-        errors::{AttemptError, refused},
+        errors::AttemptError,
         session::{
             Session,
             connection::Watch,
@@ -54,9 +55,10 @@ impl Watched {
         let session = attempt.session;
         let node = format!("{}/{name}", attempt.node());
         let event = match session.watch_budget.others.try_take(session.length_from_root(&node)) {
-            Some(permit) => watch(session, &node, priority, permit).await?.map_err(|error| {
-                AttemptError::from(refused(Some(attempt.path()), "READ", &attempt.full(&node), error))
-            })?,
+            Some(permit) => {
+                let watched = watch(session, &node, priority, permit).await?;
+                watched.map_err(|error| session.refusal(attempt.path(), "READ", &node, error))?
+            }
             None => Some(Box::pin(watch_later(session.clone(), node, priority)) as _),
         };
 
@@ -124,7 +126,7 @@ impl Own {
         if let Some(mut watch) = self.0.take() {
             // The watch also fires when its connection ends. If it is silent, all later events have
             // therefore arrived in order, on that same connection.
-            match is_ready(&mut watch).await {
+            match poll_immediate(&mut watch).await {
                 None => {
                     self.0 = Some(watch);
                     return Ok(true);
@@ -143,18 +145,6 @@ impl Own {
         });
         Ok(matches!(looked.await?, Ok(Some(stat)) if stat.czxid == czxid))
     }
-}
-
-/// Polls `future` once, and returns its output if it is ready.
-async fn is_ready<T>(future: impl Future<Output = T>) -> Option<T> {
-    let mut future = std::pin::pin!(future);
-    poll_fn(|context| {
-        Poll::Ready(match future.as_mut().poll(context) {
-            Poll::Ready(value) => Some(value),
-            Poll::Pending => None,
-        })
-    })
-    .await
 }
 
 /// Watches a node. Returns `None` if the node is already gone.

@@ -68,6 +68,7 @@ use crate::{
     error::{Error, LostReason},
     hold::{Hold, Lease},
     observe::log,
+    path::LockPath,
     store::zookeeper::REQUEST_BACKOFF,
     sync::Mutex,
 };
@@ -196,6 +197,13 @@ impl Session {
     /// Returns the length of `path` including the chroot, as it is sent to the server.
     pub(crate) fn length_from_root(&self, path: &str) -> usize {
         self.config.address.chroot().len() + path.len()
+    }
+
+    /// Builds the error for a request of the lock `path` that needs `right` on `node`, and that the server
+    /// has refused.
+    pub(crate) fn refusal(&self, path: &LockPath, right: &str, node: &str, error: zk::Error) -> AttemptError {
+        super::errors::refused(Some(path), right, &format!("{}{node}", self.config.address.chroot()), error)
+            .into()
     }
 
     /// Returns the client. Keep it for one request only, because the session cannot close while a

@@ -4,7 +4,7 @@ use std::{mem, sync::Arc};
 
 use zookeeper_client as zk;
 
-use super::{completion::run_to_completion, entries, pair::Pair, refusal::refusal, turn};
+use super::{completion::run_to_completion, entries, pair::Pair, turn};
 use crate::{
     boxed::{BoxFuture, outlined},
     error::{Error, LostReason},
@@ -108,7 +108,7 @@ impl Own {
         });
         let stat = replaced.await?.map_err(|error| match error {
             zk::Error::NoNode => self.lost(LostReason::NodeGone).into(),
-            error => refusal(session, &pair.path, "CREATE or DELETE", error),
+            error => session.refusal(&pair.path, "CREATE or DELETE", pair.path.as_str(), error),
         })?;
 
         let marker = noted(session, reader, stat.czxid);

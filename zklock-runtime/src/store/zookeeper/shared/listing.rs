@@ -6,7 +6,6 @@ use zookeeper_client as zk;
 
 use super::{
     entries, permits,
-    refusal::refusal,
     state::{Lister, Listing},
 };
 use crate::{
@@ -30,7 +29,7 @@ pub(crate) async fn list(session: &Arc<Session>, lister: &Lister) -> Result<Arc<
     let (children, pzxid) = match answer.await? {
         Ok((children, stat)) => (children, stat.pzxid),
         Err(zk::Error::NoNode) => (Vec::new(), 0),
-        Err(error) => return Err(refusal(session, path, "READ", error)),
+        Err(error) => return Err(session.refusal(path, "READ", path.as_str(), error)),
     };
 
     let permits = permits::stored(session, path, &children).await?;

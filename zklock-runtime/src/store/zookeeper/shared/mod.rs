@@ -14,7 +14,6 @@ mod listing;
 pub(super) mod pair;
 pub(super) mod permits;
 pub(super) mod probe;
-pub(super) mod refusal;
 pub(super) mod state;
 pub(super) mod turn;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use uuid::Uuid;
 use zookeeper_client as zk;
 
-use super::{entries, probe, refusal::refusal};
+use super::{entries, probe};
 use crate::{
     background::clock::Tick,
     boxed::outlined,
@@ -149,7 +149,7 @@ impl Pair {
         match found.await? {
             Ok(pair) => Ok(Some(pair)),
             Err(zk::Error::NoNode) => Ok(None),
-            Err(error) => Err(refusal(session, path, "READ", error)),
+            Err(error) => Err(session.refusal(path, "READ", path.as_str(), error)),
         }
     }
 
@@ -213,7 +213,7 @@ fn not_created(attempt: &Attempt<'_>, with_directory: bool, error: zk::Error) ->
         return Error::config(reason).into();
     }
     if !with_directory {
-        return refusal(attempt.session, path, "CREATE or DELETE", error);
+        return attempt.refusal("CREATE or DELETE", error);
     }
     errors::refused(Some(path), "CREATE", errors::parent(&attempt.full(path.as_str())), error).into()
 }

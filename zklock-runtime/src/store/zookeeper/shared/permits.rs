@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use zookeeper_client as zk;
 
-use super::refusal::refusal;
 use crate::{
     error::Error,
     path::LockPath,
@@ -29,7 +28,7 @@ pub(crate) async fn stored(
     let data = match session.ask(|client| async move { client.get_data(node).await }).await? {
         Ok((data, _)) => data,
         Err(zk::Error::NoNode) => return Ok(None),
-        Err(error) => return Err(refusal(session, path, "READ", error)),
+        Err(error) => return Err(session.refusal(path, "READ", path.as_str(), error)),
     };
 
     let number = String::from_utf8_lossy(&data).parse().map_err(|_| {
@@ -73,7 +72,7 @@ pub(crate) async fn store(
             Err(zk::Error::NoNode) if exists => exists = false,
             Err(zk::Error::NoNode) => parents::make_directory(session, path, path.as_str()).await?,
             Err(zk::Error::NodeExists) => exists = true,
-            Err(error) => return Err(refusal(session, path, "CREATE or DELETE", error)),
+            Err(error) => return Err(session.refusal(path, "CREATE or DELETE", path.as_str(), error)),
         }
     }
 }

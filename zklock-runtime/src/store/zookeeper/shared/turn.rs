@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
-use super::{entries::Entry, listing, pair::Pair, refusal::refusal};
+use super::{entries::Entry, listing, pair::Pair};
 use crate::{
     kind::{self, Kind},
     store::zookeeper::{
@@ -92,7 +92,7 @@ async fn ahead_of<'a>(
     for entry in entries {
         let node = &format!("{}/{}", own.path, entry.name);
         let stat = session.ask(|client| async move { client.check_stat(node).await }).await?;
-        let stat = stat.map_err(|error| refusal(session, &own.path, "READ", error))?;
+        let stat = stat.map_err(|error| session.refusal(&own.path, "READ", own.path.as_str(), error))?;
         ahead.extend(stat.filter(|stat| stat.czxid < own.czxid).map(|stat| (stat.czxid, entry)));
     }
 

@@ -10,7 +10,7 @@ use crate::{
     store::zookeeper::{
         errors::AttemptError,
         session::Session,
-        shared::{entries::Entry, pair::Pair, probe, refusal::refusal},
+        shared::{entries::Entry, pair::Pair, probe},
     },
 };
 
@@ -99,7 +99,7 @@ impl Seen {
         match seen.await? {
             Ok(seen) => Ok(Some(seen)),
             Err(zk::Error::NoNode) => Ok(None),
-            Err(error) => Err(refusal(session, path, "CREATE, DELETE or READ", error)),
+            Err(error) => Err(session.refusal(path, "CREATE, DELETE or READ", path.as_str(), error)),
         }
     }
 }
@@ -127,6 +127,6 @@ pub(crate) async fn expire(
     // renewed them since we read it.
     match session.ask(|client| async move { pair.delete(&client, Some(stat.version)).await }).await? {
         Ok(()) | Err(zk::Error::BadVersion) => Ok(None),
-        Err(error) => Err(refusal(session, path, "DELETE", error)),
+        Err(error) => Err(session.refusal(path, "DELETE", path.as_str(), error)),
     }
 }

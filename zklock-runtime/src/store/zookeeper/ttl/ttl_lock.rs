@@ -17,10 +17,7 @@ use crate::{
     observe::log,
     options::LockOptions,
     store::zookeeper::{
-        call::common::Common,
-        nodes::tag::Tag,
-        session::heartbeats::without_slack,
-        shared::{pair::Pair, refusal::refusal},
+        call::common::Common, nodes::tag::Tag, session::heartbeats::without_slack, shared::pair::Pair,
     },
 };
 
@@ -149,7 +146,9 @@ impl Nodes {
             match session.ask(|client| async move { this.write_as_owner(&client, state).await }).await? {
                 Ok(version) => Ok(version),
                 Err(zk::Error::NoNode) => Ok(None),
-                Err(error) => Err(refusal(&session, &this.pair.path, "WRITE or DELETE", error)),
+                Err(error) => {
+                    Err(session.refusal(&this.pair.path, "WRITE or DELETE", this.pair.path.as_str(), error))
+                }
             }
         });
         let Some(version) = written.await? else { return Ok(false) };

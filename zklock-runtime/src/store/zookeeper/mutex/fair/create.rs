@@ -93,8 +93,7 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptE
                 outlined(parents::make(session, path, directory)).await?;
             }
             CreateOutcome::Refused(Step::Node, zk::Error::NoNode) if only_join => {
-                let above = attempt.full(directory.rsplit_once('/').map_or("/", |(above, _)| above));
-                return Err(refused(Some(path), "CREATE", &above, zk::Error::NoAuth).into());
+                return Err(attempt.cannot_create(zk::Error::NoAuth));
             }
             CreateOutcome::Refused(Step::Node, zk::Error::NoNode) => {
                 let read_only = presence.is_read_only();
@@ -108,16 +107,9 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptE
                 }
             }
             CreateOutcome::Refused(Step::Count, zk::Error::NoAuth) => presence.mark_read_only(),
-            CreateOutcome::Refused(Step::Directory, error) => {
-                let above = attempt.full(directory.rsplit_once('/').map_or("/", |(above, _)| above));
-                return Err(refused(Some(path), "CREATE", &above, error).into());
-            }
-            CreateOutcome::Refused(Step::Node, error) => {
-                return Err(refused(Some(path), "CREATE", &attempt.full(directory), error).into());
-            }
-            CreateOutcome::Refused(Step::Count, error) => {
-                return Err(refused(Some(path), "WRITE", &attempt.full(directory), error).into());
-            }
+            CreateOutcome::Refused(Step::Directory, error) => return Err(attempt.cannot_create(error)),
+            CreateOutcome::Refused(Step::Node, error) => return Err(attempt.refusal("CREATE", error)),
+            CreateOutcome::Refused(Step::Count, error) => return Err(attempt.refusal("WRITE", error)),
         }
     }
 
@@ -196,10 +188,8 @@ impl NewNode {
         // This session's callers for one directory share an in-memory queue, ordered by sequence
         // number. The node can join that queue only if we know the directory's creation zxid and
         // the node's number has not overflowed.
-        let queue = match self.directory {
-            Some(directory) if is_in_order(sequence) => Some(presence.queue(directory)),
-            _ => None,
-        };
+        let queue =
+            self.directory.filter(|_| is_in_order(sequence)).map(|directory| presence.queue(directory));
 
         // Sequence numbers in one directory only increase. If the new node's number did not, the
         // directory may have been recreated. Old and new numbers cannot be compared, so give the

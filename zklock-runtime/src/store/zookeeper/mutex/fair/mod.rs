@@ -14,6 +14,7 @@ pub(crate) mod queue;
 
 use std::{pin::Pin, sync::Arc};
 
+use futures_util::future::try_join_all;
 use zookeeper_client as zk;
 
 use self::{
@@ -28,7 +29,7 @@ use crate::{
     observe::log,
     store::zookeeper::{
         call::{attempt::Attempt, claim::Claimant, progress::Stage},
-        errors::{AttemptError, refused},
+        errors::AttemptError,
         nodes::{
             node::Node,
             watches::{self, Own, WatchPriority, Watched},
@@ -259,7 +260,7 @@ async fn list(attempt: &Attempt<'_>, synced: bool) -> Result<Vec<String>, Attemp
     match answer {
         Ok(children) => Ok(children),
         Err(zk::Error::NoNode) => Ok(Vec::new()),
-        Err(error) => Err(refused(Some(attempt.path()), "READ", &attempt.full(directory), error).into()),
+        Err(error) => Err(attempt.refusal("READ", error)),
     }
 }
 
@@ -318,14 +319,7 @@ async fn transactions(
                 // The ZooKeeper client sends a request as soon as its future is created. Creating
                 // all futures before awaiting any makes the whole chunk take one round trip.
                 // zookeeper-client 0.11.2 promises this in the documentation of `Client`.
-                let asked: Vec<_> =
-                    names.iter().map(|name| client.check_stat(&format!("{directory}/{name}"))).collect();
-
-                let mut stats = Vec::with_capacity(asked.len());
-                for answer in asked {
-                    stats.push(answer.await?);
-                }
-                Ok(stats)
+                try_join_all(names.iter().map(|name| client.check_stat(&format!("{directory}/{name}")))).await
             })
             .await?
             .map_err(|error| Error::backend(None, error))?;

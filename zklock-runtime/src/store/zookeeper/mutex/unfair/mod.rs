@@ -139,11 +139,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                         outlined(parents::make(session, attempt.path(), attempt.node())).await?;
                     }
                     CreateOutcome::NotMade | CreateOutcome::Refused(zk::Error::Throttled) => {}
-                    CreateOutcome::Refused(error) => {
-                        let node = attempt.node();
-                        let above = attempt.full(node.rsplit_once('/').map_or("/", |(above, _)| above));
-                        return Err(refused(Some(attempt.path()), "CREATE", &above, error).into());
-                    }
+                    CreateOutcome::Refused(error) => return Err(attempt.cannot_create(error)),
                 }
             }
         }
@@ -252,9 +248,9 @@ async fn watch(
                 (stat, None, Box::pin(async move { _ = changed.await }))
             }
             Ok(None) => return Ok(None),
-            Err(error) => return Err(refused(Some(path), "READ", &attempt.full(node), error).into()),
+            Err(error) => return Err(attempt.refusal("READ", error)),
         },
-        Err(error) => return Err(refused(Some(path), "READ", &attempt.full(node), error).into()),
+        Err(error) => return Err(attempt.refusal("READ", error)),
     };
 
     if let Some(stat) = stat.filter(|stat| !is_held(stat)) {
