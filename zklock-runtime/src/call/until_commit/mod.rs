@@ -16,6 +16,7 @@ pub(crate) mod once;
 mod postgres;
 #[cfg(feature = "postgres")]
 mod reentered;
+mod savepoint;
 
 use std::time::Duration;
 

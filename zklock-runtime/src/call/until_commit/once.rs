@@ -1,19 +1,27 @@
 //! Runs a body at most once per idempotency key, in a transaction that the caller commits (G14).
 //!
-//! The claim of the key and the body share a savepoint. zklock cannot roll back to that savepoint
+//! The claim of the key and the body share a `savepoint`. zklock cannot roll back to that savepoint
 //! when the call is dropped, so the key's record is marked as unfinished until the result is stored.
 //!
 //! If the application drops the call and commits anyway, the mark stays, and repeats fail with `TransactionEnded`.
 
-use std::{ops::ControlFlow, sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc};
 
 #[cfg(feature = "mysql")]
 use super::innodb;
 #[cfg(feature = "postgres")]
 use super::postgres;
-use super::{joined::joinable, wait_for_turn};
+use super::{
+    joined::joinable,
+    savepoint::{Savepoint, Undone},
+    wait_for_turn,
+};
 #[cfg(feature = "mysql")]
-use crate::transaction::{limits::until_after, release_and_store};
+use crate::transaction::{
+    joined::recovery::may_have_ended_transaction,
+    limits::{RESTORE_TIMEOUT, until_after},
+    release_and_store,
+};
 #[cfg(feature = "postgres")]
 use crate::transaction::{look_up, store_in};
 use crate::{
@@ -35,12 +43,9 @@ use crate::{
     transaction::{
         Backend, BoxFuture, Claim, DynTransaction, Impossible, Once, SqlError, State, TimeLeft, interrupted,
         joined::conflict::{Fate, Stage},
-        limits::{RESTORE_TIMEOUT, while_held},
+        limits::while_held,
     },
 };
-
-/// How long a failed call waits for its rollback. A statement of its body may still be running.
-const ROLLBACK_TIME: Duration = Duration::from_secs(1);
 
 /// The error codes with which a retry would fail to store its result again: a missing privilege on PostgreSQL
 /// and MySQL, and a read-only transaction on PostgreSQL and SQLite.
@@ -65,10 +70,9 @@ pub(crate) async fn claim<R>(
     once: Arc<Once>,
     codec: &ResultCodec<R>,
 ) -> Result<ControlFlow<R, ClaimedKey>, Error> {
-    let failed = |error: SqlError| error.before_the_body(&once.first_path);
     let savepoint = Savepoint::of(call);
     if let Err(error) = savepoint.set(tx).await {
-        return Err(explain(call, tx, Stage::Start, failed(error)).await);
+        return Err(explain(call, tx, error.before_the_body(&once.first_path)).await);
     }
 
     let error = match insert(call, tx, &savepoint, &once).await {
@@ -79,7 +83,7 @@ pub(crate) async fn claim<R>(
         Ok(Claim { state: State::Repeats(record), .. }) => {
             if let Err(error) = savepoint.release(tx).await {
                 // The caller's transaction may be unusable, but the error must not deny the first call's commit.
-                return Err(explain(call, tx, Stage::Start, interrupted(call.guard.hold(), error)).await);
+                return Err(explain(call, tx, interrupted(call.guard.hold(), error)).await);
             }
 
             let value = replayed(&once, &record, codec)?;
@@ -89,35 +93,9 @@ pub(crate) async fn claim<R>(
         Ok(_) => nested(&once),
         Err(error) => error,
     };
-    Err(roll_back_claim(call, tx, &savepoint, error).await)
-}
 
-/// Undoes a claim that has failed with `error`, and returns the error for the caller.
-async fn roll_back_claim(
-    call: &Call,
-    tx: &mut dyn DynTransaction,
-    savepoint: &Savepoint,
-    error: Error,
-) -> Error {
-    // A failed rollback would hide the conflict that has ended the transaction.
-    let fate = find_fate(call, tx, Stage::Start, &error).await;
-    if fate.refuses_writes() {
-        return fate.explain(error);
-    }
-
-    let limit = call.guard.remaining().unwrap_or_default().saturating_add(RESTORE_TIMEOUT);
-    let rolled_back = {
-        let mut roll_back = Box::pin(savepoint.roll_back(tx));
-        match within(call, limit, &mut roll_back).await {
-            Some(result) => Some(result),
-            None => call.read_or_kill(roll_back).await,
-        }
-    };
-    let Some(Err(cleanup)) = rolled_back else { return error };
-
-    // The rollback may have consumed the error that was meant for the caller's next statement.
-    let fate = fate_after_cleanup(call, tx, Stage::Start, &cleanup).await;
-    if error.has_unknown_outcome() { error } else { fate.explain(error) }
+    let Undone { fate, failure, .. } = savepoint.undo(call, tx, Stage::Start, Some(&error)).await;
+    Err(if failure.is_some() && error.has_unknown_outcome() { error } else { fate.explain(error) })
 }
 
 /// Inserts an unfinished record behind `savepoint`, or finds the record of an earlier call.
@@ -132,7 +110,7 @@ fn insert<'a>(
         let time_left = TimeLeft::now(hold);
 
         if let Some(connection) = joinable(tx) {
-            let claim = while_held(hold, connection.claim(call, &savepoint.0, once)).await.flatten();
+            let claim = while_held(hold, connection.claim(call, &savepoint.name, once)).await.flatten();
             return claim
                 .and_then(|claim| time_left.restore(hold).map(|()| claim))
                 .map_err(before_joined_body);
@@ -223,53 +201,24 @@ pub(crate) async fn finish<R>(
     Err(end(call, error).await)
 }
 
-/// Returns the error for the caller after one of zklock's statements has failed with `error`.
-async fn explain(call: &Call, tx: &mut dyn DynTransaction, stage: Stage, error: Error) -> Error {
-    find_fate(call, tx, stage, &error).await.explain(error)
-}
-
-/// Finds out whether the transaction has survived `error`, and refuses its later writes if not.
-#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only InnoDB has such conflicts"))]
-fn find_fate<'a>(
-    call: &'a Call,
-    tx: &'a mut dyn DynTransaction,
-    stage: Stage,
-    error: &'a (dyn std::error::Error + Send + Sync + 'static),
-) -> BoxFuture<'a, Fate> {
-    Box::pin(async move {
-        #[cfg(feature = "mysql")]
-        if let Backend::MySql(connection) = tx.connection() {
-            return innodb::after_statement(call, connection, stage, error).await;
-        }
-        Fate::Survived
-    })
-}
-
-/// Does the same as [`find_fate`] after the call's rollback has failed with `error`.
-#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only InnoDB has such conflicts"))]
-fn fate_after_cleanup<'a>(
-    call: &'a Call,
-    tx: &'a mut dyn DynTransaction,
-    stage: Stage,
-    error: &'a SqlError,
-) -> BoxFuture<'a, Fate> {
-    Box::pin(async move {
-        #[cfg(feature = "mysql")]
-        if let Backend::MySql(connection) = tx.connection() {
-            return innodb::after_cleanup(call, connection, stage, error).await;
-        }
-        Fate::Survived
-    })
-}
-
-/// Awaits `step` for at most `limit`. A blocking call has no Tokio runtime, so this uses zklock's own timers.
-async fn within<T>(call: &Call, limit: Duration, step: impl Future<Output = T>) -> Option<T> {
-    let background = call.guard.locks().background();
-    tokio::select! {
-        biased;
-        value = step => Some(value),
-        () = background.sleep_until(background.clock().now() + limit) => None,
+/// Returns the error for the caller after the statement that sets or releases the savepoint has failed with `error`.
+#[cfg_attr(
+    not(feature = "mysql"),
+    expect(unused_variables, clippy::unused_async, reason = "only InnoDB has such conflicts")
+)]
+async fn explain(call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
+    #[cfg(feature = "mysql")]
+    if let Backend::MySql(connection) = tx.connection()
+        && may_have_ended_transaction::<sqlx::MySql>(&error)
+    {
+        return innodb::ask_server(call, connection, Stage::Start, &error).await.explain(error);
     }
+    error
+}
+
+/// The rollback of this transaction does not undo what a `requires_new` call in the body has committed.
+fn with_inner_commits(call: &Call, fate: Fate) -> Fate {
+    if fate.is_retryable() && call.frame.may_have_committed() { Fate::Lost } else { fate }
 }
 
 /// Returns whether a cleanup that has failed with `error` leaves a transaction that must not commit, although that
@@ -292,69 +241,43 @@ fn as_conflict(error: Error) -> Error {
 impl ClaimedKey {
     /// Undoes the claim and the writes of the body after an `error` of zklock, and returns the error for the caller.
     async fn roll_back_after_error(&self, call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
-        let hold = call.guard.hold();
-        let fate = find_fate(call, tx, Stage::Finish, &error).await;
+        let Undone { is_confirmed, fate, failure } =
+            self.savepoint.undo(call, tx, Stage::Finish, Some(&error)).await;
+        let fate = with_inner_commits(call, fate);
+
+        if let Some(failure) = failure
+            && (fate.is_retryable() || is_confirmed && (fate.refuses_writes() || may_have_aborted(&failure)))
+        {
+            return fate.explain(interrupted(call.guard.hold(), failure));
+        }
         if fate.refuses_writes() {
             return fate.explain(as_conflict(error));
         }
 
-        let returned = self.return_in_time(call, tx).await;
-        let is_undone = matches!(returned, Some(Ok(())));
-        let cleanup =
-            if is_undone { within(call, ROLLBACK_TIME, self.savepoint.release(tx)).await } else { returned };
-
-        if let Some(Err(cleanup)) = cleanup {
-            let fate = fate_after_cleanup(call, tx, Stage::Finish, &cleanup).await;
-            if fate.is_retryable() || is_undone && (fate.refuses_writes() || may_have_aborted(&cleanup)) {
-                return fate.explain(interrupted(hold, cleanup));
-            }
-        }
-
         // On MySQL, a rollback spares the tables that have no transactions.
         #[cfg(feature = "mysql")]
-        let is_undone = is_undone && !matches!(tx.connection(), Backend::MySql(_));
-        let is_undone = is_undone && !call.frame.may_have_committed();
+        let is_confirmed = is_confirmed && !matches!(tx.connection(), Backend::MySql(_));
+        let is_undone = is_confirmed && !call.frame.may_have_committed();
         if is_undone { error.with_rolled_back(true) } else { error.with_possible_commits() }
     }
 
-    /// Rolls back to the savepoint. Returns `None` if the server does not reply in time.
-    async fn return_in_time(&self, call: &Call, tx: &mut dyn DynTransaction) -> Option<Result<(), SqlError>> {
-        #[cfg(feature = "mysql")]
-        if let Backend::MySql(connection) = tx.connection() {
-            let mut step = Box::pin(innodb::return_to(connection, &self.savepoint.0));
-            return match within(call, ROLLBACK_TIME, &mut step).await {
-                Some(returned) => Some(returned),
-                None => call.read_or_kill(step).await,
-            };
-        }
-        within(call, ROLLBACK_TIME, self.savepoint.return_to(tx)).await
-    }
-
     /// Undoes the claim and the writes of a body that has returned its own error, and returns the outcome for the
-    /// call's span. The caller may go on after the body's error, so an interrupted rollback must replace that error.
+    /// call's span. The caller may go on after the body's error, so that error gives way to one that the body has not
+    /// seen, if the transaction must not commit.
     async fn roll_back_after_body(
         &self,
         call: &Call,
         tx: &mut dyn DynTransaction,
     ) -> Result<&'static str, Error> {
-        let hold = call.guard.hold();
-
-        #[cfg(feature = "mysql")]
-        if let Backend::MySql(connection) = tx.connection() {
-            let undo = innodb::roll_back_after_body(call, connection, &self.savepoint.0);
-            match innodb::finish_or_kill(call, undo).await.transpose()? {
-                Some(Fate::Survived) | None => {}
-                Some(Fate::RolledBack) => return Ok("deadlock"),
-                Some(_) => return Ok("unknown"),
+        let Undone { is_confirmed, fate, failure } = self.savepoint.undo(call, tx, Stage::Body, None).await;
+        match failure {
+            Some(failure) if fate.refuses_writes() || may_have_aborted(&failure) => {
+                Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), failure)))
             }
+            None if is_confirmed => Ok("rolled back"),
+            None if fate == Fate::RolledBack => Ok("deadlock"),
+            _ => Ok("unknown"),
         }
-
-        let Err(error) = self.savepoint.roll_back(tx).await else { return Ok("rolled back") };
-        let fate = fate_after_cleanup(call, tx, Stage::Finish, &error).await;
-        if fate.refuses_writes() || may_have_aborted(&error) {
-            return Err(fate.explain(interrupted(hold, error)));
-        }
-        Ok("unknown")
     }
 
     /// Replaces the `UNFINISHED` mark in the key's record with `answer`, and releases the savepoint.
@@ -386,9 +309,11 @@ impl ClaimedKey {
         match tx.connection() {
             #[cfg(feature = "mysql")]
             Backend::MySql(connection) => {
-                let store = Box::pin(release_and_store(connection, &savepoint.0, once, answer));
+                let store = Box::pin(release_and_store(connection, &savepoint.name, once, answer));
                 let Some(stored) = until_after(call.guard.hold(), RESTORE_TIMEOUT, store).await else {
-                    innodb::kill_if_stuck(call, connection).await;
+                    if let Some(kill_switch) = call.frame.kill_switch() {
+                        Box::pin(kill_switch.kill_if_stuck(connection)).await;
+                    }
                     return Err(not_committed(Cause::new("the database did not answer in time")));
                 };
                 return stored.map_err(on_sqlx);
@@ -416,41 +341,4 @@ async fn store<DB: crate::transaction::Database>(
     answer: &str,
 ) -> sqlx::Result<()> {
     DB::store_result(connection, table, once, answer).await
-}
-
-/// The name of the savepoint that a call sets before it claims its key.
-#[derive(Debug)]
-struct Savepoint(String);
-
-impl Savepoint {
-    /// A dropped inner call leaves its savepoint behind, so each depth of nesting has its own name. A name
-    /// for each call would fill the server's statistics of statements.
-    fn of(call: &Call) -> Self {
-        Self(format!("zklock_until_commit_{}", call.frame.depth()))
-    }
-
-    async fn set(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
-        tx.query(&format!("SAVEPOINT {}", self.0), &[]).await.map(drop)
-    }
-
-    async fn release(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
-        tx.query(&format!("RELEASE SAVEPOINT {}", self.0), &[]).await.map(drop)
-    }
-
-    async fn roll_back(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
-        self.return_to(tx).await?;
-        self.release(tx).await
-    }
-
-    /// Rolls back to the savepoint. The first attempt may get the error of a statement that the body has abandoned.
-    /// After a conflict, a second attempt could only fail, and its error would hide that conflict.
-    async fn return_to(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
-        let text = format!("ROLLBACK TO SAVEPOINT {}", self.0);
-        match tx.query(&text, &[]).await {
-            Err(error) if error.sqlstate().is_some() && !my::is_conflict_in(&error) => {
-                tx.query(&text, &[]).await.map(drop)
-            }
-            reply => reply.map(drop),
-        }
-    }
 }

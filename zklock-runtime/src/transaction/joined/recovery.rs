@@ -169,7 +169,7 @@ impl FailedCall<'_> {
 
 /// Returns the conflict that `error` shows by itself. The server's list of conditions is empty with
 /// `max_error_count = 0`, for example, and the server may not answer the question about its state at all.
-pub(super) fn reported_conflict(error: &(dyn StdError + 'static)) -> Option<Conflict> {
+pub(crate) fn reported_conflict(error: &(dyn StdError + 'static)) -> Option<Conflict> {
     my::is_conflict_in(error).then_some(Conflict::Unconfirmed)
 }
 
@@ -249,21 +249,6 @@ pub(crate) async fn roll_back_after_unread_error<DB: Database>(
             let state = probe_savepoint_with_retries::<DB>(connection, savepoint).await;
             (state, Some(error).filter(|error| !symptoms::is_no_savepoint(error, "")))
         }
-    }
-}
-
-/// Rolls back to `savepoint`. The first attempt may get the error of a statement that the body has abandoned. If that
-/// is a conflict, this returns it, because the error of a second attempt would hide it from the server's list.
-#[cfg(feature = "mysql")]
-pub(crate) async fn probe_after_unread_error<DB: Database>(
-    connection: &mut DB::Connection,
-    savepoint: &str,
-) -> sqlx::Result<()> {
-    match DB::probe(connection, savepoint).await {
-        Err(error) if error.as_database_error().is_some() && !my::is_conflict_in(&error) => {
-            DB::probe(connection, savepoint).await
-        }
-        reply => reply,
     }
 }
 
