@@ -51,11 +51,7 @@ pub(crate) use self::{
         settle, symptoms,
     },
     errors::{Impossible, after_rollback, ended, failed, interrupted, not_committed, not_stored},
-    fence::{
-        adopt, clean_up,
-        row_check::RowStatus,
-        row_wait::{RowWait, TimeLeft},
-    },
+    fence::{adopt, clean_up, row_check::RowStatus, row_wait::RowWait},
     inner_locks::{advance_kept_rows, check_unnamed},
     joined::{
         JoinStart, OuterOwner,
@@ -78,7 +74,7 @@ pub(crate) use self::{
         databases::Databases,
         owners::OWN_TABLE,
         state::pool_id,
-        tables::{Needs, ONCE_TABLE},
+        tables::Needs,
         test_transaction::{OuterConnection, WeakTestTransaction},
     },
 };
@@ -100,7 +96,9 @@ pub(crate) use self::{dialect::mysql::release_and_store, pool::tables::TABLE};
 #[cfg(feature = "postgres")]
 pub(crate) use self::{
     dialect::postgres::{look_up::look_up, store_in, until_commit},
+    fence::row_wait::TimeLeft,
     once::claim,
+    pool::tables::ONCE_TABLE,
 };
 
 /// Returns the SQL that creates the fence table, `zklock_fence`. Use it in your own migrations if

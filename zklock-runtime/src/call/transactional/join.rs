@@ -86,7 +86,7 @@ pub(super) async fn join<'a, DB: Database>(
         return Err(before_joined_body(error));
     }
 
-    let mut tx = Tx::joined(start.finish().await.map_err(before_joined_body)?);
+    let tx = Tx::joined(start.finish().await.map_err(before_joined_body)?);
     if let Some(own_transaction) = own_transaction.filter(|_| !spec.unfenced && !DB::ONE_WRITER) {
         call.guard.hold().parts().iter().for_each(|part| own_transaction.inner_locks.note_advanced(part));
     }
@@ -95,15 +95,10 @@ pub(super) async fn join<'a, DB: Database>(
         call.guard.locks().mixed_use().on_fence_only(call.guard.hold(), template);
     }
 
-    if let Some(pool) = &pool {
-        let state = call.guard.locks().databases().pool_states().of(pool);
-        if !spec.unfenced {
-            // The sweep is a task of its own, and keeps running when its handle is dropped.
-            drop(state.sweep_if_due(pool, call.guard.locks().store()));
-        }
-        if let Some(claim) = tx.claim().filter(|claim| claim.once.keep.is_some()) {
-            state.sweep_once_records(pool, &claim.table);
-        }
+    if let Some(pool) = pool.filter(|_| !spec.unfenced) {
+        let locks = call.guard.locks();
+        // The sweep is a task of its own, and keeps running when its handle is dropped.
+        drop(locks.databases().pool_states().of(&pool).sweep_if_due(&pool, locks.store()));
     }
 
     call.record_holder();

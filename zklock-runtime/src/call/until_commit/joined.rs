@@ -13,8 +13,8 @@ use crate::{
     },
     error::Error,
     transaction::{
-        AfterConflict, Backend, BoxFuture, Claim, Database, DynTransaction, Needs, ONCE_TABLE, Once, Origin,
-        OuterOwner, Scope, Tx, TxSpec, connection_id, failed,
+        AfterConflict, Backend, BoxFuture, Claim, Database, DynTransaction, Needs, Once, Origin, Scope, Tx,
+        TxSpec, connection_id,
         joined::{claim::InSavepoint, kill_switch::KillSwitch},
         no_transaction,
     },
@@ -108,34 +108,26 @@ async fn claim<DB: Database>(
     let hold = call.guard.hold();
     let owner = route::outer_owner::<DB>(call, connection);
     let state = call.guard.locks().databases().pool_states().of_joined(owner.pool());
-
-    // Only PostgreSQL has schemas, and the application's own transactions take another route there.
-    let mut table = Arc::from(ONCE_TABLE);
-    if let OuterOwner::Ours(_) = owner {
-        let names = state.tables.locate::<DB>(connection, Needs { fence: false, once: true }).await;
-        table = names.map_err(|error| failed(hold, error))?.once;
-    }
+    let names = owner.locate_tables(connection, &state, hold, Needs { fence: false, once: true }).await?;
 
     let kill_switch = kill_switch_of::<DB>(call);
     let mut savepoint = InSavepoint::<DB> {
         connection,
         savepoint: savepoint.to_owned(),
         hold,
+        owner: &owner,
         state: &state,
         kill_switch: kill_switch.as_ref(),
-        is_test: matches!(owner, OuterOwner::Test),
     };
-    let mut claim = savepoint.claim(Scope::UntilCommit, &table, once).await?;
-    if claim.is_none() {
-        savepoint.create_once_table(&table, None).await?;
-        claim = savepoint.claim(Scope::UntilCommit, &table, once).await?;
-    }
-    let claim = claim.ok_or_else(|| savepoint.missing_once_table())?;
 
-    if let Some(pool) = owner.pool().filter(|_| once.keep.is_some()) {
-        state.sweep_once_records(pool, &table);
+    let mut may_create = true;
+    loop {
+        if let Some(claim) =
+            savepoint.claim(Scope::UntilCommit, &names.once, once, None, &mut may_create).await?
+        {
+            return Ok(claim);
+        }
     }
-    Ok(claim)
 }
 
 #[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only MySQL drops statements"))]

@@ -41,9 +41,8 @@ use crate::{
     handle::locks::Locks,
     observe,
     transaction::{
-        Backend, BoxFuture, Claim, DynTransaction, Impossible, Once, SqlError, State, TimeLeft, interrupted,
+        Backend, BoxFuture, Claim, DynTransaction, Impossible, Once, SqlError, State, interrupted,
         joined::conflict::{Fate, Stage},
-        limits::while_held,
     },
 };
 
@@ -106,20 +105,12 @@ fn insert<'a>(
     once: &'a Arc<Once>,
 ) -> BoxFuture<'a, Result<Claim, Error>> {
     Box::pin(async move {
-        let hold = call.guard.hold();
-        let time_left = TimeLeft::now(hold);
-
         if let Some(connection) = joinable(tx) {
-            let claim = while_held(hold, connection.claim(call, &savepoint.name, once)).await.flatten();
-            return claim
-                .and_then(|claim| time_left.restore(hold).map(|()| claim))
-                .map_err(before_joined_body);
+            return connection.claim(call, &savepoint.name, once).await.map_err(before_joined_body);
         }
 
-        // After a takeover, the server limits this wait. If the lock has ended, the call reports that instead of
-        // running its body.
         #[cfg(feature = "postgres")]
-        return postgres::claim(call, tx, once).await.inspect(|_| drop(time_left.restore(hold)));
+        return postgres::claim(call, tx, once).await;
         #[cfg(not(feature = "postgres"))]
         Err(Impossible::LockOnUnsupportedDatabase.into())
     })

@@ -37,6 +37,7 @@ use crate::{
     token::Ensemble,
     transaction::{
         self, Backend, Claim, DynTransaction, ONCE_TABLE, Once, RowStatus, RowWait, Scope, SqlError,
+        TimeLeft,
         until_commit::{
             Survey, check_transaction,
             function::{Arguments, Outcome, Target},
@@ -106,13 +107,15 @@ pub(super) async fn claim(
         _ => tx,
     };
     let path = &once.first_path;
-    transaction::claim::<sqlx::Postgres, _>(tx, Scope::UntilCommit, &table, once).await.map_err(|error| {
-        match error {
-            sqlx::Error::Configuration(reason) => {
-                Error::config(format!("the database refused `until_commit` for lock \"{path}\": {reason}"))
-            }
-            error => SqlError::from_sqlx(error).before_the_body(path),
+
+    // The server limits this wait. If the lock has ended, the call reports that instead of running its body.
+    let time_left = TimeLeft::now(call.guard.hold());
+    let claim = transaction::claim::<sqlx::Postgres, _>(tx, Scope::UntilCommit, &table, once).await;
+    claim.inspect(|_| drop(time_left.restore(call.guard.hold()))).map_err(|error| match error {
+        sqlx::Error::Configuration(reason) => {
+            Error::config(format!("the database refused `until_commit` for lock \"{path}\": {reason}"))
         }
+        error => SqlError::from_sqlx(error).before_the_body(path),
     })
 }
 

@@ -1,14 +1,16 @@
 //! Claims an idempotency key in a savepoint of the caller's transaction, for a joined call or for `until_commit`.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
-use super::{kill_switch::KillSwitch, to_error};
+use super::{OuterOwner, kill_switch::KillSwitch, to_error};
 use crate::{
     error::Error,
     hold::Hold,
     observe::log,
     transaction::{
         driver::{Database, records::Scope, symptoms},
+        fence::row_wait::TimeLeft,
+        limits::while_held,
         once::{self, Claim},
         once_key::Once,
         own::begin::not_ready,
@@ -23,16 +25,43 @@ use crate::{
 pub(crate) struct InSavepoint<'a, DB: Database> {
     pub(crate) connection: &'a mut DB::Connection,
     pub(crate) savepoint: String,
-    pub(crate) hold: &'a Hold,
-    pub(crate) state: &'a PoolState,
+    pub(crate) hold: &'a Arc<Hold>,
+    pub(crate) owner: &'a OuterOwner<DB>,
+    pub(crate) state: &'a Arc<PoolState>,
     pub(crate) kill_switch: Option<&'a Arc<KillSwitch<DB>>>,
-    /// Whether the transaction is a `TestTransaction`, in which a missing table is normal.
-    pub(crate) is_test: bool,
 }
 
 impl<DB: Database> InSavepoint<'_, DB> {
-    /// Claims the key in `table`. Returns `None` if that table is missing, which may have aborted the transaction.
+    /// Claims the key in `table`. The wait for another transaction with that key does not use up the lock's `timeout`.
+    ///
+    /// Returns `None` if the table was missing and has been created, which clears `may_create`. That undoes all work
+    /// since the savepoint, such as a write to `fence_table`, so the caller must repeat that work and then the claim.
     pub(crate) async fn claim(
+        &mut self,
+        scope: Scope,
+        table: &Arc<str>,
+        once: &Arc<Once>,
+        fence_table: Option<&str>,
+        may_create: &mut bool,
+    ) -> Result<Option<Claim>, Error> {
+        let hold = self.hold;
+        let time_left = TimeLeft::now(hold);
+
+        let Some(claim) = while_held(hold, self.insert(scope, table, once)).await?? else {
+            if !mem::take(may_create) || !DB::TRANSACTIONAL_DDL || !self.state.common.migrates {
+                return Err(not_ready::<DB>(hold, NotReady::NoTable(Table::Once, None)));
+            }
+            return while_held(hold, self.create_once_table(table, fence_table)).await?.map(|()| None);
+        };
+
+        if let Some(pool) = self.owner.pool().filter(|_| once.keep.is_some()) {
+            self.state.sweep_once_records(pool, table);
+        }
+        time_left.restore(hold).map(|()| Some(claim))
+    }
+
+    /// Returns `None` if `table` is missing, which may have aborted the transaction.
+    async fn insert(
         &mut self,
         scope: Scope,
         table: &Arc<str>,
@@ -63,19 +92,11 @@ impl<DB: Database> InSavepoint<'_, DB> {
         Ok(Some(claim))
     }
 
-    /// Rolls back to the savepoint, and creates the missing `table` of records if that is allowed.
+    /// Rolls back to the savepoint, and creates the missing `table` of records.
     ///
     /// The rollback also removes a `fence_table` that the call has created since the savepoint. This method creates
     /// that table first, because another rollback after its error would remove the new `table` too.
-    pub(crate) async fn create_once_table(
-        &mut self,
-        table: &str,
-        fence_table: Option<&str>,
-    ) -> Result<(), Error> {
-        if !DB::TRANSACTIONAL_DDL || !self.state.common.migrates {
-            return Err(self.missing_once_table());
-        }
-
+    async fn create_once_table(&mut self, table: &str, fence_table: Option<&str>) -> Result<(), Error> {
         self.return_to_savepoint().await?;
         if let Some(fence_table) = fence_table
             && self.create_table(Table::Fence, fence_table).await.is_err()
@@ -84,17 +105,14 @@ impl<DB: Database> InSavepoint<'_, DB> {
             self.return_to_savepoint().await?;
         }
 
-        // This transaction may be on any database, so zklock cannot know whether the table is new.
-        if self.create_table(Table::Once, table).await? && !self.is_test {
+        // This transaction may be on any database, so zklock cannot know whether the table is new. In a
+        // `TestTransaction`, a missing table is normal.
+        if self.create_table(Table::Once, table).await? && !matches!(self.owner, OuterOwner::Test) {
             log!(warn: path = %self.hold.path(), table, "the table `zklock_once` was missing, so this call has \
                 created it in its caller's transaction. If the table existed before, repeats of earlier requests \
                 will run again; restore its rows from a backup");
         }
         Ok(())
-    }
-
-    pub(crate) fn missing_once_table(&self) -> Error {
-        not_ready::<DB>(self.hold, NotReady::NoTable(Table::Once, None))
     }
 
     /// Creates a table inside the outer transaction, because no other connection is available. Other

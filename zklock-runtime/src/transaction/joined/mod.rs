@@ -32,6 +32,7 @@ use super::{
     errors::{failed, outdated_snapshot},
     fence::{self, CreateIn},
     fence_row::{Row, Stored},
+    limits::while_held,
     once::Claim,
     once_key::Once,
     own::begin::{not_ready, refused},
@@ -39,6 +40,7 @@ use super::{
     pool::{
         create_table::{NotReady, Table},
         state::{PoolState, PoolStates},
+        tables::{Names, Needs},
         test_transaction::OuterConnection,
     },
     spec::TxSpec,
@@ -73,14 +75,11 @@ pub(crate) struct Joined<'a, DB: Database> {
     pub(super) kill_switch: Option<Arc<KillSwitch<DB>>>,
     /// The value of [`Row::server_table`] for the fence rows that this call creates.
     server_table: Option<Arc<str>>,
-    /// The pool that probably leads to the database of the outer transaction.
-    pool: Option<Pool<DB>>,
-    /// The state of `pool`.
+    owner: OuterOwner<DB>,
+    /// The state of the owner's pool.
     state: Arc<PoolState>,
     /// `false` if the role is known to lack the INSERT privilege on the fence table.
     may_insert: bool,
-    /// Whether zklock has begun the outer transaction on `pool`, so that it uses the pool's own tables.
-    is_on_pool: bool,
     after_conflict: conflict::AfterConflict,
 }
 
@@ -103,6 +102,24 @@ impl<DB: Database> OuterOwner<DB> {
             Self::Ours(pool) | Self::Manual(Some(pool)) => Some(pool),
             Self::Test | Self::Manual(None) => None,
         }
+    }
+
+    /// Finds the tables that a call `needs` in the transaction on `connection`. `state` belongs to [`pool`](Self::pool).
+    pub(crate) async fn locate_tables(
+        &self,
+        connection: &mut DB::Connection,
+        state: &PoolState,
+        hold: &Arc<Hold>,
+        needs: Needs,
+    ) -> Result<Names, Error> {
+        let names = async {
+            match self {
+                Self::Ours(_) => state.tables.locate::<DB>(connection, needs).await,
+                Self::Test => Ok(Names::default()),
+                Self::Manual(pool) => state.tables.locate_manual(connection, pool.as_ref(), needs).await,
+            }
+        };
+        while_held(hold, names).await?.map_err(|error| failed(hold, error))
     }
 }
 
@@ -148,9 +165,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
     fn in_savepoint(&mut self) -> InSavepoint<'_, DB> {
         InSavepoint {
             savepoint: self.savepoint(),
-            is_test: self.is_test_transaction(),
             connection: &mut self.connection,
             hold: &self.hold,
+            owner: &self.owner,
             state: &self.state,
             kill_switch: self.kill_switch.as_ref(),
         }
@@ -188,7 +205,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         // its snapshot now. The user's function would then not see what the previous holder commits
         // while this update waits for the row lock.
         for tries in 0.. {
-            let pool = self.pool.as_ref();
+            let pool = self.owner.pool();
             match DB::advance_joined(
                 &mut self.connection,
                 &row,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::Joined;
+use super::{Joined, OuterOwner};
 use crate::{
     boxed::boxed,
     error::Error,
@@ -20,7 +20,7 @@ impl<DB: Database> Joined<'_, DB> {
     /// Fails unless the call's lock store may write to `table`. A missing table is created, if the database allows
     /// that in a transaction.
     pub(super) async fn claim_table(&mut self, table: &Arc<str>) -> Result<(), Error> {
-        let location = if self.is_on_pool { OWN_TABLE } else { table };
+        let location = if matches!(self.owner, OuterOwner::Ours(_)) { OWN_TABLE } else { table };
         if self.state.owners.has_accepted(location, self.hold.token().ensemble().to_bytes()) {
             return Ok(());
         }
@@ -38,7 +38,7 @@ impl<DB: Database> Joined<'_, DB> {
         let mut creations = 0..3;
         let verdict = loop {
             let remaining = self.hold.remaining();
-            match claim_for_joined::<DB>(&mut self.connection, self.pool.as_ref(), &claimant, remaining).await
+            match claim_for_joined::<DB>(&mut self.connection, self.owner.pool(), &claimant, remaining).await
             {
                 Ok(verdict) => break verdict,
                 Err(error)
@@ -53,7 +53,7 @@ impl<DB: Database> Joined<'_, DB> {
             }
         };
 
-        let recorded = self.state.record_verdict(location, &claimant, verdict, self.pool.as_ref());
+        let recorded = self.state.record_verdict(location, &claimant, verdict, self.owner.pool());
         recorded.map_err(|foreign| foreign.to_error(self.hold.path()))
     }
 }

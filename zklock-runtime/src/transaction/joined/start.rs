@@ -81,7 +81,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         while_held(hold, set_savepoint::<DB>(&mut connection, hold, &outer_owner)).await??;
         let patience = Patience::new(sent.elapsed());
 
-        let pool = outer_owner.pool().cloned();
         let mut joined = Joined {
             connection,
             hold: hold.clone(),
@@ -93,28 +92,18 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             kill_switch: None,
             server_table: None,
             may_insert: true,
-            is_on_pool: matches!(outer_owner, OuterOwner::Ours(_)),
             after_conflict,
-            state: states.of_joined(pool.as_ref()),
-            pool,
+            state: states.of_joined(outer_owner.pool()),
+            owner: outer_owner,
         };
 
         let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
-        let names = async {
-            match &outer_owner {
-                OuterOwner::Ours(_) => joined.state.tables.locate::<DB>(&mut *joined.connection, needs).await,
-                OuterOwner::Test => Ok(Names::default()),
-                OuterOwner::Manual(pool) => {
-                    joined.state.tables.locate_manual(&mut *joined.connection, pool.as_ref(), needs).await
-                }
-            }
-        };
-        let names = while_held(hold, names).await?.map_err(|error| failed(hold, error))?;
+        let names = joined.owner.locate_tables(&mut joined.connection, &joined.state, hold, needs).await?;
 
         joined.may_insert = names.may_insert;
         // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
         // transaction that the application began may be on a different database.
-        if let OuterOwner::Ours(_) = &outer_owner {
+        if let OuterOwner::Ours(_) = &joined.owner {
             joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
         }
 
@@ -148,7 +137,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if !DB::DROPS_STATEMENTS || is_covered {
             return Ok(());
         }
-        let Some(pool) = joined.pool.clone() else { return Ok(()) };
+        let Some(pool) = joined.owner.pool().cloned() else { return Ok(()) };
 
         let kill_switch = joined.kill_switch.insert(KillSwitch::new(pool, &joined.state, joined.patience));
         if !self.spec.unfenced {
@@ -168,7 +157,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     async fn create_rows(&mut self) -> Result<bool, Error> {
         self.joined.claim_table(&self.names.fence).await?;
 
-        let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
+        let Some(pool) = self.joined.owner.pool().cloned() else { return Ok(false) };
         let rows = self.all_rows();
         let Joined { connection, state, hold, .. } = &mut self.joined;
         let has_rows = create_ahead(&mut **connection, &pool, state, rows, hold.remaining()).await;
@@ -277,7 +266,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
         // On InnoDB, a read in the transaction would take its snapshot too early.
         if DB::CHECK_KEEPS_LOCKS {
-            let Some(pool) = &self.joined.pool else { return Ok(None) };
+            let Some(pool) = self.joined.owner.pool() else { return Ok(None) };
             return Ok(row_check::last_writer_beside(pool, rows, may_connect).await);
         }
 
@@ -441,19 +430,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             }
 
             let Some(once) = &once else { return Ok(()) };
-            let time_left = TimeLeft::now(hold);
-            let claim = while_held(hold, joined.in_savepoint().claim(Scope::Joined, records, once)).await??;
-            joined.claim = claim;
-            if joined.claim.is_some() {
-                return time_left.restore(hold);
-            }
-
-            let mut savepoint = joined.in_savepoint();
-            if !mem::take(&mut may_create) {
-                return Err(savepoint.missing_once_table());
-            }
             let fence_table = (!spec.unfenced).then_some(&**table);
-            while_held(hold, savepoint.create_once_table(records, fence_table)).await??;
+            let mut savepoint = joined.in_savepoint();
+            joined.claim =
+                savepoint.claim(Scope::Joined, records, once, fence_table, &mut may_create).await?;
+            if joined.claim.is_some() {
+                return Ok(());
+            }
         }
     }
 }
