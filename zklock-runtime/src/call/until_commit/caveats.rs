@@ -2,7 +2,7 @@
 
 use super::joined::joinable;
 use crate::{
-    call::granted::Call,
+    call::{granted::Call, route},
     error::Error,
     transaction::{DynTransaction, pool::caveats::Caveat},
 };
@@ -16,10 +16,9 @@ use crate::{
 pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: bool) -> Result<(), Error> {
     let caveats = call.guard.locks().databases().caveats();
     let path = call.guard.path();
-    let Some(connection) = joinable(tx).map(|connection| connection.id()) else { return Ok(()) };
 
     // An enclosing call that has begun the transaction keeps the lock, and enforces its own `timeout`.
-    if call.frame.with_transaction_on(connection, |_, _| ()).is_some() {
+    if joinable(tx).is_none_or(|connection| route::is_enclosing(connection.id())) {
         return Ok(());
     }
 

@@ -4,6 +4,7 @@
 //! transaction of any library. `joined` serves sqlx 0.9 on the other databases, and the transactions that
 //! zklock itself has begun. Both advance the fence rows, which makes later fenced calls wait for the
 //! transaction (G2, G4). `once` then claims an idempotency key and stores the body's result (G14).
+//! `savepoint` undoes a failed call, and `innodb` finds out whether its transaction has survived.
 //! `reentered` keeps `postgres` from running a body beside a guard that the transaction has re-entered.
 
 #[cfg(any(feature = "mysql", feature = "sqlite"))]

@@ -1,0 +1,168 @@
+//! Chooses the route of a call that has a transaction, which is the way in which the call gets its lock
+//! and that transaction. The other modules only follow these choices.
+//!
+//! # The steps of each spelling
+//!
+//! | spelling | enter | `once` | end |
+//! |---|---|---|---|
+//! | `transactional` | the lock, BEGIN and the fence rows, in `transactional::own` | claimed with the fence rows | COMMIT or ROLLBACK |
+//! | `transactional(pool = outer)` | the lock, a savepoint and the fence rows, in `transactional::join` | claimed in that savepoint | a release or a rollback of that savepoint |
+//! | `until_commit = tx` | the same, and the savepoint is released at once | claimed in a second savepoint | a release or a rollback of the second savepoint |
+//!
+//! `until_commit` has two exceptions. In the application's own PostgreSQL transaction, which can belong to any
+//! library, it enters through a *takeover*: one database function makes that transaction the holder of the lock.
+//! It also cannot roll back when its call is dropped, so it ends through `until_commit::savepoint` instead of
+//! `transaction::joined`.
+//!
+//! All spellings wait for their fence rows in `admission`, claim their key in `transaction::once`, and replay a result
+//! in `transactional::once`. In a caller's transaction, `transaction::joined::conflict` decides what a failure means.
+//!
+//! # The choices
+//!
+//! | call | when | function | choice |
+//! |---|---|---|---|
+//! | `transactional` | before the lock | [`via`], [`via_unevaluated`] | a transaction lock or the queue |
+//! | `transactional` | before the lock | `reenters_until_commit` | the steps of `until_commit` instead |
+//! | `transactional` | at the request | [`unless_overtaking`] | the queue after all |
+//! | both | in a given transaction | [`outer_owner`] | the tables of zklock's pool, of a test or of the application |
+//! | `until_commit` | before the lock | [`is_enclosing`] | on PostgreSQL, a joined call or a takeover |
+//! | `until_commit` | in a takeover | `may_lock_directly` | a transaction lock or the queue |
+//!
+//! A *transaction lock* is taken inside the database transaction, without a queue entry.
+//!
+//! One value cannot hold all these choices in advance, because the facts arrive at different times. For
+//! example, a `pool` expression that calls a function is evaluated only under the lock. A call that is
+//! allowed a transaction lock still joins the queue if its path stays taken.
+
+use std::sync::Arc;
+
+use crate::{
+    call::{
+        acquire::{LockRequest, Via},
+        admission::room,
+        chain,
+        granted::Call,
+    },
+    handle::locks::Locks,
+    kind::Kind,
+    transaction::{
+        Database, Isolation, Once, OuterOwner, Source, TxSpec, WeakTestTransaction, connection_id,
+    },
+};
+#[cfg(feature = "postgres")]
+use crate::{
+    path::{LockPath, list::Paths},
+    transaction::until_commit::held::{self, HeldPaths, MOST_HELD},
+};
+
+/// Chooses how a call acquires its lock. The call can still use `source` afterwards.
+#[cfg_attr(
+    not(any(feature = "postgres", feature = "mysql")),
+    allow(unused_variables, reason = "SQLite has no transaction locks")
+)]
+pub(crate) fn via<'a, DB: Database>(
+    locks: &Locks,
+    kind: Kind,
+    spec: TxSpec,
+    source: &impl Source<'a, DB>,
+    once: Option<&Arc<Once>>,
+) -> Via {
+    let databases = locks.databases();
+    let Some(pool) = source.own_pool(databases.pool()) else { return Via::Join };
+
+    let takes_lock = databases.offers_transaction_locks(locks.store(), &pool)
+        && databases.test_transaction(&pool).is_none()
+        && matches!(kind, Kind::Fair | Kind::Unfair)
+        && !spec.unfenced
+        && !spec.requires_new
+        // At a higher isolation level, PostgreSQL would take the snapshot before the lock.
+        && matches!(spec.isolation, None | Some(Isolation::ReadCommitted))
+        // A transaction lock needs a pooled connection, so a nested call could wait for the
+        // connection that an enclosing call is using.
+        && chain::current().is_none_or(|frame| frame.enclosing_holds().is_empty());
+
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    if takes_lock {
+        return Via::Transaction { once: once.cloned(), isolation: spec.isolation };
+    }
+    Via::Queue
+}
+
+/// Does the same as [`via`] for a call whose source cannot be examined before the lock. `joins` says that
+/// the source is a transaction. Otherwise the pool is unknown, which rules out a transaction lock.
+pub(crate) fn via_unevaluated(joins: bool) -> Via {
+    if joins { Via::Join } else { Via::Queue }
+}
+
+/// Replaces a transaction lock with the queue if that lock would overtake the calls in the waiting room of
+/// `request`.
+pub(crate) fn unless_overtaking(via: Via, request: &LockRequest) -> Via {
+    if !matches!(via, Via::Join) && room::has_waiters(request) { Via::Queue } else { via }
+}
+
+/// Returns `true` if the transaction on `connection` has a transaction lock on a path of `request`, which
+/// no enclosing call holds. If the connection fails, the later steps of the call report that.
+///
+/// Such a joined call must take the steps of `until_commit` (G10), because the queue would grant the path only after
+/// the commit.
+#[cfg(feature = "postgres")]
+pub(crate) async fn reenters_until_commit(
+    connection: &mut sqlx::PgConnection,
+    request: &LockRequest,
+) -> bool {
+    let LockRequest { locks, paths, options, .. } = request;
+    if !locks.databases().until_commit().is_used()
+        || is_enclosing(connection_id::<sqlx::Postgres>(connection))
+    {
+        return false;
+    }
+    let Some(session) = locks.store().expected(paths) else { return false };
+    let read = tokio::time::timeout(
+        options.timeout.unwrap_or(std::time::Duration::MAX),
+        HeldPaths::read(connection),
+    );
+    let Ok(Ok(HeldPaths(held))) = read.await else { return false };
+    paths
+        .iter()
+        .filter(|path| !is_held_around(locks, path))
+        .filter_map(|path| held.get(&held::id(&session.ensemble.to_bytes(), path)))
+        .any(|entry| entry.is_transaction_lock)
+}
+
+/// Returns who has begun the transaction on `connection`, which `call` is about to use.
+pub(crate) fn outer_owner<DB: Database>(call: &Call, connection: &DB::Connection) -> OuterOwner<DB> {
+    let id = connection_id::<DB>(connection);
+    if let Some(pool) = call.frame.pool_of::<DB>(id) {
+        return OuterOwner::Ours(pool);
+    }
+
+    let is_test = call.frame.with_transaction_on(id, |_, open| open.running.is::<WeakTestTransaction<DB>>());
+    if is_test == Some(true) {
+        OuterOwner::Test
+    } else {
+        OuterOwner::Manual(call.guard.locks().databases().pool())
+    }
+}
+
+/// Returns whether an enclosing call has begun the transaction on the connection with this `id`.
+pub(crate) fn is_enclosing(id: usize) -> bool {
+    chain::current().is_some_and(|frame| frame.with_transaction_on(id, |_, _| ()).is_some())
+}
+
+/// Returns whether a takeover may try to take transaction locks on `paths`, without a queue entry. `paths`
+/// are those of `request` that the transaction does not have yet.
+#[cfg(feature = "postgres")]
+pub(crate) fn may_lock_directly(request: &LockRequest, paths: &Paths) -> bool {
+    let LockRequest { locks, options, .. } = request;
+    locks.databases().until_commit().has_home()
+        && paths.iter().count() <= MOST_HELD
+        && options.kind != Kind::Write
+        && !paths.iter().any(|path| is_held_around(locks, path))
+        && !room::has_waiters(request)
+}
+
+/// Returns whether an enclosing call holds `path`.
+#[cfg(feature = "postgres")]
+fn is_held_around(locks: &Locks, path: &LockPath) -> bool {
+    chain::current().is_some_and(|frame| frame.hold_of(locks.id(), path).is_some())
+}
