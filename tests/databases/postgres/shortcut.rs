@@ -86,13 +86,15 @@ async fn a_changed_connection_misses_the_shortcut_only_once() -> Outcome {
         shop.sql(&format!("CREATE ROLE {role}; GRANT ALL ON zklock_fence TO {role}")).await?;
         sqlx::raw_sql(sqlx::AssertSqlSafe(change.replace("{role}", role))).execute(&shop.pool).await?;
         let shortcuts = shop.proxy.count(SHORTCUT);
+        // A second ROLLBACK would make the server log a warning.
+        let rollbacks = shop.proxy.count("ROLLBACK");
 
         touch(&shop.locks, 1).await?;
         shop.pool.execute("RESET ROLE; RESET ALL").await?;
         touch(&shop.locks, 1).await?;
         touch(&shop.locks, 2).await?;
 
-        assert_eq!(shortcuts.seen(), 1, "{change}");
+        assert_eq!((shortcuts.seen(), rollbacks.seen()), (1, 1), "{change}");
     }
     Ok(())
 }
@@ -147,7 +149,7 @@ async fn g06_an_abort_after_the_shortcut_proves_the_rollback() -> Outcome {
 
     let overrun = async {
         clock.advance(PATIENCE);
-        std::future::pending().await
+        std::future::pending::<()>().await;
     };
     let error: Error = soon("the call", pay(&locks, overrun)).await.unwrap_err().downcast()?;
 

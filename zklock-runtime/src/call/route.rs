@@ -1,5 +1,5 @@
 //! Chooses the route of a call that has a transaction, which is the way in which the call gets its lock
-//! and that transaction. The other modules only follow these choices.
+//! and that transaction. A transaction lock can still prove impossible, which `transaction::own::transaction_lock` finds out.
 //!
 //! # The steps of each spelling
 //!
@@ -15,7 +15,7 @@
 //! `transaction::joined`.
 //!
 //! All spellings wait for their fence rows in `admission`, claim their key in `transaction::once`, and replay a result
-//! in `transactional::once`. In a caller's transaction, `transaction::joined::conflict` decides what a failure means.
+//! in `transactional::once`. In a caller's transaction, `transaction::joined::conflict` decides whether InnoDB has ended it.
 //!
 //! # The choices
 //!

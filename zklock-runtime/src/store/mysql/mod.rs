@@ -410,9 +410,9 @@ fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens)
             GrantState::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
         }
         (None, Some(id)) if !taken.contains_key(&entry) => {
-            let token = token(tokens.run, tokens.started, id)?;
-            tokens.are_missing |= token.is_none();
-            token.map_or(GrantState::Blocked, GrantState::Granted)
+            let issued = token(tokens.run, tokens.started, id)?;
+            tokens.are_missing |= issued.is_none();
+            issued.map_or(GrantState::Blocked, GrantState::Granted)
         }
         (None, _) => GrantState::Blocked,
     };

@@ -52,7 +52,8 @@ use self::{
     row_locks::{RowLocks, Visibility},
     statements::Statement,
 };
-use super::{BoxFuture, fence_row::Row, pool::state::PoolState, spec::Isolation};
+use super::{fence_row::Row, pool::state::PoolState, spec::Isolation};
+use crate::boxed::BoxFuture;
 
 /// The connect options of a `DB` pool.
 pub(crate) type Options<DB> = <<DB as sqlx::Database>::Connection as Connection>::Options;

@@ -104,6 +104,7 @@ impl Claimed {
     }
 
     /// Returns the outcome for a call without a key.
+    #[cfg(any(feature = "mysql", feature = "sqlite"))]
     pub(crate) fn without_key(is_advanced: bool) -> Self {
         if is_advanced { Self::First } else { Self::Refused }
     }
@@ -122,6 +123,10 @@ pub struct Record {
 
 /// A serialized result that has not been written to its record yet.
 #[derive(Debug)]
+#[cfg_attr(
+    not(feature = "postgres"),
+    expect(dead_code, reason = "the other dialects need less of it, or nothing")
+)]
 pub struct PendingResult {
     pub(crate) once: Arc<Once>,
     pub(crate) table: Arc<str>,

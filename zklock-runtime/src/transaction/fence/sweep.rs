@@ -226,14 +226,14 @@ async fn delete_with_retries<DB: Database>(
         // A try that has shortened `needed` has made progress, so the count starts again.
         tries = if needed.len() < before { 1 } else { tries + 1 };
         match borrowed.give_back(deleted).await {
-            Err(error) if tries < TRIES && has_met_a_lock::<DB>(&error) => {}
+            Err(error) if tries < TRIES && has_met_a_lock(&error) => {}
             deleted => return deleted,
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
-fn has_met_a_lock<DB: Database>(error: &sqlx::Error) -> bool {
+fn has_met_a_lock(error: &sqlx::Error) -> bool {
     #[cfg(feature = "mysql")]
     if crate::error::code::my::is_locked(error) {
         return true;

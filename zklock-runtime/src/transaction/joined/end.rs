@@ -278,7 +278,7 @@ impl<DB: Database> Drop for Joined<'_, DB> {
         // left open. On SQLite, sqlx's transaction depth may be out of date, so roll back exactly
         // one level there.
         let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
-        let levels = if !DB::IN_PROCESS { depth.saturating_sub(self.outer_depth) } else { 1 };
+        let levels = if DB::IN_PROCESS { 1 } else { depth.saturating_sub(self.outer_depth) };
         for _ in 0..levels {
             DB::TransactionManager::start_rollback(&mut self.connection);
         }

@@ -343,7 +343,7 @@ async fn release<DB: Database>(
     let stored = loop {
         let error = match DB::release_guard(connection, identity, remaining, pending_result).await {
             Ok(stored) => break stored,
-            Err(error) if is_stale_reply::<DB>(&error, GUARD) => continue,
+            Err(error) if is_stale_reply(&error, GUARD) => continue,
             // PostgreSQL has released the savepoint, and then found no guard cursor.
             Err(error) if pg::is(&error, &[pg::UNKNOWN_CURSOR]) && error.to_string().contains(GUARD) => {
                 let reason = "the body closed the cursor `zklock_guard`; close cursors by name, and not with `CLOSE ALL`";

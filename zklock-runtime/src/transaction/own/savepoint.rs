@@ -14,7 +14,7 @@ use crate::{
 ///
 /// Such an error comes from an earlier rollback, which sqlx queued for a dropped nested
 /// transaction. The caller's statement has not been sent.
-pub(crate) fn is_stale_reply<DB: Database>(error: &sqlx::Error, savepoint: &str) -> bool {
+pub(crate) fn is_stale_reply(error: &sqlx::Error, savepoint: &str) -> bool {
     symptoms::is_no_savepoint(error, "") && !symptoms::is_no_savepoint(error, savepoint)
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn probe_savepoint<DB: Database>(
     loop {
         return match DB::probe(connection, savepoint).await {
             Ok(()) => SavepointState::Intact,
-            Err(error) if is_stale_reply::<DB>(&error, savepoint) => continue,
+            Err(error) if is_stale_reply(&error, savepoint) => continue,
             Err(error) if symptoms::is_no_savepoint(&error, savepoint) => SavepointState::Gone,
             Err(_) => SavepointState::Unknown,
         };

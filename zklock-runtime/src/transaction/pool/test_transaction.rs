@@ -14,7 +14,11 @@ use crate::{
     boxed::outlined,
     error::{Error, LostReason},
     hold::{Attached, Hold, Stop, Unstoppable},
-    transaction::{driver::Database, errors::failed, limits},
+    transaction::{
+        driver::{Database, is_same_address},
+        errors::failed,
+        limits,
+    },
 };
 
 /// A transaction that a test shares with the transactional functions it calls. Dropping it rolls
@@ -84,7 +88,7 @@ impl<DB: Database> WeakTestTransaction<DB> {
     /// Returns whether `pool` connects to the same database as the test transaction.
     pub(crate) fn replaces(&self, pool: &Pool<DB>) -> bool {
         let (own, other) = (self.pool.connect_options(), pool.connect_options());
-        Arc::ptr_eq(&own, &other) || crate::transaction::driver::is_same_address::<DB>(&own, &other)
+        Arc::ptr_eq(&own, &other) || is_same_address::<DB>(&own, &other)
     }
 
     /// Waits for exclusive use of the test's connection. Fails if the lock `hold` is lost or times

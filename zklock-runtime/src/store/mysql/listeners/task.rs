@@ -34,7 +34,8 @@ const SPARE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Task {
     names: UnboundedSender<String>,
     events: UnboundedReceiver<Event>,
-    _task: JoinSet<()>,
+    /// Dropping this set aborts the task.
+    _running: JoinSet<()>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +67,7 @@ impl Task {
                 }
             }
         }));
-        Self { names, events, _task: task }
+        Self { names, events, _running: task }
     }
 
     /// Starts a wait for the named lock `name`. The next event reports the end of that wait.

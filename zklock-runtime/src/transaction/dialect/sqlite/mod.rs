@@ -311,7 +311,7 @@ mod tests {
 
     use super::*;
     use crate::transaction::{
-        driver::fence_table::FenceTable,
+        driver::{fence_table::FenceTable, is_same_address, settle},
         pool::{
             create_table::{Table, create_unqualified},
             tables::TABLE,
@@ -337,7 +337,7 @@ mod tests {
             .execute(&mut connection),
         );
         begin_and_drop(SqliteTransactionManager::rollback(&mut connection));
-        crate::transaction::driver::settle::<Sqlite>(&mut connection).await.unwrap();
+        settle::<Sqlite>(&mut connection).await.unwrap();
         assert_eq!(SqliteTransactionManager::get_transaction_depth(&connection), 0);
 
         let identity =
@@ -361,20 +361,11 @@ mod tests {
             "sqlite://x?mode=memory",
         ] {
             let options = parse(url);
-            assert!(
-                crate::transaction::driver::is_same_address::<Sqlite>(&options, &options.clone()),
-                "{url}"
-            );
-            assert!(
-                !crate::transaction::driver::is_same_address::<Sqlite>(&options, &parse("sqlite::memory:")),
-                "{url}"
-            );
+            assert!(is_same_address::<Sqlite>(&options, &options.clone()), "{url}");
+            assert!(!is_same_address::<Sqlite>(&options, &parse("sqlite::memory:")), "{url}");
         }
         let own = parse("sqlite://x?mode=memory&cache=private");
-        assert!(
-            !crate::transaction::driver::is_same_address::<Sqlite>(&own, &own.clone()),
-            "each connection has one of its own"
-        );
+        assert!(!is_same_address::<Sqlite>(&own, &own.clone()), "each connection has one of its own");
     }
 
     #[tokio::test]

@@ -350,6 +350,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use crate::transaction::driver::entry::Entry;
 
     /// Starts a proxy that forwards all traffic but reports its own connection ids, as `ProxySQL`
     /// does. Returns its port, and a flag that is set if a `KILL` passes through.
@@ -402,7 +403,7 @@ mod tests {
             let identity =
                 MySql::identity(Uuid::new_v4(), std::sync::Arc::new(|| true), &std::sync::Arc::default());
             let mut connection = options.connect().await.unwrap();
-            MySql::enter(&mut connection, &identity, Default::default()).await.unwrap();
+            MySql::enter(&mut connection, &identity, Entry::default()).await.unwrap();
             MySql::cancel(&options, &identity).await.unwrap();
             assert_eq!(MySql::stop(&options, &identity, None).await.unwrap(), is_killed);
             assert_eq!(connection.ping().await.is_err(), is_killed);
@@ -415,7 +416,7 @@ mod tests {
         let mut connection = options.connect().await.unwrap();
         // Use up some short ids first, as a busy server would.
         raw_sql("DO BENCHMARK(100, UUID_SHORT())").execute(&mut connection).await.unwrap();
-        MySql::enter(&mut connection, &identity, Default::default()).await.unwrap();
+        MySql::enter(&mut connection, &identity, Entry::default()).await.unwrap();
         (connection, identity)
     }
 
