@@ -86,15 +86,16 @@ async fn a_changed_connection_misses_the_shortcut_only_once() -> Outcome {
         shop.sql(&format!("CREATE ROLE {role}; GRANT ALL ON zklock_fence TO {role}")).await?;
         sqlx::raw_sql(sqlx::AssertSqlSafe(change.replace("{role}", role))).execute(&shop.pool).await?;
         let shortcuts = shop.proxy.count(SHORTCUT);
-        // A second ROLLBACK would make the server log a warning.
-        let rollbacks = shop.proxy.count("ROLLBACK");
+        let [begins, rollbacks] = ["BEGIN;", "ROLLBACK"].map(|text| shop.proxy.count(text));
 
         touch(&shop.locks, 1).await?;
         shop.pool.execute("RESET ROLE; RESET ALL").await?;
         touch(&shop.locks, 1).await?;
         touch(&shop.locks, 2).await?;
 
-        assert_eq!((shortcuts.seen(), rollbacks.seen()), (1, 1), "{change}");
+        assert_eq!(shortcuts.seen(), 1, "{change}");
+        // Three transactions have committed. A ROLLBACK too many would make the server log a warning.
+        assert_eq!(rollbacks.seen(), begins.seen() - 3, "{change}");
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write, sync::atomic::Ordering};
 
-use sqlx::{AssertSqlSafe, PgConnection, SqlSafeStr as _, postgres::PgTransactionManager, raw_sql};
+use sqlx::{AssertSqlSafe, PgConnection, SqlSafeStr as _, postgres::PgTransactionManager};
 use sqlx_core::transaction::TransactionManager as _;
 
 use super::{Identity, function, guard, limits::PendingLimits, schemas, shortcut};
@@ -63,15 +63,14 @@ pub(super) async fn run(
     match send(connection, identity, limits, checked, guard).await {
         Err(error) if checked && pg::is(&error, &[pg::INVALID_PARAMETER_VALUE]) => {
             hints.refuses_client_check.store(true, Ordering::Relaxed);
-            raw_sql("ROLLBACK").execute(&mut *connection).await?;
             send(connection, identity, limits, false, guard).await
         }
         outcome => outcome,
     }
 }
 
-/// Tries to begin the transaction and to advance `row` in one message. If this returns `false`, no transaction is
-/// open.
+/// Tries to begin the transaction and to advance `row` in one message. If this returns `false`, the caller must
+/// send BEGIN again.
 async fn take_shortcut(
     connection: &mut PgConnection,
     identity: &Identity,
@@ -102,7 +101,7 @@ async fn take_shortcut(
     } else {
         *identity.first_step.lock() = FirstStep::Done(Err(error));
     }
-    raw_sql("ROLLBACK").execute(connection).await.map(|_| false)
+    Ok(false)
 }
 
 pub(super) fn can_check_client(connection: &PgConnection, identity: &Identity) -> bool {
@@ -110,7 +109,7 @@ pub(super) fn can_check_client(connection: &PgConnection, identity: &Identity) -
         && !identity.pool_state.postgres.refuses_client_check.load(Ordering::Relaxed)
 }
 
-/// Sends BEGIN, followed by the statements `then`.
+/// Sends BEGIN, followed by the statements `then`. If one of them fails, sqlx queues a ROLLBACK for the next message.
 async fn send(
     connection: &mut PgConnection,
     identity: &Identity,
