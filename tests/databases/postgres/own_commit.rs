@@ -111,3 +111,20 @@ async fn a_body_may_keep_a_cursor_but_not_close_the_guard() -> Outcome {
     assert_eq!(halves(&pool).await?, 2);
     Ok(())
 }
+
+#[tokio::test]
+async fn g14_a_body_that_closes_the_guard_and_commits_is_not_replayed() -> Outcome {
+    for script in ["CLOSE ALL; COMMIT", "CLOSE ALL; COMMIT AND CHAIN", "CLOSE ALL; COMMIT; SELECT 1 / 0"] {
+        let (_, pool) = create_table().await?;
+        let locks = patient("memory:").pool(pool.clone()).await?;
+        let call = |script| Box::pin(keyed(&locks, Body { script, ignores_errors: false }));
+        call(script).await.unwrap_err();
+        let committed = halves(&pool).await?;
+
+        let error: Error = call("SELECT").await.unwrap_err().downcast()?;
+
+        assert!(matches!(error, Error::TransactionEnded { .. }), "{script}: {error}");
+        assert_eq!(halves(&pool).await?, committed, "{script}");
+    }
+    Ok(())
+}

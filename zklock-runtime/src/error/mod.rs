@@ -176,9 +176,9 @@ pub enum Error {
         /// confirm the rollback, or a nested call had its own transaction, or, on MariaDB and
         /// MySQL, the body wrote to a non-transactional table (`MyISAM`, `Aria` or `MEMORY`).
         ///
-        /// On PostgreSQL, this field assumes that the body does not send `ROLLBACK` itself. If the
-        /// body does so and keeps writing, and the connection breaks before zklock notices, those
-        /// writes are committed even though this field is `true`.
+        /// On PostgreSQL, this field assumes that the body does not end the transaction itself. If
+        /// the body keeps writing after its own `ROLLBACK` or failed `COMMIT`, and the connection breaks
+        /// before zklock notices, those writes are committed even though this field is `true`.
         rolled_back: bool,
         /// The error that prevented the commit.
         source: Cause,

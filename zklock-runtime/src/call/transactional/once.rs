@@ -14,8 +14,8 @@ use crate::{
     error::{Cause, Error, Outcome, Topic},
     handle::locks::Locks,
     transaction::{
-        BoxFuture, Database, Impossible, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record,
-        Scope, State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside, replication,
+        BoxFuture, Database, Impossible, JoinStart, NotStorable, Once, Origin, OuterOwner, Record, State, Tx,
+        UNFINISHED, connection_id, finished_record, finished_record_beside, replication,
     },
 };
 
@@ -253,11 +253,9 @@ pub(super) async fn store_result<DB: Database>(
     let table = claim.table.clone();
     claim.state = State::Over;
 
-    let scope = if is_own { Scope::Own } else { Scope::Joined };
-    let must_store = answer != NOTHING || scope.marks_record::<DB>();
-    if must_store && DB::STORES_AFTER_CHECK && is_own {
+    if DB::STORES_AFTER_CHECK && is_own {
         claim.state = State::Ends(answer);
-    } else if must_store {
+    } else {
         let hold = call.guard.hold();
         let noted = tokio::select! {
             biased;

@@ -77,15 +77,6 @@ pub enum Scope {
     UntilCommit,
 }
 
-impl Scope {
-    /// Returns whether a record that is inserted in this scope reads as unfinished until a result is stored. Any
-    /// other record already stands for a result without data, such as `()`, which then needs no statement. Only a
-    /// record that the body cannot commit may go without the mark.
-    pub(crate) fn marks_record<DB: Driver>(self) -> bool {
-        self != Self::Own || DB::ENDS_SILENTLY
-    }
-}
-
 /// The outcome of trying to claim an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claimed {

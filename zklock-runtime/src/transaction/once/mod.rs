@@ -37,6 +37,6 @@ pub(super) const BATCH: u64 = 1000;
 /// the insert, but has expired or is deleted before it can be read.
 const CLAIM_TRIES: u32 = 8;
 
-/// Stands in for the result of a call until its body has finished, wherever the record can be committed before
-/// that. This is not JSON, so no stored result can be mistaken for it.
+/// Stands in for the result of a call until its body has finished, because the record can be committed before that.
+/// This is not JSON, so no stored result can be mistaken for it.
 pub(crate) const UNFINISHED: &str = "Unfinished";

@@ -8,13 +8,14 @@
 //! refusal would otherwise commit its later statements one by one. Unlike `pg_terminate_backend`, that setting
 //! needs no privilege, keeps the message, and does not look like a shutdown to Pgpool-II.
 //!
-//! The guard cannot stop the writes that follow a body's ROLLBACK, or a COMMIT that follows `CLOSE ALL`. The check
-//! before COMMIT reports both. `tests/databases/postgres/own_commit.rs` tests the guard.
+//! The guard cannot stop a COMMIT that follows `CLOSE ALL`. Nor can it stop the writes that follow a body's ROLLBACK,
+//! or a COMMIT that has failed before the cursor's query. The check before COMMIT reports all of these.
+//! `tests/databases/postgres/own_commit.rs` tests the guard.
 
 use sqlx::{AssertSqlSafe, PgConnection, Row as _, raw_sql};
 
 use super::{Identity, ServerInfo, once, sync::out_of_sync};
-use crate::{error::code::pg, transaction::driver::records::PendingResult};
+use crate::transaction::driver::records::PendingResult;
 
 /// The statements that precede the body.
 pub(super) const SET: &str = "DECLARE zklock_guard CURSOR WITH HOLD FOR SELECT set_config('exit_on_error', 'on', true), \
@@ -38,19 +39,10 @@ pub(super) async fn release(
         ("SHOW synchronous_commit", 1)
     };
     let text = format!("RELEASE SAVEPOINT zklock_guard; CLOSE zklock_guard; {query}");
-    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await;
-
-    // The body may have committed the record after closing the guard cursor, so repeats must fail too.
-    if let (Err(error), Some(pending_result)) = (&rows, pending_result)
-        && pg::is(error, &[pg::NO_ACTIVE_TRANSACTION])
-    {
-        once::mark_unfinished(connection, pending_result).await;
-    }
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
 
     // After an unfinished COPY in the body, sqlx's replies lag one request behind. No earlier statement of zklock
     // returns this column, and looking for it is cheaper than `run_checked`.
-    let rows = rows?;
-
     let [row] = &rows[..] else { return Err(out_of_sync()) };
     if row.len() != columns || row.try_column("synchronous_commit").is_err() {
         return Err(out_of_sync());

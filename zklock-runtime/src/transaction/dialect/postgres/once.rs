@@ -11,7 +11,7 @@ use super::{fence::SWEEP_SETTINGS, function::Literal, plans::FRESH_PLAN, sync::o
 use crate::{
     error::code::pg,
     transaction::{
-        driver::records::{Claimed, Claims, PendingResult, Record, Records, Scope},
+        driver::records::{Claimed, Claims, Record, Records, Scope},
         joined::sql_transaction::{DynTransaction, SqlError, from_json},
         once::{BATCH, UNFINISHED, not_written},
         once_key::Once,
@@ -86,8 +86,8 @@ impl Records for Postgres {
 }
 
 impl<T: DynTransaction + ?Sized> Claims<T> for Postgres {
-    async fn insert_record(tx: &mut T, scope: Scope, table: &str, once: &Once) -> sqlx::Result<Claimed> {
-        let text = format!("WITH claimed AS ({}) SELECT {}", insert(table, scope, 0, ""), outcome(table));
+    async fn insert_record(tx: &mut T, _: Scope, table: &str, once: &Once) -> sqlx::Result<Claimed> {
+        let text = format!("WITH claimed AS ({}) SELECT {}", insert(table, 0, ""), outcome(table));
         let values = values(once);
         let values = values.each_ref().map(String::as_str);
         let reply = tx.query(&text, &values).await.map_err(SqlError::into_sqlx)?;
@@ -156,11 +156,6 @@ pub(super) async fn store_as_claimed(
     if is_written { Ok(()) } else { Err(not_written()) }
 }
 
-/// Tries to mark a record that the body has committed by itself.
-pub(super) async fn mark_unfinished(connection: &mut PgConnection, pending_result: &PendingResult) {
-    let _ = update(connection, &pending_result.table, &pending_result.once, UNFINISHED).await;
-}
-
 /// Writes `answer` to the key's record. Returns `false` if no unfinished record was found.
 async fn update(
     tx: &mut dyn DynTransaction,
@@ -186,7 +181,7 @@ async fn update(
     let table = found_table.as_deref().unwrap_or(table);
     let text = format!(
         "UPDATE {table} SET answer = {value} WHERE template = $1::text AND once_key = $2::text \
-         AND (answer IS NULL OR answer = '{UNFINISHED}') AND {FRESH_PLAN} RETURNING ''::text AS value"
+         AND answer = '{UNFINISHED}' AND {FRESH_PLAN} RETURNING ''::text AS value"
     );
     Ok(tx.query(&text, &parameters).await?.is_some())
 }
@@ -209,7 +204,7 @@ fn escaped(json: &str) -> String {
 /// provided that `first` returns a row. The row gains the column of [`outcome`].
 /// `parameters` is the number of parameters that `first` uses.
 pub(super) fn claim_after(first: &str, parameters: usize, table: &str) -> String {
-    let insert = insert(table, Scope::Own, parameters, " FROM told");
+    let insert = insert(table, parameters, " FROM told");
     let outcome = outcome(table);
     format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {outcome}, {PLANNER} FROM told")
 }
@@ -229,14 +224,12 @@ pub(super) fn values(once: &Once) -> [String; 6] {
 }
 
 /// Returns the INSERT for the record. Its six parameters are numbered from `before + 1`.
-fn insert(table: &str, scope: Scope, before: usize, from: &str) -> String {
+fn insert(table: &str, before: usize, from: &str) -> String {
     let [template, key, function, parameters, path, keep] = std::array::from_fn(|index| before + index + 1);
-    let answer =
-        if scope.marks_record::<Postgres>() { Literal(UNFINISHED).to_string() } else { "NULL".to_owned() };
     format!(
         "INSERT INTO {table} (template, once_key, function_name, parameters, path, answer, expires_at) \
          SELECT ${template}::text, ${key}::text, ${function}::text, ${parameters}::text::json #>> '{{}}', \
-         ${path}::text, {answer}, now() + nullif(${keep}::text, '')::int8 * interval '1 microsecond'{from} \
+         ${path}::text, '{UNFINISHED}', now() + nullif(${keep}::text, '')::int8 * interval '1 microsecond'{from} \
          ON CONFLICT DO NOTHING RETURNING 1"
     )
 }
