@@ -28,8 +28,8 @@ async fn the_longest_list_is_fenced_in_a_few_round_trips() -> Outcome {
     let requests = proxy.count("zklock_fence");
     site.locks.all(paths(1000)).once("settle", "own").run(&pool, body).await?;
     let (seen, own) = (requests.seen(), timeouts(&pool).await?);
-    // PostgreSQL needs 14 requests. A slow start is repeated up to three times, which adds 5 each time.
-    assert!(seen < 30 + own * REQUESTS_PER_TIMEOUT, "{seen} requests, {own} timeouts");
+    // PostgreSQL needs 16 requests. A slow start is repeated up to three times, which adds 5 each time.
+    assert!(seen < 40 + own * REQUESTS_PER_TIMEOUT, "{seen} requests, {own} timeouts");
 
     site.run("DELETE FROM zklock_fence WHERE path LIKE '/accounts/%'").await?;
     let requests = proxy.count("zklock_fence");

@@ -60,8 +60,8 @@ pub(crate) use self::{
         sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     },
     once::{
-        Claim, NOTHING, NotStorable, State, UNFINISHED, digest, digest_of_option, error_text,
-        finished_record, json_if_equal, keep, replay, serialize, stored_error,
+        Claim, NotStorable, State, UNFINISHED, digest, digest_of_option, error_text, finished_record,
+        json_if_equal, keep, replay, serialize, stored_error,
     },
     own::{
         begin::{Begin, Connected, NotBegun},

@@ -73,7 +73,6 @@ mod responses {
     use serde::de::Error as _;
 
     use super::{NotStorable, Record, Serde, StorableResult, StorableValue, keep, with_status};
-    use crate::transaction::NOTHING;
 
     /// Selects the implementations for axum's types. `Inner` selects the one for their contents.
     #[derive(Debug)]
@@ -90,7 +89,7 @@ mod responses {
         }
 
         fn restore(record: &Record) -> serde_json::Result<Self> {
-            T::from_json(record.answer.as_deref().unwrap_or(NOTHING)).map(Ok)
+            T::from_json(record.json()).map(Ok)
         }
     }
 

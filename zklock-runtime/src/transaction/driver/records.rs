@@ -112,6 +112,13 @@ pub struct Record {
     pub(crate) is_expired: bool,
 }
 
+impl Record {
+    /// Returns the stored result. Release 0.1 left `answer` NULL for a result without data, such as `()`.
+    pub(crate) fn json(&self) -> &str {
+        self.answer.as_deref().unwrap_or("null")
+    }
+}
+
 /// A serialized result that has not been written to its record yet.
 #[derive(Debug)]
 #[cfg_attr(

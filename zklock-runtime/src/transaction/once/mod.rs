@@ -26,7 +26,7 @@ pub(crate) use self::{
     digest::{digest, digest_of_option},
     look_up::finished_record,
     record::{Claim, State, claim, finish_claim, not_written},
-    result::{NOTHING, error_text, json_if_equal, keep, replay, serialize, stored_error},
+    result::{error_text, json_if_equal, keep, replay, serialize, stored_error},
     round_trip::NotStorable,
 };
 

@@ -78,10 +78,6 @@ impl<T: Serialize + DeserializeOwned, E> Replay for Result<T, E> {
     }
 }
 
-/// The JSON of a result without data, such as `()`. A record whose `answer` column is NULL means
-/// the same.
-pub(crate) const NOTHING: &str = "null";
-
 /// Precedes the JSON of a stored error. No JSON starts like this, so a reader cannot mistake the error
 /// for a success.
 const ERROR: &str = "Err:";
@@ -136,7 +132,7 @@ where
 }
 
 pub(crate) fn replay<R: Replay>(record: &Record) -> Result<R, serde_json::Error> {
-    serde_json::from_str(record.answer.as_deref().unwrap_or(NOTHING)).map(R::replay)
+    serde_json::from_str(record.json()).map(R::replay)
 }
 
 #[cfg(test)]
