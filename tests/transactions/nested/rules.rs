@@ -7,7 +7,8 @@ use zklock::{
     sqlx::{self, Executor, MySqlConnection, MySqlPool, PgConnection, PgPool, Transaction},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, patient, soon};
+use zklock_fixtures::{Outcome, PATIENCE, Problem, patient, soon};
+use zklock_testkit::wait_until;
 
 use super::{Called, kept, mariadb_url, postgres_url};
 
@@ -139,6 +140,11 @@ macro_rules! rule_tests {
                 for spelling in NAMED.into_iter().chain([Unnamed, Opaque, Released]) {
                     let body = async |tx: &mut $connection| {
                         call(spelling, locks, tx).await?;
+                        if spelling == Released {
+                            // The call does not wait for the store to confirm its release.
+                            let is_free = async || is_held(locks).await.is_ok_and(|is_held| !is_held);
+                            wait_until(PATIENCE, "the early release", is_free).await.unwrap();
+                        }
                         is_held(locks).await
                     };
                     assert_eq!(
