@@ -197,6 +197,15 @@ async fn g14_a_body_may_make_its_own_transaction_read_only() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn g14_a_body_that_commits_despite_the_guard_is_not_replayed() -> Result<()> {
+    let (_, locks) = shop().await?;
+    for body in ["CLOSE ALL; COMMIT", "SELECT"] {
+        assert!(matches!(error_of(redeem(&locks, 1, body).await), Error::TransactionEnded { .. }));
+    }
+    Ok(())
+}
+
 #[zk_lock(path = "/vouchers", once(name = "redeem_on_sqlite", skip(body)), locks = locks, transactional)]
 async fn redeem_on_sqlite(locks: &Locks, body: &'static str, #[tx] tx: &mut SqliteConnection) -> Result<u32> {
     sqlx::raw_sql(body).execute(tx).await?;

@@ -46,8 +46,7 @@ mod mariadb {
         creations: u64,
     }
 
-    /// Returns the cost of a call, or `None` unless its first attempt got a transaction lock. On a busy machine,
-    /// that attempt can run out of time.
+    /// Returns the cost of a call, or `None` if the call did not get a transaction lock.
     async fn cost(locks: &Locks, pool: &MySqlPool, network: &Proxy, id: u32) -> Result<Option<Cost>> {
         idle(pool).await?;
         let (all, creations) = (network.count(Request::Any), network.count("INSERT IGNORE"));
@@ -56,7 +55,7 @@ mod mariadb {
         idle(pool).await?;
         // The connection's settings are restored after the call has returned.
         let cost = Cost { round_trips: all.seen() - restores.seen(), creations: creations.seen() };
-        Ok((is_transaction_lock && cost.creations <= 1).then_some(cost))
+        Ok(is_transaction_lock.then_some(cost))
     }
 
     /// Waits until the previous call has returned the only connection of `pool`.

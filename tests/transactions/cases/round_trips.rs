@@ -24,12 +24,14 @@ async fn the_longest_list_is_fenced_in_a_few_round_trips() -> Outcome {
     // The server counts the timeouts of each connection separately.
     let pool = PoolOptions::<Database>::new().max_connections(1).connect(&proxy.url(&site.url)).await?;
     let body = async |_: &mut Connection| Ok::<_, Problem>(());
+    // The first call on a pool examines its tables, which has nothing to do with the length of a list.
+    site.locks.all(paths(1)).once("settle", "first").run(&pool, body).await?;
 
     let requests = proxy.count("zklock_fence");
     site.locks.all(paths(1000)).once("settle", "own").run(&pool, body).await?;
     let (seen, own) = (requests.seen(), timeouts(&pool).await?);
-    // PostgreSQL needs 16 requests. A slow start is repeated up to three times, which adds 5 each time.
-    assert!(seen < 40 + own * REQUESTS_PER_TIMEOUT, "{seen} requests, {own} timeouts");
+    // PostgreSQL needs 11 requests. A slow start is repeated up to three times, which adds 5 each time.
+    assert!(seen < 30 + own * REQUESTS_PER_TIMEOUT, "{seen} requests, {own} timeouts");
 
     site.run("DELETE FROM zklock_fence WHERE path LIKE '/accounts/%'").await?;
     let requests = proxy.count("zklock_fence");
