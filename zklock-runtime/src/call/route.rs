@@ -1,5 +1,6 @@
 //! Chooses the route of a call that has a transaction, which is the way in which the call gets its lock
-//! and that transaction. A transaction lock can still prove impossible, which `transaction::own::transaction_lock` finds out.
+//! and that transaction. `transaction::own::transaction_lock` can still send a call to the queue, for example
+//! if its list of paths is too long.
 //!
 //! # The steps of each spelling
 //!

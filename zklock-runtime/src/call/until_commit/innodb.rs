@@ -36,7 +36,7 @@ pub(super) async fn probe(
     stage: Stage,
     cause: Option<&Error>,
 ) -> Option<Undone> {
-    // A body may have met a conflict whatever error it returns.
+    // Any error of a body can hide a conflict.
     let may_have_ended = cause.is_none_or(|cause| may_have_ended_transaction::<MySql>(cause));
     if stage == Stage::Start && !may_have_ended {
         // The probe has several statements, and a `KILL QUERY` between them could make the connection hang.

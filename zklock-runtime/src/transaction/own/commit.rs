@@ -254,7 +254,7 @@ async fn unchecked<DB: Database>(mut transaction: Box<OwnTransaction<DB>>, sourc
         // Only the body can have committed the transaction, or made sqlx roll it back.
         _ if outcome == Some(CommitOutcome::Committed) || !is_counted => ended(&hold, source),
         // The transaction was rolled back, and this database never continues outside a transaction
-        // by itself. A body that ended it would go unnoticed, as `Error::NotCommitted` documents.
+        // by itself. zklock cannot see whether the body has ended it, as `Error::NotCommitted` documents.
         Some(CommitOutcome::NotCommitted) if !DB::ENDS_SILENTLY => not_committed(&hold, source),
         // The rollback is not proven. A call with a key can still be repeated, because a commit by
         // the body would have included the key's record.

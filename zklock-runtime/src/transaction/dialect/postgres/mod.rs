@@ -6,7 +6,7 @@
 //! That statement normally calls the `function` in `begin.sql`, which can also take the lock
 //! (`transaction_lock`). A second statement then claims the `once` key (G14). The plain statements in
 //! `advance`, `join`, `limits` and `once` serve unfenced and joined calls, and databases that lack the function.
-//! `begin` can send the call with BEGIN, which is the `shortcut`. While the body runs,
+//! With the `shortcut`, `begin` sends the function's call in the same message as BEGIN. While the body runs,
 //! `guard` keeps it from committing (G12).
 
 mod abort;
@@ -27,7 +27,6 @@ mod row_wait;
 mod row_write;
 mod schemas;
 mod shortcut;
-
 mod start_time;
 mod sync;
 mod transaction_lock;
