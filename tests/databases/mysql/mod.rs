@@ -13,6 +13,7 @@ mod restore;
 mod results;
 mod second_connection;
 mod settings;
+mod shortcut;
 #[cfg(unix)]
 mod stuck;
 mod waiters;

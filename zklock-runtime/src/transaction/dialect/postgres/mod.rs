@@ -207,9 +207,9 @@ impl Driver for Postgres {
         connection: &mut PgConnection,
         identity: &Identity,
         limits: Limits,
-        row: Option<&Row>,
+        early: Option<Entry<'_>>,
     ) -> sqlx::Result<()> {
-        begin::run(connection, identity, limits, row).await
+        begin::run(connection, identity, limits, early.and_then(|entry| entry.rows.first().copied())).await
     }
 
     async fn enter(
