@@ -1,7 +1,47 @@
-//! The step between BEGIN and the body of a call's own transaction.
+//! The values of BEGIN, and of the step between BEGIN and the body of a call's own transaction.
+
+use std::time::Duration;
 
 use super::records::Claimed;
-use crate::transaction::{fence_row::Row, once_key::Once};
+use crate::transaction::{fence_row::Row, once_key::Once, spec::Isolation};
+
+/// The settings that BEGIN applies to a transaction.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL needs all fields"))]
+pub struct Limits {
+    /// The time until the lock times out, or `None` if it has no timeout.
+    pub(crate) remaining: Option<Duration>,
+    /// The extra time after the lock's timeout in which zklock rolls the transaction back.
+    pub(crate) grace: Duration,
+    pub(crate) isolation: Option<Isolation>,
+    /// Whether the next statement advances a fence row.
+    pub(crate) fenced: bool,
+    /// Whether the next statement calls zklock's database function, and then sets the savepoint.
+    pub(crate) calls_function: bool,
+    /// How long to wait for the transaction that has locked the fence row, if less than `remaining`.
+    pub(crate) row_wait: Option<Duration>,
+}
+
+impl Limits {
+    /// Returns the time until the lock times out, in milliseconds, for use as a timeout in the
+    /// database. The value is rounded up so that zklock's own timeout, which gives a clearer error,
+    /// fires first.
+    pub(crate) fn millis(&self) -> Option<u64> {
+        self.remaining.map(rounded_up)
+    }
+
+    /// Returns the time until the lock times out plus the grace period, in milliseconds. This is
+    /// the value for database timeouts that close the connection. They must fire after zklock's own
+    /// rollback, because a rollback cannot be confirmed on a closed connection.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn last_millis(&self) -> Option<u64> {
+        self.remaining.map(|remaining| rounded_up(remaining.saturating_add(self.grace)))
+    }
+}
+
+fn rounded_up(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
+}
 
 /// The work of [`Driver::enter`](super::Driver::enter). Without rows and without a key, that method only finds out
 /// where the connection leads.

@@ -1,9 +1,10 @@
 //! The traits that each dialect implements, and the types in their signatures.
 //!
-//! [`Database`] is the sum of those traits. This file has [`Driver`], [`Abort`] and helpers for
-//! sqlx's nested transactions. `entry` describes the step before the body. `fence_table` and `row_locks`
-//! declare the statements on fence rows, `records` those on idempotency keys, and `replicas` those that wait
-//! for replication. `symptoms` classifies the errors of all these methods.
+//! [`Database`] is the sum of those traits, and this file has [`Driver`]. `entry` describes the steps before the
+//! body, and `early_end` a transaction that has ended too soon. `abort` declares the work of a separate connection,
+//! `fence_table` and `row_locks` the statements on fence rows, `records` those on idempotency keys, and `replicas`
+//! those that wait for replication. `symptoms` classifies the errors of all these methods. `connection` and `address`
+//! have helpers for sqlx's connections and their options.
 //!
 //! # The constants of the dialects
 //!
@@ -28,6 +29,10 @@
 //! | [`RowLocks::LOCKS_GAPS`] | false | true | false |
 //! | [`RowLocks::USUAL_WAIT`] | `None` | `Some(50s)` | `Some(5s)` |
 
+mod abort;
+mod address;
+mod connection;
+mod early_end;
 pub(super) mod entry;
 pub(super) mod fence_table;
 pub(super) mod records;
@@ -44,6 +49,13 @@ use sqlx::{Connection, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+pub(crate) use self::{
+    abort::{Abort, CommitOutcome},
+    address::{Address, is_same_address},
+    connection::{connection_id, drain, innermost_savepoint, roll_back_all, settle, unwind},
+    early_end::{Conflict, EarlyEnd},
+    entry::Limits,
+};
 use self::{
     entry::{Entered, Entry, Facts},
     fence_table::FenceTable,
@@ -52,8 +64,7 @@ use self::{
     row_locks::{RowLocks, Visibility},
     statements::Statement,
 };
-use super::{fence_row::Row, pool::state::PoolState, spec::Isolation};
-use crate::boxed::BoxFuture;
+use super::{fence_row::Row, pool::state::PoolState};
 
 /// The connect options of a `DB` pool.
 pub(crate) type Options<DB> = <<DB as sqlx::Database>::Connection as Connection>::Options;
@@ -72,61 +83,6 @@ pub(crate) type MayRun = Arc<dyn Fn() -> bool + Send + Sync>;
 /// `sqlite3_get_autocommit`. `transaction/tests/ended.rs` and `tests/faults/deadlock.rs` test these
 /// cases.
 pub(crate) const GUARD: &str = "zklock_guard";
-
-/// The reason why the database has rolled back a whole transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only InnoDB does so"))]
-pub enum Conflict {
-    /// A deadlock, or a lock timeout with `innodb_rollback_on_timeout`.
-    Deadlock,
-    /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
-    RowChanged,
-    /// The database has rolled the transaction back, but a write may have survived in a non-transactional table.
-    Unconfirmed,
-    /// The last statement was a failed rollback to a savepoint, whose error has overwritten the cause. The body may
-    /// have ended the transaction itself, or have written between a conflict and that statement.
-    Hidden,
-}
-
-impl Conflict {
-    pub(crate) fn is_confirmed(self) -> bool {
-        matches!(self, Self::Deadlock | Self::RowChanged)
-    }
-}
-
-/// What a rollback has learned about a transaction that had already ended, so that its savepoint was gone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EarlyEnd {
-    /// The connection's last error shows this conflict, and the fence row shows that the body had not committed.
-    Conflict(Conflict),
-    /// The last error confirms a conflict, but no fence row shows whether the body had committed before.
-    UnprovenConflict,
-    /// The fence row shows that the body has committed.
-    Committed,
-    /// Nothing shows a conflict, but the fence row shows that the transaction was rolled back. The writes that
-    /// followed may have been committed one by one.
-    RolledBack,
-    /// Nothing shows how the transaction has ended, so the body may have committed it.
-    Unexplained,
-}
-
-impl EarlyEnd {
-    /// Combines the connection's last error, `conflict`, with the `outcome` that the fence row shows.
-    pub(crate) fn after(conflict: Conflict, outcome: CommitOutcome) -> Self {
-        match outcome {
-            CommitOutcome::NotCommitted => Self::Conflict(conflict),
-            CommitOutcome::Committed => Self::Committed,
-            _ if conflict.is_confirmed() => Self::UnprovenConflict,
-            _ => Self::Unexplained,
-        }
-    }
-
-    /// Returns the conflict for which the database has rolled back the transaction. That does not prove that nothing
-    /// was committed, because the body may have ignored an earlier conflict.
-    pub(crate) fn conflict(self) -> Option<Conflict> {
-        if let Self::Conflict(conflict) = self { Some(conflict) } else { None }
-    }
-}
 
 /// The future of a database operation, which may move between threads.
 #[allow(unreachable_pub, reason = "Rust 1.94 overlooks its use in the results of public traits")]
@@ -408,40 +364,6 @@ pub trait Driver: sqlx::Database {
     fn is_refusal(error: &sqlx::Error) -> bool;
 }
 
-/// The operations on a transaction that run on a separate connection.
-pub trait Abort: Driver {
-    /// The reason to log if [`stop`](Self::stop) returns `false`.
-    const NOT_STOPPED: &'static str =
-        "the transaction was not found; the server has probably restarted or been replaced";
-
-    /// Cancels the transaction's running statement from a separate connection, and leaves the
-    /// transaction open. The cancellation may arrive late and hit another statement, so the
-    /// transaction's connection must not return to the pool afterwards.
-    ///
-    /// Returns whether the server was running a statement that may take long to undo.
-    fn cancel(_options: &Options<Self>, _identity: &Self::Identity) -> impl SqlFuture<bool> {
-        async { Ok(false) }
-    }
-
-    /// Returns whether the server is certainly waiting for a request on the transaction's connection.
-    fn is_idle(_options: &Options<Self>, _identity: &Self::Identity) -> impl SqlFuture<bool> {
-        async { Ok(false) }
-    }
-
-    /// Aborts the transaction from a separate connection. Returns `true` if it is confirmed to have
-    /// ended, or can no longer have any effect. Failing to find the transaction is not a
-    /// confirmation.
-    fn stop(options: &Options<Self>, identity: &Self::Identity, row: Option<&Row>) -> impl SqlFuture<bool>;
-
-    /// Waits for the transaction to end, and looks up from a separate connection whether it
-    /// committed. Returns `None` if it is not even certain that the transaction has ended.
-    fn resolve(
-        options: &Options<Self>,
-        identity: &Self::Identity,
-        row: &Row,
-    ) -> impl SqlFuture<Option<CommitOutcome>>;
-}
-
 /// The databases that have a dialect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(
@@ -453,36 +375,6 @@ pub enum DialectName {
     /// MariaDB or MySQL.
     MySql,
     Sqlite,
-}
-
-/// The server and the database that a set of connect options names.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Address {
-    /// The host and port, the socket or the file.
-    pub(crate) server: String,
-    /// The database and the user, whom a pooler may route to a server of its own. This is `None` if each connection
-    /// has a private database.
-    pub(crate) database: Option<String>,
-}
-
-impl Address {
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    pub(crate) fn of_server(
-        socket: Option<&std::path::PathBuf>,
-        host: &str,
-        port: u16,
-        database: Option<&str>,
-        user: &str,
-    ) -> Self {
-        let place = socket.map_or_else(|| host.to_owned(), |socket| socket.display().to_string());
-        Self { server: format!("{place}:{port}"), database: Some(format!("{database:?} {user:?}")) }
-    }
-}
-
-/// Returns whether two sets of connect options certainly name the same database.
-pub(crate) fn is_same_address<DB: Driver>(one: &Options<DB>, other: &Options<DB>) -> bool {
-    let address = DB::address(one);
-    address.database.is_some() && address == DB::address(other)
 }
 
 /// The table locations that a connection found. Schema names are quoted.
@@ -502,139 +394,4 @@ pub struct Found {
     pub(crate) rivals: Option<String>,
     /// Whether the fence table exists, and the role may not insert into it.
     pub(crate) forbids_insert: bool,
-}
-
-/// The settings that BEGIN applies to a transaction.
-#[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL needs all fields"))]
-pub struct Limits {
-    /// The time until the lock times out, or `None` if it has no timeout.
-    pub(crate) remaining: Option<Duration>,
-    /// The extra time after the lock's timeout in which zklock rolls the transaction back.
-    pub(crate) grace: Duration,
-    pub(crate) isolation: Option<Isolation>,
-    /// Whether the next statement advances a fence row.
-    pub(crate) fenced: bool,
-    /// Whether the next statement calls zklock's database function, and then sets the savepoint.
-    pub(crate) calls_function: bool,
-    /// How long to wait for the transaction that has locked the fence row, if less than `remaining`.
-    pub(crate) row_wait: Option<Duration>,
-}
-
-impl Limits {
-    /// Returns the time until the lock times out, in milliseconds, for use as a timeout in the
-    /// database. The value is rounded up so that zklock's own timeout, which gives a clearer error,
-    /// fires first.
-    pub(crate) fn millis(&self) -> Option<u64> {
-        self.remaining.map(rounded_up)
-    }
-
-    /// Returns the time until the lock times out plus the grace period, in milliseconds. This is
-    /// the value for database timeouts that close the connection. They must fire after zklock's own
-    /// rollback, because a rollback cannot be confirmed on a closed connection.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    pub(crate) fn last_millis(&self) -> Option<u64> {
-        self.remaining.map(|remaining| rounded_up(remaining.saturating_add(self.grace)))
-    }
-}
-
-fn rounded_up(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
-}
-
-/// The outcome of a transaction whose COMMIT got no reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommitOutcome {
-    /// The transaction was committed.
-    Committed,
-    /// The transaction was not committed, and can no longer be.
-    NotCommitted,
-    /// The transaction has ended and shows no commit, but the server has non-transactional tables.
-    /// Any writes to them have survived.
-    MaybePartial,
-    /// The transaction has ended, but nothing shows whether it committed.
-    Unknown,
-}
-
-/// Rolls back one nesting level at a time until no transaction is open. `plain_rollback` sends a bare ROLLBACK,
-/// regardless of sqlx's transaction depth.
-pub(crate) async fn roll_back_all<DB: Driver>(
-    connection: &mut DB::Connection,
-    plain_rollback: fn(&mut DB::Connection) -> BoxFuture<'_, sqlx::Result<()>>,
-) -> sqlx::Result<()> {
-    let depth = DB::TransactionManager::get_transaction_depth(connection);
-    // A cancelled statement may still have an error pending, which arrives in place of the
-    // rollback's reply. Allow extra attempts for that.
-    let mut tries = depth + 2;
-
-    loop {
-        // If sqlx believes that no transaction is open, its `rollback` sends nothing. Its count can
-        // be wrong, so send a plain ROLLBACK in that case.
-        let rolled_back = match DB::TransactionManager::get_transaction_depth(connection) {
-            0 => plain_rollback(connection).await,
-            _ => DB::TransactionManager::rollback(connection).await,
-        };
-
-        match rolled_back {
-            Ok(()) if DB::TransactionManager::get_transaction_depth(connection) == 0 => return Ok(()),
-            Err(error @ sqlx::Error::Database(_)) if tries == 0 => return Err(error),
-            Ok(()) | Err(sqlx::Error::Database(_)) => tries = tries.saturating_sub(1),
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Reads the replies that are still pending, and discards the server's errors among them. This returns at once
-/// if there are none.
-///
-/// On MySQL this is not cancel safe, because sqlx forgets the header of a packet that has arrived in part. To
-/// wait longer, poll the same future again.
-///
-/// In sqlx-mysql 0.9.1, `recv_packet_part` consumes the header before it awaits the payload.
-/// `tests/unwell/cases/abandoned.rs` reproduces this.
-pub(crate) async fn drain<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
-    loop {
-        match connection.flush().await {
-            Ok(()) => return settle::<DB>(connection).await,
-            Err(sqlx::Error::Database(_)) => {}
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Waits until an in-process database has processed all queued commands.
-///
-/// In sqlx-sqlite 0.9.1, `ConnectionWorker::start_rollback` only sends a command, and the worker thread lowers the
-/// count of nested transactions later.
-pub(crate) async fn settle<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
-    if DB::IN_PROCESS { connection.ping().await } else { Ok(()) }
-}
-
-/// Queues a rollback of every nested transaction deeper than `depth`. The user's function may have
-/// leaked or cancelled such transactions.
-///
-/// Returns whether sqlx's transaction depth is now at most `depth`. If it is not, the caller must
-/// not roll back to an outer savepoint, because sqlx would keep counting the nested transactions.
-pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize) -> bool {
-    if !DB::IN_PROCESS {
-        for _ in depth..DB::TransactionManager::get_transaction_depth(connection) {
-            DB::TransactionManager::start_rollback(connection);
-        }
-    }
-    DB::TransactionManager::get_transaction_depth(connection) <= depth
-}
-
-/// Returns the name that sqlx has given to the savepoint of its innermost nested transaction.
-///
-/// In sqlx-core 0.9.1, `begin_ansi_transaction_sql` chooses that name.
-/// `a_joined_call_commits_with_the_outer_transaction` in `transaction/tests/join.rs` fails if it
-/// changes.
-pub(crate) fn innermost_savepoint<DB: Database>(connection: &DB::Connection) -> String {
-    let around = DB::TransactionManager::get_transaction_depth(connection).saturating_sub(1);
-    format!("_sqlx_savepoint_{around}")
-}
-
-/// Identifies a connection by its address, which is unique while the connection is in use.
-pub(crate) fn connection_id<DB: Database>(connection: &DB::Connection) -> usize {
-    std::ptr::from_ref(connection).addr()
 }

@@ -5,8 +5,9 @@ use super::{Database, Driver, Records, RowLocks};
 const OVERVIEW: &str = include_str!("mod.rs");
 
 /// The files that declare the traits of [`Database`].
-const DECLARATIONS: [&str; 5] = [
+const DECLARATIONS: [&str; 6] = [
     OVERVIEW,
+    include_str!("abort.rs"),
     include_str!("fence_table.rs"),
     include_str!("records.rs"),
     include_str!("replicas.rs"),
