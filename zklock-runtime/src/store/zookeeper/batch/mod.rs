@@ -27,6 +27,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use zookeeper_client as zk;
 
 use self::{
@@ -149,25 +150,12 @@ fn start(session: &Arc<Session>) {
 /// Spawns a sender task. If the task panics, the outcome of its writes is unknown and no sender
 /// replaces it, so the session is ended to remove its nodes.
 pub(crate) fn spawn(session: &Arc<Session>, task: impl Future<Output = ()> + Send + 'static) {
-    let ends = EndsIfItPanics(session.clone());
+    let sending = session.clone();
     session.tasks.spawn(async move {
-        let _ends = ends;
-        task.await;
-    });
-}
-
-struct EndsIfItPanics(Arc<Session>);
-
-impl Drop for EndsIfItPanics {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            let session = self.0.clone();
-            // End the session in a new task instead of here. Ending it runs the wakers of the lock
-            // holders, and a second panic in one of them would abort the process while this thread
-            // is unwinding.
-            self.0.tasks.spawn(async move { session.end(LostReason::SessionExpired) });
+        if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+            sending.end(LostReason::SessionExpired);
         }
-    }
+    });
 }
 
 /// Runs one sender, which sends batches until no writes are left for it.
@@ -259,8 +247,9 @@ struct Next {
 /// Sends `writes` as one request, and passes each result to its callback.
 async fn send(session: &Arc<Session>, writes: Vec<PendingWrite>) {
     let sent = Tick::now();
-    let plan = Plan::of(&writes.iter().map(|pending| &pending.write).collect::<Vec<_>>());
-    let answer = session.answer(ask(session, &writes, &plan)).await;
+    let planned: Vec<_> = writes.iter().map(|pending| &pending.write).collect();
+    let plan = Plan::of(&planned);
+    let answer = session.answer(ask(session, &planned, &plan)).await;
     match answer.unwrap_or(Err((None, zk::Error::SessionExpired))) {
         Ok(written) => {
             session.wrote(sent);
@@ -276,15 +265,14 @@ async fn send(session: &Arc<Session>, writes: Vec<PendingWrite>) {
 /// operation. There is no operation if the whole request failed.
 async fn ask(
     session: &Session,
-    writes: &[PendingWrite],
+    writes: &[&Write],
     plan: &Plan,
 ) -> Result<Vec<Written>, (Option<Op>, zk::Error)> {
     let client = session.connected_client().await.map_err(|_| (None, zk::Error::SessionExpired))?;
 
     let mut multi = client.new_multi_writer();
-    let write_of = |index: usize| writes.get(index).map(|pending| &pending.write);
-    for op in &plan.ops {
-        op.add(write_of, plan, &mut multi, session.acl.acls()).map_err(|error| (Some(*op), error))?;
+    for &op in &plan.ops {
+        plan.add(op, writes, &mut multi, session.acl.acls()).map_err(|error| (Some(op), error))?;
     }
 
     let results = multi.commit().await.map_err(|error| match error {

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use zookeeper_client as zk;
 
-use super::write::{Created, Step, Way, Write, Written};
+use super::write::{Created, NewNode, Step, Write, Written};
 
 /// Maps a batch of writes to the operations of one multi request, and maps the results back.
 ///
@@ -78,7 +78,7 @@ impl Plan {
                     }
                     slot = slot.saturating_add(1);
                 }
-                Write::Contender { directory, way, .. } => {
+                Write::Contender { directory, founds, .. } => {
                     let number = *known.entry(directory).or_insert_with(|| {
                         let made_in = left.get(&**directory).copied();
                         plan.directories.push(Entered {
@@ -92,7 +92,7 @@ impl Plan {
                     let entered = &mut plan.directories[number];
                     // If several new nodes need the same missing directory, create the directory
                     // only once.
-                    if *way == Way::Founds && !creates.contains(&Op::MakeDirectory(number)) {
+                    if *founds && !creates.contains(&Op::MakeDirectory(number)) {
                         creates.push(Op::MakeDirectory(number));
                         entered.made_in = None;
                     }
@@ -119,6 +119,44 @@ impl Plan {
         plan
     }
 
+    /// Adds `op` to a multi. `writes` are the writes for which this plan was made.
+    pub(super) fn add(
+        &self,
+        op: Op,
+        writes: &[&Write],
+        multi: &mut zk::MultiWriter<'_>,
+        acls: zk::Acls<'_>,
+    ) -> Result<(), zk::Error> {
+        let item = match op {
+            Op::MakeDirectory(number) => {
+                let options = zk::CreateMode::Container.with_acls(acls);
+                return multi.add_create(&self.directories[number].path, b"", &options);
+            }
+            Op::Count(number) => return multi.add_set_data(&self.directories[number].path, b"", None),
+            Op::Delete(item)
+            | Op::DeleteDirectory(item)
+            | Op::Contender(item)
+            | Op::Unfair(item)
+            | Op::Time(item) => item,
+        };
+
+        match (op, writes[item]) {
+            (Op::Delete(_), Write::Delete { path, version, .. }) => multi.add_delete(path, *version),
+            (Op::Delete(_), Write::DeleteLast { path, .. }) => multi.add_delete(path, None),
+            (Op::DeleteDirectory(_), Write::DeleteLast { directory, .. }) => {
+                multi.add_delete(directory, None)
+            }
+            (Op::Contender(_), Write::Contender { prefix, tag, .. }) => {
+                multi.add_create(prefix, tag, &zk::CreateMode::EphemeralSequential.with_acls(acls))
+            }
+            (Op::Unfair(_), Write::Unfair { path, .. }) => {
+                multi.add_create(path, b"", &zk::CreateMode::Ephemeral.with_acls(acls))
+            }
+            (Op::Time(_), Write::Unfair { path, tag, .. }) => multi.add_set_data(path, tag, None),
+            _ => Err(zk::Error::BadArguments(&"not what was planned")),
+        }
+    }
+
     pub(super) fn slot(&self, item: usize) -> u16 {
         self.slots.get(item).copied().unwrap_or_default()
     }
@@ -133,7 +171,7 @@ impl Plan {
                 index == item
             }
             Op::MakeDirectory(number) => {
-                enters(number) && matches!(write, Write::Contender { way: Way::Founds, .. })
+                enters(number) && matches!(write, Write::Contender { founds: true, .. })
             }
             Op::Count(number) => enters(number),
             // The create failed because its directory is missing, so all other creates in that
@@ -166,8 +204,7 @@ impl Plan {
                 }
                 (Op::Time(item), zk::MultiWriteResult::SetData { stat }) => {
                     zxid = Some(stat.mzxid);
-                    let created = Created { czxid: stat.czxid, slot: self.slot(item), version: stat.version };
-                    written[item] = Some(Written::Unfair(created));
+                    written[item] = Some(Written::Created(NewNode::of(&stat, self.slot(item))));
                 }
                 (Op::Count(number), zk::MultiWriteResult::SetData { stat }) => {
                     zxid = Some(stat.mzxid);
@@ -183,12 +220,12 @@ impl Plan {
                 // The server counted the children after all creates of this batch, so each node's count
                 // must leave out the nodes that were created after it.
                 let later = i32::try_from(later).ok()?;
-                written[item] = Some(Written::Contender {
-                    path: paths.remove(&item)?,
+                written[item] = Some(Written::Created(NewNode {
                     created: Created { czxid: zxid?, slot: self.slot(item), version: 0 },
-                    directory: stat.map(|stat| stat.czxid).or(entered.made_in)?,
+                    path: Some(paths.remove(&item)?),
+                    directory: Some(stat.map(|stat| stat.czxid).or(entered.made_in)?),
                     children: stat.map(|stat| stat.num_children - later),
-                });
+                }));
             }
         }
 
@@ -217,52 +254,6 @@ impl Op {
             Self::Count(_) => Step::Count,
         }
     }
-
-    /// Adds this operation to a multi. `write_of` returns the write at an index.
-    pub(super) fn add<'a>(
-        self,
-        write_of: impl Fn(usize) -> Option<&'a Write>,
-        plan: &Plan,
-        writer: &mut zk::MultiWriter<'_>,
-        acls: zk::Acls<'_>,
-    ) -> Result<(), zk::Error> {
-        let unfit = || zk::Error::BadArguments(&"not what was planned");
-        let directory =
-            |number: usize| plan.directories.get(number).map(|entered| &*entered.path).ok_or_else(unfit);
-        let write = |item: usize| write_of(item).ok_or_else(unfit);
-
-        match self {
-            Self::MakeDirectory(number) => {
-                writer.add_create(directory(number)?, b"", &zk::CreateMode::Container.with_acls(acls))
-            }
-            Self::Count(number) => writer.add_set_data(directory(number)?, b"", None),
-            Self::Delete(item) => match write(item)? {
-                Write::Delete { path, version, .. } => writer.add_delete(path, *version),
-                Write::DeleteLast { path, .. } => writer.add_delete(path, None),
-                _ => Err(unfit()),
-            },
-            Self::DeleteDirectory(item) => match write(item)? {
-                Write::DeleteLast { directory, .. } => writer.add_delete(directory, None),
-                _ => Err(unfit()),
-            },
-            Self::Contender(item) => match write(item)? {
-                Write::Contender { prefix, tag, .. } => {
-                    writer.add_create(prefix, tag, &zk::CreateMode::EphemeralSequential.with_acls(acls))
-                }
-                _ => Err(unfit()),
-            },
-            Self::Unfair(item) => match write(item)? {
-                Write::Unfair { path, .. } => {
-                    writer.add_create(path, b"", &zk::CreateMode::Ephemeral.with_acls(acls))
-                }
-                _ => Err(unfit()),
-            },
-            Self::Time(item) => match write(item)? {
-                Write::Unfair { path, tag, .. } => writer.add_set_data(path, tag, None),
-                _ => Err(unfit()),
-            },
-        }
-    }
 }
 
 #[cfg(test)]
@@ -270,9 +261,8 @@ mod tests {
     use super::*;
 
     fn enters(directory: &str, founds: bool) -> Write {
-        let way = if founds { Way::Founds } else { Way::Joins };
         let prefix = format!("{directory}/_c_-lock-");
-        Write::Contender { directory: directory.into(), prefix, tag: Vec::new(), way }
+        Write::Contender { directory: directory.into(), prefix, tag: Vec::new(), founds }
     }
 
     fn deletes(path: &str) -> Write {
@@ -301,6 +291,11 @@ mod tests {
             num_children: 0,
             pzxid: 0,
         }
+    }
+
+    fn contender(path: &str, slot: u16, directory: i64, children: Option<i32>) -> Written {
+        let created = Created { czxid: 90, slot, version: 0 };
+        Written::Created(NewNode { created, path: Some(path.into()), directory: Some(directory), children })
     }
 
     fn created(path: &str) -> zk::MultiWriteResult {
@@ -339,19 +334,13 @@ mod tests {
             zk::MultiWriteResult::SetData { stat: stat(5, 90, 4) },
             zk::MultiWriteResult::SetData { stat: stat(6, 90, 1) },
         ];
-        let contender = |path: &str, slot, directory, children| Written::Contender {
-            path: path.into(),
-            created: Created { czxid: 90, slot, version: 0 },
-            directory,
-            children: Some(children),
-        };
         assert_eq!(
             plan.read(results),
             Some(vec![
-                contender("/a/7", 0, 5, 3),
-                contender("/b/3", 1, 6, 1),
+                contender("/a/7", 0, 5, Some(3)),
+                contender("/b/3", 1, 6, Some(1)),
                 Written::Gone,
-                contender("/a/8", 2, 5, 4),
+                contender("/a/8", 2, 5, Some(4)),
             ])
         );
     }
@@ -361,9 +350,7 @@ mod tests {
         let plan = plan(&[enters("/a", false)]);
         assert_eq!(plan.ops, [Op::Contender(0), Op::Count(0)]);
         let results = vec![created("/a/7"), zk::MultiWriteResult::SetData { stat: stat(5, 90, 4) }];
-        let created = Created { czxid: 90, slot: 0, version: 0 };
-        let written = Written::Contender { path: "/a/7".into(), created, directory: 5, children: Some(4) };
-        assert_eq!(plan.read(results), Some(vec![written]));
+        assert_eq!(plan.read(results), Some(vec![contender("/a/7", 0, 5, Some(4))]));
     }
 
     #[test]
@@ -395,10 +382,6 @@ mod tests {
             zk::MultiWriteResult::SetData { stat: stat(70, 90, 2) },
         ];
         let written = some.read(results).unwrap();
-        let contender = |path: &str, slot, directory, children| {
-            let created = Created { czxid: 90, slot, version: 0 };
-            Written::Contender { path: path.into(), created, directory, children }
-        };
         assert_eq!(written[0], contender("/a/8", 0, 5, None));
         assert_eq!(written[1], contender("/b/1", 1, 70, Some(2)));
         // The counting write is still needed in two cases: if the batch also deletes the old

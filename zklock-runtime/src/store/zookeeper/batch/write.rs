@@ -7,8 +7,9 @@ use zookeeper_client as zk;
 /// One atomic write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Write {
-    /// Creates an ephemeral sequential node whose path starts with `prefix`.
-    Contender { directory: Arc<str>, prefix: String, tag: Vec<u8>, way: Way },
+    /// Creates an ephemeral sequential node whose path starts with `prefix`. With `founds`, the
+    /// same request also creates `directory`.
+    Contender { directory: Arc<str>, prefix: String, tag: Vec<u8>, founds: bool },
     /// Creates an ephemeral node at `path`. `unlike` is the data version of the previous holder's
     /// node. The new node gets a different version, so that a late delete from that holder cannot
     /// remove it.
@@ -28,28 +29,30 @@ pub(crate) enum Write {
     DeleteLast { path: Arc<str>, directory: Arc<str> },
 }
 
-/// Whether the lock's directory must be created together with a new queue node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// The directory is created in the same request as the queue node.
-    Founds,
-    /// The directory already exists.
-    Joins,
-}
-
 /// The result of a successful write.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Written {
-    Contender {
-        path: String,
-        created: Created,
-        /// The zxid at which the directory was created.
-        directory: i64,
-        /// The number of children in the directory including this one, if the batch counted them.
-        children: Option<i32>,
-    },
-    Unfair(Created),
+    Created(NewNode),
     Gone,
+}
+
+/// What the server has reported about a node that it created.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct NewNode {
+    pub(crate) created: Created,
+    /// The path of a queue node, whose name the server has completed with a sequence number.
+    pub(crate) path: Option<String>,
+    /// The zxid at which the directory of a queue node was created, if known.
+    pub(crate) directory: Option<i64>,
+    /// The number of children in the directory including this one, if the batch counted them.
+    pub(crate) children: Option<i32>,
+}
+
+impl NewNode {
+    pub(crate) fn of(stat: &zk::Stat, slot: u16) -> Self {
+        let created = Created { czxid: stat.czxid, slot, version: stat.version };
+        Self { created, path: None, directory: None, children: None }
+    }
 }
 
 /// The metadata of a newly created node.

@@ -29,11 +29,6 @@ impl Attempt<'_> {
         self.path().text()
     }
 
-    /// Prefixes `node` with the chroot, for use in messages and fence keys.
-    pub(crate) fn full(&self, node: &str) -> String {
-        format!("{}{node}", self.session.config.address.chroot())
-    }
-
     pub(crate) fn tag(&self, uuid: Uuid) -> Vec<u8> {
         Tag::new(&self.session.config.identity, &self.call.request.options, uuid).to_bytes()
     }

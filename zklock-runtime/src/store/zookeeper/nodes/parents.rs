@@ -47,7 +47,7 @@ pub(crate) async fn make_directory(
         // `NoNode` means that an ancestor was deleted again in the meantime. The caller retries.
         Ok(()) | Err(zk::Error::NoNode) => Ok(()),
         Err(error) => {
-            let above = format!("{}{directory}", config.address.chroot());
+            let above = session.full(directory);
             Err(refused(Some(path), "CREATE", parent(above.trim_end_matches('/')), error).into())
         }
     }

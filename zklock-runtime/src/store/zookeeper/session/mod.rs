@@ -58,7 +58,7 @@ use super::{
     acl::NodeAcl,
     batch::Batcher,
     config::Config,
-    errors::{AttemptError, ErrorClass, kind, parent, request_failed},
+    errors::{AttemptError, ErrorClass, kind, parent, refused, request_failed},
     mutex::{fair::directories::Directories, unfair::local_queue::LocalQueues},
     nodes::{exists, janitor::Janitor, node::Node},
 };
@@ -199,11 +199,15 @@ impl Session {
         self.config.address.chroot().len() + path.len()
     }
 
+    /// Prefixes `node` with the chroot, for use in messages.
+    pub(crate) fn full(&self, node: &str) -> String {
+        format!("{}{node}", self.config.address.chroot())
+    }
+
     /// Builds the error for a request of the lock `path` that needs `right` on `node`, and that the server
     /// has refused.
     pub(crate) fn refusal(&self, path: &LockPath, right: &str, node: &str, error: zk::Error) -> AttemptError {
-        super::errors::refused(Some(path), right, &format!("{}{node}", self.config.address.chroot()), error)
-            .into()
+        refused(Some(path), right, &self.full(node), error).into()
     }
 
     /// Returns the client. Keep it for one request only, because the session cannot close while a

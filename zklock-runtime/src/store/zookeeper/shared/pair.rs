@@ -215,5 +215,5 @@ fn not_created(attempt: &Attempt<'_>, with_directory: bool, error: zk::Error) ->
     if !with_directory {
         return attempt.refusal("CREATE or DELETE", error);
     }
-    errors::refused(Some(path), "CREATE", errors::parent(&attempt.full(path.as_str())), error).into()
+    errors::refused(Some(path), "CREATE", errors::parent(&attempt.session.full(path.as_str())), error).into()
 }

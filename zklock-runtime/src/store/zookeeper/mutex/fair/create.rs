@@ -15,17 +15,17 @@ use super::{
 use crate::{
     background::clock::Tick,
     boxed::outlined,
-    error::{Error, LostReason},
-    observe::log,
+    error::Error,
     store::zookeeper::{
         REQUEST_BACKOFF,
         batch::{
             self,
-            write::{self, Created, Failure, Step, Write, Written},
+            write::{Failure, NewNode, Step, Write, Written},
         },
         call::{attempt::Attempt, claim::Claimant, progress::Stage},
-        errors::{AttemptError, ErrorClass, kind, refused},
+        errors::AttemptError,
         nodes::{
+            create::{NotCreated, give_up_session, settle},
             exists::is_held,
             names::{self, Name},
             node::Node,
@@ -35,9 +35,6 @@ use crate::{
         session::{Session, reserved::Reserved},
     },
 };
-
-/// The result of one create request.
-type Tried = Result<CreateOutcome, AttemptError>;
 
 /// Creates the caller's node in the lock's queue, and the lock's directory if that is missing.
 /// Cancel-safe.
@@ -72,16 +69,19 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptE
 
         let answered = send_create(attempt, way, session.directories.enter(directory), uuid)?;
         // The sender is dropped without a reply only if the I/O thread has stopped.
-        let tried = answered.await.map_err(|_| AttemptError::Failed(Error::closed()))?;
+        let not_created = match answered.await.map_err(|_| Error::closed())? {
+            Ok(contender) => return Ok(contender),
+            Err(not_created) => not_created,
+        };
 
-        match tried? {
-            CreateOutcome::Created(contender) => return Ok(contender),
+        match not_created {
+            NotCreated::Stopped(error) => return Err(error),
             // The request whose reply was lost may have left a node with our UUID in another
             // session. Retry with a new UUID, so that we cannot mistake the leftover node for the
             // new one.
-            CreateOutcome::Stray => uuid = crate::store::attempt::attempt(),
-            CreateOutcome::NotMade | CreateOutcome::Refused(_, zk::Error::Throttled) => backoff.pause().await,
-            CreateOutcome::Refused(Step::Directory, error @ (zk::Error::NodeExists | zk::Error::NoAuth)) => {
+            NotCreated::Stray => uuid = crate::store::attempt::attempt(),
+            NotCreated::Lost | NotCreated::Refused(_, zk::Error::Throttled) => backoff.pause().await,
+            NotCreated::Refused(Step::Directory, error @ (zk::Error::NodeExists | zk::Error::NoAuth)) => {
                 check_for_data(session, &presence).await?;
                 if error == zk::Error::NodeExists {
                     presence.mark_present();
@@ -89,13 +89,13 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptE
                     only_join = true;
                 }
             }
-            CreateOutcome::Refused(Step::Directory, zk::Error::NoNode) => {
+            NotCreated::Refused(Step::Directory, zk::Error::NoNode) => {
                 outlined(parents::make(session, path, directory)).await?;
             }
-            CreateOutcome::Refused(Step::Node, zk::Error::NoNode) if only_join => {
+            NotCreated::Refused(Step::Node, zk::Error::NoNode) if only_join => {
                 return Err(attempt.cannot_create(zk::Error::NoAuth));
             }
-            CreateOutcome::Refused(Step::Node, zk::Error::NoNode) => {
+            NotCreated::Refused(Step::Node, zk::Error::NoNode) => {
                 let read_only = presence.is_read_only();
                 presence.mark_missing();
                 if read_only {
@@ -106,10 +106,10 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptE
                     parents::make_directory(session, path, directory).await?;
                 }
             }
-            CreateOutcome::Refused(Step::Count, zk::Error::NoAuth) => presence.mark_read_only(),
-            CreateOutcome::Refused(Step::Directory, error) => return Err(attempt.cannot_create(error)),
-            CreateOutcome::Refused(Step::Node, error) => return Err(attempt.refusal("CREATE", error)),
-            CreateOutcome::Refused(Step::Count, error) => return Err(attempt.refusal("WRITE", error)),
+            NotCreated::Refused(Step::Count, zk::Error::NoAuth) => presence.mark_read_only(),
+            NotCreated::Refused(Step::Directory, error) => return Err(attempt.cannot_create(error)),
+            NotCreated::Refused(Step::Node, error) => return Err(attempt.refusal("CREATE", error)),
+            NotCreated::Refused(Step::Count, error) => return Err(attempt.refusal("WRITE", error)),
         }
     }
 
@@ -135,15 +135,6 @@ async fn check_for_data(session: &Session, presence: &Presence) -> Result<(), At
     Ok(())
 }
 
-enum CreateOutcome {
-    Created(CreatedNode),
-    Refused(Step, zk::Error),
-    /// The reply was lost, and the node was not created.
-    NotMade,
-    /// The reply was lost, and a node with our UUID exists, or may exist, outside our session.
-    Stray,
-}
-
 /// A caller's node in the queue of a fair lock, just after the server has created it.
 pub(crate) struct CreatedNode {
     pub(crate) own: OwnNode,
@@ -153,59 +144,48 @@ pub(crate) struct CreatedNode {
     pub(crate) is_alone: bool,
 }
 
-/// What the server reported about a node that we have just added to the lock's queue.
-struct NewNode {
-    path: String,
-    created: Created,
-    /// The zxid at which the lock's directory was created, if known.
-    directory: Option<i64>,
-    is_alone: bool,
-}
-
-impl NewNode {
-    fn contender(
-        self,
+impl CreatedNode {
+    fn new(
         session: Arc<Session>,
         presence: Presence,
         way: Way,
         uuid: Uuid,
-    ) -> Result<CreateOutcome, AttemptError> {
-        if way == Way::Found && self.directory == Some(self.created.czxid) {
-            presence.mark_created(self.created.czxid);
+        new_node: NewNode,
+    ) -> Result<Self, NotCreated> {
+        let NewNode { created, path, directory, children } = new_node;
+        if way == Way::Found && directory == Some(created.czxid) {
+            presence.mark_created(created.czxid);
         } else {
             presence.mark_present();
         }
 
-        let name = Name::read(self.path.rsplit('/').next().unwrap_or_default());
+        let path = path.unwrap_or_default();
+        let name = Name::read(path.rsplit('/').next().unwrap_or_default());
         let Some(name) = name.filter(|name| name.uuid == uuid) else {
-            let why = format!("ZooKeeper created a lock node with the unexpected name \"{}\"", self.path);
-            return Err(Error::backend(None, why).into());
+            let why = format!("ZooKeeper created a lock node with the unexpected name \"{path}\"");
+            return Err(NotCreated::Stopped(Error::backend(None, why).into()));
         };
 
         let sequence = name.sequence;
-        let node = Node::contender(presence.path.clone(), name, self.created);
+        let node = Node::contender(presence.path.clone(), name, created);
 
         // This session's callers for one directory share an in-memory queue, ordered by sequence
         // number. The node can join that queue only if we know the directory's creation zxid and
         // the node's number has not overflowed.
-        let queue =
-            self.directory.filter(|_| is_in_order(sequence)).map(|directory| presence.queue(directory));
+        let queue = directory.filter(|_| is_in_order(sequence)).map(|directory| presence.queue(directory));
 
         // Sequence numbers in one directory only increase. If the new node's number did not, the
         // directory may have been recreated. Old and new numbers cannot be compared, so give the
         // node its own in-memory queue.
         let queue = match queue {
             Some(queue) if queue.takes(sequence) => queue,
-            Some(stale) => {
-                drop(stale);
-                Arc::new(FairQueue::of(None))
-            }
-            None => Arc::new(FairQueue::of(self.directory)),
+            Some(_) => Arc::new(FairQueue::of(None)),
+            None => Arc::new(FairQueue::of(directory)),
         };
 
         let membership = Membership::Fair { presence, queue: queue.clone(), sequence };
         let own = OwnNode::new(session, node, membership);
-        Ok(CreateOutcome::Created(CreatedNode { own, queue, name, is_alone: self.is_alone }))
+        Ok(Self { own, queue, name, is_alone: children == Some(1) })
     }
 }
 
@@ -216,7 +196,7 @@ fn send_create(
     way: Way,
     presence: Presence,
     uuid: Uuid,
-) -> Result<oneshot::Receiver<Tried>, AttemptError> {
+) -> Result<oneshot::Receiver<Result<CreatedNode, NotCreated>>, AttemptError> {
     let session = attempt.session;
     let tag = attempt.tag(uuid);
     let directory = presence.path.clone();
@@ -224,59 +204,24 @@ fn send_create(
     let reserved = Reserved::of(session, &directory, true)?;
 
     let (sender, receiver) = oneshot::channel();
-    let then = move |tried: Tried| drop(sender.send(tried));
-
-    let asking = session.clone();
-    let answered = move |answer: Result<NewNode, Failure>| match answer {
-        Ok(new_node) => {
-            then(new_node.contender(asking, presence, way, uuid));
-            drop(reserved);
-        }
-        Err(Failure { step, error, slot }) => match kind(&error) {
-            ErrorClass::SessionOver => then(Err(AttemptError::SessionOver)),
-            ErrorClass::Refusal => then(Ok(CreateOutcome::Refused(step, error))),
-            ErrorClass::Unknown => {
-                log!(debug: directory = &*presence.path, %error, "the reply to a create \
-                    request was lost; zklock checks whether the node exists");
-                asking.tasks.clone().spawn(async move {
-                    let prefix = names::prefix_in(&presence.path, uuid);
-                    then(match find(&asking, &presence.path, &prefix, slot).await {
-                        Ok(Found::Ours(new_node)) => new_node.contender(asking, presence, way, uuid),
-                        Ok(Found::Nothing) => Ok(CreateOutcome::NotMade),
-                        Ok(Found::Stray) => Ok(CreateOutcome::Stray),
-                        Err(setback) => Err(setback),
-                    });
-                    drop(reserved);
-                });
-            }
-        },
+    let owner = session.clone();
+    let then = move |created: Result<NewNode, NotCreated>| {
+        let _ = sender.send(created.and_then(|node| CreatedNode::new(owner, presence, way, uuid, node)));
+        drop(reserved);
     };
 
-    match way {
-        Way::Bare => {
-            let creating = session.clone();
-            session.tasks.spawn(async move { answered(create(&creating, &prefix, &tag).await) });
-        }
-        Way::Join | Way::Found => {
-            let founds = way == Way::Found;
-            let way = if founds { write::Way::Founds } else { write::Way::Joins };
-            let write = Write::Contender { directory, prefix, tag, way };
-            batch::write(session, Some(attempt.call.clone()), write, founds, move |answer| {
-                answered(answer.and_then(|written| match written {
-                    Written::Contender { path, created, directory, children } => Ok(NewNode {
-                        path,
-                        created,
-                        directory: Some(directory),
-                        is_alone: children == Some(1),
-                    }),
-                    // The reply does not match the request. Treat it as lost, so that we search for
-                    // the node.
-                    Written::Unfair(_) | Written::Gone => {
-                        Err(Failure { step: Step::Node, error: zk::Error::RuntimeInconsistent, slot: 0 })
-                    }
-                }));
-            });
-        }
+    let asking = session.clone();
+    let path = directory.clone();
+    let find = move |session, directory, slot| find(session, directory, uuid, slot);
+    let answered = move |answer| settle(&asking, &path, answer, find, then);
+
+    if way == Way::Bare {
+        let creating = session.clone();
+        session.tasks.spawn(async move { answered(create(&creating, &prefix, &tag).await) });
+    } else {
+        let founds = way == Way::Found;
+        let write = Write::Contender { directory, prefix, tag, founds };
+        batch::write(session, Some(attempt.call.clone()), write, founds, answered);
     }
 
     Ok(receiver)
@@ -284,7 +229,7 @@ fn send_create(
 
 /// Creates a node in the lock's queue with a plain create request, which does not write to the
 /// directory's data.
-async fn create(session: &Session, prefix: &str, tag: &[u8]) -> Result<NewNode, Failure> {
+async fn create(session: &Session, prefix: &str, tag: &[u8]) -> Result<Written, Failure> {
     let failed = |error| Failure { step: Step::Node, error, slot: 0 };
     let client = session.connected_client().await.map_err(|_| failed(zk::Error::SessionExpired))?;
     let options = zk::CreateMode::EphemeralSequential.with_acls(session.acl.acls());
@@ -292,28 +237,20 @@ async fn create(session: &Session, prefix: &str, tag: &[u8]) -> Result<NewNode, 
     let created = session.answer(client.create(prefix, tag, &options)).await;
     let (stat, sequence) = created.unwrap_or(Err(zk::Error::SessionExpired)).map_err(failed)?;
     session.wrote(sent);
-    let created = Created { czxid: stat.czxid, slot: 0, version: 0 };
-    Ok(NewNode { path: format!("{prefix}{sequence}"), created, directory: None, is_alone: false })
-}
-
-/// The outcome of a create request whose reply was lost.
-enum Found {
-    Ours(NewNode),
-    /// The node was not created and never will be, because the request was lost with its
-    /// connection.
-    Nothing,
-    /// The node belongs, or may belong, to another session.
-    Stray,
+    Ok(Written::Created(NewNode { path: Some(format!("{prefix}{sequence}")), ..NewNode::of(&stat, 0) }))
 }
 
 /// Searches for the node of a create request whose reply was lost.
 async fn find(
-    session: &Arc<Session>,
-    directory: &str,
-    prefix: &str,
+    session: Arc<Session>,
+    directory: Arc<str>,
+    uuid: Uuid,
     slot: u16,
-) -> Result<Found, AttemptError> {
-    let name = prefix.rsplit('/').next().unwrap_or_default();
+) -> Result<NewNode, NotCreated> {
+    let session = &session;
+    let directory = &*directory;
+    let prefix = &names::prefix_in(directory, uuid);
+    let name = &names::prefix(uuid);
     let found = session
         .ask(|client| async move {
             // Commit a write first, because our current server may not have seen the create yet. A
@@ -342,11 +279,11 @@ async fn find(
                 }
 
                 match client.list_children(directory).await {
-                    Err(zk::Error::NoNode) => return Ok(Err(Found::Nothing)),
-                    Err(zk::Error::NoAuth) if is_known => return Ok(Err(Found::Stray)),
+                    Err(zk::Error::NoNode) => return Ok(Err(NotCreated::Lost)),
+                    Err(zk::Error::NoAuth) if is_known => return Ok(Err(NotCreated::Stray)),
                     children => match children?.iter().find(|child| child.starts_with(name)) {
                         Some(name) => format!("{directory}/{name}"),
-                        None => return Ok(Err(Found::Nothing)),
+                        None => return Ok(Err(NotCreated::Lost)),
                     },
                 }
             };
@@ -358,32 +295,19 @@ async fn find(
                 Err(zk::Error::NoAuth) => None,
                 stat => stat?,
             };
-            let Some(stat) = client.check_stat(&path).await? else { return Ok(Err(Found::Stray)) };
+            let Some(stat) = client.check_stat(&path).await? else { return Ok(Err(NotCreated::Stray)) };
             Ok(Ok((path, stat, directory.map(|directory| directory.czxid))))
         })
         .await?;
 
-    match found {
-        Ok(Ok((path, stat, directory))) => {
-            let created = Created { czxid: stat.czxid, slot, version: stat.version };
-            let new_node = NewNode { path, created, directory, is_alone: false };
-            if stat.ephemeral_owner == session.id() {
-                return Ok(Found::Ours(new_node));
-            }
-
-            // The node belongs to a session that is no longer ours. Try to delete the node. If that
-            // is refused, the server deletes it when that session expires.
-            let stray = Node::at(new_node.path.into(), created);
-            drop(OwnNode::new(session.clone(), stray, Membership::unqueued()));
-            Ok(Found::Stray)
-        }
-        Ok(Err(found)) => Ok(found),
-        Err(error) => {
-            // The node may exist, but we cannot learn its name to delete it. Only ending the
-            // session removes it.
-            session.end(LostReason::SessionExpired);
-            let node = format!("{}{directory}", session.config.address.chroot());
-            Err(refused(None, "READ", &node, error).into())
-        }
+    let (path, stat, made_in) = found.map_err(|error| give_up_session(session, directory, error))??;
+    let new_node = NewNode::of(&stat, slot);
+    if stat.ephemeral_owner == session.id() {
+        return Ok(NewNode { path: Some(path), directory: made_in, ..new_node });
     }
+
+    // The node belongs to a session that is no longer ours. Try to delete the node. If that is
+    // refused, the server deletes it when that session expires.
+    drop(OwnNode::new(session.clone(), Node::at(path.into(), new_node.created), Membership::unqueued()));
+    Err(NotCreated::Stray)
 }

@@ -16,21 +16,20 @@ use zookeeper_client as zk;
 use self::local_queue::{Asking, LocalQueue, Newcomer, Status};
 use crate::{
     background::clock::Tick,
-    backoff::Backoff,
     boxed::{BoxFuture, outlined},
-    error::{Error, LostReason},
+    error::Error,
     kind::mixed_fairness,
-    observe::log,
     path::LockPath,
     store::zookeeper::{
         REQUEST_BACKOFF,
         batch::{
             self,
-            write::{Created, Failure, Step, Write, Written},
+            write::{NewNode, Write},
         },
         call::{attempt::Attempt, progress::Stage},
-        errors::{AttemptError, ErrorClass, kind, refused},
+        errors::AttemptError,
         nodes::{
+            create::{NotCreated, give_up_session, settle},
             exists::{self, is_held},
             node::Node,
             own::{Membership, OwnNode},
@@ -42,9 +41,6 @@ use crate::{
         session::{Session, reserved::Reserved},
     },
 };
-
-/// The result of one create request.
-type Tried = Result<CreateOutcome, AttemptError>;
 
 /// Competes for the node of a `fair = false` lock until the lock is granted through the call's
 /// reply slot. Dropping the future withdraws the call.
@@ -67,7 +63,10 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
     tokio::pin!(over);
 
     let mut others = None;
-    let mut tries = Tries::default();
+    let mut contention = Contention::default();
+    // The number of requests since we last waited for another holder.
+    let mut tries = 0;
+    let mut backoff = REQUEST_BACKOFF;
     let mut is_settled = false;
 
     loop {
@@ -96,31 +95,31 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
 
                 attempt.set_stage(Stage::Asking);
                 if gives_way {
-                    tries.contention.is_likely = true;
-                    others = give_way(attempt, &queue).await?.map(|other| tries.saw(other));
+                    contention.is_likely = true;
+                    others = give_way(attempt, &queue).await?.map(|other| contention.saw(other));
                     continue;
                 }
 
-                tries.pause().await;
+                tries += 1;
+                if tries > 3 {
+                    backoff.pause().await;
+                }
+
                 // Wait until the session's heartbeats are being answered. Before that we could
                 // not grant the lock, and would have to delete the new node again.
                 session.answers().await?;
 
-                let whom = if passes_by {
-                    For::This(handle.newcomer(attempt.call.claim(crate::store::attempt::attempt())))
-                } else {
-                    For::First(queue.ask())
-                };
-                let answered = ask(attempt, queue.clone(), whom, tries.contention)?;
-                // The sender is dropped without a reply only if the I/O thread has stopped.
-                let create = answered.await.map_err(|_| AttemptError::Failed(Error::closed()))?;
+                let claim = passes_by.then(|| attempt.call.claim(crate::store::attempt::attempt()));
+                let newcomer = claim.map(|claim| handle.newcomer(claim));
+                let answered = ask(attempt, queue.clone(), newcomer, contention)?;
 
-                match create? {
+                // The sender is dropped without a reply only if the I/O thread has stopped.
+                match answered.await.map_err(|_| Error::closed())? {
                     // The node went to the waiter that was first when the reply arrived, which may
                     // not be this call.
-                    CreateOutcome::Created => passes_by = false,
-                    CreateOutcome::Refused(zk::Error::NodeExists) => {
-                        tries.contention.is_likely = true;
+                    Ok(()) => passes_by = false,
+                    Err(NotCreated::Refused(_, zk::Error::NodeExists)) => {
+                        contention.is_likely = true;
                         if passes_by && !is_settled && queue.is_going() {
                             // The existing node may be one that this process is still deleting.
                             // Wait for that delete and try once more, so that we do not report a
@@ -130,28 +129,23 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                             continue;
                         }
 
-                        others = watch(attempt, &queue, false).await?.map(|other| tries.saw(other));
+                        others = watch(attempt, &queue, false).await?.map(|other| contention.saw(other));
                         if others.is_some() {
-                            tries.number = 0;
+                            tries = 0;
                         }
                     }
-                    CreateOutcome::Refused(zk::Error::NoNode) => {
+                    Err(NotCreated::Refused(_, zk::Error::NoNode)) => {
                         outlined(parents::make(session, attempt.path(), attempt.node())).await?;
                     }
-                    CreateOutcome::NotMade | CreateOutcome::Refused(zk::Error::Throttled) => {}
-                    CreateOutcome::Refused(error) => return Err(attempt.cannot_create(error)),
+                    Err(
+                        NotCreated::Lost | NotCreated::Stray | NotCreated::Refused(_, zk::Error::Throttled),
+                    ) => {}
+                    Err(NotCreated::Refused(_, error)) => return Err(attempt.cannot_create(error)),
+                    Err(NotCreated::Stopped(error)) => return Err(error),
                 }
             }
         }
     }
-}
-
-/// The retry state for the create requests of one attempt.
-struct Tries {
-    /// The number of requests since we last waited for another holder.
-    number: u32,
-    contention: Contention,
-    backoff: Backoff,
 }
 
 /// What we know about other processes that want the lock.
@@ -164,23 +158,10 @@ struct Contention {
     last: Option<i32>,
 }
 
-impl Default for Tries {
-    fn default() -> Self {
-        Self { number: 0, contention: Contention::default(), backoff: REQUEST_BACKOFF }
-    }
-}
-
-impl Tries {
+impl Contention {
     fn saw(&mut self, other: Other) -> Gone {
-        self.contention.last = other.version;
+        self.last = other.version;
         other.gone
-    }
-
-    async fn pause(&mut self) {
-        self.number += 1;
-        if self.number > 3 {
-            self.backoff.pause().await;
-        }
     }
 }
 
@@ -260,7 +241,7 @@ async fn watch(
         // leftover container: it once had children, and now has neither children nor data.
         let is_left_over = stat.num_children == 0 && stat.cversion > 0 && stat.data_length == 0;
         if !is_left_over || Tick::now() >= attempt.call.request.wait_until {
-            return Err(a_directory(path, &attempt.full(node)).into());
+            return Err(a_directory(path, &session.full(node)).into());
         }
         attempt.set_stage(Stage::BeforeDirectory);
     } else {
@@ -287,113 +268,50 @@ pub(crate) fn a_directory(path: &LockPath, node: &str) -> Error {
     )
 }
 
-enum CreateOutcome {
-    Created,
-    Refused(zk::Error),
-    /// The reply was lost, and this request did not create the node.
-    NotMade,
-}
-
-/// Sends a request to create the lock's node. If the reply is lost, searches the server for the
-/// node. A new node is passed to `queue` even if the call was cancelled. After all that, the
-/// returned channel receives the result.
+/// Sends a request to create the lock's node for `newcomer`, or else for the waiter that is first
+/// when the reply arrives. A new node is passed to `queue` even if the call was cancelled. After
+/// that, the returned channel receives the result.
 fn ask(
     attempt: &Attempt<'_>,
     queue: Arc<LocalQueue>,
-    whom: For,
+    newcomer: Option<Newcomer>,
     contention: Contention,
-) -> Result<oneshot::Receiver<Tried>, AttemptError> {
-    let (result, answered) = oneshot::channel();
-    let session = attempt.session;
+) -> Result<oneshot::Receiver<Result<(), NotCreated>>, AttemptError> {
+    let asking = newcomer.is_none().then(|| queue.ask());
+    let reserved = Reserved::of(attempt.session, attempt.node(), false)?;
+
+    let (sender, receiver) = oneshot::channel();
+    let session = attempt.session.clone();
+    let path = attempt.node().clone();
+    let then = move |created: Result<NewNode, NotCreated>| {
+        let result = created.map(|node| {
+            let own = OwnNode::new(session, Node::at(path, node.created), Membership::unfair(queue.clone()));
+            queue.receive(own, newcomer);
+        });
+        // The queue must learn that no create request is in flight before the result is sent,
+        // because the waiter then reads its status.
+        drop(asking);
+        let _ = sender.send(result);
+        drop(reserved);
+    };
 
     // Use a new UUID for each request, so that a node left by an earlier request is not mistaken
     // for this one's.
     let uuid = crate::store::attempt::attempt();
-    let reserved = Reserved::of(session, attempt.node(), false)?;
-    let session = session.clone();
+    let session = attempt.session.clone();
     let path = attempt.node().clone();
-    let create = Pending { session, queue, path, uuid, whom, result, _reserved: reserved };
-
-    let write = Write::Unfair { path: create.path.clone(), tag: attempt.tag(uuid), unlike: contention.last };
-    let session = create.session.clone();
-    batch::write(&session, None, write, contention.is_likely, move |answer| create.settle(answer));
-    Ok(answered)
+    let write = Write::Unfair { path: path.clone(), tag: attempt.tag(uuid), unlike: contention.last };
+    batch::write(attempt.session, None, write, contention.is_likely, move |answer| {
+        settle(&session, &path, answer, |session, path, slot| find(session, path, uuid, slot), then);
+    });
+    Ok(receiver)
 }
 
-/// The waiter that a node is created for.
-enum For {
-    /// The waiter that is first in the queue when the reply arrives.
-    First(Asking),
-    This(Newcomer),
-}
-
-/// A create request in flight.
-struct Pending {
-    session: Arc<Session>,
-    queue: Arc<LocalQueue>,
-    path: Arc<str>,
-    uuid: Uuid,
-    whom: For,
-    result: oneshot::Sender<Tried>,
-    _reserved: Reserved,
-}
-
-impl Pending {
-    fn settle(self, answer: Result<Written, Failure>) {
-        let Failure { error, slot, .. } = match answer {
-            Ok(Written::Unfair(created)) => return self.on_created(created),
-            // The reply does not match the request. Treat it as lost, so that we search for the
-            // node.
-            Ok(Written::Contender { .. } | Written::Gone) => {
-                Failure { step: Step::Node, error: zk::Error::RuntimeInconsistent, slot: 0 }
-            }
-            Err(failure) => failure,
-        };
-
-        match kind(&error) {
-            ErrorClass::SessionOver => self.finish(Err(AttemptError::SessionOver)),
-            ErrorClass::Refusal => self.finish(Ok(CreateOutcome::Refused(error))),
-            ErrorClass::Unknown => {
-                log!(debug: node = &*self.path, %error, "the reply to a create request was \
-                    lost; zklock checks whether the node exists");
-                self.session.tasks.clone().spawn(async move {
-                    match find(&self.session, &self.path, self.uuid).await {
-                        Ok(Some(stat)) => {
-                            self.on_created(Created { czxid: stat.czxid, slot, version: stat.version });
-                        }
-                        Ok(None) => self.finish(Ok(CreateOutcome::NotMade)),
-                        Err(setback) => self.finish(Err(setback)),
-                    }
-                });
-            }
-        }
-    }
-
-    fn on_created(self, created: Created) {
-        let Self { session, queue, path, whom, result, .. } = self;
-        let own = OwnNode::new(session, Node::at(path, created), Membership::unfair(queue.clone()));
-        match whom {
-            For::First(asking) => {
-                queue.receive(own, None);
-                drop(asking);
-            }
-            For::This(newcomer) => queue.receive(own, Some(newcomer)),
-        }
-        let _ = result.send(Ok(CreateOutcome::Created));
-    }
-
-    fn finish(self, tried: Tried) {
-        let Self { whom, result, .. } = self;
-        // Dropping `whom` tells the queue that no create request is in flight. That must happen
-        // before the result is sent, because the waiter then reads its status.
-        drop(whom);
-        let _ = result.send(tried);
-    }
-}
-
-/// Returns the node's metadata if the request with id `uuid` created it. Checking the owning
-/// session is not enough, because another call of this process may hold the lock.
-async fn find(session: &Session, node: &str, uuid: Uuid) -> Result<Option<zk::Stat>, AttemptError> {
+/// Returns the node if the request with id `uuid` created it. Checking the owning session is not
+/// enough, because another call of this process may hold the lock.
+async fn find(session: Arc<Session>, node: Arc<str>, uuid: Uuid, slot: u16) -> Result<NewNode, NotCreated> {
+    let session = &session;
+    let node = &*node;
     let found = session
         .ask(|client| async move {
             // Commit a write first, because our current server may not have seen the create yet.
@@ -410,17 +328,10 @@ async fn find(session: &Session, node: &str, uuid: Uuid) -> Result<Option<zk::St
         .await?;
 
     match found {
-        Ok(Some((data, stat))) => {
-            let is_ours = stat.ephemeral_owner == session.id() && Tag::read(&data).is_of(uuid);
-            Ok(is_ours.then_some(stat))
+        Ok(Some((data, stat))) if stat.ephemeral_owner == session.id() && Tag::read(&data).is_of(uuid) => {
+            Ok(NewNode::of(&stat, slot))
         }
-        Ok(None) | Err(zk::Error::NoNode) => Ok(None),
-        Err(error) => {
-            // The node may be ours, but we cannot check. Only ending the session is certain to
-            // remove it.
-            session.end(LostReason::SessionExpired);
-            let node = format!("{}{node}", session.config.address.chroot());
-            Err(refused(None, "READ", &node, error).into())
-        }
+        Ok(_) | Err(zk::Error::NoNode) => Err(NotCreated::Lost),
+        Err(error) => Err(give_up_session(session, node, error)),
     }
 }
