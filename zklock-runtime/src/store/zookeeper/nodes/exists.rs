@@ -2,6 +2,25 @@
 
 use zookeeper_client as zk;
 
+use super::node::Node;
+use crate::store::zookeeper::{errors::AttemptError, session::Session};
+
+/// Returns whether the server shows that the node at the path of `node` is still the one that we
+/// created. With `synced`, the server first catches up with the leader.
+///
+/// The creation zxid identifies the node instead of its owning session, because the janitor also
+/// deletes nodes that our requests accidentally created in another session.
+pub(crate) async fn is_same_node(session: &Session, node: &Node, synced: bool) -> Result<bool, AttemptError> {
+    let path = &*node.path();
+    let stat = session.ask(|client| async move {
+        if synced {
+            client.sync(path).await?;
+        }
+        client.check_stat(path).await
+    });
+    Ok(matches!(stat.await?, Ok(Some(stat)) if stat.czxid == node.czxid))
+}
+
 /// Returns whether a node exists at `path`.
 pub(crate) async fn stands(client: &zk::Client, path: &str) -> Result<bool, zk::Error> {
     match client.check_stat(path).await {

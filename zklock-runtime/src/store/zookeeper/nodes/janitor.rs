@@ -11,7 +11,7 @@ use std::{
 use tokio::sync::oneshot;
 use zookeeper_client as zk;
 
-use super::node::Node;
+use super::{exists::is_same_node, node::Node};
 use crate::{
     backoff::Backoff,
     hold::Done,
@@ -21,9 +21,9 @@ use crate::{
         zookeeper::{
             batch::{
                 self,
-                write::{Failure, Step, Write, Written},
+                write::{Failure, Step, Write},
             },
-            errors::{AttemptError, ErrorClass, kind, undeletable},
+            errors::{ErrorClass, kind, undeletable},
             mutex::unfair::local_queue::Going,
             session::Session,
         },
@@ -87,7 +87,7 @@ pub(crate) fn take_away(session: &Arc<Session>, node: Arc<Node>, removal: Remova
         log!(debug: node = &*node.path(), "deleting an abandoned lock node");
     }
     session.janitor.pending.fetch_add(1, Ordering::AcqRel);
-    Job { session: session.clone(), node, removal, is_certain: true, done }.start();
+    Job { session: session.clone(), node, removal, is_certain: true, is_refused: false, done }.start();
 }
 
 /// If the node of an unfair lock is at least this old, we check that it is still ours before we
@@ -109,179 +109,150 @@ struct Job {
     /// delete is refused or its reply is lost, because another holder may then have created a new
     /// node at the same path.
     is_certain: bool,
+    /// Whether a refusal has been logged.
+    is_refused: bool,
     done: Option<Done>,
-}
-
-/// The outcome of one delete request.
-enum Outcome {
-    /// The node is gone, or its session has ended.
-    Done,
-    /// Retry immediately with a different request.
-    Otherwise,
-    Refused(zk::Error),
-    /// The server throttled the request.
-    NotDone,
-    Unknown,
 }
 
 impl Job {
     /// Sends the first delete request. It usually succeeds, so a task is spawned only for retries
     /// and for old unfair lock nodes.
-    fn start(mut self) {
-        if matches!(self.removal, Removal::Unfair { .. }) && self.node.age() >= OLD {
-            self.session.tasks.clone().spawn(self.see_through(Outcome::Otherwise));
-            return;
-        }
-        let (write, is_risky) = self.write();
+    fn start(self) {
         let session = self.session.clone();
-        batch::write(&session, None, write, is_risky, move |answer| match self.judge(answer) {
-            Outcome::Done => {}
-            outcome => {
-                self.session.tasks.clone().spawn(self.see_through(outcome));
+        if self.is_unfair() && self.node.age() >= OLD {
+            return session.tasks.spawn(self.see_through(None));
+        }
+
+        let (write, is_risky) = self.write();
+        batch::write(&session, None, write, is_risky, move |answer| {
+            if let Some(failure) = answer.err().filter(may_leave_node) {
+                self.session.tasks.clone().spawn(self.see_through(Some(failure)));
             }
         });
     }
 
-    async fn see_through(mut self, mut outcome: Outcome) {
+    /// Sends delete requests until the node is gone. `failure` is the result of an earlier request.
+    async fn see_through(mut self, mut failure: Option<Failure>) {
         // Back off up to several seconds, because a refusal rarely goes away quickly.
         let mut backoff =
             Backoff::new(Duration::from_millis(20), self.session.timeout.min(Duration::from_secs(5)));
-        let mut complained = false;
 
         loop {
-            match outcome {
-                Outcome::Done => return,
-                Outcome::Otherwise => {}
-                Outcome::Refused(reason) => {
-                    self.session.janitor.refusals.fetch_add(1, Ordering::Relaxed);
-                    if !complained {
-                        complained = true;
-                        log!(error: node = &*self.node.path(), %reason, "a lock node cannot be deleted, so \
-                            other processes cannot acquire the lock until this process's session ends; grant \
-                            the DELETE permission on the parent node");
-                    }
-
-                    // An operator may now delete our node by hand, and the next holder would create
-                    // its node at the same path. Later retries must therefore check that the node
-                    // is still ours.
-                    self.is_certain = false;
-
-                    // Stop blocking the caller of `release` and our local waiters, since the delete
-                    // may never succeed.
-                    if let Some(done) = self.done.take() {
-                        done.failed(undeletable(&self.node.path(), reason));
-                    }
-                    if let Removal::Unfair { going } = &mut self.removal {
-                        *going = None;
-                    }
-
-                    self.pause(&mut backoff).await;
-                }
-                Outcome::NotDone => self.pause(&mut backoff).await,
-                Outcome::Unknown => {
-                    log!(debug: node = &*self.node.path(), "the reply to a delete request was lost; zklock \
-                        keeps trying to remove the node");
-                    self.pause(&mut backoff).await;
-                }
+            if failure.is_some_and(|failure| self.on_failure(failure)) {
+                backoff.pause().await;
+                self.session.janitor.retries.fetch_add(1, Ordering::Relaxed);
             }
 
-            outcome = self.attempt().await;
-        }
-    }
-
-    async fn pause(&self, backoff: &mut Backoff) {
-        backoff.pause().await;
-        self.session.janitor.retries.fetch_add(1, Ordering::Relaxed);
-    }
-
-    async fn attempt(&mut self) -> Outcome {
-        let is_gone = self.node.is_gone()
-            || (matches!(self.removal, Removal::Unfair { .. }) && !self.is_ours().await.unwrap_or(false));
-        if is_gone {
-            return Outcome::Done;
-        }
-        let (write, is_risky) = self.write();
-        let (sender, answered) = oneshot::channel();
-        batch::write(&self.session, None, write, is_risky, move |answer| {
-            let _ = sender.send(answer);
-        });
-        // The sender is dropped without a reply only if the I/O thread has stopped.
-        answered.await.map_or(Outcome::Done, |answer| self.judge(answer))
-    }
-
-    /// Returns the next delete request, and whether that request is likely to fail.
-    fn write(&self) -> (Write, bool) {
-        let path = self.node.path();
-        match &self.removal {
-            Removal::Fair { directory: Some(directory), .. } => {
-                (Write::DeleteLast { path, directory: directory.clone() }, true)
+            if self.node.is_gone() {
+                return;
             }
-            // If an earlier delete may already have removed the node, report this one as likely to
-            // fail. It can then be sent separately, so that it does not abort other writes.
-            Removal::Fair { directory: None, made_in, is_awaited } => {
-                let (made_in, is_awaited) = (*made_in, *is_awaited);
-                (Write::Delete { path, made_in, version: None, is_awaited }, !self.is_certain)
+            // If our node was deleted by hand, or by a request whose reply was lost, an unchecked delete
+            // would remove the next holder's node. Our current server may not have seen that request yet.
+            if self.is_unfair()
+                && !is_same_node(&self.session, &self.node, !self.is_certain).await.unwrap_or(false)
+            {
+                return;
             }
-            Removal::Unfair { .. } => {
-                let version = self.is_certain.then_some(self.node.version);
-                (Write::Delete { path, made_in: None, version, is_awaited: false }, !self.is_certain)
+
+            let (write, is_risky) = self.write();
+            let (sender, answered) = oneshot::channel();
+            batch::write(&self.session, None, write, is_risky, move |answer| drop(sender.send(answer)));
+
+            // The sender is dropped without a reply only if the I/O thread has stopped.
+            failure = answered.await.ok().and_then(Result::err).filter(may_leave_node);
+            if failure.is_none() {
+                return;
             }
         }
     }
 
-    fn judge(&mut self, answer: Result<Written, Failure>) -> Outcome {
+    /// Adapts the next request to a failure. Returns whether to pause before that request.
+    fn on_failure(&mut self, Failure { step, error, .. }: Failure) -> bool {
         let directory = match &mut self.removal {
             Removal::Fair { directory, .. } => directory.take(),
             Removal::Unfair { .. } => None,
         };
 
-        let Err(Failure { step, error, .. }) = answer else { return Outcome::Done };
-        match kind(&error) {
-            ErrorClass::SessionOver => Outcome::Done,
+        match error {
+            error if kind(&error) == ErrorClass::Unknown => {
+                log!(debug: node = &*self.node.path(), "the reply to a delete request was lost; zklock \
+                    keeps trying to remove the node");
+                self.is_certain = false;
+                true
+            }
             // The directory is no longer empty, or we may not delete it. Delete only the node, and
             // let the server remove the container later.
-            ErrorClass::Refusal if step == Step::Directory => {
+            _ if step == Step::Directory => {
                 if let Some(directory) = directory {
                     self.session.directories.mark_shared(&directory);
                 }
-                Outcome::Otherwise
+                false
             }
-            ErrorClass::Refusal if error == zk::Error::NoNode => Outcome::Done,
             // Either the node is another holder's, or another client wrote to ours. Check which
             // before retrying.
-            ErrorClass::Refusal if error == zk::Error::BadVersion => {
+            zk::Error::BadVersion => {
                 self.is_certain = false;
-                Outcome::Otherwise
+                false
             }
-            ErrorClass::Refusal if error == zk::Error::Throttled => Outcome::NotDone,
-            ErrorClass::Refusal => Outcome::Refused(error),
-            ErrorClass::Unknown => {
-                self.is_certain = false;
-                Outcome::Unknown
+            zk::Error::Throttled => true,
+            reason => {
+                self.on_refusal(reason);
+                true
             }
         }
     }
 
-    /// Returns whether the node at this path is still the one that we created. If ours was deleted
-    /// by hand, or by a request whose reply was lost, an unchecked delete would remove the next
-    /// holder's node.
-    async fn is_ours(&self) -> Result<bool, AttemptError> {
-        let path = &*self.node.path();
-        let is_certain = self.is_certain;
-        let stat = self
-            .session
-            .ask(|client| async move {
-                if !is_certain {
-                    // Our current server may not have seen the earlier delete yet.
-                    client.sync(path).await?;
-                }
-                client.check_stat(path).await
-            })
-            .await?;
-        // Identify the node by its creation zxid instead of its owning session. This code also
-        // deletes nodes that our requests accidentally created in another session.
-        Ok(matches!(stat, Ok(Some(stat)) if stat.czxid == self.node.czxid))
+    fn on_refusal(&mut self, reason: zk::Error) {
+        self.session.janitor.refusals.fetch_add(1, Ordering::Relaxed);
+        if !std::mem::replace(&mut self.is_refused, true) {
+            log!(error: node = &*self.node.path(), %reason, "a lock node cannot be deleted, so other \
+                processes cannot acquire the lock until this process's session ends; grant the DELETE \
+                permission on the parent node");
+        }
+
+        // An operator may now delete our node by hand, and the next holder would create its node at
+        // the same path. Later retries must therefore check that the node is still ours.
+        self.is_certain = false;
+
+        // Stop blocking the caller of `release` and our local waiters, since the delete may never
+        // succeed.
+        if let Some(done) = self.done.take() {
+            done.failed(undeletable(&self.node.path(), reason));
+        }
+        if let Removal::Unfair { going } = &mut self.removal {
+            *going = None;
+        }
     }
+
+    fn is_unfair(&self) -> bool {
+        matches!(self.removal, Removal::Unfair { .. })
+    }
+
+    /// Returns the next delete request, and whether that request is likely to fail.
+    fn write(&self) -> (Write, bool) {
+        let path = self.node.path();
+        let write = match self.removal {
+            Removal::Fair { directory: Some(ref directory), .. } => {
+                return (Write::DeleteLast { path, directory: directory.clone() }, true);
+            }
+            Removal::Fair { made_in, is_awaited, .. } => {
+                Write::Delete { path, made_in, version: None, is_awaited }
+            }
+            Removal::Unfair { .. } => {
+                let version = self.is_certain.then_some(self.node.version);
+                Write::Delete { path, made_in: None, version, is_awaited: false }
+            }
+        };
+        // If an earlier delete may already have removed the node, report this one as likely to fail.
+        // It can then be sent separately, so that it does not abort other writes.
+        (write, !self.is_certain)
+    }
+}
+
+/// Returns whether the node may still exist after a delete request has failed.
+fn may_leave_node(Failure { step, error, .. }: &Failure) -> bool {
+    let is_missing = *error == zk::Error::NoNode && *step != Step::Directory;
+    !is_missing && kind(error) != ErrorClass::SessionOver
 }
 
 impl Drop for Job {

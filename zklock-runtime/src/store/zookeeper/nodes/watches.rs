@@ -136,14 +136,8 @@ impl Own {
             }
         }
 
-        let path = &*node.path();
-        let czxid = node.czxid;
-        let looked = session.ask(|client| async move {
-            // Our current server may lag behind the one that sent the event.
-            client.sync(path).await?;
-            client.check_stat(path).await
-        });
-        Ok(matches!(looked.await?, Ok(Some(stat)) if stat.czxid == czxid))
+        // Our current server may lag behind the one that sent the event.
+        exists::is_same_node(session, node, true).await
     }
 }
 
