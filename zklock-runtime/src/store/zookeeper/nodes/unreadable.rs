@@ -12,27 +12,18 @@ use std::{sync::Arc, time::Duration};
 
 use zookeeper_client as zk;
 
-use crate::{
-    boxed::BoxFuture,
-    store::zookeeper::{
-        errors::AttemptError,
-        session::{Session, connection::Watch, watch_budget::WatchPermit},
-    },
+use super::watches::{OtherNode, with_permit};
+use crate::store::zookeeper::{
+    errors::AttemptError,
+    session::{Session, connection::Watch, watch_budget::WatchPermit},
 };
-
-/// Another client's node that we may not read.
-pub(crate) struct Unreadable {
-    /// The node's metadata, or `None` if the server withholds it.
-    pub(crate) stat: Option<zk::Stat>,
-    pub(crate) changed: BoxFuture<'static, zk::EventType>,
-}
 
 /// Watches a node that we may not read. Returns `None` if the node is already gone.
 pub(crate) async fn watch(
     session: &Arc<Session>,
     path: &str,
     permit: Option<WatchPermit>,
-) -> Result<Result<Option<Unreadable>, zk::Error>, AttemptError> {
+) -> Result<Result<Option<OtherNode>, zk::Error>, AttemptError> {
     let looked = session.ask(|client| async move {
         let (stat, watcher) = client.check_and_watch_stat(path).await?;
         Ok((stat, client.wrap_watcher(watcher)))
@@ -45,11 +36,7 @@ pub(crate) async fn watch(
     };
 
     let changed = changed(session.clone(), path.to_owned(), stat.map(|stat| stat.czxid), watcher);
-    let changed = Box::pin(async move {
-        let _permit = permit;
-        changed.await
-    });
-    Ok(Ok(Some(Unreadable { stat, changed })))
+    Ok(Ok(Some(OtherNode { stat, changed: with_permit(permit, changed) })))
 }
 
 /// Waits until `watcher` fires, or until a poll, once a second, shows that the node has changed.

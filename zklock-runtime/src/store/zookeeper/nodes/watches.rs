@@ -20,9 +20,30 @@ use crate::{
     },
 };
 
+/// Resolves with the next event on a watched node.
+pub(crate) type Event = BoxFuture<'static, zk::EventType>;
+
+/// Another client's node, with a watch on it.
+pub(crate) struct OtherNode {
+    /// The node's metadata, or `None` if the server withholds it.
+    pub(crate) stat: Option<zk::Stat>,
+    pub(crate) changed: Event,
+}
+
+/// Keeps `permit` until the watch behind `event` has fired or is dropped.
+pub(crate) fn with_permit(
+    permit: Option<WatchPermit>,
+    event: impl Future<Output = zk::EventType> + Send + 'static,
+) -> Event {
+    Box::pin(async move {
+        let _permit = permit;
+        event.await
+    })
+}
+
 /// A watch on another session's node in a lock's queue.
 #[derive(Default)]
-pub(crate) struct Watched(Option<(Arc<str>, BoxFuture<'static, zk::EventType>)>);
+pub(crate) struct Watched(Option<(Arc<str>, Event)>);
 
 /// Selects the kind of watch, and so its priority. The server notifies data watches before child
 /// watches.
@@ -68,14 +89,10 @@ impl Watched {
 
     /// Waits for an event on the watched node. Cancel-safe: the watch stays in place.
     pub(crate) async fn changed(&mut self) -> zk::EventType {
-        match &mut self.0 {
-            Some((_, event)) => {
-                let event = event.await;
-                self.0 = None;
-                event
-            }
-            None => std::future::pending().await,
-        }
+        let Some((_, event)) = &mut self.0 else { return std::future::pending().await };
+        let event = event.await;
+        self.0 = None;
+        event
     }
 }
 
@@ -85,7 +102,7 @@ impl Watched {
 /// request to check for that. Events on one connection arrive in order. If the predecessor's
 /// deletion arrives and this watch has not fired, our node still existed at that moment.
 #[derive(Default)]
-pub(crate) struct Own(Option<BoxFuture<'static, zk::EventType>>);
+pub(crate) struct Own(Option<Event>);
 
 impl Own {
     /// Watches our node. Does nothing if the node is already watched, or if the session has reached
@@ -99,11 +116,7 @@ impl Own {
             return Ok(());
         };
         if let Ok(Some(watcher)) = watch_own(session, node).await? {
-            let event = Box::pin(async move {
-                let _permit = permit;
-                watcher.changed().await
-            });
-            self.0 = Some(event);
+            self.0 = Some(with_permit(Some(permit), watcher.changed()));
         }
         Ok(())
     }
@@ -147,37 +160,28 @@ async fn watch(
     node: &str,
     priority: WatchPriority,
     permit: WatchPermit,
-) -> Result<Result<Option<BoxFuture<'static, zk::EventType>>, zk::Error>, AttemptError> {
+) -> Result<Result<Option<Event>, zk::Error>, AttemptError> {
     // Set the watch with a read request. An `exists` request would leave a watch on the server even
     // if the node is gone.
     let read = session.ask(|client| async move {
-        match priority {
-            WatchPriority::First => {
-                client.get_and_watch_data(node).await.map(|(_, _, watcher)| client.wrap_watcher(watcher))
-            }
-            WatchPriority::Later => {
-                client.list_and_watch_children(node).await.map(|(_, watcher)| client.wrap_watcher(watcher))
-            }
-        }
+        let watcher = match priority {
+            WatchPriority::First => client.get_and_watch_data(node).await?.2,
+            WatchPriority::Later => client.list_and_watch_children(node).await?.1,
+        };
+        Ok(client.wrap_watcher(watcher))
     });
 
     match read.await? {
-        Ok(watcher) => {
-            return Ok(Ok(Some(Box::pin(async move {
-                let _permit = permit;
-                watcher.changed().await
-            }))));
+        Ok(watcher) => Ok(Ok(Some(with_permit(Some(permit), watcher.changed())))),
+        Err(zk::Error::NoNode) => Ok(Ok(None)),
+        // Another program created this node, with an ACL that does not let us read it. Box this rare
+        // future, so that it does not enlarge the task of every waiter.
+        Err(zk::Error::NoAuth) => {
+            let unread = outlined(unreadable::watch(session, node, Some(permit))).await?;
+            Ok(unread.map(|unread| unread.map(|other| other.changed)))
         }
-        Err(zk::Error::NoNode) => return Ok(Ok(None)),
-        // Another program created this node, with an ACL that does not let us read it. Fall back to
-        // polling below.
-        Err(zk::Error::NoAuth) => {}
-        Err(error) => return Ok(Err(error)),
+        Err(error) => Ok(Err(error)),
     }
-
-    // Box this rare future, so that it does not enlarge the task of every waiter.
-    let unread = outlined(unreadable::watch(session, node, Some(permit))).await?;
-    Ok(unread.map(|unread| unread.map(|unread| unread.changed)))
 }
 
 /// Waits for an event on a node when the session has reached its limit for watches. Polls the node
@@ -243,8 +247,7 @@ pub(crate) async fn gone(session: &Session, node: &Node, since: Tick) {
     let path = node.path();
     let gone = match wait_for_permit(session, &session.watch_budget.own, &path, Some(node.czxid)).await {
         Ok(Some(_permit)) => node_gone(session, node).await,
-        Ok(None) => Ok(()),
-        Err(setback) => Err(setback),
+        waited => waited.map(drop),
     };
     if gone.is_err() {
         // The session has ended. Never return, because the caller waits for that event separately.

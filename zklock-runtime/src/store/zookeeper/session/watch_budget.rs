@@ -35,15 +35,12 @@ pub(crate) struct Quota {
 
 /// The right to set one watch, within the session's size limit for watches. Keep it as long as the
 /// watch exists.
-#[derive(Debug)]
-pub(crate) struct WatchPermit {
-    _bytes: OwnedSemaphorePermit,
-}
+pub(crate) type WatchPermit = OwnedSemaphorePermit;
 
 /// A queued request for the right to set a watch, made when the session has too many watches.
 pub(crate) struct Waiting<'a> {
     quota: &'a Quota,
-    bytes: BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>,
+    bytes: BoxFuture<'static, Result<WatchPermit, AcquireError>>,
 }
 
 impl Waiting<'_> {
@@ -57,7 +54,7 @@ impl Waiting<'_> {
         tokio::select! {
             biased;
             // This cannot fail, because the semaphore is never closed.
-            Ok(bytes) = &mut self.bytes => Some(WatchPermit { _bytes: bytes }),
+            Ok(permit) = &mut self.bytes => Some(permit),
             () = turn => None,
         }
     }
@@ -82,11 +79,7 @@ impl Quota {
 
     /// Takes a permit to watch an absolute path of `length` bytes, if the quota allows it now.
     pub(crate) fn try_take(&self, length: usize) -> Option<WatchPermit> {
-        self.bytes
-            .clone()
-            .try_acquire_many_owned(self.bytes(length))
-            .ok()
-            .map(|bytes| WatchPermit { _bytes: bytes })
+        self.bytes.clone().try_acquire_many_owned(self.bytes(length)).ok()
     }
 
     /// Queues for a permit to watch an absolute path of `length` bytes.

@@ -16,7 +16,7 @@ use zookeeper_client as zk;
 use self::local_queue::{Asking, LocalQueue, Newcomer, Status};
 use crate::{
     background::clock::Tick,
-    boxed::{BoxFuture, outlined},
+    boxed::outlined,
     error::Error,
     kind::mixed_fairness,
     path::LockPath,
@@ -35,8 +35,8 @@ use crate::{
             own::{Membership, OwnNode},
             parents,
             tag::Tag,
-            unreadable::{self, Unreadable},
-            watches::wait_for_permit,
+            unreadable,
+            watches::{Event, OtherNode, wait_for_permit, with_permit},
         },
         session::{Session, reserved::Reserved},
     },
@@ -86,7 +86,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
             Status::Asks { gives_way } => {
                 if let Some(gone) = &mut others {
                     tokio::select! {
-                        () = gone => others = None,
+                        _ = gone => others = None,
                         () = handle.changed() => {}
                         () = &mut over => return Err(AttemptError::SessionOver),
                     }
@@ -159,26 +159,16 @@ struct Contention {
 }
 
 impl Contention {
-    fn saw(&mut self, other: Other) -> Gone {
-        self.last = other.version;
-        other.gone
+    fn saw(&mut self, other: OtherNode) -> Event {
+        self.last = other.stat.map(|stat| stat.version);
+        other.changed
     }
-}
-
-/// A future that resolves when another holder's node may have been deleted.
-type Gone = BoxFuture<'static, ()>;
-
-/// Another holder's node.
-struct Other {
-    gone: Gone,
-    /// The node's version, or `None` if we may not read the node.
-    version: Option<i32>,
 }
 
 /// Gives other processes a chance at the lock after this process has kept it for too long. First
 /// waits until our node is deleted, and then makes one round trip to the leader. By then, waiters
 /// in other processes have sent their create requests.
-async fn give_way(attempt: &Attempt<'_>, queue: &LocalQueue) -> Result<Option<Other>, AttemptError> {
+async fn give_way(attempt: &Attempt<'_>, queue: &LocalQueue) -> Result<Option<OtherNode>, AttemptError> {
     queue.settled().await;
     let others = watch(attempt, queue, true).await?;
     queue.reset_slice();
@@ -191,7 +181,7 @@ async fn watch(
     attempt: &Attempt<'_>,
     queue: &LocalQueue,
     synced: bool,
-) -> Result<Option<Other>, AttemptError> {
+) -> Result<Option<OtherNode>, AttemptError> {
     let session = attempt.session;
     let path = attempt.path();
     let node = attempt.node();
@@ -211,23 +201,17 @@ async fn watch(
         })
         .await?;
 
-    let (stat, holder, gone): (_, _, Gone) = match read {
-        Ok((data, stat, Some(watcher))) => {
-            let gone = async move {
-                let _permit = permit;
-                watcher.changed().await;
+    let (OtherNode { stat, changed }, holder) = match read {
+        Ok((data, stat, watcher)) => {
+            let changed = match watcher {
+                Some(watcher) => with_permit(permit, watcher.changed()),
+                None => Box::pin(unwatched_changed(session.clone(), node.clone(), stat.czxid)),
             };
-            (Some(stat), Tag::read(&data).identity, Box::pin(gone))
-        }
-        Ok((data, stat, None)) => {
-            let gone = unwatched_changed(session.clone(), node.clone(), stat.czxid);
-            (Some(stat), Tag::read(&data).identity, Box::pin(gone))
+            (OtherNode { stat: Some(stat), changed }, Tag::read(&data).identity)
         }
         Err(zk::Error::NoNode) => return Ok(None),
         Err(zk::Error::NoAuth) => match outlined(unreadable::watch(session, node, permit)).await? {
-            Ok(Some(Unreadable { stat, changed })) => {
-                (stat, None, Box::pin(async move { _ = changed.await }))
-            }
+            Ok(Some(other)) => (other, None),
             Ok(None) => return Ok(None),
             Err(error) => return Err(attempt.refusal("READ", error)),
         },
@@ -252,13 +236,14 @@ async fn watch(
         attempt.set_stage(Stage::Queueing);
     }
 
-    Ok(Some(Other { gone, version: stat.map(|stat| stat.version) }))
+    Ok(Some(OtherNode { stat, changed }))
 }
 
 /// Used when the session has too many watches to watch the holder's node. Polls until that node is
-/// gone, or until a watch becomes available.
-async fn unwatched_changed(session: Arc<Session>, node: Arc<str>, czxid: i64) {
+/// gone, or until a watch becomes available. The generic event makes the waiter ask the server again.
+async fn unwatched_changed(session: Arc<Session>, node: Arc<str>, czxid: i64) -> zk::EventType {
     drop(wait_for_permit(&session, &session.watch_budget.others, &node, Some(czxid)).await);
+    zk::EventType::Session
 }
 
 pub(crate) fn a_directory(path: &LockPath, node: &str) -> Error {
