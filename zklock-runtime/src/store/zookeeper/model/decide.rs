@@ -1,10 +1,11 @@
-//! Finds a contender's position by calling the production code.
+//! Finds a contender's position from a listing.
 
 use std::{cell::RefCell, collections::HashMap};
 
 use uuid::Uuid;
 
 use super::{
+    locate::locate,
     server::{Name, Nodes},
     setup::Mutation,
 };
@@ -27,7 +28,7 @@ thread_local! {
     static DECIDED: RefCell<HashMap<(Nodes, Name, bool), Decision>> = RefCell::default();
 }
 
-/// Returns the position that the production code, or the given mutation, derives from a listing.
+/// Returns the position that a correct client, or the given mutation, derives from a listing.
 pub(super) fn decide(mutation: Option<Mutation>, nodes: &Nodes, own: Name, by_transaction: bool) -> Decision {
     match mutation {
         Some(Mutation::SequencesAsText) => {
@@ -47,16 +48,16 @@ pub(super) fn decide(mutation: Option<Mutation>, nodes: &Nodes, own: Name, by_tr
     let stats: Vec<(String, i64)> =
         texts.iter().cloned().zip(nodes.iter().map(|node| i64::from(node.czxid))).collect();
     let place = |own: &str| {
-        if by_transaction { position::by_transaction(&stats, own) } else { position::locate(&texts, own) }
+        if by_transaction { Some(position::by_transaction(&stats, own)) } else { locate(&texts, own) }
     };
     let decision = match place(&text(own)) {
-        Position::First => Decision::First,
-        Position::Missing => Decision::Missing,
-        Position::Unclear => Decision::Unclear,
-        Position::Behind(before) => {
+        Some(Position::First) => Decision::First,
+        Some(Position::Missing) => Decision::Missing,
+        None => Decision::Unclear,
+        Some(Position::Behind(before)) => {
             let index =
                 texts.iter().position(|text| text == before).expect("who is before us is in the list");
-            Decision::Behind { before: names[index], next: place(before) == Position::First }
+            Decision::Behind { before: names[index], next: place(before) == Some(Position::First) }
         }
     };
     DECIDED.with_borrow_mut(|decided| decided.insert(key, decision));

@@ -1,7 +1,7 @@
 //! An exhaustive model of the fair queue. It visits every interleaving of three contenders, the
 //! server and the faults that a [`Setup`] allows, and [`check`]s G1, G8 and G9 in each state.
 //!
-//! The model calls the real code for decisions: `position` finds a contender's position, `names`
+//! The model calls the real code for decisions: `position` orders overflowed numbers, `names`
 //! formats node names, and `errors` classifies errors. The steps that do I/O are written again
 //! here, because real I/O cannot be rewound. [`server`] models ZooKeeper, [`client`] a process and
 //! its session, and [`contender`] the phases of a call. [`acquire`], [`release`] and [`session`]
@@ -39,6 +39,7 @@ mod client;
 mod contender;
 mod decide;
 mod fixed;
+mod locate;
 mod queue;
 mod release;
 mod server;

@@ -8,7 +8,7 @@ use crate::{
     store::zookeeper::{
         call::{attempt::Attempt, progress::Stage},
         errors::AttemptError,
-        mutex::fair::order::is_in_order,
+        mutex::fair::position::is_in_order,
         nodes::watches::{WatchPriority, Watched},
         session::Session,
         ttl::record::expire,

@@ -9,7 +9,7 @@ use zookeeper_client as zk;
 
 use super::{
     directories::{Presence, Way},
-    order::is_in_order,
+    position::is_in_order,
     queue::FairQueue,
 };
 use crate::{

@@ -19,8 +19,8 @@ use zookeeper_client as zk;
 
 use self::{
     create::CreatedNode,
-    order::{Ahead, Before, Theirs, is_in_order},
-    position::Position,
+    order::{Ahead, Before, Theirs},
+    position::{Position, is_in_order},
     queue::{FairQueue, QueueHandle, Status},
 };
 use crate::{
@@ -279,16 +279,12 @@ async fn locate_by_listing(
     // A lagging server may omit our node, so list again after a `sync` before giving the node up.
     for synced in [false, true] {
         let children = list(attempt, synced).await?;
-        let contenders;
-        let position = match position::locate(&children, &name) {
-            Position::Unclear => {
-                contenders = transactions(attempt.session, attempt.node(), &children).await?;
-                position::by_transaction(&contenders, &name)
-            }
-            position => position,
-        };
+        if !children.contains(&name) {
+            continue;
+        }
 
-        match position {
+        let contenders = transactions(attempt.session, attempt.node(), &children).await?;
+        match position::by_transaction(&contenders, &name) {
             Position::First => {
                 handle.mark_first();
                 return Ok(true);
@@ -297,7 +293,7 @@ async fn locate_by_listing(
                 handle.set_before(Before::Theirs(Theirs { name: before.into(), ahead: Ahead::Unknown }));
                 return Ok(true);
             }
-            Position::Missing | Position::Unclear => {}
+            Position::Missing => {}
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::position;
+use super::position::{self, is_in_order};
 use crate::store::zookeeper::nodes::names;
 
 /// Decides which of one session's callers gets a fair lock next. Each caller is identified by the
@@ -104,12 +104,6 @@ struct Listings {
     started: u64,
     finished: u64,
     finished_synced: u64,
-}
-
-/// Returns whether `sequence` can be used for ordering, which is not so once the server's counter
-/// has overflowed. See [`position::locate`].
-pub(crate) fn is_in_order(sequence: i32) -> bool {
-    (0..i32::MAX).contains(&sequence)
 }
 
 impl<W> Default for Order<W> {

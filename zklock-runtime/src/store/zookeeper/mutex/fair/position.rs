@@ -2,7 +2,7 @@
 
 use crate::store::zookeeper::nodes::names;
 
-/// A node's position in the queue of a fair lock, judging by the node names in a listing.
+/// A node's position in the queue of a fair lock, judging by a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Position<'a> {
     /// No node is ahead, so this one holds the lock.
@@ -11,50 +11,6 @@ pub(crate) enum Position<'a> {
     Behind(&'a str),
     /// The node is not in the listing.
     Missing,
-    /// The names do not determine the order. Use [`by_transaction`] instead.
-    Unclear,
-}
-
-/// Finds the queue position of the node named `own` among the children of the lock's directory.
-///
-/// Children that are not queue nodes are ignored. Sequence numbers are compared with wrapping
-/// arithmetic, which is correct while the queue is shorter than 2^31.
-///
-/// The server's counter is unreliable from 2,147,483,647 on. It overflows, but
-/// `DataTree.createNode` keeps the larger of the old and new values. Every new node then gets
-/// 2147483647 again, or -2147483648 if the previous create was still in progress (seen on 3.8.0).
-/// Two nodes could both appear to be first, so an overflowed or duplicate number gives
-/// [`Position::Unclear`].
-///
-/// `store/zookeeper/tests/overflow.rs` reproduces this on a real server.
-pub(crate) fn locate<'a>(children: &'a [String], own: &str) -> Position<'a> {
-    let Some(own_sequence) = names::sequence(own) else { return Position::Missing };
-
-    let mut listed = false;
-    let mut clear = !is_past_the_end(own_sequence);
-    let mut before: Option<(i32, &str)> = None;
-    for child in children {
-        if child == own {
-            listed = true;
-            continue;
-        }
-
-        let Some(sequence) = names::sequence(child) else { continue };
-        let ahead = sequence.wrapping_sub(own_sequence);
-        if ahead == 0 {
-            clear = false;
-        }
-        if ahead < 0 && before.is_none_or(|(nearest, _)| ahead > nearest) {
-            before = Some((ahead, child));
-        }
-    }
-
-    match (listed, clear, before) {
-        (false, ..) => Position::Missing,
-        (true, false, _) => Position::Unclear,
-        (true, true, Some((_, child))) => Position::Behind(child),
-        (true, true, None) => Position::First,
-    }
 }
 
 /// Finds the queue position of the node named `own` by comparing creation zxids instead of sequence
@@ -101,15 +57,24 @@ pub(crate) fn in_order(children: &[String]) -> Vec<&str> {
 }
 
 /// Returns whether the sequence numbers determine the queue order, which they do unless the
-/// server's counter has overflowed. See [`locate`].
+/// server's counter has overflowed. See [`is_in_order`].
 pub(crate) fn names_decide(in_order: &[&str]) -> bool {
     let sequences: Vec<_> = in_order.iter().filter_map(|name| names::sequence(name)).collect();
-    !sequences.iter().any(|&sequence| is_past_the_end(sequence))
+    sequences.iter().all(|&sequence| is_in_order(sequence))
         && sequences.windows(2).all(|pair| pair[0] != pair[1])
 }
 
-fn is_past_the_end(sequence: i32) -> bool {
-    sequence == i32::MAX || sequence < 0
+/// Returns whether `sequence` can be used for ordering, which is not so once the server's counter
+/// has overflowed.
+///
+/// The server's counter is unreliable from 2,147,483,647 on. It overflows, but
+/// `DataTree.createNode` keeps the larger of the old and new values. Every new node then gets
+/// 2147483647 again, or -2147483648 if the previous create was still in progress (seen on 3.8.0).
+/// Two nodes could both appear to be first, so such nodes are ordered with [`by_transaction`].
+///
+/// `store/zookeeper/tests/overflow.rs` reproduces this on a real server.
+pub(crate) fn is_in_order(sequence: i32) -> bool {
+    (0..i32::MAX).contains(&sequence)
 }
 
 #[cfg(test)]
@@ -147,76 +112,6 @@ mod tests {
     }
 
     #[test]
-    fn a_single_contender_is_first() {
-        assert_eq!(locate(&names(&[7]), &name(7)), Position::First);
-    }
-
-    #[test]
-    fn the_predecessor_does_not_depend_on_the_order_of_the_listing() {
-        let (three, five, seven, nine) = (name(3), name(5), name(7), name(9));
-        let all = [&three, &five, &seven, &nine];
-        // Try every permutation of the four names.
-        for a in 0..4 {
-            for b in (0..4).filter(|&b| b != a) {
-                for c in (0..4).filter(|&c| c != a && c != b) {
-                    let d = 6 - a - b - c;
-                    let list: Vec<String> = [a, b, c, d].map(|i| all[i].clone()).into();
-                    assert_eq!(locate(&list, &three), Position::First);
-                    assert_eq!(locate(&list, &five), Position::Behind(&three));
-                    assert_eq!(locate(&list, &seven), Position::Behind(&five));
-                    assert_eq!(locate(&list, &nine), Position::Behind(&seven));
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn a_lower_uuid_does_not_go_first() {
-        let list = [named('f', 1), named('a', 2)];
-        assert_eq!(locate(&list, &list[0]), Position::First);
-        assert_eq!(locate(&list, &list[1]), Position::Behind(&list[0]));
-    }
-
-    #[test]
-    fn sequence_numbers_are_compared_as_numbers() {
-        // Text order differs from numeric order: "-000000001" sorts before "-000000002".
-        let list = names(&[-2, 2, -1]);
-        assert_eq!(locate(&list, &name(2)), Position::Behind(&list[2]));
-        assert_eq!(in_order(&list), [&list[0], &list[2], &list[1]]);
-    }
-
-    #[test]
-    fn numbers_below_the_maximum_determine_the_position() {
-        let list = names(&[i32::MAX - 1, i32::MAX, i32::MIN, i32::MIN + 1]);
-        assert_eq!(locate(&list, &list[0]), Position::First);
-        let list = names(&[i32::MAX - 2, i32::MIN, i32::MAX - 1]);
-        assert_eq!(locate(&list, &list[2]), Position::Behind(&list[0]));
-    }
-
-    #[test]
-    fn numbers_from_the_maximum_on_leave_the_position_unclear() {
-        let list = names(&[i32::MAX - 1, i32::MAX, i32::MIN, i32::MIN + 1, -1]);
-        for own in &list[1..] {
-            assert_eq!(locate(&list, own), Position::Unclear);
-        }
-    }
-
-    #[test]
-    fn a_duplicate_sequence_number_leaves_the_position_unclear() {
-        let list = [named('a', 5), named('b', 5), named('c', 6)];
-        assert_eq!(locate(&list, &list[0]), Position::Unclear);
-        assert_eq!(locate(&list, &list[1]), Position::Unclear);
-        assert!(matches!(locate(&list, &list[2]), Position::Behind(_)));
-    }
-
-    #[test]
-    fn numbers_determine_the_position_again_after_a_full_wrap() {
-        let list = names(&[0, -3, 1]);
-        assert_eq!(locate(&list, &name(0)), Position::Behind(&list[1]));
-        assert_eq!(locate(&list, &name(1)), Position::Behind(&list[0]));
-    }
-
-    #[test]
     fn transaction_ids_order_the_nodes_of_a_stuck_counter() {
         // These are the numbers from a real server whose counter has overflowed. The third node was
         // created while the second was still being written.
@@ -239,40 +134,5 @@ mod tests {
         assert_eq!(by_transaction(&list, &list[1].0), Position::Behind(&list[0].0));
         assert_eq!(by_transaction(&list, &list[2].0), Position::Behind(&list[1].0));
         assert_eq!(by_transaction(&list, &name(3)), Position::Missing);
-    }
-
-    #[test]
-    fn foreign_names_are_ignored() {
-        let own = name(5);
-        let list: Vec<String> = [
-            "config",
-            "foo-bar",
-            "42",
-            "0000000001",
-            "lock-0000000001",
-            "_c_-lock-0000000001",
-            "_c_nouuid-lock-0000000001",
-            "_c_00000000-0000-0000-0000-000000000000-latch-0000000001",
-            "_c_00000000-0000-0000-0000-000000000000-lock-",
-            "_c_00000000-0000-0000-0000-000000000000-lock-x",
-            "_c_00000000-0000-0000-0000-000000000000-__READ__0000000001",
-            "0f0e0d0c0b0a09080706050403020100__lock__0000000001",
-            &own,
-        ]
-        .map(String::from)
-        .into();
-        assert_eq!(locate(&list, &own), Position::First);
-        assert!(has_foreign(&list));
-        assert_eq!(in_order(&list), [own.as_str()]);
-        assert!(!has_foreign(&names(&[1, 2])));
-    }
-
-    #[test]
-    fn a_contender_missing_from_the_listing_is_not_first() {
-        assert_eq!(locate(&[], &name(1)), Position::Missing);
-        assert_eq!(locate(&names(&[0, 2]), &name(1)), Position::Missing);
-        // A node with the same sequence number but another UUID is a different contender.
-        assert_eq!(locate(&[named('b', 1)], &named('a', 1)), Position::Missing);
-        assert_eq!(locate(&names(&[1]), "config"), Position::Missing);
     }
 }
