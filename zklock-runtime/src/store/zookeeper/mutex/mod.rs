@@ -4,4 +4,5 @@
 //! without a round trip. Every grant checks the session's lease first, which keeps G1 (one holder).
 
 pub(super) mod fair;
+mod signal;
 pub(super) mod unfair;

@@ -202,7 +202,7 @@ async fn a_lock_is_not_handed_over_without_a_valid_lease() {
     for (is_there, waits) in [(true, 1), (false, 0)] {
         let (call, _answer) = peer.call(unfair("/x", SOON));
         let place = queue.bypass();
-        let newcomer = place.newcomer(call.claim(Uuid::new_v4()));
+        let newcomer = place.waiter(call.claim(Uuid::new_v4()));
         let place = is_there.then_some(place);
         let node = fake_node("/x");
         let own = OwnNode::new(session.clone(), node, Membership::unfair(queue.clone()));

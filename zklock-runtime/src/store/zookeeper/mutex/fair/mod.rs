@@ -12,7 +12,7 @@ pub(crate) mod order;
 pub(crate) mod position;
 pub(crate) mod queue;
 
-use std::{pin::Pin, sync::Arc};
+use std::pin::Pin;
 
 use futures_util::future::try_join_all;
 use zookeeper_client as zk;
@@ -21,7 +21,7 @@ use self::{
     create::CreatedNode,
     order::{Ahead, Before, Theirs},
     position::{Position, is_in_order},
-    queue::{FairQueue, QueueHandle, Status},
+    queue::{QueueHandle, Status},
 };
 use crate::{
     background::clock::Tick,
@@ -43,8 +43,14 @@ use crate::{
 /// still in flight.
 pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
     loop {
-        let waiter = enter(attempt, create::enter(attempt).await?);
-        if queue_up(attempt, &waiter).await? {
+        let (handle, node) = {
+            let CreatedNode { own, queue, name, is_alone } = create::enter(attempt).await?;
+            let node = own.node().clone();
+            let claim = attempt.call.claim(name.uuid);
+            // If the node is first, this grants the lock at once.
+            (queue.enter(name.sequence, is_alone, Claimant { claim, own }), node)
+        };
+        if queue_up(attempt, &handle, &node).await? {
             return Ok(());
         }
         log!(debug: path = %attempt.path(), "another client deleted a waiter's node; the \
@@ -52,32 +58,14 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
     }
 }
 
-/// A call's position in the queue of a fair lock. Dropping it removes the call from the queue,
-/// unless the lock was granted.
-struct Waiter {
-    handle: QueueHandle<Claimant>,
-    node: Arc<Node>,
-    sequence: i32,
-    since: Tick,
-}
-
-/// Adds a caller's newly created node to this session's in-memory queue for the lock. If the node
-/// is first, the lock is granted at once.
-fn enter(attempt: &Attempt<'_>, contender: CreatedNode) -> Waiter {
-    let CreatedNode { own, queue, name, is_alone } = contender;
-    let node = own.node().clone();
-    let claim = attempt.call.claim(name.uuid);
-    let handle = queue.enter(name.sequence, is_alone, Claimant { claim, own });
-    Waiter { handle, node, sequence: name.sequence, since: Tick::now() }
-}
-
 /// Waits until the lock is granted. Returns `false` if our node was deleted first.
-async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, AttemptError> {
-    let Waiter { handle, node, sequence, since } = waiter;
-    let node = &**node;
-    let sequence = *sequence;
-
-    let gone = watches::gone(attempt.session, node, *since);
+async fn queue_up(
+    attempt: &Attempt<'_>,
+    handle: &QueueHandle<Claimant>,
+    node: &Node,
+) -> Result<bool, AttemptError> {
+    let since = Tick::now();
+    let gone = watches::gone(attempt.session, node, since);
     let over = attempt.session.ended();
     tokio::pin!(gone, over);
 
@@ -97,7 +85,7 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
         is_missed &= before == Before::Missing;
 
         match before {
-            Before::Unknown if is_in_order(sequence) => list_for_all(attempt, &handle.queue, false).await?,
+            Before::Unknown if is_in_order(handle.sequence) => list_for_all(attempt, handle, false).await?,
             Before::Unknown => {
                 if !locate_by_listing(attempt, handle, node).await? {
                     return Ok(withdraw_deleted(attempt, handle, node).await);
@@ -108,7 +96,7 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
             // exists, and queue a second one behind it.
             Before::Missing if !is_missed => {
                 is_missed = true;
-                list_for_all(attempt, &handle.queue, true).await?;
+                list_for_all(attempt, handle, true).await?;
             }
             Before::Missing => return Ok(withdraw_deleted(attempt, handle, node).await),
             Before::Unconfirmed => {
@@ -150,11 +138,11 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
                     // Our node now has its own watch, so we stop polling the `gone` future. That
                     // future may be queued for a semaphore permit, where it would block other
                     // waiters. Replace it with one that has not started.
-                    gone.set(watches::gone(attempt.session, node, *since));
+                    gone.set(watches::gone(attempt.session, node, since));
                 }
 
                 if !next_stands {
-                    settle(attempt, waiter, &theirs, &mut own).await?;
+                    settle(attempt, handle, node, &theirs, &mut own).await?;
                     continue;
                 }
                 if !ahead_stands {
@@ -177,7 +165,7 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
                         _ => handle.set_before(Before::Unknown),
                     },
                     event = next.changed() => match event {
-                        zk::EventType::NodeDeleted => settle(attempt, waiter, &theirs, &mut own).await?,
+                        zk::EventType::NodeDeleted => settle(attempt, handle, node, &theirs, &mut own).await?,
                         _ => handle.set_before(Before::Unknown),
                     },
                     () = handle.changed() => {}
@@ -210,36 +198,26 @@ async fn withdraw_deleted(attempt: &Attempt<'_>, handle: &QueueHandle<Claimant>,
 /// Otherwise we must list the directory again.
 async fn settle(
     attempt: &Attempt<'_>,
-    waiter: &Waiter,
+    handle: &QueueHandle<Claimant>,
+    node: &Node,
     theirs: &Theirs,
     own: &mut Own,
 ) -> Result<(), AttemptError> {
-    if theirs.is_first() && own.stood(attempt.session, &waiter.node).await? {
-        waiter.handle.mark_first();
+    if theirs.is_first() && own.stood(attempt.session, node).await? {
+        handle.mark_first();
     } else {
-        waiter.handle.set_before(Before::Unknown);
+        handle.set_before(Before::Unknown);
     }
     Ok(())
 }
 
-/// Lists the lock's directory once on behalf of all of this session's waiters. Waiters that ask
-/// while a listing is in flight share the next listing.
 async fn list_for_all(
     attempt: &Attempt<'_>,
-    queue: &Arc<FairQueue<Claimant>>,
+    handle: &QueueHandle<Claimant>,
     synced: bool,
 ) -> Result<(), AttemptError> {
     attempt.set_stage(Stage::Asking);
-    let wanted = queue.next_listing();
-    let turn = queue.turn();
-    let _turn = turn.lock().await;
-    if queue.is_listed(wanted, synced) {
-        return Ok(());
-    }
-    let number = queue.start_listing();
-    let children = list(attempt, synced).await?;
-    queue.finish_listing(number, synced, &children);
-    Ok(())
+    handle.queue.list_for_all(synced, || list(attempt, synced)).await
 }
 
 async fn list(attempt: &Attempt<'_>, synced: bool) -> Result<Vec<String>, AttemptError> {

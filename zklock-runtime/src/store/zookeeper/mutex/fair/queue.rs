@@ -1,15 +1,14 @@
 //! Passes a fair lock from one caller of this session to the next.
 
-use std::sync::{
-    Arc, MutexGuard,
-    atomic::{AtomicU8, Ordering},
-};
-
-use tokio::sync::Notify;
+use std::sync::{Arc, MutexGuard};
 
 use super::order::{Before, Order, Theirs, Waits};
 use crate::{
-    store::zookeeper::{call::reply::unless_it_panics, nodes::node::Node},
+    store::zookeeper::{
+        call::reply::unless_it_panics,
+        mutex::signal::{Outcome, Signal},
+        nodes::node::Node,
+    },
     sync::Mutex,
 };
 
@@ -63,41 +62,6 @@ impl<C: Candidate> Waits for Entrant<C> {
 
     fn notify(&mut self) {
         self.signal.changed.notify_one();
-    }
-}
-
-/// Notifies a waiter of changes, and records how its wait ended.
-#[derive(Default)]
-struct Signal {
-    changed: Notify,
-    state: AtomicU8,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-enum WaitState {
-    /// The initial state, which must be zero because `Signal` derives `Default`.
-    Waiting = 0,
-    Granted,
-    NodeDeleted,
-    /// The waiter was cancelled while another thread was granting it the lock. This state is set with
-    /// the queue's mutex held.
-    Cancelled,
-}
-
-impl Signal {
-    /// Records how the wait ended, and wakes the waiter.
-    fn end_wait(&self, state: WaitState) {
-        self.state.store(state as u8, Ordering::Release);
-        self.changed.notify_one();
-    }
-
-    fn state(&self) -> WaitState {
-        let stored = self.state.load(Ordering::Acquire);
-        [WaitState::Granted, WaitState::NodeDeleted, WaitState::Cancelled]
-            .into_iter()
-            .find(|&state| state as u8 == stored)
-            .unwrap_or(WaitState::Waiting)
     }
 }
 
@@ -166,7 +130,7 @@ impl<C: Candidate> FairQueue<C> {
             let granted =
                 if node.is_gone() { Err(candidate) } else { unless_it_panics(|| candidate.grant()) };
             if granted.is_ok() {
-                signal.end_wait(WaitState::Granted);
+                signal.end_wait(Outcome::Granted);
             }
 
             state = self.state.lock();
@@ -174,12 +138,12 @@ impl<C: Candidate> FairQueue<C> {
                 Ok(()) => {}
                 Err(candidate) if node.is_gone() => {
                     state.order.leave(sequence, false);
-                    signal.end_wait(WaitState::NodeDeleted);
+                    signal.end_wait(Outcome::NodeDeleted);
                     state = self.drop_unlocked(state, candidate);
                 }
                 // The waiter was cancelled during the grant, and the grant failed. No task is left
                 // to retry, so do not put the waiter back into the queue.
-                Err(candidate) if signal.state() == WaitState::Cancelled => {
+                Err(candidate) if signal.outcome() == Some(Outcome::Cancelled) => {
                     state.order.leave(sequence, true);
                     state = self.drop_unlocked(state, candidate);
                 }
@@ -204,29 +168,25 @@ impl<C: Candidate> FairQueue<C> {
         changed
     }
 
-    /// Returns the mutex that a waiter holds while it lists the directory on behalf of all waiters
-    /// in this queue.
-    pub(crate) fn turn(&self) -> Arc<tokio::sync::Mutex<()>> {
-        self.state.lock().turn.get_or_insert_default().clone()
-    }
-
-    /// Returns the number of the first listing that starts after this call.
-    pub(crate) fn next_listing(&self) -> u64 {
-        self.state.lock().order.next_listing()
-    }
-
-    /// Returns whether listing `number`, or a later one, has finished.
-    pub(crate) fn is_listed(&self, number: u64, synced: bool) -> bool {
-        self.state.lock().order.is_listed(number, synced)
-    }
-
-    /// Records that a listing is about to be requested, and returns its number.
-    pub(crate) fn start_listing(&self) -> u64 {
-        self.state.lock().order.start_listing()
+    /// Lists the lock's directory with `list`, once on behalf of all waiters in this queue. Waiters
+    /// that ask while a listing is in flight share the next listing.
+    pub(crate) async fn list_for_all<E, F: Future<Output = Result<Vec<String>, E>>>(
+        self: &Arc<Self>,
+        synced: bool,
+        list: impl FnOnce() -> F,
+    ) -> Result<(), E> {
+        let wanted = self.state.lock().order.next_listing();
+        let turn = self.state.lock().turn.get_or_insert_default().clone();
+        let _turn = turn.lock().await;
+        if !self.state.lock().order.is_listed(wanted, synced) {
+            let number = self.state.lock().order.start_listing();
+            self.finish_listing(number, synced, &list().await?);
+        }
+        Ok(())
     }
 
     /// Applies the result of listing `number` to all waiters.
-    pub(crate) fn finish_listing(self: &Arc<Self>, number: u64, synced: bool, children: &[String]) {
+    fn finish_listing(self: &Arc<Self>, number: u64, synced: bool, children: &[String]) {
         let has_others = self.change(|order| order.finish_listing(number, synced, children));
         self.state.lock().has_others = has_others;
     }
@@ -236,7 +196,7 @@ impl<C: Candidate> FairQueue<C> {
 /// was granted.
 pub(crate) struct QueueHandle<C: Candidate> {
     pub(crate) queue: Arc<FairQueue<C>>,
-    sequence: i32,
+    pub(crate) sequence: i32,
     signal: Arc<Signal>,
 }
 
@@ -250,19 +210,15 @@ pub(crate) enum Status {
 
 impl<C: Candidate> QueueHandle<C> {
     pub(crate) fn status(&self) -> Status {
-        match self.signal.state() {
-            WaitState::Granted => Status::Granted,
-            WaitState::NodeDeleted => Status::Gone,
-            // If the waiter is not in `order`, another thread is granting it the lock right now.
-            // Report it as still waiting. It is notified when the grant has finished.
-            _ => Status::Behind(
-                self.queue
-                    .state
-                    .lock()
-                    .order
-                    .before(self.sequence)
-                    .map_or_else(|| Before::Ours(self.sequence.wrapping_sub(1)), Before::clone),
-            ),
+        match self.signal.outcome() {
+            Some(Outcome::Granted) => Status::Granted,
+            Some(Outcome::NodeDeleted) => Status::Gone,
+            _ => {
+                let before = self.queue.state.lock().order.before(self.sequence).cloned();
+                // If the waiter is not in `order`, another thread is granting it the lock right now.
+                // Report it as still waiting. It is notified when the grant has finished.
+                Status::Behind(before.unwrap_or(Before::Ours(self.sequence.wrapping_sub(1))))
+            }
         }
     }
 
@@ -307,17 +263,13 @@ impl<C: Candidate> QueueHandle<C> {
 
 impl<C: Candidate> Drop for QueueHandle<C> {
     fn drop(&mut self) {
-        if self.signal.state() == WaitState::Granted {
+        if self.signal.outcome() == Some(Outcome::Granted) {
             return;
         }
         let withdrawn = self.queue.change(|order| {
-            let withdrawn = order.withdraw(self.sequence, false);
-            if withdrawn.is_none() && self.signal.state() == WaitState::Waiting {
-                // Another thread is granting the lock to this cancelled waiter. Set `WaitState::Cancelled`, so that
-                // the other thread does not put the waiter back into the queue if the grant fails.
-                self.signal.state.store(WaitState::Cancelled as u8, Ordering::Release);
-            }
-            withdrawn
+            // Another thread may be granting the lock to this waiter, which is then not in `order`.
+            self.signal.end_wait(Outcome::Cancelled);
+            order.withdraw(self.sequence, false)
         });
         drop(withdrawn);
     }
@@ -440,7 +392,8 @@ mod tests {
         let world = entered(&queue, 4..6);
         let ours = name(4);
         let look = |children: &[String]| {
-            queue.finish_listing(queue.start_listing(), false, children);
+            let number = queue.state.lock().order.start_listing();
+            queue.finish_listing(number, false, children);
         };
         look(&[ours.clone(), name(5), format!("_c_{}-lock-0000000007", Uuid::max())]);
         assert!(!queue.may_be_awaited(), "one of ours has the lock");
@@ -499,7 +452,7 @@ mod tests {
         let mut gone = std::pin::pin!(second.on_node_deleted());
         let mut context = Context::from_waker(Waker::noop());
         assert!(gone.as_mut().poll(&mut context).is_pending());
-        taken.signal.end_wait(WaitState::Granted);
+        taken.signal.end_wait(Outcome::Granted);
         assert_eq!(gone.as_mut().poll(&mut context), Poll::Ready(false));
     }
 

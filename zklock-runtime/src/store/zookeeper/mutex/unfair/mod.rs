@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 use zookeeper_client as zk;
 
-use self::local_queue::{Asking, LocalQueue, Newcomer, Status};
+use self::local_queue::{LocalQueue, Status, Waiter};
 use crate::{
     background::clock::Tick,
     boxed::outlined,
@@ -110,7 +110,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                 session.answers().await?;
 
                 let claim = passes_by.then(|| attempt.call.claim(crate::store::attempt::attempt()));
-                let newcomer = claim.map(|claim| handle.newcomer(claim));
+                let newcomer = claim.map(|claim| handle.waiter(claim));
                 let answered = ask(attempt, queue.clone(), newcomer, contention)?;
 
                 // The sender is dropped without a reply only if the I/O thread has stopped.
@@ -259,7 +259,7 @@ pub(crate) fn a_directory(path: &LockPath, node: &str) -> Error {
 fn ask(
     attempt: &Attempt<'_>,
     queue: Arc<LocalQueue>,
-    newcomer: Option<Newcomer>,
+    newcomer: Option<Waiter>,
     contention: Contention,
 ) -> Result<oneshot::Receiver<Result<(), NotCreated>>, AttemptError> {
     let asking = newcomer.is_none().then(|| queue.ask());

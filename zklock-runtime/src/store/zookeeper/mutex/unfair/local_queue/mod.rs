@@ -7,10 +7,7 @@ mod by_path;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, MutexGuard, atomic::Ordering},
 };
 
 use tokio::sync::Notify;
@@ -22,6 +19,7 @@ use crate::{
     hold::Done,
     store::zookeeper::{
         call::{claim::Claim, reply::unless_it_panics},
+        mutex::signal::{Outcome, Signal},
         nodes::{janitor::PendingRelease, node::Node, own::OwnNode},
     },
     sync::{Mutex, wait_until},
@@ -68,26 +66,18 @@ struct State {
     deferred: Option<PendingRelease>,
 }
 
-struct Waiter {
+pub(crate) struct Waiter {
+    /// The waiter's key in `State::waiting`.
+    ticket: i64,
     claim: Claim,
     signal: Arc<Signal>,
-}
-
-/// Notifies a waiter of changes, and records how its wait ended.
-#[derive(Default)]
-struct Signal {
-    changed: Notify,
-    is_granted: AtomicBool,
-    /// The waiter was cancelled. This is set with the queue's mutex held, so that a concurrent
-    /// grant that fails does not put the waiter back into the queue.
-    is_withdrawn: AtomicBool,
 }
 
 impl LocalQueue {
     /// Adds a waiter at the end of the queue.
     pub(crate) fn enter(self: &Arc<Self>, claim: Claim) -> LocalHandle {
-        let handle = self.handle(|ticket| ticket);
-        self.state.lock().waiting.insert(handle.ticket, handle.waiter(claim));
+        let handle = self.handle(self.queues.next_ticket.fetch_add(1, Ordering::Relaxed));
+        self.state.lock().enter(handle.waiter(claim));
         handle
     }
 
@@ -95,22 +85,21 @@ impl LocalQueue {
     /// to create the lock's node, it is inserted at the front of the queue so that it gets the
     /// lock.
     pub(crate) fn bypass(self: &Arc<Self>) -> LocalHandle {
-        self.handle(|ticket| -ticket)
+        self.handle(-self.queues.next_ticket.fetch_add(1, Ordering::Relaxed))
     }
 
-    fn handle(self: &Arc<Self>, ticket: impl FnOnce(i64) -> i64) -> LocalHandle {
-        let ticket = ticket(self.queues.next_ticket.fetch_add(1, Ordering::Relaxed));
+    fn handle(self: &Arc<Self>, ticket: i64) -> LocalHandle {
         LocalHandle { queue: self.clone(), ticket, signal: Arc::default() }
     }
 
     /// Accepts a newly created node and grants it to `first`, or to the first waiter if `first` is
     /// `None`.
-    pub(crate) fn receive(self: &Arc<Self>, own: OwnNode, first: Option<Newcomer>) {
+    pub(crate) fn receive(self: &Arc<Self>, own: OwnNode, first: Option<Waiter>) {
         let session = own.session.clone();
         let (left, held) = {
             let mut state = self.state.lock();
-            if let Some(Newcomer { ticket, waiter }) = first {
-                state.enter(ticket, waiter);
+            if let Some(waiter) = first {
+                state.enter(waiter);
             }
 
             let left = state.node.replace((own, None));
@@ -165,7 +154,7 @@ impl LocalQueue {
         state.is_advancing = true;
 
         while let Some((own, done)) = state.node.take() {
-            let Some((ticket, Waiter { claim, signal })) = state.next(&own, self.queues.limit) else {
+            let Some(Waiter { ticket, claim, signal }) = state.next(&own, self.queues.limit) else {
                 state = self.delete_node(state, own, done);
                 continue;
             };
@@ -179,20 +168,16 @@ impl LocalQueue {
             // holder.
             drop(done);
             if granted.is_ok() {
-                signal.grant();
+                signal.end_wait(Outcome::Granted);
             }
 
             state = self.state.lock();
-            match granted {
-                Ok(()) => {}
-                Err((claim, own)) => {
-                    // The grant failed because the session's lease is not valid or the node is
-                    // gone. Put the waiter back at its old position, so that it is first when we
-                    // have a new node.
-                    state.held = None;
-                    state.enter(ticket, Waiter { claim, signal });
-                    state = self.delete_node(state, own, None);
-                }
+            if let Err((claim, own)) = granted {
+                // The grant failed because the session's lease is not valid or the node is gone. Put
+                // the waiter back at its old position, so that it is first when we have a new node.
+                state.held = None;
+                state.enter(Waiter { ticket, claim, signal });
+                state = self.delete_node(state, own, None);
             }
         }
 
@@ -248,15 +233,15 @@ impl LocalQueue {
 
 impl State {
     /// Inserts a waiter, unless it has withdrawn in the meantime.
-    fn enter(&mut self, ticket: i64, waiter: Waiter) {
-        if !waiter.signal.is_withdrawn.load(Ordering::Acquire) {
-            self.waiting.insert(ticket, waiter);
+    fn enter(&mut self, waiter: Waiter) {
+        if waiter.signal.outcome() != Some(Outcome::Cancelled) {
+            self.waiting.insert(waiter.ticket, waiter);
         }
     }
 
     /// Removes and returns the waiter that gets the node. Returns `None` if the node should be
     /// deleted instead.
-    fn next(&mut self, own: &OwnNode, limit: Limit) -> Option<(i64, Waiter)> {
+    fn next(&mut self, own: &OwnNode, limit: Limit) -> Option<Waiter> {
         if own.node().is_gone() {
             return None;
         }
@@ -265,7 +250,7 @@ impl State {
         if own.handover() > 0 && self.slice.is_used_up(limit, Tick::now()) {
             return None;
         }
-        let first = self.waiting.pop_first();
+        let first = self.waiting.pop_first().map(|(_, waiter)| waiter);
         if self.waiting.is_empty() {
             // Replace the empty map to free its memory. A `BTreeMap` keeps space for eleven
             // entries, which would be most of the memory that a held lock uses.
@@ -290,13 +275,6 @@ impl State {
         {
             waiter.signal.changed.notify_one();
         }
-    }
-}
-
-impl Signal {
-    fn grant(&self) {
-        self.is_granted.store(true, Ordering::Release);
-        self.changed.notify_one();
     }
 }
 
@@ -332,12 +310,6 @@ pub(crate) struct LocalHandle {
     signal: Arc<Signal>,
 }
 
-/// A waiter that joins the queue at the front, together with the node that was created for it.
-pub(crate) struct Newcomer {
-    ticket: i64,
-    waiter: Waiter,
-}
-
 /// The status of a waiter in the local queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
@@ -357,7 +329,7 @@ impl LocalHandle {
     /// Returns the waiter's status. `passes_by` is `true` for a call with no wait time, which sends
     /// its own create request instead of joining the queue.
     pub(crate) fn status(&self, passes_by: bool) -> Status {
-        if self.signal.is_granted.load(Ordering::Acquire) {
+        if self.signal.outcome() == Some(Outcome::Granted) {
             return Status::Granted;
         }
         let state = self.queue.state.lock();
@@ -377,23 +349,19 @@ impl LocalHandle {
         self.signal.changed.notified().await;
     }
 
-    pub(crate) fn newcomer(&self, claim: Claim) -> Newcomer {
-        Newcomer { ticket: self.ticket, waiter: self.waiter(claim) }
-    }
-
-    fn waiter(&self, claim: Claim) -> Waiter {
-        Waiter { claim, signal: self.signal.clone() }
+    pub(crate) fn waiter(&self, claim: Claim) -> Waiter {
+        Waiter { ticket: self.ticket, claim, signal: self.signal.clone() }
     }
 }
 
 impl Drop for LocalHandle {
     fn drop(&mut self) {
-        if self.signal.is_granted.load(Ordering::Acquire) {
+        if self.signal.outcome() == Some(Outcome::Granted) {
             return;
         }
         let withdrawn = {
             let mut state = self.queue.state.lock();
-            self.signal.is_withdrawn.store(true, Ordering::Release);
+            self.signal.end_wait(Outcome::Cancelled);
             let withdrawn = state.waiting.remove(&self.ticket);
             if withdrawn.is_some() {
                 state.wake_first();
