@@ -5,13 +5,9 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::Call;
-use crate::{
-    hold::Grant,
-    store::zookeeper::{
-        mutex::fair::queue::Candidate,
-        nodes::{node::Node, own::OwnNode},
-    },
-    token::FencingToken,
+use crate::store::zookeeper::{
+    mutex::fair::queue::Candidate,
+    nodes::{node::Node, own::OwnNode},
 };
 
 /// Everything that is needed to grant a lock to a call, on whichever thread notices that its turn
@@ -30,32 +26,11 @@ impl Claim {
     /// function returns.
     pub(crate) fn grant(self, own: OwnNode) -> Result<(), (Self, OwnNode)> {
         let session = own.session.clone();
-        let node = own.node();
-        let request = &self.call.request;
-        let grant = Grant {
-            path: request.path.clone(),
-            options: request.options,
-            // The cast is safe because a zxid is always positive.
-            token: FencingToken::new(
-                session.id_node.ensemble,
-                node.czxid.cast_unsigned(),
-                node.slot,
-                own.handover(),
-            ),
-            attempt: self.attempt,
-            lease: session.lease.clone(),
-        };
-
-        match session.grant(own.node().clone(), own, grant) {
-            Ok(hold) => {
-                if let Some(sender) = self.call.reply.take() {
-                    request.granted(&hold);
-                    let _ = sender.send(Ok(hold));
-                }
-                Ok(())
-            }
-            Err(own) => Err((self, own)),
+        match session.grant(&self, own.node().clone(), own.handover(), own) {
+            Ok(hold) => self.call.deliver(hold),
+            Err(own) => return Err((self, own)),
         }
+        Ok(())
     }
 }
 

@@ -25,7 +25,7 @@ use self::{
     progress::Progress,
     reply::{Reply, ReplySlot},
 };
-use crate::{background::clock::Tick, error::Error, store::Request};
+use crate::{background::clock::Tick, error::Error, hold::Hold, store::Request};
 
 /// The state of one call of `acquire`, which the caller, the call's [`task`] and the lock's
 /// in-memory queue share.
@@ -67,6 +67,14 @@ impl Call {
     /// Returns whether the call's wait time is over, so that it must not wait for other holders.
     pub(crate) fn is_try(&self) -> bool {
         self.request.wait_until <= Tick::now()
+    }
+
+    /// Sends a granted lock to the caller. If the caller has gone, the lock is dropped, which releases it.
+    pub(crate) fn deliver(&self, hold: Arc<Hold>) {
+        if let Some(sender) = self.reply.take() {
+            self.request.granted(&hold);
+            let _ = sender.send(Ok(hold));
+        }
     }
 
     /// Creates the value through which any thread can grant the lock to this call. `uuid` becomes

@@ -8,7 +8,11 @@ use crate::{
     error::LostReason,
     hold::{Contender, Grant, Hold},
     observe::log,
-    store::zookeeper::nodes::{names, node::Node},
+    store::zookeeper::{
+        call::claim::Claim,
+        nodes::{names, node::Node},
+    },
+    token::FencingToken,
 };
 
 impl Session {
@@ -36,15 +40,25 @@ impl Session {
         self.nodes.lock().live.remove(&node.key());
     }
 
-    /// Grants the lock for which `node` was created. This fails if the session may have expired or
-    /// the node is known to be deleted. In that case `own`, the guard that deletes the node, is
-    /// returned to the caller.
+    /// Grants the lock for which `node` was created to `claim`. `handover` counts the earlier holders
+    /// of the same node. This fails if the session may have expired or the node is known to be
+    /// deleted. In that case `own`, the guard that deletes the node, is returned to the caller.
     pub(crate) fn grant<C: Contender + 'static>(
         &self,
+        claim: &Claim,
         node: Arc<Node>,
+        handover: u32,
         own: C,
-        grant: Grant,
     ) -> Result<Arc<Hold>, C> {
+        let grant = Grant {
+            path: claim.call.request.path.clone(),
+            options: claim.call.request.options,
+            // The cast is safe because a zxid is always positive.
+            token: FencingToken::new(self.id_node.ensemble, node.czxid.cast_unsigned(), node.slot, handover),
+            attempt: claim.attempt,
+            lease: self.lease.clone(),
+        };
+
         let mut nodes = self.nodes.lock();
         // The code that ends this session's locks takes the same mutex. So it either sees the lock
         // that we grant here, or runs first and makes this check fail.

@@ -8,7 +8,7 @@ use super::{completion::run_to_completion, entries, pair::Pair, turn};
 use crate::{
     boxed::{BoxFuture, outlined},
     error::{Error, LostReason},
-    hold::{Contender, Done, Grant, Hold},
+    hold::{Contender, Done, Hold},
     store::zookeeper::{
         batch::write::Created,
         call::{Call, attempt::Attempt, common::Common, progress::Stage},
@@ -20,7 +20,6 @@ use crate::{
         session::{Session, reserved::Reserved},
     },
     sync::Mutex,
-    token::FencingToken,
 };
 
 /// Joins the queue and waits for the lock. Returns `None` if our nodes were deleted before their
@@ -31,14 +30,7 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
     let pair = &own.pair;
 
     while outlined(turn::wait(attempt, pair)).await? {
-        let grant = Grant {
-            path: pair.path.clone(),
-            options: attempt.call.request.options,
-            token: FencingToken::new(session.id_node.ensemble, pair.czxid.cast_unsigned(), 0, 0),
-            attempt: pair.uuid,
-            lease: session.lease.clone(),
-        };
-        if let Ok(hold) = session.grant(own.lock.clone(), own.clone(), grant) {
+        if let Ok(hold) = session.grant(&attempt.call.claim(pair.uuid), own.lock.clone(), 0, own.clone()) {
             session.share_hold(&own.lock, &own.state.lock().marker);
             return Ok(Some(hold));
         }

@@ -17,34 +17,26 @@ pub(super) mod probe;
 pub(super) mod state;
 pub(super) mod turn;
 
-use std::sync::Arc;
-
 use super::{
     call::{attempt::Attempt, progress::Stage},
     errors::AttemptError,
     ttl,
 };
-use crate::{hold::Hold, kind::Kind};
+use crate::kind::Kind;
 
 /// Waits in the lock's queue, and sends the granted lock to the caller. Dropping the future removes
 /// the call from the queue.
 pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
-    let call = attempt.call;
-    let hold: Arc<Hold> = loop {
+    loop {
         attempt.set_stage(Stage::Asking);
-        let granted = match call.request.options.kind {
+        let granted = match attempt.call.request.options.kind {
             Kind::Ttl(millis) => ttl::contend(attempt, millis).await?,
             _ => ephemeral::contend(attempt).await?,
         };
         // `None` means that our nodes were deleted while they waited, so join the queue again.
         if let Some(hold) = granted {
-            break hold;
+            attempt.call.deliver(hold);
+            return Ok(());
         }
-    };
-
-    if let Some(answer) = call.reply.take() {
-        call.request.granted(&hold);
-        let _ = answer.send(Ok(hold));
     }
-    Ok(())
 }
