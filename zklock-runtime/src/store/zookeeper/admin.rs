@@ -124,8 +124,7 @@ impl ZooKeeperAdmin {
         F: Future<Output = Result<T, Error>>,
     {
         let config = &self.0;
-        let io = Io::start(&Handle::current())
-            .map_err(|error| Error::config(format!("cannot start a thread: {error}")))?;
+        let io = Io::start(&Handle::current())?;
 
         let connection = boxed(connect::connect_for_request(config, &io.tasks)).await?;
         let client = zk::Client::clone(&connection);

@@ -1,12 +1,12 @@
 //! Opens more sessions when one session cannot take any more nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
 use super::{
     admin::ZooKeeperAdmin,
-    call::{Call, common::Common, reply::Reply},
+    call::{Call, ONE_TRY, common::Common, reply::Reply},
     config::Config,
     errors::after,
     job,
@@ -84,9 +84,6 @@ impl More {
 
     /// Returns the state of additional session `number`, and opens that session if necessary.
     async fn common(&self, number: usize, wait_until: Tick) -> Result<Arc<Common>, Error> {
-        /// The time allowed for connecting when the call has no wait time.
-        const ONE_TRY: Duration = Duration::from_secs(1);
-
         if let Some(common) = self.find(number)? {
             return Ok(common);
         }

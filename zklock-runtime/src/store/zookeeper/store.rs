@@ -10,7 +10,7 @@ use super::{
     errors::{AttemptError, after},
     inspect,
     session::{Session, ensemble_check, io::Io, probe, supervisor},
-    shared::state::Recipe,
+    shared::Recipe,
 };
 use crate::{
     background::{clock::Tick, thread::Background},
@@ -41,9 +41,8 @@ impl ZooKeeper {
         let handle = background.handle().clone();
         let opening = config.clone();
 
-        let (tasks, current) = on_background(&background, move |gone| async move {
-            let io = Io::start(&handle)
-                .map_err(|error| Error::config(format!("cannot start a thread: {error}")))?;
+        let (tasks, current) = on_background(&background, async move {
+            let io = Io::start(&handle)?;
 
             let mut last = None;
             let opened = tokio::select! {
@@ -52,7 +51,6 @@ impl ZooKeeper {
                     Some(error @ Error::Unavailable { .. }) => error,
                     _ => opening.unavailable(None),
                 }),
-                _ = gone => Err(Error::closed()),
             };
 
             let first = opened.map_err(|error| after(started, error))?;
@@ -102,11 +100,10 @@ impl ZooKeeper {
         Box::pin(async move {
             let background = common.background.clone();
             let started = Tick::now();
-            on_background(&background, move |gone| async move {
+            on_background(&background, async move {
                 tokio::select! {
                     done = common.on_any_session(|session| task(session, path.clone())) => done,
                     () = expiry => Err(after(started, common.config.unanswered())),
-                    _ = gone => Err(Error::closed()),
                 }
             })
             .await
@@ -116,7 +113,7 @@ impl ZooKeeper {
     pub(super) fn deletes(&self) -> Deletes {
         let deletes = self.common.current.borrow().session().map(|session| session.janitor.deletes());
         let deletes = deletes.unwrap_or_default();
-        Deletes { pending: deletes.pending + self.common.recipe.pending_deletes(), ..deletes }
+        Deletes { pending: deletes.pending + self.common.recipe.deletes.receiver_count(), ..deletes }
     }
 
     pub(super) fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
@@ -128,11 +125,11 @@ impl ZooKeeper {
         /// delete these nodes when the session ends.
         const SETTLING: Duration = Duration::from_secs(5);
 
-        if self.common.recipe.has_persistent_nodes() {
+        if self.common.recipe.persistent.receiver_count() > 0 {
             let common = self.common.clone();
             let closing = self.closing.clone();
             self.common.tasks.spawn(async move {
-                let _ = tokio::time::timeout(SETTLING, common.recipe.settled()).await;
+                let _ = tokio::time::timeout(SETTLING, common.recipe.persistent.closed()).await;
                 closing.send_replace(true);
             });
         } else {
@@ -179,30 +176,21 @@ async fn open(config: &Arc<Config>, io: &Io, last: &mut Option<Error>) -> Result
     }
 }
 
-/// Runs `task` on the background thread, so that the caller can use any executor. `task` receives a
-/// channel that closes when the caller has gone. No value is ever sent on it.
-async fn on_background<T, F>(
+/// Runs `task` on the background thread, so that the caller can use any executor. Dropping the future
+/// stops `task`.
+async fn on_background<T: Send + 'static>(
     background: &Background,
-    task: impl FnOnce(oneshot::Receiver<()>) -> F,
-) -> Result<T, Error>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, Error>> + Send + 'static,
-{
-    let (answer, answered) = oneshot::channel();
-    let (here, gone) = oneshot::channel::<()>();
-
-    let task = task(gone);
-
+    task: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    let (mut answer, answered) = oneshot::channel();
     background.handle().spawn(boxed(async move {
-        // If the caller has gone, the result is dropped here, which releases any lock in it.
-        let _ = answer.send(task.await);
+        tokio::select! {
+            result = task => drop(answer.send(result)),
+            () = answer.closed() => {}
+        }
     }));
-
-    let answer = answered.await;
-    drop(here);
     // The sender is dropped without a reply only if the background thread has stopped.
-    answer.unwrap_or(Err(Error::closed()))
+    answered.await.unwrap_or(Err(Error::closed()))
 }
 
 impl_debug!(ZooKeeper, |keeper| config: keeper.common.config);

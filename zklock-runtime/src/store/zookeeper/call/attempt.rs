@@ -5,8 +5,9 @@ use std::sync::Arc;
 use uuid::Uuid;
 use zookeeper_client as zk;
 
-use super::{Call, progress::Stage};
+use super::Call;
 use crate::{
+    background::clock::Tick,
     error::Error,
     path::LockPath,
     store::zookeeper::{errors::AttemptError, nodes::tag::Tag, session::Session},
@@ -17,6 +18,17 @@ use crate::{
 pub(crate) struct Attempt<'a> {
     pub(crate) session: &'a Arc<Session>,
     pub(crate) call: &'a Arc<Call>,
+}
+
+/// What a call is waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The call waits for a reply from the server.
+    Asking,
+    /// The call waits for the callers ahead of it in the lock's queue.
+    Queueing,
+    /// The call waits for the server to remove an empty directory at the path of an unfair lock.
+    BeforeDirectory,
 }
 
 impl Attempt<'_> {
@@ -46,7 +58,7 @@ impl Attempt<'_> {
 
     /// Records what the call is now waiting for.
     pub(crate) fn set_stage(&self, stage: Stage) {
-        self.call.progress.set_stage(stage);
+        *self.call.stage.lock() = (stage, Tick::now());
     }
 
     /// Called when other callers hold the lock or are ahead in its queue. Returns [`Error::Busy`]

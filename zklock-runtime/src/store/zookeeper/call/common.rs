@@ -11,7 +11,7 @@ use crate::{
         config::Config,
         errors::AttemptError,
         session::{Session, io::Tasks},
-        shared::state::Recipe,
+        shared::Recipe,
     },
 };
 

@@ -10,7 +10,6 @@
 pub(super) mod attempt;
 pub(super) mod claim;
 pub(super) mod common;
-pub(super) mod progress;
 pub(super) mod reply;
 pub(super) mod task;
 
@@ -20,12 +19,12 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use self::{
+    attempt::Stage,
     claim::Claim,
     common::Common,
-    progress::Progress,
     reply::{Reply, ReplySlot},
 };
-use crate::{background::clock::Tick, error::Error, hold::Hold, store::Request};
+use crate::{background::clock::Tick, error::Error, hold::Hold, store::Request, sync::Mutex};
 
 /// The state of one call of `acquire`, which the caller, the call's [`task`] and the lock's
 /// in-memory queue share.
@@ -34,7 +33,8 @@ pub(crate) struct Call {
     pub(crate) request: Request,
     pub(crate) reply: ReplySlot,
     pub(crate) started: Tick,
-    pub(crate) progress: Progress,
+    /// What the call is waiting for, and since when, so that a timeout can report the right error.
+    pub(crate) stage: Mutex<(Stage, Tick)>,
 }
 
 /// How long a call with no wait time still waits for the server's first reply.
@@ -53,8 +53,8 @@ impl Call {
     pub(crate) fn new(common: Arc<Common>, request: Request) -> (Arc<Self>, oneshot::Receiver<Reply>) {
         let (reply, answer) = ReplySlot::new();
         let started = Tick::now();
-        let progress = Progress::start();
-        let call = Self { common, request, reply, started, progress };
+        let stage = Mutex::new((Stage::Asking, started));
+        let call = Self { common, request, reply, started, stage };
         (Arc::new(call), answer)
     }
 

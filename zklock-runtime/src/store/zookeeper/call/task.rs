@@ -5,9 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Call, ONE_TRY,
-    attempt::Attempt,
+    attempt::{Attempt, Stage},
     common::{Current, live},
-    progress::Stage,
 };
 use crate::{
     boxed::boxed,
@@ -69,7 +68,7 @@ impl Call {
                 Ok(()) => return Ok(()),
                 Err(AttemptError::Failed(error)) => return Err(error),
                 Err(AttemptError::SessionOver) => {
-                    self.progress.set_stage(Stage::Asking);
+                    attempt.set_stage(Stage::Asking);
                     last = Some(session);
                 }
             }
@@ -102,12 +101,13 @@ impl Call {
         };
         let Some(answered) = answers else { return self.unanswered() };
 
-        let asked_for = self.progress.lasts();
+        let (stage, since) = *self.stage.lock();
+        let asked_for = since.elapsed();
         // A call with no wait time reports `Busy` only if the server has shown that the lock is
         // taken.
         let is_try = self.request.wait_until <= self.started;
 
-        match self.progress.stage() {
+        match stage {
             Stage::BeforeDirectory => {
                 let node = format!("{}{}", config.address.chroot(), self.request.path);
                 unfair::a_directory(&self.request.path, &node)

@@ -2,7 +2,6 @@
 
 use std::{
     future::poll_fn,
-    io,
     sync::{Arc, Weak},
     task::{Poll, ready},
     thread,
@@ -11,7 +10,7 @@ use std::{
 use async_executor::Executor;
 use tokio::{runtime::Handle, sync::oneshot};
 
-use crate::{boxed::BoxFuture, sync::Mutex};
+use crate::{boxed::BoxFuture, error::Error, sync::Mutex};
 
 /// The I/O thread, which runs all communication with the servers.
 ///
@@ -42,18 +41,19 @@ pub(crate) struct Tasks {
 }
 
 impl Io {
-    pub(crate) fn start(background: &Handle) -> io::Result<Self> {
+    pub(crate) fn start(background: &Handle) -> Result<Self, Error> {
         let (stop, stopped) = oneshot::channel::<()>();
         let (alive, running) = oneshot::channel();
         let executor = Arc::new(Executor::new());
         let tasks = Tasks { executor: Arc::downgrade(&executor), background: background.clone() };
-        thread::Builder::new().name("zklock-io".into()).spawn(move || {
+        let started = thread::Builder::new().name("zklock-io".into()).spawn(move || {
             // Run until `stop` is dropped. Unfinished tasks are dropped with the executor. A panic
             // in a task does not propagate to this thread.
             let _ = async_io::block_on(executor.run(stopped));
             drop(executor);
             drop(alive);
-        })?;
+        });
+        started.map_err(|error| Error::config(format!("cannot start a thread: {error}")))?;
         Ok(Self { tasks, stop, running })
     }
 
@@ -84,6 +84,17 @@ impl Tasks {
             let _ = done.send(task.await);
         })));
         is_done.await.ok()
+    }
+
+    /// Runs `write` on the I/O thread to completion, even if the caller is cancelled. In that case the
+    /// result is dropped, which deletes any ZooKeeper nodes that the result owns.
+    pub(crate) async fn run_to_completion<T: Send + 'static>(
+        &self,
+        write: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (answer, answered) = oneshot::channel();
+        self.spawn(async move { drop(answer.send(write.await)) });
+        answered.await.map_err(|_| Error::closed())
     }
 
     /// Like [`Self::run`], for the client library's connect future. Also returns the task that

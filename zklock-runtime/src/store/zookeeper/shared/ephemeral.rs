@@ -4,14 +4,18 @@ use std::{mem, sync::Arc};
 
 use zookeeper_client as zk;
 
-use super::{completion::run_to_completion, entries, pair::Pair, turn};
+use super::{entries, pair::Pair, turn};
 use crate::{
     boxed::{BoxFuture, outlined},
     error::{Error, LostReason},
     hold::{Contender, Done, Hold},
     store::zookeeper::{
         batch::write::Created,
-        call::{Call, attempt::Attempt, common::Common, progress::Stage},
+        call::{
+            Call,
+            attempt::{Attempt, Stage},
+            common::Common,
+        },
         errors::{AttemptError, undeletable},
         nodes::{
             janitor::{self, Removal},
@@ -26,7 +30,7 @@ use crate::{
 /// turn. Cancel-safe.
 pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, AttemptError> {
     let session = attempt.session;
-    let own = run_to_completion(session, Own::create(session.clone(), attempt.call.clone())).await?;
+    let own = session.tasks.run_to_completion(Own::create(session.clone(), attempt.call.clone())).await??;
     let pair = &own.pair;
 
     while outlined(turn::wait(attempt, pair)).await? {
@@ -138,12 +142,11 @@ impl Contender for Arc<Own> {
         let released = self.lost(LostReason::Released);
 
         Box::pin(async move {
-            run_to_completion(&session, own.upgrade().ok_or(released)?.replace_marker()).await.map_err(
-                |setback| match setback {
-                    AttemptError::Failed(error) => error,
-                    AttemptError::SessionOver => expired,
-                },
-            )
+            let replace = own.upgrade().ok_or(released)?.replace_marker();
+            session.tasks.run_to_completion(replace).await?.map_err(|setback| match setback {
+                AttemptError::Failed(error) => error,
+                AttemptError::SessionOver => expired,
+            })
         })
     }
 }

@@ -7,22 +7,35 @@
 //! memory, and only a listing grants the lock. This keeps G1 (one holder), G8 (no orphan) and G9
 //! (FIFO).
 
-pub(super) mod completion;
 pub(super) mod entries;
 mod ephemeral;
 mod listing;
 pub(super) mod pair;
 pub(super) mod permits;
 pub(super) mod probe;
-pub(super) mod state;
 pub(super) mod turn;
 
+use tokio::sync::watch;
+
+use self::listing::Listings;
 use super::{
-    call::{attempt::Attempt, progress::Stage},
+    call::attempt::{Attempt, Stage},
     errors::AttemptError,
     ttl,
 };
 use crate::kind::Kind;
+
+/// The state that read-write locks, semaphores and TTL locks keep across sessions.
+#[derive(Default)]
+pub(crate) struct Recipe {
+    listings: Listings,
+    /// Counts the running deletes. Each delete keeps one receiver of this channel, and no value is
+    /// ever sent.
+    pub(crate) deletes: watch::Sender<()>,
+    /// Counts the holders and waiters of TTL locks, whose nodes would outlive the session. Each
+    /// keeps one receiver of this channel, until its nodes are deleted or detached.
+    pub(crate) persistent: watch::Sender<()>,
+}
 
 /// Waits in the lock's queue, and sends the granted lock to the caller. Dropping the future removes
 /// the call from the queue.

@@ -6,7 +6,7 @@ use super::{entries::Entry, listing, pair::Pair};
 use crate::{
     kind::{self, Kind},
     store::zookeeper::{
-        call::{attempt::Attempt, progress::Stage},
+        call::attempt::{Attempt, Stage},
         errors::AttemptError,
         mutex::fair::position::is_in_order,
         nodes::watches::{WatchPriority, Watched},

@@ -21,7 +21,7 @@ use super::{
     call::{Call, attempt::Attempt},
     errors::AttemptError,
     session::{Session, heartbeats::without_slack},
-    shared::{completion::run_to_completion, pair::Pair, turn},
+    shared::{pair::Pair, turn},
 };
 use crate::{background::clock::Tick, boxed::outlined, hold::Hold};
 
@@ -29,9 +29,8 @@ use crate::{background::clock::Tick, boxed::outlined, hold::Hold};
 /// Cancel-safe.
 pub(crate) async fn contend(attempt: &Attempt<'_>, millis: u32) -> Result<Option<Arc<Hold>>, AttemptError> {
     let session = attempt.session;
-    let mut ttl_lock =
-        run_to_completion(session, create(session.clone(), attempt.call.clone(), Periods::of(millis)))
-            .await?;
+    let create = create(session.clone(), attempt.call.clone(), Periods::of(millis));
+    let mut ttl_lock = session.tasks.run_to_completion(create).await??;
     let pair = ttl_lock.nodes.pair.clone();
     let is_first = tokio::select! {
         is_first = outlined(turn::wait(attempt, &pair)) => is_first?,

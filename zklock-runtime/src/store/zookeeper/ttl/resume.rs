@@ -18,16 +18,13 @@ use crate::{
     store::{
         Request,
         zookeeper::{
-            call::common::Common,
+            call::{ONE_TRY, common::Common},
             errors::{AttemptError, after},
             session::{Session, heartbeats::without_slack},
             shared::{entries, pair::Pair},
         },
     },
 };
-
-/// The minimum time that one attempt gets for its replies, even if the wait time is over.
-const ONE_TRY: Duration = Duration::from_secs(1);
 
 /// The interval at which we check whether a live holder has detached.
 const POLL: Duration = Duration::from_millis(250);

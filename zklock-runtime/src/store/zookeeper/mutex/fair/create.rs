@@ -22,7 +22,10 @@ use crate::{
             self,
             write::{Failure, NewNode, Step, Write, Written},
         },
-        call::{attempt::Attempt, claim::Claimant, progress::Stage},
+        call::{
+            attempt::{Attempt, Stage},
+            claim::Claimant,
+        },
         errors::AttemptError,
         nodes::{
             create::{NotCreated, give_up_session, settle},

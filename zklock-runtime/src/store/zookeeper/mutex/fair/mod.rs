@@ -28,7 +28,10 @@ use crate::{
     error::Error,
     observe::log,
     store::zookeeper::{
-        call::{attempt::Attempt, claim::Claimant, progress::Stage},
+        call::{
+            attempt::{Attempt, Stage},
+            claim::Claimant,
+        },
         errors::AttemptError,
         nodes::{
             node::Node,

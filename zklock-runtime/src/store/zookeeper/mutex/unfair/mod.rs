@@ -26,7 +26,7 @@ use crate::{
             self,
             write::{NewNode, Write},
         },
-        call::{attempt::Attempt, progress::Stage},
+        call::attempt::{Attempt, Stage},
         errors::AttemptError,
         nodes::{
             create::{NotCreated, give_up_session, settle},
