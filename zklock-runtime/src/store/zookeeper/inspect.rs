@@ -5,6 +5,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use futures_util::future::join_all;
+use tokio::sync::watch;
 use zookeeper_client as zk;
 
 use super::{
@@ -22,32 +24,38 @@ use crate::{
 };
 
 /// The maximum number of queue nodes to read. Operators mainly care about the front of a queue.
-const MOST: usize = 1000;
-
-/// Returns the queue of `path`, with the holder first.
-pub(crate) async fn queue_of(
-    session: &Arc<Session>,
-    path: &LockPath,
-) -> Result<Vec<QueueEntry>, AttemptError> {
-    outlined(read(session, path, MOST)).await
-}
+pub(crate) const MOST: usize = 1000;
 
 /// Returns the name that the holder of `path` wrote into its node. Concurrent callers share one
 /// query, because the waiters behind a hung holder tend to time out together. Cancel-safe.
 pub(crate) async fn holder_of(session: &Arc<Session>, path: &LockPath) -> Holder {
-    let (mut answer, teller) = session.read_limiter.holder(path.text());
-    if let Some(teller) = teller {
-        let asking = session.clone();
-        let path = path.clone();
-        // Run the query in its own task. A request cannot be recalled when this caller gives up, so
-        // the task lets later callers share its reply instead of sending a second request.
-        session.tasks.spawn(async move {
-            let holder = first_of(&asking, &path).await;
-            asking.read_limiter.publish_holder(path.text(), &teller, holder);
-        });
-    }
+    let mut answer = join_query(session, path);
     answer.changed().await.ok()?;
     answer.borrow().clone()
+}
+
+/// Subscribes to the running query for the holder of `path`, or starts one.
+fn join_query(session: &Arc<Session>, path: &LockPath) -> watch::Receiver<Holder> {
+    let mut queries = session.read_limiter.holders.lock();
+    // A closed channel means that the querying task panicked, so a new query is needed.
+    if let Some(answer) = queries.get(path.text()).filter(|answer| answer.has_changed().is_ok()) {
+        return answer.clone();
+    }
+
+    let (sender, answer) = watch::channel(None);
+    queries.insert(path.text().clone(), answer.clone());
+    drop(queries);
+
+    let asking = session.clone();
+    let path = path.clone();
+    // Run the query in its own task. A request cannot be recalled when this caller gives up, so the
+    // task lets later callers share its reply instead of sending a second request.
+    session.tasks.spawn(async move {
+        let holder = first_of(&asking, &path).await;
+        asking.read_limiter.holders.lock().remove(path.text());
+        sender.send_replace(holder);
+    });
+    answer
 }
 
 async fn first_of(session: &Arc<Session>, path: &LockPath) -> Holder {
@@ -103,17 +111,12 @@ pub(crate) async fn read(
     for contenders in line[..line.len().min(most)].chunks(100) {
         let answers = session
             .ask(|client| async move {
-                let asked: Vec<_> =
-                    contenders.iter().map(|one| client.get_data(&format!("{node}/{}", one.name))).collect();
-
-                let mut answers = Vec::with_capacity(asked.len());
-                for answer in asked {
-                    match answer.await {
-                        answer @ (Ok(_) | Err(zk::Error::NoNode | zk::Error::NoAuth)) => answers.push(answer),
-                        Err(error) => return Err(error),
-                    }
-                }
-                Ok(answers)
+                let asked = contenders.iter().map(|one| client.get_data(&format!("{node}/{}", one.name)));
+                let answers = join_all(asked).await.into_iter().map(|answer| match answer {
+                    Ok(_) | Err(zk::Error::NoNode | zk::Error::NoAuth) => Ok(answer),
+                    Err(error) => Err(error),
+                });
+                answers.collect::<Result<Vec<_>, _>>()
             })
             .await?
             .map_err(failed)?;

@@ -117,7 +117,9 @@ impl ZooKeeper {
     }
 
     pub(super) fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
-        self.briefly(path, |session, path| async move { inspect::queue_of(&session, &path).await })
+        self.briefly(path, |session, path| async move {
+            outlined(inspect::read(&session, &path, inspect::MOST)).await
+        })
     }
 
     pub(super) fn close(&self) -> BoxFuture<'static, ()> {

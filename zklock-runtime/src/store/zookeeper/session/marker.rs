@@ -3,33 +3,23 @@
 //! Heartbeats check the marker to prove a quorum, and the oldest marker shows which fencing tokens
 //! may still be in use.
 
-use std::sync::Arc;
-
 use uuid::Uuid;
 use zookeeper_client as zk;
 
-use super::ensemble::IdNode;
+use super::{Session, ensemble::IdNode};
 use crate::{
     error::Error,
     store::zookeeper::{acl::NodeAcl, config::Config, errors::is_lasting_refusal},
 };
 
-/// Identifies a session by its id and its marker node.
-#[derive(Debug)]
-pub(crate) struct Identity {
-    /// The server's id for the session.
-    pub(crate) id: i64,
-    /// The absolute path of the marker, or `None` if we may not create one.
-    marker: Option<String>,
-}
-
-/// Creates the session marker under the node that stores the ensemble id.
+/// Creates the session marker under the node that stores the ensemble id. Returns the session's id,
+/// and the marker's path unless we may not create one.
 pub(crate) async fn create(
     root: &zk::Client,
     config: &Config,
     acl: &NodeAcl,
     id_node: &IdNode,
-) -> Result<Identity, Error> {
+) -> Result<(i64, Option<String>), Error> {
     let marker = format!("{}/session-{}", id_node.node, Uuid::new_v4());
 
     // The sweep of any service must be able to read when the marker was created.
@@ -37,10 +27,10 @@ pub(crate) async fn create(
     let options = zk::CreateMode::Ephemeral.with_acls(acl.acls());
 
     match root.create(&marker, b"", &options).await {
-        Ok((stat, _)) => Ok(Identity { id: stat.ephemeral_owner, marker: Some(marker) }),
+        Ok((stat, _)) => Ok((stat.ephemeral_owner, Some(marker))),
         // Another client created the parent with an ACL that forbids children. Continue without a
         // marker.
-        Err(error) if is_lasting_refusal(&error) => Ok(Identity { id: root.session_id().0, marker: None }),
+        Err(error) if is_lasting_refusal(&error) => Ok((root.session_id().0, None)),
         Err(zk::Error::UnexpectedErrorCode(EPHEMERAL_ON_LOCAL_SESSION)) => Err(local_sessions()),
         Err(error) => Err(config.unavailable(Some(error))),
     }
@@ -57,37 +47,36 @@ pub(crate) fn local_sessions() -> Error {
     )
 }
 
-/// Proves that a quorum of servers is reachable, by committing a multi that only checks that a node
-/// exists. It tries the session's marker node first, then `node`, and then `id_node`. If no check
-/// succeeds, it sends a `sync` and returns `false`, because a `sync` does not prove a quorum.
-///
-/// In ZooKeeper 3.8.0, neither `ProposalRequestProcessor` nor `Leader.processSync` makes a proposal
-/// for a `sync`. See also "Consistency Guarantees" in "ZooKeeper Internals".
-/// `a_holder_on_an_isolated_leader_stops_before_the_next_grant` in
-/// `store/zookeeper/tests/ensemble.rs` tests this.
-pub(crate) async fn check_quorum(
-    identity: &Identity,
-    node: Option<Arc<str>>,
-    id_node: &str,
-    client: &zk::Client,
-) -> Result<bool, zk::Error> {
-    let root = client.clone().chroot("/").unwrap_or_else(|client| client);
+impl Session {
+    /// Proves that a quorum of servers is reachable, by committing a multi that only checks that a node
+    /// exists. It tries the session's marker first, then any of its nodes, and then the id node. If no
+    /// check succeeds, it sends a `sync` and returns `false`, because a `sync` does not prove a quorum.
+    ///
+    /// In ZooKeeper 3.8.0, neither `ProposalRequestProcessor` nor `Leader.processSync` makes a proposal
+    /// for a `sync`. See also "Consistency Guarantees" in "ZooKeeper Internals".
+    /// `a_holder_on_an_isolated_leader_stops_before_the_next_grant` in
+    /// `store/zookeeper/tests/ensemble.rs` tests this.
+    pub(crate) async fn check_quorum(&self, client: &zk::Client) -> Result<bool, zk::Error> {
+        let root = client.clone().chroot("/").unwrap_or_else(|client| client);
 
-    // Fall back to `node`, because the marker may never have been created, or may have been
-    // deleted.
-    let marker = identity.marker.as_deref();
-    for (client, node) in [(&root, marker), (client, node.as_deref()), (&root, Some(id_node))] {
-        let Some(node) = node else { continue };
-        match check(client, node).await {
-            Ok(()) => return Ok(true),
-            // A refusal proves no quorum, because one server can refuse on its own
-            // (`enableEagerACLCheck`).
-            Err(error) if is_lasting_refusal(&error) => {}
-            Err(error) => return Err(error),
+        // Fall back to other nodes, because the marker may never have been created, or may have been
+        // deleted.
+        let marker = self.marker.as_deref();
+        let node = self.any_node();
+        for (client, node) in [(&root, marker), (client, node.as_deref()), (&root, Some(&self.id_node.node))]
+        {
+            let Some(node) = node else { continue };
+            match check(client, node).await {
+                Ok(()) => return Ok(true),
+                // A refusal proves no quorum, because one server can refuse on its own
+                // (`enableEagerACLCheck`).
+                Err(error) if is_lasting_refusal(&error) => {}
+                Err(error) => return Err(error),
+            }
         }
-    }
 
-    client.sync("/").await.map(|()| false)
+        client.sync("/").await.map(|()| false)
+    }
 }
 
 async fn check(client: &zk::Client, node: &str) -> Result<(), zk::Error> {

@@ -26,7 +26,6 @@ pub(super) mod probe;
 mod race;
 pub(super) mod read_limiter;
 mod reconnect;
-pub(super) mod reserved;
 pub(super) mod resolver;
 mod socket;
 pub(super) mod supervisor;
@@ -49,7 +48,6 @@ use self::{
     deadlines::Deadlines,
     heartbeats::{Heartbeats, without_slack},
     io::Tasks,
-    marker::Identity,
     read_limiter::ReadLimiter,
     watch_budget::WatchBudget,
     weight::Weight,
@@ -70,7 +68,7 @@ use crate::{
     observe::log,
     path::LockPath,
     store::zookeeper::REQUEST_BACKOFF,
-    sync::Mutex,
+    sync::{Mutex, wait_until},
 };
 
 /// One ZooKeeper session, from connect to expiry or close. Each of our ephemeral nodes belongs to
@@ -79,7 +77,10 @@ pub(crate) struct Session {
     pub(crate) config: Arc<Config>,
     /// Spawns tasks on the I/O thread.
     pub(crate) tasks: Tasks,
-    pub(crate) identity: Identity,
+    /// The server's id for the session.
+    id: i64,
+    /// The absolute path of the session's [`marker`], or `None` if we may not create one.
+    marker: Option<String>,
     /// The session timeout that the server negotiated.
     pub(crate) timeout: Duration,
     /// The time just before the connect request was sent.
@@ -152,14 +153,15 @@ impl Session {
         let timeout = client.session_timeout();
 
         let id_node = boxed(ensemble::read(&root, config, &acl)).await?;
-        let identity = marker::create(&root, config, &acl, &id_node).await?;
+        let (id, marker) = marker::create(&root, config, &acl, &id_node).await?;
         // Drop the extra client, because any remaining client would keep the session from closing.
         drop(root);
 
         let session = Self {
             config: config.clone(),
             tasks: tasks.clone(),
-            identity,
+            id,
+            marker,
             timeout,
             asked,
             lease: Lease::with_alias(asked, config.address.chroot(), id_node.alias),
@@ -191,7 +193,7 @@ impl Session {
 
     /// Returns the server's id for this session.
     pub(crate) fn id(&self) -> i64 {
-        self.identity.id
+        self.id
     }
 
     /// Returns the length of `path` including the chroot, as it is sent to the server.
@@ -354,30 +356,14 @@ impl Session {
 
     /// Waits until `is_so` returns true, checking after each answered heartbeat.
     async fn wait_until(&self, is_so: impl Fn() -> bool) -> Result<(), AttemptError> {
-        let mut confirmed = self.confirmed.subscribe();
-        loop {
-            confirmed.borrow_and_update();
-            if self.is_over() {
-                return Err(AttemptError::SessionOver);
-            }
-            if is_so() {
-                return Ok(());
-            }
-            if confirmed.changed().await.is_err() {
-                return Err(AttemptError::SessionOver);
-            }
-        }
+        // This cannot fail, because the session owns the sender.
+        let _ = self.confirmed.subscribe().wait_for(|_| self.is_over() || is_so()).await;
+        if self.is_over() { Err(AttemptError::SessionOver) } else { Ok(()) }
     }
 
     /// Returns whether this session holds or waits for any lock.
     pub(crate) fn has_nodes(&self) -> bool {
         !self.nodes.lock().live.is_empty()
-    }
-
-    /// Commits a transaction that changes nothing, to prove that a quorum is reachable. Returns
-    /// `false` if only a single server is known to have replied.
-    pub(crate) fn check_quorum(&self, client: &zk::Client) -> impl Future<Output = Result<bool, zk::Error>> {
-        marker::check_quorum(&self.identity, self.any_node(), &self.id_node.node, client)
     }
 
     /// Returns the path of any of our nodes that is not known to be deleted.
@@ -432,13 +418,7 @@ impl Session {
 
     /// Waits until the session has ended. Cancel-safe.
     pub(crate) async fn ended(&self) {
-        let ended = self.ended.notified();
-        tokio::pin!(ended);
-        // Register before checking, so that a notification in between is not missed.
-        ended.as_mut().enable();
-        if !self.is_over() {
-            ended.await;
-        }
+        wait_until(&self.ended, || self.is_over()).await;
     }
 }
 

@@ -21,7 +21,7 @@ pub(crate) struct ReadLimiter {
     nodes: Semaphore,
     /// For each path, the running query for the name of the lock's holder. Concurrent callers share
     /// its result.
-    holders: Mutex<HashMap<Arc<str>, watch::Receiver<Holder>>>,
+    pub(crate) holders: Mutex<HashMap<Arc<str>, watch::Receiver<Holder>>>,
 }
 
 /// The name of a lock's holder, if its node contains one.
@@ -47,25 +47,6 @@ impl ReadLimiter {
     /// Waits for a permit to read a single node.
     pub(crate) async fn node_permit(&self) -> Option<SemaphorePermit<'_>> {
         self.nodes.acquire().await.ok()
-    }
-
-    /// Subscribes to the query for the holder of `path`. The first caller also gets the sender.
-    /// That caller must run the query and then call [`Self::publish_holder`].
-    pub(crate) fn holder(&self, path: &Arc<str>) -> (watch::Receiver<Holder>, Option<watch::Sender<Holder>>) {
-        let mut holders = self.holders.lock();
-        // A closed channel means that the querying task panicked, so a new query is needed.
-        if let Some(answer) = holders.get(path).filter(|answer| answer.has_changed().is_ok()) {
-            return (answer.clone(), None);
-        }
-        let (teller, answer) = watch::channel(None);
-        holders.insert(path.clone(), answer.clone());
-        (answer, Some(teller))
-    }
-
-    /// Sends the holder's name to all subscribers. Later callers start a new query.
-    pub(crate) fn publish_holder(&self, path: &Arc<str>, teller: &watch::Sender<Holder>, holder: Holder) {
-        self.holders.lock().remove(path);
-        teller.send_replace(holder);
     }
 }
 

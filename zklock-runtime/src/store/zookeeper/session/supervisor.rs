@@ -43,27 +43,11 @@ const MAX_REFUSALS: u32 = 3;
 /// lost and opens a new session. Runs until the store closes.
 pub(crate) async fn supervise(
     config: Arc<Config>,
-    first: Arc<Session>,
+    mut session: Arc<Session>,
     io: Io,
     current: watch::Sender<Current>,
-    closing: watch::Receiver<bool>,
-) {
-    keep(&config, first, &io, &current, closing).await;
-    if timeout(CLOSING, io.end()).await.is_err() {
-        log!(debug: "the ZooKeeper I/O thread did not stop in time");
-    }
-    // Dropping this sender lets `close` return.
-    drop(current);
-}
-
-async fn keep(
-    config: &Arc<Config>,
-    first: Arc<Session>,
-    io: &Io,
-    current: &watch::Sender<Current>,
     mut closing: watch::Receiver<bool>,
 ) {
-    let mut session = first;
     loop {
         current.send_replace(Current::Live(session.clone()));
 
@@ -88,7 +72,7 @@ async fn keep(
                 log!(debug: "the session was not closed in time; the server ends it when it times out, so no \
                     action is needed");
             }
-            return;
+            break;
         }
 
         log!(warn: session = %format_args!("{:#x}", session.id()), %reason,
@@ -98,10 +82,10 @@ async fn keep(
         session.end(reason);
 
         let next = tokio::select! {
-            next = reopen(config, io, current, session.timeout) => next,
+            next = reopen(&config, &io, &current, session.timeout) => next,
             _ = closing.wait_for(|closing| *closing) => {
                 current.send_replace(Current::Closed);
-                return;
+                break;
             }
         };
 
@@ -113,6 +97,13 @@ async fn keep(
         });
         log!(info: session = %format_args!("{:#x}", session.id()), "opened a new session");
     }
+
+    drop(session);
+    if timeout(CLOSING, io.end()).await.is_err() {
+        log!(debug: "the ZooKeeper I/O thread did not stop in time");
+    }
+    // Dropping this sender lets `close` return.
+    drop(current);
 }
 
 async fn reopen(

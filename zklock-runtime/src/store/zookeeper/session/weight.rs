@@ -2,9 +2,13 @@
 
 use std::{
     fmt,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
+use super::Session;
 use crate::error::Error;
 
 /// The number of bytes that a session's nodes, including those being created, take in the
@@ -36,16 +40,38 @@ impl Weight {
     }
 }
 
+/// Counts a node that is being created toward the size limit for the session's ephemeral nodes.
+/// Keep this guard until the session has registered the node, or the create has failed.
+pub(crate) struct Reserved {
+    session: Arc<Session>,
+    bytes: usize,
+}
+
+impl Reserved {
+    /// Reserves space for one node within the session's size limit. If `is_contender` is set, the
+    /// node is a queue node in the directory `path`, and otherwise it is `path` itself. Fails with
+    /// [`Full`] if the limit would be exceeded.
+    pub(crate) fn of(session: &Arc<Session>, path: &str, is_contender: bool) -> Result<Self, Error> {
+        let bytes = session.weight_of(path, is_contender);
+        let reserved = Self { session: session.clone(), bytes };
+        let fits = session.weight.add(bytes) <= Weight::MOST;
+        // If the limit is exceeded, `reserved` is dropped here, which subtracts the bytes again.
+        if fits { Ok(reserved) } else { Err(Error::backend(None, Full)) }
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.session.weight.remove(self.bytes);
+    }
+}
+
 /// The internal error for a session that has reached the size limit for its ephemeral nodes. The
 /// acquire is retried on another session.
 #[derive(Debug)]
 pub(crate) struct Full;
 
 impl Full {
-    pub(crate) fn error() -> Error {
-        Error::backend(None, Self)
-    }
-
     pub(crate) fn is(error: &Error) -> bool {
         matches!(error, Error::Backend { source, .. } if source.inner().is::<Self>())
     }

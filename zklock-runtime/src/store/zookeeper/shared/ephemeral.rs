@@ -21,7 +21,7 @@ use crate::{
             janitor::{self, Removal},
             node::Node,
         },
-        session::{Session, reserved::Reserved},
+        session::{Session, weight::Reserved},
     },
     sync::Mutex,
 };

@@ -35,7 +35,7 @@ use crate::{
             own::{Membership, OwnNode},
             parents,
         },
-        session::{Session, reserved::Reserved},
+        session::{Session, weight::Reserved},
     },
 };
 

@@ -38,7 +38,7 @@ use crate::{
             unreadable,
             watches::{Event, OtherNode, wait_for_permit, with_permit},
         },
-        session::{Session, reserved::Reserved},
+        session::{Session, weight::Reserved},
     },
 };
 
