@@ -5,7 +5,6 @@
 //! type.
 
 use std::{
-    fmt,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -273,11 +272,4 @@ impl Store for Lazy {
     }
 }
 
-impl fmt::Debug for Lazy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lazy")
-            .field("address", &self.0.settings.address)
-            .field("store", &self.0.store)
-            .finish()
-    }
-}
+impl_debug!(Lazy, |lazy| address: lazy.0.settings.address, store: lazy.0.store);

@@ -14,7 +14,6 @@ mod tree;
 use std::{
     collections::{HashMap, hash_map::Entry},
     sync::{Arc, MutexGuard, OnceLock},
-    time::Duration,
 };
 
 use tokio::sync::oneshot;
@@ -74,7 +73,6 @@ struct State {
 enum Tried {
     Granted(Arc<Hold>),
     Waiting(Waiting),
-    Busy(String),
 }
 
 impl Memory {
@@ -142,18 +140,18 @@ impl Store for Memory {
         let request = Arc::new(request);
         Box::pin(async move {
             let asked = shared.clock.now();
-            let mut waiting = match shared.try_acquire(&request)? {
+            let mut waiting = match shared.try_acquire(&request, asked)? {
                 Tried::Granted(hold) => return Ok(hold),
                 Tried::Waiting(waiting) => waiting,
-                Tried::Busy(holder) => return Err(busy(&request, shared.clock.elapsed(asked), Some(holder))),
             };
 
             tokio::select! {
                 biased;
                 hold = waiting.turn() => hold,
-                () = timers.sleep_until(request.wait_until) => waiting
-                    .give_up()
-                    .ok_or_else(|| busy(&request, shared.clock.elapsed(asked), shared.describe_holder(&request.path))),
+                () = timers.sleep_until(request.wait_until) => waiting.give_up().ok_or_else(|| {
+                    let holder = shared.describe_holder(&request.path);
+                    Error::busy(request.path.clone(), shared.clock.elapsed(asked), holder)
+                }),
             }
         })
     }
@@ -188,7 +186,7 @@ impl Store for Memory {
 }
 
 impl Shared {
-    fn try_acquire(self: &Arc<Self>, request: &Arc<Request>) -> Result<Tried, Error> {
+    fn try_acquire(self: &Arc<Self>, request: &Arc<Request>, asked: Tick) -> Result<Tried, Error> {
         let path = &request.path;
         let mut state = self.state.lock();
         let now = self.clock.now();
@@ -200,7 +198,8 @@ impl Shared {
         // The queue exists, because `take` has just found the lock taken.
         let queue = queues.get_mut(path).ok_or_else(|| Error::internal("a taken lock has no queue"))?;
         if request.wait_until <= now {
-            return Ok(Tried::Busy(queue.describe_holder(&self.identity)));
+            let holder = queue.describe_holder(&self.identity);
+            return Err(Error::busy(path.clone(), self.clock.elapsed(asked), Some(holder)));
         }
 
         *last_waiter += 1;
@@ -225,7 +224,7 @@ impl Shared {
 
         let State { queues, permits, tree, grants, .. } = state;
         if !options.kind.is_fair() {
-            tree.start_tracking(|| queues.keys());
+            tree.start_tracking(queues.keys());
         }
         let queue = match queues.entry(path.clone()) {
             Entry::Occupied(queue) => queue.into_mut(),
@@ -381,10 +380,6 @@ impl Register for Shared {
     fn downgrade(self: Arc<Self>, hold: &Hold) {
         self.change(self.state.lock(), hold.path(), |queue| queue.downgrade(hold.id()));
     }
-}
-
-fn busy(request: &Request, waited: Duration, holder: Option<String>) -> Error {
-    Error::busy(request.path.clone(), waited, holder)
 }
 
 impl_debug!(Memory, |memory| paths: memory.shared.state.lock().queues.len());

@@ -13,10 +13,8 @@ use crate::{
 ///
 /// Tracking starts with the first unfair lock, so programs without unfair locks pay nothing.
 #[derive(Default)]
-pub(super) struct Tree(Option<Nodes>);
-
-#[derive(Default)]
-struct Nodes {
+pub(super) struct Tree {
+    is_tracking: bool,
     unfair: HashSet<Box<str>>,
     /// The number of queues below each path.
     below: HashMap<Box<str>, usize>,
@@ -24,30 +22,18 @@ struct Nodes {
 
 impl Tree {
     /// Starts to track which locked paths lie below others. This must be called before the first
-    /// unfair lock is added. `there` returns the paths that are already in use, which are all fair
-    /// locks.
-    pub(super) fn start_tracking<'a, I: Iterator<Item = &'a LockPath>>(&mut self, there: impl FnOnce() -> I) {
-        self.0.get_or_insert_with(|| there().fold(Nodes::default(), Nodes::with));
+    /// unfair lock is added. `in_use` has the paths that are already in use, which are all fair locks.
+    pub(super) fn start_tracking<'a>(&mut self, in_use: impl Iterator<Item = &'a LockPath>) {
+        if !std::mem::replace(&mut self.is_tracking, true) {
+            in_use.for_each(|path| self.count(path));
+        }
     }
 
     pub(super) fn add(&mut self, path: &LockPath, fair: bool) -> Result<(), Error> {
-        self.0.as_mut().map_or(Ok(()), |nodes| nodes.add(path, fair))
-    }
-
-    pub(super) fn remove(&mut self, path: &LockPath) {
-        if let Some(nodes) = &mut self.0 {
-            nodes.remove(path);
+        if !self.is_tracking {
+            return Ok(());
         }
-    }
-}
 
-impl Nodes {
-    fn with(mut self, fair: &LockPath) -> Self {
-        self.count(fair);
-        self
-    }
-
-    fn add(&mut self, path: &LockPath, fair: bool) -> Result<(), Error> {
         let wrong = |found| Err(mixed_fairness(path.clone(), found));
         if let Some(above) = above(path).find(|above| self.unfair.contains(*above)) {
             return wrong(format!("its ancestor \"{above}\" is {}", Kind::Unfair));
@@ -68,7 +54,11 @@ impl Nodes {
         }
     }
 
-    fn remove(&mut self, path: &LockPath) {
+    pub(super) fn remove(&mut self, path: &LockPath) {
+        if !self.is_tracking {
+            return;
+        }
+
         self.unfair.remove(path.as_str());
         for above in above(path) {
             if let Some(count) = self.below.get_mut(above) {
@@ -98,7 +88,7 @@ mod tests {
         for each in &there {
             tree.add(each, true).unwrap();
         }
-        tree.start_tracking(|| there.iter());
+        tree.start_tracking(there.iter());
         for below in ["/a", "/a/b"] {
             let refused = tree.add(&path(below), false);
             assert!(matches!(refused, Err(Error::WrongKind { .. })), "{below}: {refused:?}");
@@ -110,7 +100,7 @@ mod tests {
         tree.add(&there[0], true).unwrap();
         tree.remove(&there[0]);
         tree.remove(&there[1]);
-        let Nodes { unfair, below } = tree.0.unwrap();
+        let Tree { unfair, below, .. } = tree;
         assert!(unfair.is_empty() && below.is_empty(), "{unfair:?} {below:?}");
     }
 }
