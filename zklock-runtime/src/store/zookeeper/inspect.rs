@@ -91,15 +91,7 @@ pub(crate) async fn read(
         Ok(_) | Err(_) => {}
     }
 
-    let turn = session.read_limiter.turn(node).await;
-    let listed = session.ask(|client| async move { client.list_children(node).await }).await?;
-    drop(turn);
-    let children = match listed {
-        Ok(children) => children,
-        Err(zk::Error::NoNode) => return Ok(Vec::new()),
-        Err(error) => return Err(failed(error)),
-    };
-
+    let children = session.children(path, false).await?;
     let line = entries::read(&children);
     // After an overflow of the sequence counter, the names do not show which entries come first.
     // Up to `MOST` entries are then read, and sorted by their creation zxids.

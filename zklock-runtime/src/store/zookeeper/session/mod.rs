@@ -212,6 +212,34 @@ impl Session {
         refused(Some(path), right, &self.full(node), error).into()
     }
 
+    /// Converts the answer to a request that needs `right` on the node of the lock `path`. A missing
+    /// node gives `None`.
+    pub(crate) fn found<T>(
+        &self,
+        path: &LockPath,
+        right: &str,
+        answer: Result<T, zk::Error>,
+    ) -> Result<Option<T>, AttemptError> {
+        match answer {
+            Ok(value) => Ok(Some(value)),
+            Err(zk::Error::NoNode) => Ok(None),
+            Err(error) => Err(self.refusal(path, right, path.as_str(), error)),
+        }
+    }
+
+    /// Lists the directory of the lock `path`, which counts as empty if it is missing. With `synced`,
+    /// the server first catches up with the leader.
+    pub(crate) async fn children(&self, path: &LockPath, synced: bool) -> Result<Vec<String>, AttemptError> {
+        let _turn = self.read_limiter.turn(path.as_str()).await;
+        let answer = self.ask(|client| async move {
+            if synced {
+                client.sync(path.as_str()).await?;
+            }
+            client.list_children(path.as_str()).await
+        });
+        Ok(self.found(path, "READ", answer.await?)?.unwrap_or_default())
+    }
+
     /// Returns the client. Keep it for one request only, because the session cannot close while a
     /// client exists.
     pub(crate) fn client(&self) -> Result<Arc<Connection>, AttemptError> {

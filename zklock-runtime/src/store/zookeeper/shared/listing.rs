@@ -6,8 +6,6 @@ use std::{
     time::Duration,
 };
 
-use zookeeper_client as zk;
-
 use super::{
     entries::{self, Entry},
     permits,
@@ -82,11 +80,8 @@ pub(crate) async fn list(session: &Arc<Session>, lister: &Lister) -> Result<Arc<
 
     let asked = Tick::now();
     let answer = session.ask(|client| async move { client.get_children(path.as_str()).await });
-    let (children, pzxid) = match answer.await? {
-        Ok((children, stat)) => (children, stat.pzxid),
-        Err(zk::Error::NoNode) => (Vec::new(), 0),
-        Err(error) => return Err(session.refusal(path, "READ", path.as_str(), error)),
-    };
+    let found = session.found(path, "READ", answer.await?)?;
+    let (children, pzxid) = found.map(|(children, stat)| (children, stat.pzxid)).unwrap_or_default();
 
     let permits = permits::stored(session, path, &children).await?;
     let change: BoxFuture<'static, ()> = Box::pin(children_change(session.clone(), path.clone(), pzxid));

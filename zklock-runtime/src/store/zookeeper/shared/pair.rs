@@ -146,11 +146,7 @@ impl Pair {
             Ok(Self::listed(path, entry, stat.ok_or(zk::Error::NoNode)?.czxid))
         });
 
-        match found.await? {
-            Ok(pair) => Ok(Some(pair)),
-            Err(zk::Error::NoNode) => Ok(None),
-            Err(error) => Err(session.refusal(path, "READ", path.as_str(), error)),
-        }
+        session.found(path, "READ", found.await?)
     }
 
     pub(crate) fn listed(path: &LockPath, entry: &entries::Entry, czxid: i64) -> Self {

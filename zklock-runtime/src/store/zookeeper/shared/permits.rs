@@ -25,11 +25,8 @@ pub(crate) async fn stored(
     }
 
     let node = &format!("{path}/{NODE}");
-    let data = match session.ask(|client| async move { client.get_data(node).await }).await? {
-        Ok((data, _)) => data,
-        Err(zk::Error::NoNode) => return Ok(None),
-        Err(error) => return Err(session.refusal(path, "READ", path.as_str(), error)),
-    };
+    let answer = session.ask(|client| async move { client.get_data(node).await }).await?;
+    let Some((data, _)) = session.found(path, "READ", answer)? else { return Ok(None) };
 
     let number = String::from_utf8_lossy(&data).parse().map_err(|_| {
         Error::config(format!(

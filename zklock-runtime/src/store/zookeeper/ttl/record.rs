@@ -96,11 +96,7 @@ impl Seen {
             Ok(Self { record: Record::read(&data), stat, age })
         });
 
-        match seen.await? {
-            Ok(seen) => Ok(Some(seen)),
-            Err(zk::Error::NoNode) => Ok(None),
-            Err(error) => Err(session.refusal(path, "CREATE, DELETE or READ", path.as_str(), error)),
-        }
+        session.found(path, "CREATE, DELETE or READ", seen.await?)
     }
 }
 

@@ -143,13 +143,9 @@ impl Nodes {
     async fn write(&mut self, state: Option<State>) -> Result<bool, Error> {
         let this = &*self;
         let written = this.common.on_any_session(|session| async move {
-            match session.ask(|client| async move { this.write_as_owner(&client, state).await }).await? {
-                Ok(version) => Ok(version),
-                Err(zk::Error::NoNode) => Ok(None),
-                Err(error) => {
-                    Err(session.refusal(&this.pair.path, "WRITE or DELETE", this.pair.path.as_str(), error))
-                }
-            }
+            let written =
+                session.ask(|client| async move { this.write_as_owner(&client, state).await }).await?;
+            session.found(&this.pair.path, "WRITE or DELETE", written).map(Option::flatten)
         });
         let Some(version) = written.await? else { return Ok(false) };
         self.version = version;

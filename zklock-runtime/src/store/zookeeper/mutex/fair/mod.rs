@@ -220,29 +220,7 @@ async fn list_for_all(
     synced: bool,
 ) -> Result<(), AttemptError> {
     attempt.set_stage(Stage::Asking);
-    handle.queue.list_for_all(synced, || list(attempt, synced)).await
-}
-
-async fn list(attempt: &Attempt<'_>, synced: bool) -> Result<Vec<String>, AttemptError> {
-    let directory = attempt.node();
-    let session = attempt.session;
-
-    let turn = session.read_limiter.turn(directory).await;
-    let answer = session
-        .ask(|client| async move {
-            if synced {
-                client.sync(directory).await?;
-            }
-            client.list_children(directory).await
-        })
-        .await?;
-    drop(turn);
-
-    match answer {
-        Ok(children) => Ok(children),
-        Err(zk::Error::NoNode) => Ok(Vec::new()),
-        Err(error) => Err(attempt.refusal("READ", error)),
-    }
+    handle.queue.list_for_all(synced, || attempt.session.children(attempt.path(), synced)).await
 }
 
 /// Finds our node's position in the queue after the server's sequence counter has overflowed.
@@ -259,7 +237,7 @@ async fn locate_by_listing(
 
     // A lagging server may omit our node, so list again after a `sync` before giving the node up.
     for synced in [false, true] {
-        let children = list(attempt, synced).await?;
+        let children = attempt.session.children(attempt.path(), synced).await?;
         if !children.contains(&name) {
             continue;
         }
