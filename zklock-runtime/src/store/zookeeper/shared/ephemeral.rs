@@ -35,7 +35,7 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
 
     while outlined(turn::wait(attempt, pair)).await? {
         if let Ok(hold) = session.grant(&attempt.call.claim(pair.uuid), own.lock.clone(), 0, own.clone()) {
-            session.share_hold(&own.lock, &own.state.lock().marker);
+            session.share_hold(&own.lock, &own.marker.lock());
             return Ok(Some(hold));
         }
 
@@ -53,16 +53,12 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
 struct Own {
     common: Arc<Common>,
     session: Arc<Session>,
-    /// The paths of the two nodes as they were created. A downgrade replaces the `marker` node, so
-    /// its current path is in `state`.
+    /// The paths of the two nodes as they were created. A downgrade replaces the marker, so `marker`
+    /// has its current path.
     pair: Pair,
     lock: Arc<Node>,
-    state: Mutex<State>,
-}
-
-struct State {
-    marker: Arc<Node>,
-    done: Option<Done>,
+    marker: Mutex<Arc<Node>>,
+    done: Mutex<Option<Done>>,
 }
 
 impl Own {
@@ -76,8 +72,15 @@ impl Own {
 
         let pair = outlined(Pair::create(&Attempt { session: &session, call: &call }, uuid, b"")).await?;
         let lock = noted(&session, &pair.lock, pair.czxid);
-        let state = Mutex::new(State { marker: noted(&session, &pair.marker, pair.czxid), done: None });
-        Ok(Arc::new(Self { common: call.common.clone(), session, pair, lock, state }))
+        let marker = Mutex::new(noted(&session, &pair.marker, pair.czxid));
+        Ok(Arc::new(Self {
+            common: call.common.clone(),
+            session,
+            pair,
+            lock,
+            marker,
+            done: Mutex::default(),
+        }))
     }
 
     /// Downgrades a write lock to a read lock. This replaces the marker node, whose name shows the
@@ -88,7 +91,7 @@ impl Own {
 
         // Unregister the writer's marker node before we delete it. Otherwise the session would see
         // the deletion and report the lock as lost.
-        session.forget(&self.state.lock().marker);
+        session.forget(&self.marker.lock());
 
         let replaced = session.ask(|client| async move {
             let mut writer = client.new_multi_writer();
@@ -109,7 +112,7 @@ impl Own {
 
         let marker = noted(session, reader, stat.czxid);
         session.share_hold(&self.lock, &marker);
-        let writer = mem::replace(&mut self.state.lock().marker, marker);
+        let writer = mem::replace(&mut *self.marker.lock(), marker);
         session.release_weight(&writer);
         Ok(())
     }
@@ -129,7 +132,7 @@ fn noted(session: &Session, path: &str, czxid: i64) -> Arc<Node> {
 
 impl Contender for Arc<Own> {
     fn release(self: Box<Self>, done: Done) {
-        self.state.lock().done = Some(done);
+        *self.done.lock() = Some(done);
     }
 
     fn downgrade(&mut self) -> BoxFuture<'static, Result<(), Error>> {
@@ -153,14 +156,14 @@ impl Contender for Arc<Own> {
 
 impl Drop for Own {
     fn drop(&mut self) {
-        let state = self.state.get_mut();
-        let nodes = [self.lock.clone(), state.marker.clone()];
-        let done = state.done.take();
-
-        let session = self.session.clone();
+        let marker = self.marker.get_mut().clone();
         let mut pair = self.pair.clone();
         // A downgrade may have replaced the marker since the pair was created.
-        pair.marker = state.marker.path().to_string();
+        pair.marker = marker.path().to_string();
+
+        let nodes = [self.lock.clone(), marker];
+        let done = self.done.get_mut().take();
+        let session = self.session.clone();
 
         for node in &nodes {
             session.forget(node);

@@ -14,27 +14,13 @@ use crate::{store::zookeeper::call::claim::Claimant, sync::Mutex};
 #[derive(Default)]
 pub(crate) struct Directories(Mutex<Known>);
 
+#[derive(Default)]
 struct Known {
     all: HashMap<Arc<str>, Directory>,
-    /// Unused directories are evicted when the map reaches this size. The limit grows with the
-    /// number of directories in use. Otherwise, with many locks held, every acquire would scan the
-    /// whole map in vain.
+    /// Unused directories are evicted when the map reaches this size and `Directories::MOST`. The
+    /// limit grows with the number of directories in use. Otherwise, with many locks held, every
+    /// acquire would scan the whole map in vain.
     most: usize,
-}
-
-impl Default for Known {
-    fn default() -> Self {
-        Self { all: HashMap::new(), most: Directories::MOST }
-    }
-}
-
-impl Known {
-    fn make_room(&mut self) {
-        if self.all.len() >= self.most {
-            self.all.retain(|_, directory| directory.contenders > 0);
-            self.most = Directories::MOST.max(2 * self.all.len());
-        }
-    }
 }
 
 #[derive(Default)]
@@ -101,7 +87,11 @@ impl Directories {
 
     pub(crate) fn enter(self: &Arc<Self>, path: &Arc<str>) -> Presence {
         let mut known = self.0.lock();
-        known.make_room();
+        if known.all.len() >= known.most.max(Self::MOST) {
+            known.all.retain(|_, directory| directory.contenders > 0);
+            known.most = 2 * known.all.len();
+        }
+
         let directory = known.all.entry(path.clone()).or_default();
         directory.contenders += 1;
         if directory.use_of_it == Use::Left {
@@ -164,9 +154,7 @@ impl Presence {
     }
 
     pub(crate) fn mark_missing(&self) {
-        self.with(|directory| {
-            *directory = directory.forgotten();
-        });
+        self.with(|directory| *directory = directory.forgotten());
     }
 
     pub(crate) fn mark_created(&self, czxid: i64) {
