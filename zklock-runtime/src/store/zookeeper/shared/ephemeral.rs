@@ -4,42 +4,38 @@ use std::{mem, sync::Arc};
 
 use zookeeper_client as zk;
 
-use super::{completion::run_to_completion, entries, pair::Pair, turn};
+use super::{entries, pair::Pair, turn};
 use crate::{
     boxed::{BoxFuture, outlined},
     error::{Error, LostReason},
-    hold::{Contender, Done, Grant, Hold},
+    hold::{Contender, Done, Hold},
     store::zookeeper::{
         batch::write::Created,
-        call::{Call, attempt::Attempt, common::Common, progress::Stage},
+        call::{
+            Call,
+            attempt::{Attempt, Stage},
+            common::Common,
+        },
         errors::{AttemptError, undeletable},
         nodes::{
             janitor::{self, Removal},
             node::Node,
         },
-        session::{Session, reserved::Reserved},
+        session::{Session, weight::Reserved},
     },
     sync::Mutex,
-    token::FencingToken,
 };
 
 /// Joins the queue and waits for the lock. Returns `None` if our nodes were deleted before their
 /// turn. Cancel-safe.
 pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, AttemptError> {
     let session = attempt.session;
-    let own = run_to_completion(session, Own::create(session.clone(), attempt.call.clone())).await?;
+    let own = session.tasks.run_to_completion(Own::create(session.clone(), attempt.call.clone())).await??;
     let pair = &own.pair;
 
     while outlined(turn::wait(attempt, pair)).await? {
-        let grant = Grant {
-            path: pair.path.clone(),
-            options: attempt.call.request.options,
-            token: FencingToken::new(session.id_node.ensemble, pair.czxid.cast_unsigned(), 0, 0),
-            attempt: pair.uuid,
-            lease: session.lease.clone(),
-        };
-        if let Ok(hold) = session.grant(own.lock.clone(), own.clone(), grant) {
-            session.share_hold(&own.lock, &own.state.lock().marker);
+        if let Ok(hold) = session.grant(&attempt.call.claim(pair.uuid), own.lock.clone(), 0, own.clone()) {
+            session.share_hold(&own.lock, &own.marker.lock());
             return Ok(Some(hold));
         }
 
@@ -57,16 +53,12 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
 struct Own {
     common: Arc<Common>,
     session: Arc<Session>,
-    /// The paths of the two nodes as they were created. A downgrade replaces the `marker` node, so
-    /// its current path is in `state`.
+    /// The paths of the two nodes as they were created. A downgrade replaces the marker, so `marker`
+    /// has its current path.
     pair: Pair,
     lock: Arc<Node>,
-    state: Mutex<State>,
-}
-
-struct State {
-    marker: Arc<Node>,
-    done: Option<Done>,
+    marker: Mutex<Arc<Node>>,
+    done: Mutex<Option<Done>>,
 }
 
 impl Own {
@@ -80,8 +72,15 @@ impl Own {
 
         let pair = outlined(Pair::create(&Attempt { session: &session, call: &call }, uuid, b"")).await?;
         let lock = noted(&session, &pair.lock, pair.czxid);
-        let state = Mutex::new(State { marker: noted(&session, &pair.marker, pair.czxid), done: None });
-        Ok(Arc::new(Self { common: call.common.clone(), session, pair, lock, state }))
+        let marker = Mutex::new(noted(&session, &pair.marker, pair.czxid));
+        Ok(Arc::new(Self {
+            common: call.common.clone(),
+            session,
+            pair,
+            lock,
+            marker,
+            done: Mutex::default(),
+        }))
     }
 
     /// Downgrades a write lock to a read lock. This replaces the marker node, whose name shows the
@@ -92,7 +91,7 @@ impl Own {
 
         // Unregister the writer's marker node before we delete it. Otherwise the session would see
         // the deletion and report the lock as lost.
-        session.forget(&self.state.lock().marker);
+        session.forget(&self.marker.lock());
 
         let replaced = session.ask(|client| async move {
             let mut writer = client.new_multi_writer();
@@ -113,7 +112,7 @@ impl Own {
 
         let marker = noted(session, reader, stat.czxid);
         session.share_hold(&self.lock, &marker);
-        let writer = mem::replace(&mut self.state.lock().marker, marker);
+        let writer = mem::replace(&mut *self.marker.lock(), marker);
         session.release_weight(&writer);
         Ok(())
     }
@@ -133,7 +132,7 @@ fn noted(session: &Session, path: &str, czxid: i64) -> Arc<Node> {
 
 impl Contender for Arc<Own> {
     fn release(self: Box<Self>, done: Done) {
-        self.state.lock().done = Some(done);
+        *self.done.lock() = Some(done);
     }
 
     fn downgrade(&mut self) -> BoxFuture<'static, Result<(), Error>> {
@@ -146,26 +145,25 @@ impl Contender for Arc<Own> {
         let released = self.lost(LostReason::Released);
 
         Box::pin(async move {
-            run_to_completion(&session, own.upgrade().ok_or(released)?.replace_marker()).await.map_err(
-                |setback| match setback {
-                    AttemptError::Failed(error) => error,
-                    AttemptError::SessionOver => expired,
-                },
-            )
+            let replace = own.upgrade().ok_or(released)?.replace_marker();
+            session.tasks.run_to_completion(replace).await?.map_err(|setback| match setback {
+                AttemptError::Failed(error) => error,
+                AttemptError::SessionOver => expired,
+            })
         })
     }
 }
 
 impl Drop for Own {
     fn drop(&mut self) {
-        let state = self.state.get_mut();
-        let nodes = [self.lock.clone(), state.marker.clone()];
-        let done = state.done.take();
-
-        let session = self.session.clone();
+        let marker = self.marker.get_mut().clone();
         let mut pair = self.pair.clone();
         // A downgrade may have replaced the marker since the pair was created.
-        pair.marker = state.marker.path().to_string();
+        pair.marker = marker.path().to_string();
+
+        let nodes = [self.lock.clone(), marker];
+        let done = self.done.get_mut().take();
+        let session = self.session.clone();
 
         for node in &nodes {
             session.forget(node);

@@ -146,11 +146,7 @@ impl Pair {
             Ok(Self::listed(path, entry, stat.ok_or(zk::Error::NoNode)?.czxid))
         });
 
-        match found.await? {
-            Ok(pair) => Ok(Some(pair)),
-            Err(zk::Error::NoNode) => Ok(None),
-            Err(error) => Err(session.refusal(path, "READ", path.as_str(), error)),
-        }
+        session.found(path, "READ", found.await?)
     }
 
     pub(crate) fn listed(path: &LockPath, entry: &entries::Entry, czxid: i64) -> Self {
@@ -215,5 +211,5 @@ fn not_created(attempt: &Attempt<'_>, with_directory: bool, error: zk::Error) ->
     if !with_directory {
         return attempt.refusal("CREATE or DELETE", error);
     }
-    errors::refused(Some(path), "CREATE", errors::parent(&attempt.full(path.as_str())), error).into()
+    errors::refused(Some(path), "CREATE", errors::parent(&attempt.session.full(path.as_str())), error).into()
 }

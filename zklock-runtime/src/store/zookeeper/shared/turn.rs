@@ -6,9 +6,9 @@ use super::{entries::Entry, listing, pair::Pair};
 use crate::{
     kind::{self, Kind},
     store::zookeeper::{
-        call::{attempt::Attempt, progress::Stage},
+        call::attempt::{Attempt, Stage},
         errors::AttemptError,
-        mutex::fair::order::is_in_order,
+        mutex::fair::position::is_in_order,
         nodes::watches::{WatchPriority, Watched},
         session::Session,
         ttl::record::expire,
