@@ -21,22 +21,18 @@
 
 mod address;
 mod admin;
-#[cfg(test)]
-mod batch_tests;
 mod break_note;
 mod connection;
 mod entry_locks;
 mod grants;
-#[cfg(test)]
-mod interruption_tests;
 mod job;
 mod label;
 mod listeners;
 mod location;
 mod statements;
-mod topology;
 #[cfg(test)]
-mod wakeup_tests;
+mod tests;
+mod topology;
 
 use std::{
     any::TypeId,
@@ -419,49 +415,4 @@ fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens)
 
     let turn = kinds::disagreement(batch, entry, row.try_get(6)?).unwrap_or(turn);
     Ok(Status { entry, ticket: row.try_get(2)?, turn })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::store::{queue::revival_tests, sql::position_tests};
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn a_position_lists_the_front_of_its_queue_on_mariadb() {
-        let server = zklock_testkit::MariaDb::shared().await.unwrap();
-        let url = server.create_database("positions").await.unwrap();
-
-        let options = Options::Own(Arc::new(url.parse().unwrap()));
-        let server = MySql { options, migrate: true, location: OnceLock::new() };
-        position_tests::lists_the_front_of_a_queue(server).await;
-    }
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn g01_a_removal_spares_a_session_that_has_revived_on_mariadb() {
-        let server = zklock_testkit::MariaDb::shared().await.unwrap();
-        let url = server.create_database("revival").await.unwrap();
-
-        let options = Options::Own(Arc::new(url.parse().unwrap()));
-        let server = MySql { options, migrate: true, location: OnceLock::new() };
-        revival_tests::spares_a_session_that_has_revived(server).await;
-    }
-
-    /// A server that restarts within the second in which it started would repeat its `UUID_SHORT()`
-    /// values, and therefore its tokens.
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn g01_a_server_grants_nothing_in_the_second_of_its_start() {
-        let server = zklock_testkit::MariaDb::start().await.unwrap();
-        let url = server.create_database("young").await.unwrap();
-        for _ in 0..3 {
-            server.restart().await.unwrap();
-            let locks = crate::Locks::connect(&url).await.unwrap();
-            assert_ne!(server.sql(&url, "SHOW GLOBAL STATUS LIKE 'Uptime'").await.unwrap(), "Uptime\t0");
-            locks.close().await;
-        }
-    }
 }

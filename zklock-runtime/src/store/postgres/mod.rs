@@ -20,8 +20,6 @@
 mod address;
 mod admin;
 mod batch;
-#[cfg(test)]
-mod batch_tests;
 mod break_note;
 pub(crate) mod companions;
 mod connection;
@@ -32,6 +30,8 @@ pub(crate) mod new_tables;
 mod prepared;
 pub(crate) mod signal;
 pub(crate) mod statements;
+#[cfg(test)]
+mod tests;
 
 use std::{
     any::TypeId,
@@ -395,33 +395,5 @@ impl Keys {
         let digest = Sha256::new().chain_update("zklock").chain_update(path.as_str()).finalize();
         let part = |at: usize| digest[at..at + 8].iter().fold(0, |key, byte| key << 8 | i64::from(*byte));
         Self { joining: part(0), held: part(8) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::store::{queue::revival_tests, sql::position_tests};
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn a_position_lists_the_front_of_its_queue() {
-        let server = zklock_testkit::Postgres::shared().await.unwrap();
-        let url = server.create_database("positions").await.unwrap();
-
-        let options = Options::Own(Arc::new(url.parse().unwrap()));
-        position_tests::lists_the_front_of_a_queue(Postgres::new(options, true)).await;
-    }
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn g01_a_removal_spares_a_session_that_has_revived() {
-        let server = zklock_testkit::Postgres::shared().await.unwrap();
-        let url = server.create_database("revival").await.unwrap();
-
-        let options = Options::Own(Arc::new(url.parse().unwrap()));
-        revival_tests::spares_a_session_that_has_revived(Postgres::new(options, true)).await;
     }
 }

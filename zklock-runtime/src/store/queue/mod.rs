@@ -19,8 +19,6 @@
 //! - `reservation` and `hold_back` coordinate the queue with transaction locks.
 //! - `jobs` reads and writes the records of jobs, normally on a second connection.
 
-#[cfg(test)]
-pub(super) mod batch_tests;
 mod cleanup;
 mod deadlines;
 mod driver;
@@ -29,16 +27,12 @@ mod failure;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod hold_back;
 pub(super) mod jobs;
-#[cfg(test)]
-mod lease_tests;
 mod limits;
 mod poll;
 mod position;
 mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;
-#[cfg(test)]
-pub(super) mod revival_tests;
 pub(super) mod server;
 mod session;
 mod shared;
@@ -46,6 +40,8 @@ mod shared;
 mod simulation;
 mod state;
 mod survey;
+#[cfg(test)]
+pub(super) mod tests;
 mod waiters;
 
 pub(super) mod admin;

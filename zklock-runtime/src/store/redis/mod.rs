@@ -15,8 +15,6 @@
 
 mod address;
 mod admin;
-#[cfg(test)]
-mod batch_tests;
 mod connection;
 mod errors;
 mod job;
@@ -24,6 +22,8 @@ mod node;
 mod probe;
 mod quorum;
 mod statements;
+#[cfg(test)]
+mod tests;
 mod tls;
 
 use std::{
@@ -423,50 +423,4 @@ fn granted(entry: i64, ticket: i64) -> Status {
         number: ticket.unsigned_abs() & ((1 << 48) - 1),
     };
     Status { entry, ticket, turn: GrantState::Granted(token) }
-}
-
-#[cfg(all(test, feature = "sqlx"))]
-mod tests {
-    use tokio::task::JoinSet;
-
-    use super::*;
-    use crate::{Locks, store::queue::revival_tests};
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn g01_a_removal_spares_a_session_that_has_revived() {
-        let server = zklock_testkit::Redis::shared().await.unwrap();
-        let url = server.new_database();
-        server.backdate(&url).unwrap();
-
-        let address = Arc::new(address::parse(&url).unwrap());
-        let lease = Duration::from_mins(1);
-        let store = Redis { address, lease, connect_until: Tick::NEVER, last_cause: LastCause::default() };
-        revival_tests::spares_a_session_that_has_revived(store).await;
-    }
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn the_paths_in_use_are_read_in_pages_and_each_is_listed_once() {
-        let server = zklock_testkit::Redis::start(&[]).await.unwrap();
-        server.backdate(&server.url()).unwrap();
-        let lease = Duration::from_mins(1);
-        let builder = Locks::builder(&server.url()).session_timeout(lease);
-        let locks = builder.default_timeout(None).default_wait(None).await.unwrap();
-        // Many of these paths are prefixes of others, and the readers of `/0` fill more than a page.
-        let mut expected: Vec<_> = (0..2500).map(|id| format!("/{id}")).collect();
-        let readers: JoinSet<_> = (0..600).map(|_| locks.read("/0").acquire()).collect();
-        let holders: JoinSet<_> =
-            expected[1..].iter().map(|path| locks.mutex(path.clone()).acquire()).collect();
-        let (readers, holders) = (readers.join_all().await, holders.join_all().await);
-        assert!(readers.iter().all(Result::is_ok) && holders.iter().all(Result::is_ok));
-
-        let address = Arc::new(address::parse(&server.url()).unwrap());
-        let mut connection = Connection::open(&address, lease).await.unwrap();
-        let page: Vec<String> = connection.run_admin(Uuid::nil(), ("paths", "/0")).await.unwrap();
-        assert_eq!(page.len(), 1000);
-        let store = Redis { address, lease, connect_until: Tick::NEVER, last_cause: LastCause::default() };
-        expected.sort();
-        assert_eq!(store.paths(&mut connection).await, Some(expected));
-    }
 }

@@ -12,7 +12,7 @@ pub(super) mod kinds;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod options;
 #[cfg(test)]
-pub(super) mod position_tests;
+pub(super) mod tests;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod text;
 #[cfg(any(feature = "postgres", feature = "mysql"))]

@@ -17,13 +17,13 @@
 
 mod address;
 mod admin;
-#[cfg(test)]
-mod batch_tests;
 mod connection;
 mod job;
 mod process;
 mod sharing;
 mod statements;
+#[cfg(test)]
+mod tests;
 
 use std::{
     sync::{
@@ -345,31 +345,4 @@ fn status(row: &SqliteRow, batch: &Batch) -> sqlx::Result<Status> {
 fn lack_of_descriptors() -> Option<String> {
     let message = std::fs::read_dir(".").err()?.to_string();
     (ClientFault::find(&message) == Some(ClientFault::Descriptors)).then_some(message)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::{queue::revival_tests, sql::position_tests};
-
-    #[tokio::test]
-    async fn a_position_lists_the_front_of_its_queue() {
-        let folder = zklock_testkit::Folder::create("positions").unwrap();
-        position_tests::lists_the_front_of_a_queue(server_in(&folder)).await;
-    }
-
-    #[tokio::test]
-    async fn g01_a_removal_spares_a_session_that_has_revived() {
-        let folder = zklock_testkit::Folder::create("revival").unwrap();
-        revival_tests::spares_a_session_that_has_revived(server_in(&folder)).await;
-    }
-
-    fn server_in(folder: &zklock_testkit::Folder) -> Sqlite {
-        let file = folder.path().join("shop.db");
-        std::fs::write(&file, "").unwrap();
-
-        let data = SqliteConnectOptions::new().filename(file);
-        let location = Location::beside(&data);
-        Sqlite { data, location, migrate: true, highest_run: Arc::default() }
-    }
 }

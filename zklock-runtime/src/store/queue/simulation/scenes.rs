@@ -25,11 +25,11 @@ use crate::{
         admin::{AdminReply, AdminStore, JobPage, LockEntry, LockPage, LockStatus, PathRange},
         queue::{
             QueueStore,
-            batch_tests::path,
             driver::Driver,
             jobs,
             session::{Counter, OwnSession},
             shared::Shared,
+            tests::batch::path,
         },
     },
     token::Ensemble,

@@ -6,23 +6,23 @@ use sqlx::sqlite::SqliteConnectOptions;
 use tokio::time::timeout;
 use zklock_testkit::Folder;
 
-use super::{Location, Sqlite};
+use super::super::{Location, Sqlite};
 use crate::{
     background::clock::Tick,
     store::queue::{
-        batch_tests::{self, LIMIT, Process, request},
         server::{AwaitedTurn, Batch, GrantState, Server, Wakeup},
+        tests::batch::{self, LIMIT, Process, request},
     },
 };
 
 #[tokio::test]
 async fn g01_a_batch_whose_heartbeat_does_not_fit_is_ignored() {
-    batch_tests::ignores_a_batch_whose_heartbeat_does_not_fit(in_folder(&folder())).await;
+    batch::ignores_a_batch_whose_heartbeat_does_not_fit(in_folder(&folder())).await;
 }
 
 #[tokio::test]
 async fn g01_a_batch_grants_a_released_path_only_once() {
-    batch_tests::grants_a_released_path_only_once(in_folder(&folder())).await;
+    batch::grants_a_released_path_only_once(in_folder(&folder())).await;
 }
 
 #[tokio::test]

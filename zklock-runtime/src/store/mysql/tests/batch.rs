@@ -6,13 +6,13 @@ use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, Row as _, raw_sql};
 use tokio::time::timeout;
 use zklock_testkit::MariaDb;
 
-use super::{Hex, MySql, deciding, entry_locks, run_and_release, statements};
+use super::super::{Hex, MySql, deciding, entry_locks, run_and_release, statements};
 use crate::{
     kind::Kind,
     store::{
         queue::{
-            batch_tests::{self, LIMIT, Process, path, request},
             server::{Batch, Check, GrantState, Reply},
+            tests::batch::{self, LIMIT, Process, path, request},
         },
         sql::options::Options,
     },
@@ -21,13 +21,13 @@ use crate::{
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_a_batch_whose_heartbeat_does_not_fit_is_ignored() {
-    batch_tests::ignores_a_batch_whose_heartbeat_does_not_fit(at(&database().await)).await;
+    batch::ignores_a_batch_whose_heartbeat_does_not_fit(at(&database().await)).await;
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_a_batch_grants_a_released_path_only_once() {
-    batch_tests::grants_a_released_path_only_once(at(&database().await)).await;
+    batch::grants_a_released_path_only_once(at(&database().await)).await;
 }
 
 /// Behind a proxy, a connection can outlast a restart or a failover, which sets `UUID_SHORT()` back.

@@ -6,12 +6,13 @@ use sqlx::{AssertSqlSafe, Row as _, raw_sql};
 use tokio::time::timeout;
 use zklock_testkit::{MariaDb, wait_until};
 
-use super::{Hex, MySql, batch_tests::at, deciding, entry_locks};
+use super::super::{Hex, MySql, deciding, entry_locks};
+use super::batch::at;
 use crate::{
     kind::Kind,
     store::queue::{
-        batch_tests::{LIMIT, Process, path, request},
         server::{Batch, Check, Predecessor, Reconcile, Server, Wakeup},
+        tests::batch::{LIMIT, Process, path, request},
     },
 };
 

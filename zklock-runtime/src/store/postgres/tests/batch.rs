@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::Postgres;
+use super::super::Postgres;
 use crate::store::{
     queue::{
-        batch_tests::{self, Process, request},
         server::GrantState,
+        tests::batch::{self, Process, request},
     },
     sql::options::Options,
 };
@@ -15,14 +15,14 @@ use crate::store::{
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_a_batch_whose_heartbeat_does_not_fit_is_ignored() {
     let url = zklock_testkit::Postgres::shared().await.unwrap().create_database("batches").await.unwrap();
-    batch_tests::ignores_a_batch_whose_heartbeat_does_not_fit(at(&url)).await;
+    batch::ignores_a_batch_whose_heartbeat_does_not_fit(at(&url)).await;
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_a_batch_grants_a_released_path_only_once() {
     let url = zklock_testkit::Postgres::shared().await.unwrap().create_database("batches").await.unwrap();
-    batch_tests::grants_a_released_path_only_once(at(&url)).await;
+    batch::grants_a_released_path_only_once(at(&url)).await;
 }
 
 /// After an asynchronous commit, a crash could forget a grant whose holder is still at work.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::server::{Batch, Connecting, GrantState, Join, Purpose, Reply, Server, SessionRow};
+use super::super::server::{Batch, Connecting, GrantState, Join, Purpose, Reply, Server, SessionRow};
 use crate::{kind::Kind, path::LockPath};
 
 pub(in crate::store) const LIMIT: Duration = Duration::from_mins(1);

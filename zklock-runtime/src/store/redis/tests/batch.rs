@@ -5,14 +5,14 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use zklock_testkit::{Direction, Proxy};
 
-use super::{Connection, Redis, address};
+use super::super::{Connection, Redis, address};
 use crate::{
     background::clock::Tick,
     store::{
         last_cause::LastCause,
         queue::{
-            batch_tests::{self, LIMIT, Process, request},
             server::{Batch, Server, Wakeup},
+            tests::batch::{self, LIMIT, Process, request},
         },
     },
 };
@@ -20,13 +20,13 @@ use crate::{
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_a_batch_whose_heartbeat_does_not_fit_is_ignored() {
-    batch_tests::ignores_a_batch_whose_heartbeat_does_not_fit(at(&database().await)).await;
+    batch::ignores_a_batch_whose_heartbeat_does_not_fit(at(&database().await)).await;
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
 async fn g01_a_batch_grants_a_released_path_only_once() {
-    batch_tests::grants_a_released_path_only_once(at(&database().await)).await;
+    batch::grants_a_released_path_only_once(at(&database().await)).await;
 }
 
 #[tokio::test]

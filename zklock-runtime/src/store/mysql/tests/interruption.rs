@@ -10,13 +10,13 @@ use std::future::poll_fn;
 use sqlx::{AssertSqlSafe, Connection as _};
 use zklock_testkit::MariaDb;
 
-use super::{
+use super::super::{
     statements::{ALIVE, STATUS, begin, begin_with_timeout},
     *,
 };
 use crate::store::queue::{
-    batch_tests::{path, request},
     server::{Check, MAX_AHEAD, PositionQuery},
+    tests::batch::{path, request},
 };
 
 /// A number of iterations that `BENCHMARK` never finishes.

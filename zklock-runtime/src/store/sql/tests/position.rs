@@ -1,7 +1,7 @@
 //! A test of the reply to a [`PositionQuery`], which each database runs on its own server.
 
-use super::server::{Amendment, Batch, Join, MAX_AHEAD, PositionQuery, Server};
-use crate::{kind::Kind, path::LockPath, store::queue::batch_tests::Process};
+use super::super::server::{Amendment, Batch, Join, MAX_AHEAD, PositionQuery, Server};
+use crate::{kind::Kind, path::LockPath, store::queue::tests::batch::Process};
 
 pub(in crate::store) async fn lists_the_front_of_a_queue(server: impl Server) {
     let Process { server, mut connection, session } = Process::connect(server).await;

@@ -5,11 +5,11 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::advance;
 use uuid::Uuid;
 
-use super::{
-    batch_tests::path,
+use super::super::{
     server::{GrantState, Reply, Status, Token},
     shared::Shared,
 };
+use super::batch::path;
 use crate::{
     background::clock::{SimulatedTime, Tick},
     hold::Lease,
@@ -64,7 +64,7 @@ async fn g01_a_lock_is_handed_over_in_memory_only_while_the_lease_lasts() {
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 #[tokio::test(start_paused = true)]
 async fn g07_a_transaction_lock_is_refused_if_its_session_has_lapsed_or_was_replaced() {
-    use super::reservation::{Reservation, ReservationStep};
+    use super::super::reservation::{Reservation, ReservationStep};
 
     let _time = SimulatedTime::start();
     let shared = process();

@@ -1,8 +1,8 @@
 //! A test of [`Server::end_session`], which each store runs on its own server.
 
 use super::{
-    batch_tests::{Process, path, request},
-    server::{Batch, Server},
+    super::server::{Batch, Server},
+    batch::{Process, path, request},
 };
 
 /// A session that looked dead can send a heartbeat before its removal arrives. That heartbeat has renewed its
