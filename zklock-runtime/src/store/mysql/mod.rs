@@ -63,7 +63,8 @@ use crate::{
         QueueEntry,
         queue::server::{
             Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected,
-            Predecessor, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
+            LockConnection, Predecessor, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
+            Wakeup,
         },
         sql::{admin::time, kinds, options::Options},
     },
@@ -94,10 +95,7 @@ impl Server for MySql {
     type Error = sqlx::Error;
 
     const CAN_LISTEN: bool = true;
-
-    fn transaction_lock_database() -> Option<TypeId> {
-        Some(TypeId::of::<Db>())
-    }
+    const TRANSACTION_LOCK_DATABASE: Option<TypeId> = Some(TypeId::of::<Db>());
 
     fn address(&self) -> String {
         let options = self.options.now();
@@ -116,21 +114,45 @@ impl Server for MySql {
         Ok((connection, ensemble))
     }
 
-    async fn open(&self, connection: &mut Connection, session: &SessionRow) -> sqlx::Result<()> {
-        connection.run(statements::begin() + &statements::open(session)).await.map(drop)
+    fn connection_lifetime(&self) -> Option<Duration> {
+        self.options.of_pool().get_max_lifetime()
     }
 
-    async fn send_batch(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        batch: &Batch,
-    ) -> sqlx::Result<Reply> {
-        let ensemble = connection.ensemble;
-        let timeout = connection.statement_timeout;
-        let take_entry_locks = connection.entry_locks.take(session, ensemble, batch);
-        let budget_query = connection.listeners.budget_query(batch);
-        let release = connection.entry_locks.release(ensemble, batch);
+    fn listen(&self, connection: &mut Connection, predecessors: &[Predecessor]) -> Vec<LockPath> {
+        connection.listeners.listen(&self.options, connection.ensemble, predecessors)
+    }
+
+    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> sqlx::Result<Wakeup> {
+        Ok(Wakeup::Entries(vec![connection.listeners.wakeup().await]))
+    }
+
+    fn is_transient(error: &sqlx::Error) -> bool {
+        // An interrupted statement can make `statements::join` write NULL to a counter.
+        my::is_transient(error) || my::number(error) == Some(my::NULL_IN_COLUMN)
+    }
+
+    fn is_outage(error: &sqlx::Error) -> bool {
+        my::is_outage(error)
+    }
+
+    fn is_refusal(error: &sqlx::Error) -> bool {
+        my::is_access_denied(error)
+    }
+}
+
+impl LockConnection for Connection {
+    type Error = sqlx::Error;
+
+    async fn open_session(&mut self, session: &SessionRow) -> sqlx::Result<()> {
+        self.run(statements::begin() + &statements::open(session)).await.map(drop)
+    }
+
+    async fn send_batch(&mut self, session: Uuid, batch: &Batch) -> sqlx::Result<Reply> {
+        let ensemble = self.ensemble;
+        let timeout = self.statement_timeout;
+        let take_entry_locks = self.entry_locks.take(session, ensemble, batch);
+        let budget_query = self.listeners.budget_query(batch);
+        let release = self.entry_locks.release(ensemble, batch);
         let ask = |leaves: &[i64]| {
             // Positions alone need no transaction and no settings, because a wrong one costs only time.
             let mut text = String::new();
@@ -141,13 +163,13 @@ impl Server for MySql {
             text + &take_entry_locks + &budget_query
         };
 
-        let rows = match run_and_release(&mut connection.inner, ask(&batch.leaves), &release).await {
+        let rows = match run_and_release(&mut self.inner, ask(&batch.leaves), &release).await {
             Err(error) if my::is_locked(&error) && !batch.leaves.is_empty() => {
-                let unlocked = unlocked(&mut connection.inner, session, &batch.leaves).await?;
+                let unlocked = unlocked(&mut self.inner, session, &batch.leaves).await?;
                 if unlocked.len() == batch.leaves.len() {
                     return Err(error);
                 }
-                run_and_release(&mut connection.inner, ask(&unlocked), &release).await?
+                run_and_release(&mut self.inner, ask(&unlocked), &release).await?
             }
             rows => rows?,
         };
@@ -178,19 +200,19 @@ impl Server for MySql {
                 statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(row)?),
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
                 statements::HEARTBEAT => reply.heartbeats.push(heartbeat(row)?),
-                statements::BUDGET => connection.listeners.on_budget(row),
+                statements::BUDGET => self.listeners.on_budget(row),
                 _ => {}
             }
         }
 
-        connection.entry_locks.on_reply(ensemble, batch, &reply);
-        connection.listeners.on_reply(batch, &reply);
+        self.entry_locks.on_reply(ensemble, batch, &reply);
+        self.listeners.on_reply(batch, &reply);
 
         if tokens.are_missing && !reply.is_expired {
             // No fencing token could be issued, because the server has restarted or another server
             // has taken over the address. Start a new run of tokens. If the lock store's id has
             // changed too, the session has expired.
-            reply.is_expired |= begin_run(&mut connection.inner, false).await? != ensemble;
+            reply.is_expired |= begin_run(&mut self.inner, false).await? != ensemble;
         }
 
         let tries = kinds::tries(&batch.joins);
@@ -206,21 +228,17 @@ impl Server for MySql {
             // Delete the rows of the rejected requests before their callers get the error. This
             // needs a separate transaction. Within the batch, the DELETE would have had to examine
             // the whole queue, and would wait for other sessions' row locks.
-            connection.run(statements::begin() + &statements::leave(session, &behind)).await?;
+            self.run(statements::begin() + &statements::leave(session, &behind)).await?;
         }
 
-        name_holders(&mut connection.inner, &taken, &mut reply.statuses).await?;
+        name_holders(&mut self.inner, &taken, &mut reply.statuses).await?;
         Ok(reply)
     }
 
-    fn connection_lifetime(&self) -> Option<Duration> {
-        self.options.of_pool().get_max_lifetime()
-    }
-
-    async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {
+    async fn survey(&mut self) -> sqlx::Result<Survey> {
         let text = statements::begin() + &statements::survey();
         let mut survey = Survey::default();
-        for row in connection.run(text).await? {
+        for row in self.run(text).await? {
             match row.try_get::<i64, _>(0)? {
                 statements::CLOCK => survey.now = row.try_get(1)?,
                 statements::HEARTBEAT => survey.sessions.push(Surveyed {
@@ -234,47 +252,36 @@ impl Server for MySql {
         Ok(survey)
     }
 
-    async fn end_session(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        heartbeat: Option<i64>,
-    ) -> sqlx::Result<bool> {
+    async fn end_session(&mut self, session: Uuid, heartbeat: Option<i64>) -> sqlx::Result<bool> {
         let text = statements::begin() + &statements::end_session(session, heartbeat);
-        let rows = connection.run(text).await?;
+        let rows = self.run(text).await?;
         Ok(!rows.iter().any(|row| matches!(row.try_get::<i64, _>(0), Ok(statements::UNFINISHED))))
     }
 
-    async fn remove_orphans(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<()> {
-        connection.run(statements::begin() + &statements::remove_orphans(path)).await.map(drop)
+    async fn remove_orphans(&mut self, path: &LockPath) -> sqlx::Result<()> {
+        self.run(statements::begin() + &statements::remove_orphans(path)).await.map(drop)
     }
 
-    async fn amend(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        amendment: &Amendment,
-    ) -> sqlx::Result<()> {
-        connection.run(statements::begin() + &statements::amend(session, amendment)).await.map(drop)
+    async fn amend(&mut self, session: Uuid, amendment: &Amendment) -> sqlx::Result<()> {
+        self.run(statements::begin() + &statements::amend(session, amendment)).await.map(drop)
     }
 
-    async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
+    async fn paths(&mut self) -> Option<Vec<String>> {
         // Only the hourly sweep of old rows calls this method, so sweep the break notes too.
-        break_note::remove_old(&mut connection.inner).await;
-        let rows =
-            connection.run(statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
+        break_note::remove_old(&mut self.inner).await;
+        let rows = self.run(statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
         rows.iter().map(|row| String::from_utf8(row.try_get(0).ok()?).ok()).collect()
     }
 
-    async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
-        let rows = connection.run(statements::begin() + &statements::inspect(path)).await?;
+    async fn inspect(&mut self, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
+        let rows = self.run(statements::begin() + &statements::inspect(path)).await?;
 
         let mut entries = Vec::new();
         let count = |kind| {
             rows.iter().filter(|row| matches!(row.try_get::<i64, _>(0), Ok(found) if found == kind)).count()
         };
         if count(statements::PATH) > count(statements::FREE_PATH) {
-            let label = label::labels(&mut connection.inner, &[path]).await?.pop();
+            let label = label::labels(&mut self.inner, &[path]).await?.pop();
             let identity = label.as_ref().map_or("a transaction", |label| &label.identity).to_owned();
             let since = label.as_ref().and_then(Label::time);
             let function = label.map(|label| label.function);
@@ -291,27 +298,6 @@ impl Server for MySql {
             }
         }
         Ok(entries)
-    }
-
-    fn listen(&self, connection: &mut Connection, predecessors: &[Predecessor]) -> Vec<LockPath> {
-        connection.listeners.listen(&self.options, connection.ensemble, predecessors)
-    }
-
-    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> sqlx::Result<Wakeup> {
-        Ok(Wakeup::Entries(vec![connection.listeners.wakeup().await]))
-    }
-
-    fn is_transient(error: &sqlx::Error) -> bool {
-        // An interrupted statement can make `statements::join` write NULL to a counter.
-        my::is_transient(error) || my::number(error) == Some(my::NULL_IN_COLUMN)
-    }
-
-    fn is_outage(error: &sqlx::Error) -> bool {
-        my::is_outage(error)
-    }
-
-    fn is_refusal(error: &sqlx::Error) -> bool {
-        my::is_access_denied(error)
     }
 }
 

@@ -59,8 +59,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose,
-            Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
+            Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected,
+            LockConnection, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
         },
         sql::{admin::time, kinds, options::Options},
     },
@@ -110,10 +110,7 @@ impl Server for Postgres {
 
     const SENDS_WAKEUPS: bool = true;
     const CAN_SKIP_WRITE: bool = true;
-
-    fn transaction_lock_database() -> Option<TypeId> {
-        Some(TypeId::of::<Db>())
-    }
+    const TRANSACTION_LOCK_DATABASE: Option<TypeId> = Some(TypeId::of::<Db>());
 
     fn address(&self) -> String {
         let options = self.options.now();
@@ -182,20 +179,58 @@ impl Server for Postgres {
         Ok((connection, Ensemble::new(ensemble)))
     }
 
-    async fn open(&self, connection: &mut Connection, session: &SessionRow) -> sqlx::Result<()> {
-        connection.run(statements::begin() + &statements::open(session)).await.map(drop)
+    fn connection_lifetime(&self) -> Option<Duration> {
+        let lifetime = self.options.of_pool().get_max_lifetime();
+        if self.may_be_retired.load(Ordering::Relaxed) {
+            return Some(lifetime.map_or(RETIRED_LIFETIME, |lifetime| lifetime.min(RETIRED_LIFETIME)));
+        }
+        lifetime
     }
 
-    async fn send_batch(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        batch: &Batch,
-    ) -> sqlx::Result<Reply> {
-        let text = statements::begin() + &statements::limit(connection.statement_timeout);
-        connection.listen(session).await?;
-        let statements = batch::statements(session, batch, connection);
-        let rows = connection.execute(text, &statements).await?;
+    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> sqlx::Result<Wakeup> {
+        let first = outlined(connection.listener.try_recv()).await?;
+        let mut notifications = vec![first.ok_or(io::Error::from(io::ErrorKind::ConnectionAborted))?];
+        notifications.extend(std::iter::from_fn(|| connection.listener.next_buffered()));
+        if notifications.len() > MAX_WOKEN {
+            return Ok(Wakeup::AnyEntry);
+        }
+
+        // Any client may notify the channel, so a payload need not be an entry's id.
+        let entries = notifications.iter().map(|notification| notification.payload().parse().ok());
+        Ok(entries.collect::<Option<_>>().map_or(Wakeup::AnyEntry, Wakeup::Entries))
+    }
+
+    fn is_transient(error: &sqlx::Error) -> bool {
+        pg::is_transient(error)
+    }
+
+    fn is_outage(error: &sqlx::Error) -> bool {
+        // A missing table also counts as an outage, because reconnecting creates the table
+        // or waits for a restore.
+        pg::is_outage(error) || pg::is(error, &[pg::UNKNOWN_TABLE])
+    }
+
+    fn is_full(error: &sqlx::Error) -> bool {
+        pg::is(error, &[pg::DISK_FULL])
+    }
+
+    fn is_refusal(error: &sqlx::Error) -> bool {
+        pg::is(error, &[pg::INSUFFICIENT_PRIVILEGE])
+    }
+}
+
+impl LockConnection for Connection {
+    type Error = sqlx::Error;
+
+    async fn open_session(&mut self, session: &SessionRow) -> sqlx::Result<()> {
+        self.run(statements::begin() + &statements::open(session)).await.map(drop)
+    }
+
+    async fn send_batch(&mut self, session: Uuid, batch: &Batch) -> sqlx::Result<Reply> {
+        let text = statements::begin() + &statements::limit(self.statement_timeout);
+        self.listen(session).await?;
+        let statements = batch::statements(session, batch, self);
+        let rows = self.execute(text, &statements).await?;
 
         // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
         let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
@@ -229,7 +264,7 @@ impl Server for Postgres {
         // Behind a pooler, a restart does not close this connection, so start a new run here if the
         // old one is no longer valid. If the lock store's id has changed too, report the session as
         // expired, because other processes would not accept its tokens.
-        if !has_run && connection.begin_run().await? != Some(connection.ensemble) {
+        if !has_run && self.begin_run().await? != Some(self.ensemble) {
             return Ok(Reply { is_expired: true, ..Reply::default() });
         }
 
@@ -237,23 +272,15 @@ impl Server for Postgres {
         // has stopped changing.
         let is_blocked = reply.statuses.iter().any(|status| matches!(status.turn, GrantState::BlockedBy(_)));
         if is_blocked && !batch.may_omit_holders {
-            connection.terminate_expired_holders().await?;
+            self.terminate_expired_holders().await?;
         }
         Ok(reply)
     }
 
-    fn connection_lifetime(&self) -> Option<Duration> {
-        let lifetime = self.options.of_pool().get_max_lifetime();
-        if self.may_be_retired.load(Ordering::Relaxed) {
-            return Some(lifetime.map_or(RETIRED_LIFETIME, |lifetime| lifetime.min(RETIRED_LIFETIME)));
-        }
-        lifetime
-    }
-
-    async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {
+    async fn survey(&mut self) -> sqlx::Result<Survey> {
         let text = statements::begin() + &statements::survey();
         let mut survey = Survey::default();
-        for row in connection.run(text).await? {
+        for row in self.run(text).await? {
             match row.try_get::<i32, _>(0)? {
                 statements::CLOCK => survey.now = row.try_get(1)?,
                 statements::HEARTBEAT => survey.sessions.push(Surveyed {
@@ -267,78 +294,36 @@ impl Server for Postgres {
         Ok(survey)
     }
 
-    async fn end_session(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        heartbeat: Option<i64>,
-    ) -> sqlx::Result<bool> {
+    async fn end_session(&mut self, session: Uuid, heartbeat: Option<i64>) -> sqlx::Result<bool> {
         if let Some(heartbeat) = heartbeat {
-            connection.terminate_queued_holders(session, heartbeat).await?;
+            self.terminate_queued_holders(session, heartbeat).await?;
         }
-        let text = statements::begin()
-            + &statements::end_session(session, heartbeat, connection.inventory.may_notify);
-        let rows = connection.run(text).await?;
+        let text =
+            statements::begin() + &statements::end_session(session, heartbeat, self.inventory.may_notify);
+        let rows = self.run(text).await?;
         Ok(!rows.iter().any(|row| matches!(row.try_get::<i32, _>(0), Ok(statements::UNFINISHED))))
     }
 
-    async fn remove_orphans(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<()> {
-        let text = statements::begin() + &statements::remove_orphans(path, connection.inventory.may_notify);
-        connection.run(text).await.map(drop)
+    async fn remove_orphans(&mut self, path: &LockPath) -> sqlx::Result<()> {
+        let text = statements::begin() + &statements::remove_orphans(path, self.inventory.may_notify);
+        self.run(text).await.map(drop)
     }
 
-    async fn amend(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        amendment: &Amendment,
-    ) -> sqlx::Result<()> {
-        connection.run(statements::begin() + &statements::amend(session, amendment)).await.map(drop)
+    async fn amend(&mut self, session: Uuid, amendment: &Amendment) -> sqlx::Result<()> {
+        self.run(statements::begin() + &statements::amend(session, amendment)).await.map(drop)
     }
 
-    async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
+    async fn paths(&mut self) -> Option<Vec<String>> {
         // Only the hourly sweep of old rows calls this method, so sweep the break notes too.
-        break_note::remove_old(connection).await;
-        let rows =
-            connection.run(statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
+        break_note::remove_old(self).await;
+        let rows = self.run(statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
         rows.iter().map(|row| row.try_get(0).ok()).collect()
     }
 
-    async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
-        let rows = connection.run(statements::begin() + &statements::inspect(path)).await?;
+    async fn inspect(&mut self, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
+        let rows = self.run(statements::begin() + &statements::inspect(path)).await?;
 
         rows.iter().map(inspected).collect()
-    }
-
-    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> sqlx::Result<Wakeup> {
-        let first = outlined(connection.listener.try_recv()).await?;
-        let mut notifications = vec![first.ok_or(io::Error::from(io::ErrorKind::ConnectionAborted))?];
-        notifications.extend(std::iter::from_fn(|| connection.listener.next_buffered()));
-        if notifications.len() > MAX_WOKEN {
-            return Ok(Wakeup::AnyEntry);
-        }
-
-        // Any client may notify the channel, so a payload need not be an entry's id.
-        let entries = notifications.iter().map(|notification| notification.payload().parse().ok());
-        Ok(entries.collect::<Option<_>>().map_or(Wakeup::AnyEntry, Wakeup::Entries))
-    }
-
-    fn is_transient(error: &sqlx::Error) -> bool {
-        pg::is_transient(error)
-    }
-
-    fn is_outage(error: &sqlx::Error) -> bool {
-        // A missing table also counts as an outage, because reconnecting creates the table
-        // or waits for a restore.
-        pg::is_outage(error) || pg::is(error, &[pg::UNKNOWN_TABLE])
-    }
-
-    fn is_full(error: &sqlx::Error) -> bool {
-        pg::is(error, &[pg::DISK_FULL])
-    }
-
-    fn is_refusal(error: &sqlx::Error) -> bool {
-        pg::is(error, &[pg::INSUFFICIENT_PRIVILEGE])
     }
 }
 

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::{
     driver::{Driver, End},
     expiry::longest_nap,
-    server::{Batch, Failure, GrantState, Reply, Server},
+    server::{Batch, Failure, GrantState, LockConnection, Reply, Server},
     session::{convert_error, request_timeout},
 };
 use crate::{background::clock::Tick, observe::log, path::LockPath};
@@ -19,9 +19,9 @@ impl<S: Server> Driver<S> {
         connection: &mut S::Connection,
         session: Uuid,
     ) -> Result<(), S::Error> {
-        while !self.server.end_session(connection, session, None).await? {}
+        while !connection.end_session(session, None).await? {}
         while let Some((id, _)) = self.abandoned.pop_front() {
-            while !self.server.end_session(connection, id, None).await? {}
+            while !connection.end_session(id, None).await? {}
         }
         Ok(())
     }
@@ -37,7 +37,7 @@ impl<S: Server> Driver<S> {
         let Some(path) = orphaned_path(batch, reply) else { return Ok(()) };
         let asked = Tick::now();
         let limit = request_timeout(self.session_timeout);
-        let removed = timeout(limit, self.server.remove_orphans(connection, path)).await;
+        let removed = timeout(limit, connection.remove_orphans(path)).await;
         // Leave it to the regular polling to find out whether the path is free now. An entry whose
         // row is locked could not be removed, so checking again at once could become a busy loop.
         self.after_cleanup(removed.ok(), asked)
@@ -99,7 +99,7 @@ impl<S: Server> Driver<S> {
 
         let asked = Tick::now();
         let number = heartbeat.as_ref().map(|dead| dead.number);
-        let end = self.server.end_session(connection, id, number);
+        let end = connection.end_session(id, number);
         let ended = timeout(request_timeout(self.session_timeout), end).await.ok();
 
         // If the session still has queue entries, keep it on the list for another request.

@@ -14,7 +14,9 @@ use super::{
     jobs::{self, JobServer},
     poll::{self, Activity, Wakeups},
     reconnect::{ReconnectPause, Renewal},
-    server::{AwaitedTurn, Batch, Failure, Heartbeat, Purpose, Reply, Server, Wakeup, valid_for},
+    server::{
+        AwaitedTurn, Batch, Failure, Heartbeat, LockConnection, Purpose, Reply, Server, Wakeup, valid_for,
+    },
     session::{OwnSession, connect, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
@@ -171,7 +173,7 @@ impl<S: JobServer> Driver<S> {
 
         shared.end();
         if let Some(connection) = last_connection {
-            S::disconnect(connection).await;
+            connection.disconnect().await;
         }
     }
 
@@ -380,7 +382,7 @@ impl<S: JobServer> Driver<S> {
                 && session.counter.is_fresh(self.session_timeout / BUSY_HEARTBEATS, sent);
         }
 
-        let reply = self.server.send_batch(connection, session.id, &batch);
+        let reply = connection.send_batch(session.id, &batch);
         let reply = match timeout(limit, reply).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => return self.on_error(&batch, error, sent).await,
@@ -407,7 +409,7 @@ impl<S: JobServer> Driver<S> {
             && !batch.skips_write
         {
             session.counter.acknowledge(number, sent);
-            let confirmed = sent.min(S::confirmed_at(connection));
+            let confirmed = sent.min(connection.confirmed_at());
             session.lease.confirm(confirmed + valid_for(self.session_timeout));
             session.lease.connected(true);
         }
@@ -449,11 +451,11 @@ impl<S: JobServer> Driver<S> {
         let request = async {
             match &command {
                 AdminCommand::Inspect(path) => {
-                    let queue = self.server.inspect(connection, path).await?;
+                    let queue = connection.inspect(path).await?;
                     Ok(mark_holders(queue.into_iter().map(|(kind, _, entry)| (kind, entry))))
                 }
                 AdminCommand::Amend(amendment) => {
-                    self.server.amend(connection, session.id, amendment).await.map(|()| Vec::new())
+                    connection.amend(session.id, amendment).await.map(|()| Vec::new())
                 }
             }
         };

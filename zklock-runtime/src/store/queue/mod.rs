@@ -150,7 +150,7 @@ impl QueueStore {
             admin,
             jobs,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
-            transaction_lock_database: S::transaction_lock_database(),
+            transaction_lock_database: S::TRANSACTION_LOCK_DATABASE,
             #[cfg(feature = "sqlx")]
             in_use: Box::new(move || Box::pin(in_use(asked.clone(), lease))),
             timers,
@@ -217,10 +217,12 @@ impl QueueStore {
 /// cannot delay heartbeats.
 #[cfg(feature = "sqlx")]
 async fn in_use<S: server::Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
+    use server::LockConnection;
+
     let connecting = session::connecting(server::Purpose::Background, session_timeout);
     let (mut connection, ensemble) = session::connect(&*server, connecting).await.ok()?;
-    let paths = server.paths(&mut connection).await;
-    S::disconnect(connection).await;
+    let paths = connection.paths().await;
+    connection.disconnect().await;
     Some(super::InUse { ensemble, paths: paths?, tokens_from: None })
 }
 

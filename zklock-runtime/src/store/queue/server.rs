@@ -13,30 +13,16 @@ use crate::{
     background::clock::Tick, error::Error, kind::Kind, path::LockPath, store::QueueEntry, token::Ensemble,
 };
 
-/// The operations that a server must provide to store locks. The engine does everything else in the
-/// same way for all servers: local waiting, handover in memory, leases and the detection of dead
-/// processes.
+/// A server that stores locks, and answers the requests of [`LockConnection`]. The engine does everything
+/// else in the same way for all servers: local waiting, handover in memory, leases and the detection of
+/// dead processes.
 ///
 /// A server keeps two tables. One has a row for each **session**, which represents one process. The
 /// other has a row for each **entry** in the queue of a path. An entry consists of its session, its
 /// id within that session, and a **ticket** that defines the order. [`Kind::may_hold`] decides from
 /// the entries ahead whether an entry holds the lock, unless a transaction lock holds the path.
-///
-/// # Requirements
-///
-/// - Each method is one transaction, which is either durable when the reply arrives or has no
-///   effect. It sets its isolation level explicitly, because a role may have another default.
-/// - The tickets of a path become visible in order: an entry is never committed after an entry with
-///   a higher ticket. Otherwise both could see themselves as first. Transactions that join the same
-///   path must therefore be serialized.
-/// - The work of a method does not grow with the number of held locks or of processes.
-/// - No decision depends on the clock of the server or of another machine.
-/// - No method relies on connection state left by an earlier call, because the connection may go
-///   through a pooler.
 pub(crate) trait Server: Send + Sync + 'static {
-    /// A dedicated connection. The application's pool is not used, because tasks that wait for a
-    /// lock may have exhausted it.
-    type Connection: Send + 'static;
+    type Connection: LockConnection<Error = Self::Error>;
     type Error: Failure;
 
     /// Whether the server sends a [`wakeup`](Self::wakeup) for every turn.
@@ -49,12 +35,10 @@ pub(crate) trait Server: Send + Sync + 'static {
     /// session's row leaves a version that later reads must pass, as on PostgreSQL during a dump.
     const CAN_SKIP_WRITE: bool = false;
 
-    /// Returns the `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that
-    /// database can take these locks itself, without going through the queue.
+    /// The `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that database can take
+    /// these locks itself, without going through the queue.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    fn transaction_lock_database() -> Option<std::any::TypeId> {
-        None
-    }
+    const TRANSACTION_LOCK_DATABASE: Option<std::any::TypeId> = None;
 
     /// Describes the server for error messages. The text never contains a password.
     fn address(&self) -> String;
@@ -71,85 +55,6 @@ pub(crate) trait Server: Send + Sync + 'static {
     fn connection_lifetime(&self) -> Option<Duration> {
         None
     }
-
-    /// Returns the last time at which the server behind `connection` was known to be the primary.
-    /// A heartbeat that was sent later counts for the lease as if it had been sent at this time,
-    /// because a server that has been replaced may still acknowledge heartbeats. The default trusts
-    /// every acknowledgement.
-    fn confirmed_at(_connection: &Self::Connection) -> Tick {
-        Tick::NEVER
-    }
-
-    /// Reads the server's clock and up to [`MAX_WATCHED`] sessions, preferring those that have
-    /// entries and old heartbeats. It is called only while a program connects.
-    fn survey(&self, connection: &mut Self::Connection) -> impl TryFuture<Survey, Self::Error>;
-
-    /// Inserts the row of a new session, with its heartbeat counter at zero.
-    fn open(
-        &self,
-        connection: &mut Self::Connection,
-        session: &SessionRow,
-    ) -> impl TryFuture<(), Self::Error>;
-
-    /// Executes the parts of a [`Batch`] in the order of its fields.
-    fn send_batch(
-        &self,
-        connection: &mut Self::Connection,
-        session: Uuid,
-        batch: &Batch,
-    ) -> impl TryFuture<Reply, Self::Error>;
-
-    /// Ends a session: sets its heartbeat counter to [`ENDED`], removes a bounded number of its
-    /// entries, and removes the session itself if no entry is left. Returns false if entries remain
-    /// and the call must be repeated.
-    ///
-    /// If `heartbeat` is given, the session is ended only if its counter still has that value or is
-    /// already [`ENDED`]. A session that is writing a heartbeat right now is then skipped without
-    /// waiting for it.
-    fn end_session(
-        &self,
-        connection: &mut Self::Connection,
-        session: Uuid,
-        heartbeat: Option<i64>,
-    ) -> impl TryFuture<bool, Self::Error>;
-
-    /// Closes a connection that is no longer needed. An implementation that waits must limit its wait.
-    fn disconnect(connection: Self::Connection) -> impl Future<Output = ()> + Send {
-        async { drop(connection) }
-    }
-
-    /// Removes the entries in the queue of `path` whose session no longer exists. This is called
-    /// when a reply names no holder for a path that is taken, which is the sign of such an entry.
-    fn remove_orphans(
-        &self,
-        _connection: &mut Self::Connection,
-        _path: &LockPath,
-    ) -> impl TryFuture<(), Self::Error> {
-        std::future::ready(Ok(()))
-    }
-
-    /// Downgrades a writer, or changes the stored number of permits of a path.
-    fn amend(
-        &self,
-        connection: &mut Self::Connection,
-        session: Uuid,
-        amendment: &Amendment,
-    ) -> impl TryFuture<(), Self::Error>;
-
-    /// Returns all paths that have queue entries, or `None` after an error. The cleanup of old
-    /// fence rows keeps the rows of these paths. It assumes that every token issued after this
-    /// call, on any path, is higher than all tokens issued before.
-    #[cfg(feature = "sqlx")]
-    fn paths(&self, connection: &mut Self::Connection) -> impl Future<Output = Option<Vec<String>>> + Send;
-
-    /// Returns the first 1000 entries in the queue of a path. For a semaphore, each entry's `Kind`
-    /// has the number of permits that is in force, including an override by `set_permits`. The
-    /// caller works out which entries hold the lock.
-    fn inspect(
-        &self,
-        connection: &mut Self::Connection,
-        path: &LockPath,
-    ) -> impl TryFuture<Vec<Inspected>, Self::Error>;
 
     /// Asks for a [`Wakeup::Entries`] when any of the `predecessors` has left its queue. Returns the paths on
     /// which the server expects to send one. The driver calls this method before each of its waits, so the
@@ -196,6 +101,76 @@ pub(crate) trait Server: Send + Sync + 'static {
     fn is_full(_error: &Self::Error) -> bool {
         false
     }
+}
+
+/// A dedicated connection to a [`Server`]. The application's pool is not used, because tasks that wait for
+/// a lock may have exhausted it.
+///
+/// # Requirements
+///
+/// - Each method is one transaction, which is either durable when the reply arrives or has no
+///   effect. It sets its isolation level explicitly, because a role may have another default.
+/// - The tickets of a path become visible in order: an entry is never committed after an entry with
+///   a higher ticket. Otherwise both could see themselves as first. Transactions that join the same
+///   path must therefore be serialized.
+/// - The work of a method does not grow with the number of held locks or of processes.
+/// - No decision depends on the clock of the server or of another machine.
+/// - No method relies on connection state left by an earlier call, because the connection may go
+///   through a pooler.
+pub(crate) trait LockConnection: Sized + Send + 'static {
+    type Error: Failure;
+
+    /// Returns the last time at which the server behind this connection was known to be the primary.
+    /// A heartbeat that was sent later counts for the lease as if it had been sent at this time,
+    /// because a server that has been replaced may still acknowledge heartbeats. The default trusts
+    /// every acknowledgement.
+    fn confirmed_at(&self) -> Tick {
+        Tick::NEVER
+    }
+
+    /// Reads the server's clock and up to [`MAX_WATCHED`] sessions, preferring those that have
+    /// entries and old heartbeats. It is called only while a program connects.
+    fn survey(&mut self) -> impl TryFuture<Survey, Self::Error>;
+
+    /// Inserts the row of a new session, with its heartbeat counter at zero.
+    fn open_session(&mut self, session: &SessionRow) -> impl TryFuture<(), Self::Error>;
+
+    /// Executes the parts of a [`Batch`] in the order of its fields.
+    fn send_batch(&mut self, session: Uuid, batch: &Batch) -> impl TryFuture<Reply, Self::Error>;
+
+    /// Ends a session: sets its heartbeat counter to [`ENDED`], removes a bounded number of its
+    /// entries, and removes the session itself if no entry is left. Returns false if entries remain
+    /// and the call must be repeated.
+    ///
+    /// If `heartbeat` is given, the session is ended only if its counter still has that value or is
+    /// already [`ENDED`]. A session that is writing a heartbeat right now is then skipped without
+    /// waiting for it.
+    fn end_session(&mut self, session: Uuid, heartbeat: Option<i64>) -> impl TryFuture<bool, Self::Error>;
+
+    /// Closes a connection that is no longer needed. An implementation that waits must limit its wait.
+    fn disconnect(self) -> impl Future<Output = ()> + Send {
+        async { drop(self) }
+    }
+
+    /// Removes the entries in the queue of `path` whose session no longer exists. This is called
+    /// when a reply names no holder for a path that is taken, which is the sign of such an entry.
+    fn remove_orphans(&mut self, _path: &LockPath) -> impl TryFuture<(), Self::Error> {
+        std::future::ready(Ok(()))
+    }
+
+    /// Downgrades a writer, or changes the stored number of permits of a path.
+    fn amend(&mut self, session: Uuid, amendment: &Amendment) -> impl TryFuture<(), Self::Error>;
+
+    /// Returns all paths that have queue entries, or `None` after an error. The cleanup of old
+    /// fence rows keeps the rows of these paths. It assumes that every token issued after this
+    /// call, on any path, is higher than all tokens issued before.
+    #[cfg(feature = "sqlx")]
+    fn paths(&mut self) -> impl Future<Output = Option<Vec<String>>> + Send;
+
+    /// Returns the first 1000 entries in the queue of a path. For a semaphore, each entry's `Kind`
+    /// has the number of permits that is in force, including an override by `set_permits`. The
+    /// caller works out which entries hold the lock.
+    fn inspect(&mut self, path: &LockPath) -> impl TryFuture<Vec<Inspected>, Self::Error>;
 }
 
 /// The future of a request to a server, which may move between threads.
@@ -284,7 +259,7 @@ pub(crate) enum Purpose {
     Background,
 }
 
-/// The result of [`Server::survey`].
+/// The result of [`LockConnection::survey`].
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     /// The server's time in microseconds since 1970.
@@ -303,7 +278,7 @@ pub(crate) struct Surveyed {
     pub(crate) has_entries: bool,
 }
 
-/// One entry in the result of [`Server::inspect`], with its kind and its session. A transaction lock
+/// One entry in the result of [`LockConnection::inspect`], with its kind and its session. A transaction lock
 /// has no session.
 pub(crate) type Inspected = (Kind, Option<Uuid>, QueueEntry);
 

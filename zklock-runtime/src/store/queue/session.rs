@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{
     Settings,
-    server::{self, Batch, Connecting, Failure, Purpose, Server, valid_for},
+    server::{self, Batch, Connecting, Failure, LockConnection, Purpose, Server, valid_for},
     survey,
 };
 use crate::{
@@ -42,7 +42,7 @@ impl OwnSession {
             let (mut connection, ensemble) =
                 connect(server, Connecting { is_idle, ..connecting(Purpose::Start, session_timeout) })
                     .await?;
-            let found = server.survey(&mut connection).await.map_err(|error| convert_error(error, server))?;
+            let found = connection.survey().await.map_err(|error| convert_error(error, server))?;
             Ok::<_, Error>((connection, ensemble, found))
         };
         let (mut connection, ensemble, found) = timeout(connect_timeout, attempt).await.map_err(silent)??;
@@ -50,7 +50,7 @@ impl OwnSession {
         let counter = Counter::new(found.now, Tick::now());
 
         let limit = survey::time_limit(&found, settings);
-        let watch = survey::expire_dead(server, &mut connection, found, settings);
+        let watch = survey::expire_dead(&mut connection, found, settings);
         let watched = timeout(limit.saturating_mul(2), watch).await.map_err(silent)?;
         watched.map_err(|error| convert_error(error, server))?;
 
@@ -71,8 +71,8 @@ impl OwnSession {
         let id = Uuid::new_v4();
         let sent = Tick::now();
         let session = server::SessionRow { id, lease: session_timeout, identity: identity.to_owned() };
-        server.open(connection, &session).await.map_err(|error| convert_error::<S>(error, server))?;
-        let confirmed = sent.min(S::confirmed_at(connection));
+        connection.open_session(&session).await.map_err(|error| convert_error::<S>(error, server))?;
+        let confirmed = sent.min(connection.confirmed_at());
         Ok((id, Lease::until(confirmed + valid_for(session_timeout), "")))
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::{
     Settings,
     expiry::Liveness,
-    server::{Failure, Heartbeat, Inspected, MAX_WATCHED, Server, Survey, Surveyed},
+    server::{Failure, Heartbeat, Inspected, LockConnection, MAX_WATCHED, Survey, Surveyed},
 };
 use crate::{background::clock::Tick, error::Cause, observe::log, typed::library_or_command};
 
@@ -26,12 +26,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A session whose timeout exceeds `connect_timeout` is watched only while it has an entry in the
 /// queue of `watched_path`. A service must not start late because of a lock that it may never need,
 /// and it frees such locks once it is running.
-pub(super) async fn expire_dead<S: Server>(
-    server: &S,
-    connection: &mut S::Connection,
+pub(super) async fn expire_dead<C: LockConnection>(
+    connection: &mut C,
     mut survey: Survey,
     settings: &Settings,
-) -> Result<(), S::Error> {
+) -> Result<(), C::Error> {
     let mut suspects: HashMap<_, _> =
         overdue(&survey).map(|heartbeat| (heartbeat.session, heartbeat.clone())).collect();
     if suspects.values().any(|suspect| !suspect.lease.is_zero()) {
@@ -53,7 +52,7 @@ pub(super) async fn expire_dead<S: Server>(
         for dead in liveness.observe(heartbeats, uuid::Uuid::nil(), asked, Tick::now()) {
             suspects.remove(&dead.session);
             while Tick::now() < stop_removing {
-                match server.end_session(connection, dead.session, Some(dead.number)).await {
+                match connection.end_session(dead.session, Some(dead.number)).await {
                     Ok(false) => {}
                     Err(error) if !error.is_server_reply() => return Err(error),
                     // A rejected removal must not keep this program from starting.
@@ -78,14 +77,14 @@ pub(super) async fn expire_dead<S: Server>(
 
             let is_suspect =
                 |(_, session, _): &Inspected| session.is_some_and(|id| suspects.contains_key(&id));
-            if server.inspect(connection, path).await.is_ok_and(|queue| !queue.iter().any(is_suspect)) {
+            if connection.inspect(path).await.is_ok_and(|queue| !queue.iter().any(is_suspect)) {
                 return Ok(());
             }
         }
 
         sleep(POLL_INTERVAL).await;
         asked = Tick::now();
-        survey = server.survey(connection).await?;
+        survey = connection.survey().await?;
     }
 }
 

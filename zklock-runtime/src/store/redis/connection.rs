@@ -13,7 +13,7 @@ use super::{
     quorum::Quorum,
     statements::{ADMIN, BATCH, Keys},
 };
-use crate::{background::clock::Tick, error::Error};
+use crate::error::Error;
 
 /// Connects to the server that stores the locks. For a Sentinel or Cluster address, it also returns
 /// the quorum that has named the server.
@@ -31,7 +31,7 @@ pub(super) async fn find_primary(
 pub(super) struct Connection {
     address: Arc<Address>,
     node: Node,
-    quorum: Option<Quorum>,
+    pub(super) quorum: Option<Quorum>,
     keys: Keys,
     /// The session whose wakeups the connection is subscribed to, and the name of its channel.
     listens_for: Option<(Uuid, String)>,
@@ -65,14 +65,6 @@ impl Connection {
     /// Converts an error that occurred while this connection was being set up.
     pub(super) fn not_connected(&self, error: RedisError) -> Error {
         self.address.not_connected(&self.node.server, error)
-    }
-
-    /// Returns the time at which the sentinels or the listed nodes last confirmed the server as the
-    /// primary. For a single server, only its own replies count.
-    pub(super) fn confirmed_at(&self) -> Tick {
-        self.quorum
-            .as_ref()
-            .map_or(Tick::NEVER, |quorum| quorum.confirmed_at().unwrap_or(Tick::from_nanos(0)))
     }
 
     /// Returns whether the address names sentinels or a cluster.
@@ -147,7 +139,7 @@ impl Connection {
         }
     }
 
-    pub(super) async fn send_batch(
+    pub(super) async fn run_batch(
         &mut self,
         session: Uuid,
         arguments: impl FnOnce(&mut Cmd),

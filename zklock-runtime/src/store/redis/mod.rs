@@ -45,8 +45,8 @@ use super::{
         Connect,
         server::{
             Amendment, AwaitedTurn, Batch, Connecting, Failure, GrantState, Heartbeat, Inspected, Join,
-            MAX_WATCHED, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
-            valid_for,
+            LockConnection, MAX_WATCHED, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
+            Wakeup, valid_for,
         },
     },
 };
@@ -117,25 +117,60 @@ impl Server for Redis {
         Ok((connection, Ensemble::new(ENSEMBLE)))
     }
 
-    fn confirmed_at(connection: &Connection) -> Tick {
-        connection.confirmed_at()
+    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> RedisResult<Wakeup> {
+        let message = connection.message().await?;
+        // A cluster passes messages between its nodes, so this one may come from a former primary.
+        // Do not trust the grant in it, but ask the current primary for the status.
+        if self.address.is_cluster() {
+            return Ok(Wakeup::AnyEntry);
+        }
+
+        let status = message
+            .split_once(' ')
+            .and_then(|(entry, ticket)| Some(granted(entry.parse().ok()?, ticket.parse().ok()?)));
+        Ok(status.map_or(Wakeup::AnyEntry, Wakeup::Granted))
     }
 
-    async fn open(&self, connection: &mut Connection, session: &SessionRow) -> RedisResult<()> {
-        connection.listen(session.id).await?;
-        connection
-            .run_admin(session.id, ("open", session.lease.as_millis().to_string(), &session.identity))
-            .await
+    fn is_transient(error: &RedisError) -> bool {
+        matches!(error.code(), Some("NOSCRIPT" | job::REPLICA_AWAY))
     }
 
-    async fn send_batch(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        batch: &Batch,
-    ) -> RedisResult<Reply> {
+    fn is_refusal(error: &RedisError) -> bool {
+        errors::is_refusal(error)
+    }
+
+    fn is_outage(error: &RedisError) -> bool {
+        errors::is_outage(error)
+    }
+
+    fn is_redirect(error: &RedisError) -> bool {
+        errors::is_redirect(error)
+    }
+
+    fn is_full(error: &RedisError) -> bool {
+        error.code() == Some("OOM")
+    }
+}
+
+impl LockConnection for Connection {
+    type Error = RedisError;
+
+    /// Returns the time at which the sentinels or the listed nodes last confirmed the server as the
+    /// primary. For a single server, only its own replies count.
+    fn confirmed_at(&self) -> Tick {
+        self.quorum
+            .as_ref()
+            .map_or(Tick::NEVER, |quorum| quorum.confirmed_at().unwrap_or(Tick::from_nanos(0)))
+    }
+
+    async fn open_session(&mut self, session: &SessionRow) -> RedisResult<()> {
+        self.listen(session.id).await?;
+        self.run_admin(session.id, ("open", session.lease.as_millis().to_string(), &session.identity)).await
+    }
+
+    async fn send_batch(&mut self, session: Uuid, batch: &Batch) -> RedisResult<Reply> {
         let Batch { heartbeat, acknowledged, leaves, joins, checks, reconcile, watch, .. } = batch;
-        let reply = connection.send_batch(session, |command| {
+        let reply = self.run_batch(session, |command| {
             let expected = reconcile.as_ref().map(|page| &page.expected);
             command.arg((heartbeat.unwrap_or(0), acknowledged, watch));
             command.arg(expected.map_or(0, |expected| expected.len() + 1));
@@ -182,9 +217,9 @@ impl Server for Redis {
         Ok(Reply { statuses, entries, heartbeats: heartbeats.collect(), ..Reply::default() })
     }
 
-    async fn survey(&self, connection: &mut Connection) -> RedisResult<Survey> {
+    async fn survey(&mut self) -> RedisResult<Survey> {
         type Row = (String, i64, u64, i64, bool);
-        let (now, rows): (i64, Vec<Row>) = connection.run_admin(Uuid::nil(), ("survey", MAX_WATCHED)).await?;
+        let (now, rows): (i64, Vec<Row>) = self.run_admin(Uuid::nil(), ("survey", MAX_WATCHED)).await?;
         let sessions = rows.into_iter().filter_map(|(session, number, lease, last_heard, has_entries)| {
             let heartbeat =
                 Heartbeat { session: session.parse().ok()?, number, lease: Duration::from_millis(lease) };
@@ -193,31 +228,21 @@ impl Server for Redis {
         Ok(Survey { now, sessions: sessions.collect() })
     }
 
-    async fn end_session(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        heartbeat: Option<i64>,
-    ) -> RedisResult<bool> {
-        connection.run_admin(session, ("finish", heartbeat)).await
+    async fn end_session(&mut self, session: Uuid, heartbeat: Option<i64>) -> RedisResult<bool> {
+        self.run_admin(session, ("finish", heartbeat)).await
     }
 
-    async fn amend(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        amendment: &Amendment,
-    ) -> RedisResult<()> {
+    async fn amend(&mut self, session: Uuid, amendment: &Amendment) -> RedisResult<()> {
         match amendment {
-            Amendment::Downgrade { entry } => connection.run_admin(session, ("downgrade", entry)).await,
+            Amendment::Downgrade { entry } => self.run_admin(session, ("downgrade", entry)).await,
             Amendment::Permits { path, permits } => {
-                connection.run_admin(session, ("permits", path.as_str(), permits)).await
+                self.run_admin(session, ("permits", path.as_str(), permits)).await
             }
         }
     }
 
     #[cfg(feature = "sqlx")]
-    async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
+    async fn paths(&mut self) -> Option<Vec<String>> {
         // Redis serves no other client while a script runs, so read the paths in pages. The pages
         // can miss only an entry that was added meanwhile, and its token is higher than all tokens
         // that were issued before this call. The sweep may therefore delete that path's fence row,
@@ -225,7 +250,7 @@ impl Server for Redis {
         let mut paths: Vec<String> = Vec::new();
         loop {
             let after = paths.last().map_or("", String::as_str);
-            let page: Vec<String> = connection.run_admin(Uuid::nil(), ("paths", after)).await.ok()?;
+            let page: Vec<String> = self.run_admin(Uuid::nil(), ("paths", after)).await.ok()?;
             if page.is_empty() {
                 return Some(paths);
             }
@@ -233,49 +258,15 @@ impl Server for Redis {
         }
     }
 
-    async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> RedisResult<Vec<Inspected>> {
+    async fn inspect(&mut self, path: &LockPath) -> RedisResult<Vec<Inspected>> {
         let members: Vec<(u64, String, i64, _, _)> =
-            connection.run_admin(Uuid::nil(), ("inspect", path.as_str())).await?;
+            self.run_admin(Uuid::nil(), ("inspect", path.as_str())).await?;
         let entries = members.into_iter().map(|(ticket, session, kind, identity, function)| {
             let since = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(ticket));
             let entry = QueueEntry::new(format!("ticket {ticket}"), identity, function, since);
             (Kind::of_code(kind), session.parse().ok(), entry)
         });
         Ok(entries.collect())
-    }
-
-    async fn wakeup(&self, connection: &mut Connection, _: Option<AwaitedTurn>) -> RedisResult<Wakeup> {
-        let message = connection.message().await?;
-        // A cluster passes messages between its nodes, so this one may come from a former primary.
-        // Do not trust the grant in it, but ask the current primary for the status.
-        if self.address.is_cluster() {
-            return Ok(Wakeup::AnyEntry);
-        }
-
-        let status = message
-            .split_once(' ')
-            .and_then(|(entry, ticket)| Some(granted(entry.parse().ok()?, ticket.parse().ok()?)));
-        Ok(status.map_or(Wakeup::AnyEntry, Wakeup::Granted))
-    }
-
-    fn is_transient(error: &RedisError) -> bool {
-        matches!(error.code(), Some("NOSCRIPT" | job::REPLICA_AWAY))
-    }
-
-    fn is_refusal(error: &RedisError) -> bool {
-        errors::is_refusal(error)
-    }
-
-    fn is_outage(error: &RedisError) -> bool {
-        errors::is_outage(error)
-    }
-
-    fn is_redirect(error: &RedisError) -> bool {
-        errors::is_redirect(error)
-    }
-
-    fn is_full(error: &RedisError) -> bool {
-        error.code() == Some("OOM")
     }
 }
 

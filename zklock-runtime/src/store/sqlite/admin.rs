@@ -27,7 +27,7 @@ impl AdminServer for Sqlite {
             check_sqlite_listing(file)?;
         }
 
-        Connection::open(&location, &self.data, false).await.map_err(|error| self.convert(error))
+        Connection::open(self, &location, false).await.map_err(|error| self.convert(error))
     }
 
     async fn close_client(connection: Connection) {

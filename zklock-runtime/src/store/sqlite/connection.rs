@@ -3,7 +3,10 @@
 use std::{
     fs, io,
     path::Path,
-    sync::atomic::{AtomicI64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::{
+    Sqlite,
     address::{Location, identity},
     statements::{self, Text},
     uuid,
@@ -41,6 +45,8 @@ pub(super) struct Connection {
     pub(super) version: i64,
     /// The time when this process last added or removed a queue entry.
     pub(super) changed: Tick,
+    /// The store's `highest_run`, which outlives this connection.
+    pub(super) highest_run: Arc<AtomicI64>,
 }
 
 /// How long a statement waits for the write lock. Other processes normally hold it for much less
@@ -55,16 +61,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Connection {
-    /// Opens the lock database that belongs to `data`. Creates a missing file if `may_create` is
-    /// set.
-    pub(super) async fn open(
-        location: &Location,
-        data: &SqliteConnectOptions,
-        may_create: bool,
-    ) -> sqlx::Result<Self> {
+    /// Opens the lock database of `store`. Creates a missing file if `may_create` is set.
+    pub(super) async fn open(store: &Sqlite, location: &Location, may_create: bool) -> sqlx::Result<Self> {
         let (options, file) = match location {
             Location::File(file) => (SqliteConnectOptions::new().filename(file), Some(file)),
-            Location::Memory(name) => (data.clone().filename(name), None),
+            Location::Memory(name) => (store.data.clone().filename(name), None),
         };
         let is_new = file.is_some_and(|file| !file.exists());
 
@@ -79,7 +80,7 @@ impl Connection {
 
         if let Some(file) = file
             && is_new
-            && let Some(Ok(data)) = sqlite_file(data).map(fs::metadata)
+            && let Some(Ok(data)) = sqlite_file(&store.data).map(fs::metadata)
             && !data.permissions().readonly()
         {
             copy_access(&data, file)?;
@@ -93,6 +94,7 @@ impl Connection {
             ensemble: Uuid::nil(),
             version: 0,
             changed: Tick::now(),
+            highest_run: store.highest_run.clone(),
         })
     }
 
@@ -193,11 +195,7 @@ impl Connection {
     /// Starts a new run, which is the high-order part of all later fencing tokens. The run is
     /// higher than the value in `highest_run`, and is stored there. Returns the id of the lock
     /// store.
-    pub(super) async fn begin_run(
-        &mut self,
-        data: &SqliteConnectOptions,
-        highest_run: &AtomicI64,
-    ) -> sqlx::Result<Ensemble> {
+    pub(super) async fn begin_run(&mut self, data: &SqliteConnectOptions) -> sqlx::Result<Ensemble> {
         let is_new = self.count("SELECT count(*) FROM zklock_server").await? == 0;
         let mut last = None;
         if let Location::File(_) = self.location
@@ -212,11 +210,11 @@ impl Connection {
 
         let own = || uuid::Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid();
         let (ensemble, run) = last.unwrap_or_else(|| (own(), 0));
-        let run = run.max(highest_run.load(Ordering::Relaxed));
+        let run = run.max(self.highest_run.load(Ordering::Relaxed));
 
         let rows = self.run(|| statements::begin_run(ensemble, run)).await?;
         let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
-        highest_run.fetch_max(row.try_get(1)?, Ordering::Relaxed);
+        self.highest_run.fetch_max(row.try_get(1)?, Ordering::Relaxed);
         self.ensemble = uuid(row.try_get(0)?)?;
         Ok(Ensemble::new(self.ensemble))
     }

@@ -50,8 +50,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected, Purpose,
-            Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
+            Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected,
+            LockConnection, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
         },
         sql::kinds,
         sqlite_access::check_sqlite_reader,
@@ -125,7 +125,7 @@ impl Server for Sqlite {
             }
             _ => Error::unavailable(self.address(), asked.elapsed(), Cause::new(error)),
         };
-        let mut connection = match Connection::open(&location, &self.data, self.migrate).await {
+        let mut connection = match Connection::open(self, &location, self.migrate).await {
             Err(error) if !self.migrate && sqlite::primary(&error) == Some(sqlite::CANTOPEN) => {
                 return Err(missing(&location));
             }
@@ -150,7 +150,7 @@ impl Server for Sqlite {
                 connection.create(TABLES).await.map_err(failed)?;
             }
 
-            connection.begin_run(&self.data, &self.highest_run).await.map_err(failed)
+            connection.begin_run(&self.data).await.map_err(failed)
         };
 
         match prepare.await {
@@ -160,92 +160,6 @@ impl Server for Sqlite {
                 Err(error)
             }
         }
-    }
-
-    async fn disconnect(connection: Connection) {
-        connection.close().await;
-    }
-
-    async fn open(&self, connection: &mut Connection, session: &SessionRow) -> sqlx::Result<()> {
-        connection.run(|| statements::open(session)).await.map(drop)
-    }
-
-    async fn send_batch(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        batch: &Batch,
-    ) -> sqlx::Result<Reply> {
-        let ensemble = connection.ensemble;
-        let rows = connection.run(|| statements::batch(session, ensemble, batch)).await?;
-        if !(batch.joins.is_empty() && batch.leaves.is_empty()) {
-            connection.changed = Tick::now();
-        }
-
-        // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
-        let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
-        for row in rows {
-            match row.try_get::<i64, _>(0)? {
-                statements::VERSION => connection.version = row.try_get(1)?,
-                statements::ALIVE => reply.is_expired = false,
-                statements::STATUS => {
-                    // The column is NULL if the lock tables now belong to another lock store, for
-                    // example after they were emptied. The session has then expired.
-                    let Some(run) = row.try_get(5)? else {
-                        return Ok(Reply { is_expired: true, ..Reply::default() });
-                    };
-                    self.highest_run.fetch_max(run, Ordering::Relaxed);
-                    reply.statuses.push(status(&row, batch)?);
-                }
-                statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(&row)?),
-                statements::ENTRY => reply.entries.push(row.try_get(1)?),
-                statements::HEARTBEAT => reply.heartbeats.push(heartbeat(&row)?),
-                _ => {}
-            }
-        }
-        Ok(reply)
-    }
-
-    async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
-        let mut survey = Survey { now: i64::try_from(now).unwrap_or(0), sessions: Vec::new() };
-        for row in connection.run(statements::survey).await? {
-            let last_heard = row.try_get(2)?;
-            let has_entries = row.try_get(5)?;
-            survey.sessions.push(Surveyed { heartbeat: heartbeat(&row)?, last_heard, has_entries });
-        }
-        Ok(survey)
-    }
-
-    async fn end_session(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        heartbeat: Option<i64>,
-    ) -> sqlx::Result<bool> {
-        Ok(connection.run(|| statements::end_session(session, heartbeat)).await?.is_empty())
-    }
-
-    async fn remove_orphans(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<()> {
-        connection.run(|| statements::remove_orphans(path)).await.map(drop)
-    }
-
-    async fn amend(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        amendment: &Amendment,
-    ) -> sqlx::Result<()> {
-        connection.run(|| statements::amend(session, amendment)).await.map(drop)
-    }
-
-    async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
-        let rows = connection.run(|| sqlx::query("SELECT DISTINCT path FROM zklock_line")).await.ok()?;
-        rows.iter().map(|row| row.try_get(0).ok()).collect()
-    }
-
-    async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
-        connection.run(|| statements::inspect(path)).await?.iter().map(inspected).collect()
     }
 
     /// SQLite has no notifications, so this method polls the file's `data_version`, which is very
@@ -280,6 +194,81 @@ impl Server for Sqlite {
 
     fn is_refusal(error: &sqlx::Error) -> bool {
         matches!(sqlite::primary(error), Some(sqlite::PERM | sqlite::READONLY | sqlite::AUTH))
+    }
+}
+
+impl LockConnection for Connection {
+    type Error = sqlx::Error;
+
+    async fn open_session(&mut self, session: &SessionRow) -> sqlx::Result<()> {
+        self.run(|| statements::open(session)).await.map(drop)
+    }
+
+    async fn send_batch(&mut self, session: Uuid, batch: &Batch) -> sqlx::Result<Reply> {
+        let ensemble = self.ensemble;
+        let rows = self.run(|| statements::batch(session, ensemble, batch)).await?;
+        if !(batch.joins.is_empty() && batch.leaves.is_empty()) {
+            self.changed = Tick::now();
+        }
+
+        // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
+        let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
+        for row in rows {
+            match row.try_get::<i64, _>(0)? {
+                statements::VERSION => self.version = row.try_get(1)?,
+                statements::ALIVE => reply.is_expired = false,
+                statements::STATUS => {
+                    // The column is NULL if the lock tables now belong to another lock store, for
+                    // example after they were emptied. The session has then expired.
+                    let Some(run) = row.try_get(5)? else {
+                        return Ok(Reply { is_expired: true, ..Reply::default() });
+                    };
+                    self.highest_run.fetch_max(run, Ordering::Relaxed);
+                    reply.statuses.push(status(&row, batch)?);
+                }
+                statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(&row)?),
+                statements::ENTRY => reply.entries.push(row.try_get(1)?),
+                statements::HEARTBEAT => reply.heartbeats.push(heartbeat(&row)?),
+                _ => {}
+            }
+        }
+        Ok(reply)
+    }
+
+    async fn survey(&mut self) -> sqlx::Result<Survey> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        let mut survey = Survey { now: i64::try_from(now).unwrap_or(0), sessions: Vec::new() };
+        for row in self.run(statements::survey).await? {
+            let last_heard = row.try_get(2)?;
+            let has_entries = row.try_get(5)?;
+            survey.sessions.push(Surveyed { heartbeat: heartbeat(&row)?, last_heard, has_entries });
+        }
+        Ok(survey)
+    }
+
+    async fn end_session(&mut self, session: Uuid, heartbeat: Option<i64>) -> sqlx::Result<bool> {
+        Ok(self.run(|| statements::end_session(session, heartbeat)).await?.is_empty())
+    }
+
+    async fn remove_orphans(&mut self, path: &LockPath) -> sqlx::Result<()> {
+        self.run(|| statements::remove_orphans(path)).await.map(drop)
+    }
+
+    async fn amend(&mut self, session: Uuid, amendment: &Amendment) -> sqlx::Result<()> {
+        self.run(|| statements::amend(session, amendment)).await.map(drop)
+    }
+
+    async fn paths(&mut self) -> Option<Vec<String>> {
+        let rows = self.run(|| sqlx::query("SELECT DISTINCT path FROM zklock_line")).await.ok()?;
+        rows.iter().map(|row| row.try_get(0).ok()).collect()
+    }
+
+    async fn inspect(&mut self, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
+        self.run(|| statements::inspect(path)).await?.iter().map(inspected).collect()
+    }
+
+    async fn disconnect(self) {
+        self.close().await;
     }
 }
 

@@ -11,7 +11,7 @@ use super::batch::at;
 use crate::{
     kind::Kind,
     store::queue::{
-        server::{Batch, Check, Predecessor, Reconcile, Server, Wakeup},
+        server::{Batch, Check, LockConnection, Predecessor, Reconcile, Server, Wakeup},
         tests::batch::{LIMIT, Process, path, request},
     },
 };
@@ -28,7 +28,7 @@ async fn an_entry_has_its_named_lock_until_it_leaves_or_is_found_missing() {
     }
 
     // Other transactions of the connection keep the locks.
-    process.server.inspect(&mut process.connection, &path()).await.unwrap();
+    process.connection.inspect(&path()).await.unwrap();
     assert_eq!(process.holds(&names).await, [true, true, true]);
 
     process.send(&Batch { leaves: vec![1], ..Batch::default() }).await;

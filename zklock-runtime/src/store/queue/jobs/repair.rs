@@ -11,7 +11,7 @@ use crate::{
     path::LockPath,
     store::{
         job::{Change, JobOutcome, JobReply, JobRequest, Record},
-        queue::shared::Shared,
+        queue::{server::LockConnection, shared::Shared},
     },
     sync::Mutex,
 };
@@ -104,7 +104,7 @@ impl Seen {
                 log!(warn: records, "the lock store has lost records of jobs, so zklock has written back the \
                     last ones that this process has seen; check whether a job has run twice");
             }
-            S::disconnect(connection).await;
+            connection.disconnect().await;
         }
     }
 

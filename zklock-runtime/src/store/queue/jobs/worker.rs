@@ -23,7 +23,7 @@ use crate::{
     store::{
         job::{JobReply, JobRequest},
         queue::{
-            server::Purpose,
+            server::{LockConnection, Purpose},
             session::{connect, connecting},
             shared::Shared,
         },
@@ -76,7 +76,7 @@ impl<S: JobServer> Worker<S> {
         }
 
         if let Some((Route::Own(connection), _)) = self.route {
-            S::disconnect(connection).await;
+            connection.disconnect().await;
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::{
 
 use super::{
     driver::Driver,
-    server::{Batch, Purpose, Server, valid_for},
+    server::{Batch, LockConnection, Purpose, Server, valid_for},
     session::{OwnSession, connect, connecting, convert_error, request_timeout},
     shared::Shared,
 };
@@ -128,7 +128,7 @@ impl<S: Server> Driver<S> {
             // connection, which has a lower number.
             let mut probe = Batch::default();
             session.counter.stamp(&mut probe, Tick::now());
-            let reply = self.server.send_batch(&mut connection, session.id, &probe).await;
+            let reply = connection.send_batch(session.id, &probe).await;
             let reply = reply.map_err(|error| convert_error(error, &*self.server))?;
             if reply.is_expired || ensemble != session.ensemble {
                 self.abandon(session);

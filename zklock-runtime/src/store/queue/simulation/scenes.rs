@@ -129,14 +129,18 @@ impl Scene {
         let link = Arc::new(Link { simulation: simulation.clone(), process: 0 });
 
         let ensemble = Ensemble::MEMORY;
-        let (id, lease) = OwnSession::open(&*link, &mut 0, "process", SESSION_TIMEOUT).await.unwrap();
+        let mut connection = link.connection();
+        let (id, lease) =
+            OwnSession::open(&*link, &mut connection, "process", SESSION_TIMEOUT).await.unwrap();
         let shared = Shared::new("process".into(), String::new(), id, lease.clone(), ensemble);
         let session = OwnSession { id, counter: Counter::new(0, Tick::now()), lease, ensemble };
 
         let (timers, run_timers) = Timers::new(Clock::System);
         let mut tasks = JoinSet::new();
         tasks.spawn(run_timers);
-        tasks.spawn(Driver::new(link, shared.clone(), SESSION_TIMEOUT, SESSION_TIMEOUT).run(session, 0));
+        tasks.spawn(
+            Driver::new(link, shared.clone(), SESSION_TIMEOUT, SESSION_TIMEOUT).run(session, connection),
+        );
 
         let store = QueueStore {
             shared,

@@ -17,8 +17,8 @@ use crate::{
             jobs::JobServer,
             server::{
                 Amendment, AwaitedTurn, Batch, Connecting, ENDED, EntryAhead, Failure, GrantState, Heartbeat,
-                Inspected, PositionQuery, Reconcile, Reply, Server, SessionRow, Status, Survey, Surveyed,
-                Token, Wakeup,
+                Inspected, LockConnection, PositionQuery, Reconcile, Reply, Server, SessionRow, Status,
+                Survey, Surveyed, Token, Wakeup,
             },
             session::convert_error,
         },
@@ -184,12 +184,17 @@ impl World {
     }
 }
 
-/// One process's network path to the simulated server. A connection is represented by the server's
-/// restart count at the time when it was opened, so that a restart breaks it.
-#[derive(Debug)]
+/// One process's network path to the simulated server.
+#[derive(Clone, Debug)]
 pub(super) struct Link {
     pub(super) simulation: Simulation,
     pub(super) process: usize,
+}
+
+pub(super) struct Connection {
+    link: Link,
+    /// The server's restart count at the time when the connection was opened, so that a restart breaks it.
+    restarts: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -212,6 +217,10 @@ impl Fault {
 }
 
 impl Link {
+    pub(super) fn connection(&self) -> Connection {
+        Connection { link: self.clone(), restarts: self.simulation.world().restarts }
+    }
+
     /// Sends a request, and returns its reply.
     ///
     /// Timers and tasks make up most of the cost of a seed. A request without a fault therefore has
@@ -279,13 +288,13 @@ impl Link {
 }
 
 impl JobServer for Link {
-    async fn exchange(_: &mut u32, _: &str, _: Option<Change>) -> Result<(Option<i64>, i64), Fault> {
+    async fn exchange(_: &mut Connection, _: &str, _: Option<Change>) -> Result<(Option<i64>, i64), Fault> {
         unreachable!("the simulation calls no jobs")
     }
 }
 
 impl Server for Link {
-    type Connection = u32;
+    type Connection = Connection;
     type Error = Fault;
 
     const CAN_SKIP_WRITE: bool = true;
@@ -294,57 +303,13 @@ impl Server for Link {
         "the simulation".to_owned()
     }
 
-    async fn connect(&self, _: Connecting) -> Result<(u32, Ensemble), Error> {
-        let connection = self.simulation.world().restarts;
-        self.request(connection, |_| ()).await.map_err(|fault| convert_error(fault, self))?;
+    async fn connect(&self, _: Connecting) -> Result<(Connection, Ensemble), Error> {
+        let connection = self.connection();
+        self.request(connection.restarts, |_| ()).await.map_err(|fault| convert_error(fault, self))?;
         Ok((connection, self.simulation.world().ensemble.unwrap_or(Ensemble::MEMORY)))
     }
 
-    async fn survey(&self, connection: &mut u32) -> Result<Survey, Fault> {
-        self.request(*connection, |world| {
-            let sessions = world.heartbeats().map(|heartbeat| Surveyed {
-                has_entries: world.rows.entries.iter().any(|entry| entry.session == heartbeat.session),
-                last_heard: heartbeat.number,
-                heartbeat,
-            });
-            Survey { now: (Tick::now().as_nanos() / 1000).cast_signed(), sessions: sessions.collect() }
-        })
-        .await
-    }
-
-    async fn open(&self, connection: &mut u32, session: &SessionRow) -> Result<(), Fault> {
-        let id = session.id;
-        self.request(*connection, move |world| world.rows.sessions.push((id, 0))).await
-    }
-
-    async fn send_batch(&self, connection: &mut u32, session: Uuid, batch: &Batch) -> Result<Reply, Fault> {
-        let batch = batch.clone();
-        self.request(*connection, move |world| world.execute(session, &batch)).await
-    }
-
-    async fn end_session(
-        &self,
-        connection: &mut u32,
-        session: Uuid,
-        heartbeat: Option<i64>,
-    ) -> Result<bool, Fault> {
-        self.request(*connection, move |world| world.end_session(session, heartbeat)).await
-    }
-
-    async fn amend(&self, _: &mut u32, _: Uuid, _: &Amendment) -> Result<(), Fault> {
-        unreachable!("no simulated call amends a queue")
-    }
-
-    #[cfg(feature = "sqlx")]
-    async fn paths(&self, _: &mut u32) -> Option<Vec<String>> {
-        None
-    }
-
-    async fn inspect(&self, _: &mut u32, _: &LockPath) -> Result<Vec<Inspected>, Fault> {
-        unreachable!("no simulated call inspects a queue")
-    }
-
-    async fn wakeup(&self, _: &mut u32, awaited: Option<AwaitedTurn>) -> Result<Wakeup, Fault> {
+    async fn wakeup(&self, _: &mut Connection, awaited: Option<AwaitedTurn>) -> Result<Wakeup, Fault> {
         self.simulation.world().awaited = awaited;
         std::future::pending().await
     }
@@ -355,6 +320,50 @@ impl Server for Link {
 
     fn is_refusal(_: &Fault) -> bool {
         false
+    }
+}
+
+impl LockConnection for Connection {
+    type Error = Fault;
+
+    async fn survey(&mut self) -> Result<Survey, Fault> {
+        self.link
+            .request(self.restarts, |world| {
+                let sessions = world.heartbeats().map(|heartbeat| Surveyed {
+                    has_entries: world.rows.entries.iter().any(|entry| entry.session == heartbeat.session),
+                    last_heard: heartbeat.number,
+                    heartbeat,
+                });
+                Survey { now: (Tick::now().as_nanos() / 1000).cast_signed(), sessions: sessions.collect() }
+            })
+            .await
+    }
+
+    async fn open_session(&mut self, session: &SessionRow) -> Result<(), Fault> {
+        let id = session.id;
+        self.link.request(self.restarts, move |world| world.rows.sessions.push((id, 0))).await
+    }
+
+    async fn send_batch(&mut self, session: Uuid, batch: &Batch) -> Result<Reply, Fault> {
+        let batch = batch.clone();
+        self.link.request(self.restarts, move |world| world.execute(session, &batch)).await
+    }
+
+    async fn end_session(&mut self, session: Uuid, heartbeat: Option<i64>) -> Result<bool, Fault> {
+        self.link.request(self.restarts, move |world| world.end_session(session, heartbeat)).await
+    }
+
+    async fn amend(&mut self, _: Uuid, _: &Amendment) -> Result<(), Fault> {
+        unreachable!("no simulated call amends a queue")
+    }
+
+    #[cfg(feature = "sqlx")]
+    async fn paths(&mut self) -> Option<Vec<String>> {
+        None
+    }
+
+    async fn inspect(&mut self, _: &LockPath) -> Result<Vec<Inspected>, Fault> {
+        unreachable!("no simulated call inspects a queue")
     }
 }
 

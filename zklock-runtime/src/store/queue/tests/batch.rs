@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::super::server::{Batch, Connecting, GrantState, Join, Purpose, Reply, Server, SessionRow};
+use super::super::server::{
+    Batch, Connecting, GrantState, Join, LockConnection, Purpose, Reply, Server, SessionRow,
+};
 use crate::{kind::Kind, path::LockPath};
 
 pub(in crate::store) const LIMIT: Duration = Duration::from_mins(1);
@@ -23,7 +25,7 @@ pub(in crate::store) async fn ignores_a_batch_whose_heartbeat_does_not_fit(serve
     let reply = process.send(&Batch { heartbeat: Some(11), acknowledged: 10, ..request(1) }).await;
     assert!(!reply.is_expired && matches!(reply.statuses[0].turn, GrantState::Granted(_)), "{reply:?}");
 
-    assert!(process.server.end_session(&mut process.connection, process.session, Some(11)).await.unwrap());
+    assert!(process.connection.end_session(process.session, Some(11)).await.unwrap());
     process.assert_ignored(12, 11, "the session has ended").await;
 }
 
@@ -52,12 +54,12 @@ impl<S: Server> Process<S> {
         let (mut connection, _) = server.connect(connecting).await.unwrap();
 
         let session = SessionRow { id: Uuid::new_v4(), lease: LIMIT, identity: "a tester".to_owned() };
-        server.open(&mut connection, &session).await.unwrap();
+        connection.open_session(&session).await.unwrap();
         Self { server, connection, session: session.id }
     }
 
     pub(in crate::store) async fn send(&mut self, batch: &Batch) -> Reply {
-        self.server.send_batch(&mut self.connection, self.session, batch).await.unwrap()
+        self.connection.send_batch(self.session, batch).await.unwrap()
     }
 
     /// Sends the heartbeat with up to two new entries, because Redis has a separate script for a single one.
@@ -72,7 +74,7 @@ impl<S: Server> Process<S> {
             };
             assert!(self.send(&batch).await.is_expired, "accepted although {situation}: {batch:?}");
 
-            let queue = self.server.inspect(&mut self.connection, &path()).await.unwrap();
+            let queue = self.connection.inspect(&path()).await.unwrap();
             assert!(queue.is_empty(), "executed although {situation}: {batch:?}");
         }
     }

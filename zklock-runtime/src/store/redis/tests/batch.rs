@@ -11,7 +11,7 @@ use crate::{
     store::{
         last_cause::LastCause,
         queue::{
-            server::{Batch, Server, Wakeup},
+            server::{Batch, LockConnection, Server, Wakeup},
             tests::batch::{self, LIMIT, Process, request},
         },
     },
@@ -86,7 +86,7 @@ async fn g01_a_sentinel_confirms_the_primary_as_of_the_question() {
     let store = at(&format!("redis+sentinel://{}/locks", proxy.addr()));
     let connection = Connection::open(&store.address, store.lease).await.unwrap();
 
-    let age = Redis::confirmed_at(&connection).elapsed();
+    let age = connection.confirmed_at().elapsed();
     assert!(age >= DELAY, "the confirmation counts as only {age:?} old");
 }
 

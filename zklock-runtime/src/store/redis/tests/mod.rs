@@ -42,7 +42,6 @@ async fn the_paths_in_use_are_read_in_pages_and_each_is_listed_once() {
     let mut connection = Connection::open(&address, lease).await.unwrap();
     let page: Vec<String> = connection.run_admin(Uuid::nil(), ("paths", "/0")).await.unwrap();
     assert_eq!(page.len(), 1000);
-    let store = Redis { address, lease, connect_until: Tick::NEVER, last_cause: LastCause::default() };
     expected.sort();
-    assert_eq!(store.paths(&mut connection).await, Some(expected));
+    assert_eq!(connection.paths().await, Some(expected));
 }

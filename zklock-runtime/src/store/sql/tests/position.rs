@@ -1,20 +1,20 @@
 //! A test of the reply to a [`PositionQuery`], which each database runs on its own server.
 
-use super::super::server::{Amendment, Batch, Join, MAX_AHEAD, PositionQuery, Server};
+use super::super::server::{Amendment, Batch, Join, LockConnection, MAX_AHEAD, PositionQuery, Server};
 use crate::{kind::Kind, path::LockPath, store::queue::tests::batch::Process};
 
 pub(in crate::store) async fn lists_the_front_of_a_queue(server: impl Server) {
-    let Process { server, mut connection, session } = Process::connect(server).await;
+    let Process { mut connection, session, .. } = Process::connect(server).await;
 
     // The queue has 300 requests for a semaphore, whose stored number of permits differs from theirs.
     let path = LockPath::new("/exports").unwrap();
     let kind = Kind::Permit(2);
     let permits = Amendment::Permits { path: path.clone(), permits: Some(5) };
-    server.amend(&mut connection, session, &permits).await.unwrap();
+    connection.amend(session, &permits).await.unwrap();
 
     let join = |entry| Join { path: path.clone(), entry, kind, function: "test", is_try: false };
     let batch = Batch { heartbeat: Some(1), joins: (0..300).map(join).collect(), ..Batch::default() };
-    let mut queue = server.send_batch(&mut connection, session, &batch).await.unwrap().statuses;
+    let mut queue = connection.send_batch(session, &batch).await.unwrap().statuses;
     queue.sort_by_key(|status| status.ticket);
 
     let waiters = [0, 7, 299];
@@ -25,7 +25,7 @@ pub(in crate::store) async fn lists_the_front_of_a_queue(server: impl Server) {
         ticket: queue[index].ticket,
     };
     let batch = Batch { positions: waiters.map(query).into(), ..Batch::default() };
-    let mut reply = server.send_batch(&mut connection, session, &batch).await.unwrap();
+    let mut reply = connection.send_batch(session, &batch).await.unwrap();
 
     for index in waiters {
         let ahead = reply.ahead.remove(&queue[index].entry).unwrap_or_default();
