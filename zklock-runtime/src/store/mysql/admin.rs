@@ -27,7 +27,7 @@ use crate::{
     store::{
         admin::{EntryKind, LockEntry, PathRange},
         queue::{
-            admin::{AdminServer, CHUNK, JobChunk, Row, Transactions},
+            admin::{AdminClient, AdminServer, CHUNK, JobChunk, Row, Transactions},
             server::Server,
         },
         sql::{admin, kinds::KIND, text::list},
@@ -57,15 +57,43 @@ impl AdminServer for MySql {
         self.connect_admin().await.map_err(|error| self.convert(error))
     }
 
-    async fn close_client(connection: MySqlConnection) {
-        let _ = connection.close().await;
+    async fn remove(&self, connection: &mut MySqlConnection, holder: &LockEntry) -> Result<bool, Error> {
+        let removed = if holder.kind == EntryKind::Transaction {
+            self.kill(connection, &LockPath::new(holder.path())?, holder).await
+        } else {
+            let delete = format!(
+                "DELETE FROM zklock_line WHERE path = {} AND ticket = {} AND session = UNHEX({})",
+                Hex(holder.path().as_bytes()),
+                holder.number,
+                Hex(holder.owner.as_bytes())
+            );
+            raw_sql(AssertSqlSafe(delete)).execute(connection).await.map(|done| done.rows_affected() > 0)
+        };
+        removed.map_err(|error| self.convert(error))
     }
 
-    async fn entries_after(
-        connection: &mut MySqlConnection,
-        path: &str,
-        ticket: i64,
-    ) -> sqlx::Result<Vec<Row>> {
+    fn convert(&self, error: sqlx::Error) -> Error {
+        match my::number(&error) {
+            // No database is selected, or a table does not exist.
+            Some(my::NO_DATABASE_SELECTED | my::UNKNOWN_TABLE) => admin::no_tables(&self.address()),
+            Some(my::TLS_REQUIRED) => Error::refused_by_database(&error),
+            _ if my::is_login_rejected(&error) || my::is_access_denied(&error) => self.refused(&error),
+            _ => self
+                .options
+                .mistake(&self.address(), &error)
+                .unwrap_or_else(|| admin::failed(self.address(), error)),
+        }
+    }
+}
+
+impl AdminClient for MySqlConnection {
+    type Error = sqlx::Error;
+
+    async fn close_client(self) {
+        let _ = self.close().await;
+    }
+
+    async fn entries_after(&mut self, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
         let text = format!(
             "SELECT l.path, l.ticket, HEX(l.session), {KIND}, \
              (SELECT identity FROM zklock_session WHERE id = l.session), l.caller, \
@@ -76,11 +104,11 @@ impl AdminServer for MySql {
              WHERE l.path > {0} OR l.path = {0} AND l.ticket > {ticket} ORDER BY l.path, l.ticket LIMIT {CHUNK}",
             Hex(path.as_bytes())
         );
-        rows(connection, text).await?.iter().map(admin::read_entry).collect()
+        rows(self, text).await?.iter().map(admin::read_entry).collect()
     }
 
     async fn transactions(
-        connection: &mut MySqlConnection,
+        &mut self,
         range: PathRange<'_>,
         _: &[&str],
         end: Option<&str>,
@@ -101,84 +129,49 @@ impl AdminServer for MySql {
             let next = format!(
                 "SELECT path FROM zklock_path WHERE {start} AND path < {end} ORDER BY path LIMIT 1 OFFSET {PROBED_ROWS}"
             );
-            unread = texts(connection, next).await?.pop();
+            unread = texts(self, next).await?.pop();
 
             let stop = unread.as_ref().map_or_else(|| end.clone(), |next| Hex(next.as_bytes()).to_string());
-            locked.extend(locked_paths(connection, &format!("{start} AND path < {stop}")).await?);
+            locked.extend(locked_paths(self, &format!("{start} AND path < {stop}")).await?);
         }
 
-        Ok(Transactions { holders: holders(connection, &locked).await?, without_path: Vec::new(), unread })
+        Ok(Transactions { holders: holders(self, &locked).await?, without_path: Vec::new(), unread })
     }
 
-    async fn transaction_on(
-        connection: &mut MySqlConnection,
-        path: &LockPath,
-    ) -> sqlx::Result<Option<LockEntry>> {
-        Ok(holders(connection, std::slice::from_ref(path)).await?.pop().map(|(_, holder)| holder))
+    async fn transaction_on(&mut self, path: &LockPath) -> sqlx::Result<Option<LockEntry>> {
+        Ok(holders(self, std::slice::from_ref(path)).await?.pop().map(|(_, holder)| holder))
     }
 
-    async fn job_record(connection: &mut MySqlConnection, key: &str) -> sqlx::Result<Option<i64>> {
+    async fn job_record(&mut self, key: &str) -> sqlx::Result<Option<i64>> {
         let text = format!("SELECT permits FROM zklock_permits WHERE path = {}", Hex(key.as_bytes()));
-        rows(connection, text).await?.first().map(|row| row.try_get(0)).transpose()
+        rows(self, text).await?.first().map(|row| row.try_get(0)).transpose()
     }
 
-    async fn job_records(
-        connection: &mut MySqlConnection,
-        prefix: &str,
-        cursor: Option<&str>,
-    ) -> sqlx::Result<JobChunk> {
+    async fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> sqlx::Result<JobChunk> {
         let text = format!(
             "SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}",
             Hex(cursor.unwrap_or(prefix).as_bytes())
         );
-        let rows = rows(connection, text).await?;
+        let rows = rows(self, text).await?;
         admin::job_chunk(rows.iter().map(|row| Ok((row.try_get_unchecked(0)?, row.try_get(1)?))), prefix)
     }
 
-    async fn remove(&self, connection: &mut MySqlConnection, holder: &LockEntry) -> Result<bool, Error> {
-        let removed = if holder.kind == EntryKind::Transaction {
-            self.kill(connection, &LockPath::new(holder.path())?, holder).await
-        } else {
-            let delete = format!(
-                "DELETE FROM zklock_line WHERE path = {} AND ticket = {} AND session = UNHEX({})",
-                Hex(holder.path().as_bytes()),
-                holder.number,
-                Hex(holder.owner.as_bytes())
-            );
-            raw_sql(AssertSqlSafe(delete)).execute(connection).await.map(|done| done.rows_affected() > 0)
-        };
-        removed.map_err(|error| self.convert(error))
-    }
-
-    async fn write_break_note(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<()> {
-        match attempt_of(connection, holder).await? {
-            Some(attempt) => break_note::write(connection, attempt).await,
+    async fn write_break_note(&mut self, holder: &LockEntry) -> sqlx::Result<()> {
+        match attempt_of(self, holder).await? {
+            Some(attempt) => break_note::write(self, attempt).await,
             None => Ok(()),
         }
     }
 
-    async fn withdraw_break_note(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<()> {
-        match attempt_of(connection, holder).await? {
-            Some(attempt) => break_note::withdraw(connection, attempt).await,
+    async fn withdraw_break_note(&mut self, holder: &LockEntry) -> sqlx::Result<()> {
+        match attempt_of(self, holder).await? {
+            Some(attempt) => break_note::withdraw(self, attempt).await,
             None => Ok(()),
         }
     }
 
-    async fn find_break_note(connection: &mut MySqlConnection, _: Uuid, attempt: Uuid) -> sqlx::Result<bool> {
-        break_note::exists(connection, attempt).await
-    }
-
-    fn convert(&self, error: sqlx::Error) -> Error {
-        match my::number(&error) {
-            // No database is selected, or a table does not exist.
-            Some(my::NO_DATABASE_SELECTED | my::UNKNOWN_TABLE) => admin::no_tables(&self.address()),
-            Some(my::TLS_REQUIRED) => Error::refused_by_database(&error),
-            _ if my::is_login_rejected(&error) || my::is_access_denied(&error) => self.refused(&error),
-            _ => self
-                .options
-                .mistake(&self.address(), &error)
-                .unwrap_or_else(|| admin::failed(self.address(), error)),
-        }
+    async fn find_break_note(&mut self, _: Uuid, attempt: Uuid) -> sqlx::Result<bool> {
+        break_note::exists(self, attempt).await
     }
 }
 
@@ -277,7 +270,7 @@ async fn still_holds(
     path: &LockPath,
     holder: &LockEntry,
 ) -> sqlx::Result<bool> {
-    let current = MySql::transaction_on(connection, path).await?;
+    let current = connection.transaction_on(path).await?;
     Ok(current.is_some_and(|current| current.owner == holder.owner))
 }
 

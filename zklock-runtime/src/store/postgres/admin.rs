@@ -29,7 +29,7 @@ use crate::{
     store::{
         admin::{EntryKind, LockEntry, PathRange},
         queue::{
-            admin::{AdminServer, CHUNK, JobChunk, Row, Transactions},
+            admin::{AdminClient, AdminServer, CHUNK, JobChunk, Row, Transactions},
             server::Server,
         },
         sql::{admin, kinds::KIND},
@@ -45,82 +45,6 @@ impl AdminServer for Postgres {
 
     async fn open_client(&self) -> Result<Connection, Error> {
         self.open_connection().await.map_err(|error| self.convert(error))
-    }
-
-    async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
-        // Disable sorting, so that the query uses the index. With stale table statistics, the
-        // planner might otherwise sort all rows.
-        let text = format!(
-            "{BEGIN} SET LOCAL enable_sort = off; \
-             SELECT l.path, l.ticket, l.session::text, {KIND}, \
-             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, \
-             (date_part('epoch', l.since) * 1000000)::int8, \
-             (SELECT beat FROM zklock_session WHERE id = l.session), \
-             (SELECT lease::int8 FROM zklock_session WHERE id = l.session) \
-             FROM zklock_line l WHERE (l.path, l.ticket) > ({}, {ticket}) ORDER BY l.path, l.ticket LIMIT {CHUNK}; ",
-            Quoted(path)
-        );
-        connection.run(text).await?.iter().map(admin::read_entry).collect()
-    }
-
-    async fn transactions(
-        connection: &mut Connection,
-        range: PathRange<'_>,
-        queued: &[&str],
-        _: Option<&str>,
-    ) -> sqlx::Result<Transactions> {
-        let mut found = Transactions::default();
-        let mut by_key: HashMap<_, _> = holders(connection, "true").await?.into_iter().collect();
-        if by_key.is_empty() {
-            return Ok(found);
-        }
-
-        // The fence row of a new path is not visible before its transaction commits. The path may
-        // still be known from a waiter, or because the operator has given it as the prefix.
-        let known = queued.iter().chain([&range.prefix]).filter(|path| range.contains(path));
-        let known: Vec<_> = known.filter_map(|path| LockPath::new(path).ok()).collect();
-        for path in written_paths(connection, range).await?.into_iter().chain(known) {
-            found
-                .holders
-                .extend(by_key.remove(&Keys::of(&path).held).map(|holder| (path.to_string(), holder)));
-        }
-
-        // No path was found for the remaining advisory locks. Some belong to other programs, and
-        // some to transactions that have ended since the first query. Query again, and keep only
-        // the holders that are still there and have zklock's `application_name`. That name also
-        // tells which of a holder's advisory locks is the lock on the path.
-        let mut seen: HashSet<_> = found.holders.iter().map(|(_, holder)| holder.name.clone()).collect();
-        let earlier: HashSet<_> = by_key.into_values().map(|holder| holder.name).collect();
-        for (key, holder) in holders(connection, "is_path").await? {
-            if earlier.contains(&holder.name) && seen.insert(holder.name.clone()) {
-                found.without_path.push((format!("hash:{key:016x}"), holder));
-            }
-        }
-        Ok(found)
-    }
-
-    async fn transaction_on(connection: &mut Connection, path: &LockPath) -> sqlx::Result<Option<LockEntry>> {
-        let mut found = holders(connection, &format!("key = {}", Keys::of(path).held)).await?;
-        Ok(found.pop().map(|(_, holder)| holder))
-    }
-
-    async fn job_record(connection: &mut Connection, key: &str) -> sqlx::Result<Option<i64>> {
-        job::read_after(connection, BEGIN, key).await.map(|(stored, _)| stored)
-    }
-
-    async fn job_records(
-        connection: &mut Connection,
-        prefix: &str,
-        cursor: Option<&str>,
-    ) -> sqlx::Result<JobChunk> {
-        let text = format!(
-            "{BEGIN} SET LOCAL enable_sort = off; \
-             SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}; ",
-            Quoted(cursor.unwrap_or(prefix))
-        );
-
-        let rows = connection.run(text).await?;
-        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))), prefix)
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
@@ -149,18 +73,6 @@ impl AdminServer for Postgres {
         Ok(!rows.is_empty())
     }
 
-    async fn write_break_note(connection: &mut Connection, holder: &LockEntry) -> sqlx::Result<()> {
-        break_note::write(connection, holder).await
-    }
-
-    async fn withdraw_break_note(connection: &mut Connection, holder: &LockEntry) -> sqlx::Result<()> {
-        break_note::withdraw(connection, holder).await
-    }
-
-    async fn find_break_note(connection: &mut Connection, writer: Uuid, _: Uuid) -> sqlx::Result<bool> {
-        break_note::exists(connection, writer).await
-    }
-
     fn convert(&self, error: sqlx::Error) -> Error {
         match code(&error).as_deref() {
             Some(pg::UNKNOWN_TABLE) => admin::no_tables(&self.address()),
@@ -172,6 +84,94 @@ impl AdminServer for Postgres {
                 .mistake(&self.address(), &error)
                 .unwrap_or_else(|| admin::failed(self.address(), error)),
         }
+    }
+}
+
+impl AdminClient for Connection {
+    type Error = sqlx::Error;
+
+    async fn entries_after(&mut self, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
+        // Disable sorting, so that the query uses the index. With stale table statistics, the
+        // planner might otherwise sort all rows.
+        let text = format!(
+            "{BEGIN} SET LOCAL enable_sort = off; \
+             SELECT l.path, l.ticket, l.session::text, {KIND}, \
+             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, \
+             (date_part('epoch', l.since) * 1000000)::int8, \
+             (SELECT beat FROM zklock_session WHERE id = l.session), \
+             (SELECT lease::int8 FROM zklock_session WHERE id = l.session) \
+             FROM zklock_line l WHERE (l.path, l.ticket) > ({}, {ticket}) ORDER BY l.path, l.ticket LIMIT {CHUNK}; ",
+            Quoted(path)
+        );
+        self.run(text).await?.iter().map(admin::read_entry).collect()
+    }
+
+    async fn transactions(
+        &mut self,
+        range: PathRange<'_>,
+        queued: &[&str],
+        _: Option<&str>,
+    ) -> sqlx::Result<Transactions> {
+        let mut found = Transactions::default();
+        let mut by_key: HashMap<_, _> = holders(self, "true").await?.into_iter().collect();
+        if by_key.is_empty() {
+            return Ok(found);
+        }
+
+        // The fence row of a new path is not visible before its transaction commits. The path may
+        // still be known from a waiter, or because the operator has given it as the prefix.
+        let known = queued.iter().chain([&range.prefix]).filter(|path| range.contains(path));
+        let known: Vec<_> = known.filter_map(|path| LockPath::new(path).ok()).collect();
+        for path in written_paths(self, range).await?.into_iter().chain(known) {
+            found
+                .holders
+                .extend(by_key.remove(&Keys::of(&path).held).map(|holder| (path.to_string(), holder)));
+        }
+
+        // No path was found for the remaining advisory locks. Some belong to other programs, and
+        // some to transactions that have ended since the first query. Query again, and keep only
+        // the holders that are still there and have zklock's `application_name`. That name also
+        // tells which of a holder's advisory locks is the lock on the path.
+        let mut seen: HashSet<_> = found.holders.iter().map(|(_, holder)| holder.name.clone()).collect();
+        let earlier: HashSet<_> = by_key.into_values().map(|holder| holder.name).collect();
+        for (key, holder) in holders(self, "is_path").await? {
+            if earlier.contains(&holder.name) && seen.insert(holder.name.clone()) {
+                found.without_path.push((format!("hash:{key:016x}"), holder));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn transaction_on(&mut self, path: &LockPath) -> sqlx::Result<Option<LockEntry>> {
+        let mut found = holders(self, &format!("key = {}", Keys::of(path).held)).await?;
+        Ok(found.pop().map(|(_, holder)| holder))
+    }
+
+    async fn job_record(&mut self, key: &str) -> sqlx::Result<Option<i64>> {
+        job::read_after(self, BEGIN, key).await.map(|(stored, _)| stored)
+    }
+
+    async fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> sqlx::Result<JobChunk> {
+        let text = format!(
+            "{BEGIN} SET LOCAL enable_sort = off; \
+             SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}; ",
+            Quoted(cursor.unwrap_or(prefix))
+        );
+
+        let rows = self.run(text).await?;
+        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))), prefix)
+    }
+
+    async fn write_break_note(&mut self, holder: &LockEntry) -> sqlx::Result<()> {
+        break_note::write(self, holder).await
+    }
+
+    async fn withdraw_break_note(&mut self, holder: &LockEntry) -> sqlx::Result<()> {
+        break_note::withdraw(self, holder).await
+    }
+
+    async fn find_break_note(&mut self, writer: Uuid, _: Uuid) -> sqlx::Result<bool> {
+        break_note::exists(self, writer).await
     }
 }
 

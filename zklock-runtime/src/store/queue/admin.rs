@@ -29,30 +29,36 @@ const NOTE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The operations that a server provides for operators. None of them creates a table or a session.
 pub(in crate::store) trait AdminServer: Server {
-    /// The connection for one request of an operator.
-    type Client: Send;
+    type Client: AdminClient<Error = Self::Error>;
 
     fn open_client(&self) -> impl TryFuture<Self::Client, Error>;
 
+    /// Deletes the holder's queue entry, or ends its transaction. Returns `false` if the holder no
+    /// longer exists.
+    fn remove(&self, connection: &mut Self::Client, holder: &LockEntry) -> impl TryFuture<bool, Error>;
+
+    fn convert(&self, error: Self::Error) -> Error;
+}
+
+/// The connection for one request of an operator.
+pub(in crate::store) trait AdminClient: Sized + Send {
+    type Error;
+
     /// Closes the connection in an orderly way, so that the server does not log an aborted one.
-    fn close_client(connection: Self::Client) -> impl Future<Output = ()> + Send {
-        async { drop(connection) }
+    fn close_client(self) -> impl Future<Output = ()> + Send {
+        async { drop(self) }
     }
 
     /// Returns the queue entries that sort after `(path, ticket)`, ordered by path and ticket. The
     /// result has at most [`CHUNK`] entries, and is empty only if no such entry exists.
-    fn entries_after(
-        connection: &mut Self::Client,
-        path: &str,
-        ticket: i64,
-    ) -> impl TryFuture<Vec<Row>, Self::Error>;
+    fn entries_after(&mut self, path: &str, ticket: i64) -> impl TryFuture<Vec<Row>, Self::Error>;
 
     /// Finds the paths in the given range that a transaction holds directly, without a queue entry.
     ///
     /// `queued` lists the page's paths that have queue entries. If those paths fill the page, `end`
     /// is the first path of the next page, and the search may stop there.
     fn transactions(
-        _connection: &mut Self::Client,
+        &mut self,
         _range: PathRange<'_>,
         _queued: &[&str],
         _end: Option<&str>,
@@ -61,56 +67,37 @@ pub(in crate::store) trait AdminServer: Server {
     }
 
     /// Returns the holder of the transaction lock on `path`.
-    fn transaction_on(
-        _connection: &mut Self::Client,
-        _path: &LockPath,
-    ) -> impl TryFuture<Option<LockEntry>, Self::Error> {
+    fn transaction_on(&mut self, _path: &LockPath) -> impl TryFuture<Option<LockEntry>, Self::Error> {
         async { Ok(None) }
     }
 
     /// Returns the record of a job, which is stored under `key`.
-    fn job_record(connection: &mut Self::Client, key: &str) -> impl TryFuture<Option<i64>, Self::Error>;
+    fn job_record(&mut self, key: &str) -> impl TryFuture<Option<i64>, Self::Error>;
 
     /// Reads about [`CHUNK`] of the records whose keys start with `prefix`, and possibly other keys.
     /// `cursor` is the `next` of the previous chunk.
-    fn job_records(
-        connection: &mut Self::Client,
-        prefix: &str,
-        cursor: Option<&str>,
-    ) -> impl TryFuture<JobChunk, Self::Error>;
-
-    /// Deletes the holder's queue entry, or ends its transaction. Returns `false` if the holder no
-    /// longer exists.
-    fn remove(&self, connection: &mut Self::Client, holder: &LockEntry) -> impl TryFuture<bool, Error>;
+    fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> impl TryFuture<JobChunk, Self::Error>;
 
     /// Stores a note from which the holder of a transaction lock can learn that it was broken.
-    fn write_break_note(
-        _connection: &mut Self::Client,
-        _holder: &LockEntry,
-    ) -> impl TryFuture<(), Self::Error> {
+    fn write_break_note(&mut self, _holder: &LockEntry) -> impl TryFuture<(), Self::Error> {
         async { Ok(()) }
     }
 
     /// Deletes the note of a holder whose lock was not broken. If the holder has left, the note stays,
     /// because the break may have taken effect after all.
-    fn withdraw_break_note(
-        _connection: &mut Self::Client,
-        _holder: &LockEntry,
-    ) -> impl TryFuture<(), Self::Error> {
+    fn withdraw_break_note(&mut self, _holder: &LockEntry) -> impl TryFuture<(), Self::Error> {
         async { Ok(()) }
     }
 
     /// Returns whether a transaction lock has a break note. See [`AdminStore::has_break_note`].
     #[cfg(feature = "sqlx")]
     fn find_break_note(
-        _connection: &mut Self::Client,
+        &mut self,
         _writer: uuid::Uuid,
         _attempt: uuid::Uuid,
     ) -> impl TryFuture<bool, Self::Error> {
         async { Ok(false) }
     }
-
-    fn convert(&self, error: Self::Error) -> Error;
 }
 
 /// A queue entry as a server stores it.
@@ -146,7 +133,7 @@ impl Row {
     }
 }
 
-/// The result of [`AdminServer::job_records`].
+/// The result of [`AdminClient::job_records`].
 pub(in crate::store) struct JobChunk {
     /// The keys, each with its stored number.
     pub(in crate::store) rows: Vec<(String, i64)>,
@@ -173,19 +160,19 @@ impl<S: AdminServer> AdminStore for S {
     }
 
     fn list<'a>(&'a self, range: PathRange<'a>) -> AdminReply<'a, LockPage> {
-        Box::pin(read(self, async move |connection| read_page::<S>(connection, range).await))
+        Box::pin(read(self, async move |connection| read_page(connection, range).await))
     }
 
     fn show<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, LockStatus> {
-        Box::pin(read(self, async |connection| read_status::<S>(connection, path).await))
+        Box::pin(read(self, async |connection| read_status(connection, path).await))
     }
 
     fn job<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, Option<i64>> {
-        Box::pin(read(self, async |connection| S::job_record(connection, &key(path.as_str())).await))
+        Box::pin(read(self, async |connection| connection.job_record(&key(path.as_str())).await))
     }
 
     fn jobs<'a>(&'a self, prefix: &'a str, pages: UnboundedSender<JobPage>) -> AdminReply<'a, ()> {
-        Box::pin(read(self, async move |connection| read_jobs::<S>(connection, &key(prefix), &pages).await))
+        Box::pin(read(self, async move |connection| read_jobs(connection, &key(prefix), &pages).await))
     }
 
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
@@ -202,10 +189,10 @@ impl<S: AdminServer> AdminStore for S {
 
             let removed = self.remove(&mut connection, holder).await;
             if is_noted && !matches!(removed, Ok(true)) {
-                let _ = S::withdraw_break_note(&mut connection, holder).await;
+                let _ = connection.withdraw_break_note(holder).await;
             }
 
-            S::close_client(connection).await;
+            connection.close_client().await;
             removed
         })
     }
@@ -213,7 +200,7 @@ impl<S: AdminServer> AdminStore for S {
     #[cfg(feature = "sqlx")]
     fn has_break_note(&self, writer: [u8; 16], attempt: [u8; 16]) -> crate::boxed::BoxFuture<'_, bool> {
         let [writer, attempt] = [writer, attempt].map(uuid::Uuid::from_bytes);
-        let found = read(self, async move |connection| S::find_break_note(connection, writer, attempt).await);
+        let found = read(self, async move |connection| connection.find_break_note(writer, attempt).await);
         Box::pin(async { found.await.unwrap_or(false) })
     }
 }
@@ -225,13 +212,13 @@ async fn read<S: AdminServer, T>(
 ) -> Result<T, Error> {
     let mut connection = server.open_client().await?;
     let result = request(&mut connection).await;
-    S::close_client(connection).await;
+    connection.close_client().await;
     result.map_err(|error| server.convert(error))
 }
 
 /// Stores the break note for `holder`. Logs a warning and returns `false` if that fails.
 async fn try_to_note<S: AdminServer>(server: &S, connection: &mut S::Client, holder: &LockEntry) -> bool {
-    let error = match timeout(NOTE_TIMEOUT, S::write_break_note(connection, holder)).await {
+    let error = match timeout(NOTE_TIMEOUT, connection.write_break_note(holder)).await {
         Ok(Ok(())) => return true,
         Ok(Err(error)) => server.convert(error).to_string(),
         Err(elapsed) => elapsed.to_string(),
@@ -241,14 +228,14 @@ async fn try_to_note<S: AdminServer>(server: &S, connection: &mut S::Client, hol
     false
 }
 
-async fn read_jobs<S: AdminServer>(
-    connection: &mut S::Client,
+async fn read_jobs<C: AdminClient>(
+    client: &mut C,
     prefix: &str,
     pages: &UnboundedSender<JobPage>,
-) -> Result<(), S::Error> {
+) -> Result<(), C::Error> {
     let mut cursor = None;
     loop {
-        let JobChunk { rows, next } = S::job_records(connection, prefix, cursor.as_deref()).await?;
+        let JobChunk { rows, next } = client.job_records(prefix, cursor.as_deref()).await?;
         let matching = rows.into_iter().filter(|(key, _)| key.starts_with(prefix));
         let records = matching.map(|(key, stored)| (key[KEY_PREFIX.len()..].to_owned(), stored)).collect();
         let _ = pages.send(JobPage { records, ..JobPage::default() });
@@ -260,13 +247,10 @@ async fn read_jobs<S: AdminServer>(
     }
 }
 
-async fn read_page<S: AdminServer>(
-    connection: &mut S::Client,
-    range: PathRange<'_>,
-) -> Result<LockPage, S::Error> {
-    let (mut queues, unread) = read_queues::<S>(connection, range).await?;
+async fn read_page<C: AdminClient>(client: &mut C, range: PathRange<'_>) -> Result<LockPage, C::Error> {
+    let (mut queues, unread) = read_queues(client, range).await?;
     let paths: Vec<_> = queues.keys().map(String::as_str).collect();
-    let transactions = S::transactions(connection, range, &paths, unread.as_deref()).await?;
+    let transactions = client.transactions(range, &paths, unread.as_deref()).await?;
     for (path, holder) in transactions.holders {
         queues.entry(path).or_default().insert(0, (Kind::Fair, holder));
     }
@@ -283,14 +267,11 @@ async fn read_page<S: AdminServer>(
     Ok(page)
 }
 
-async fn read_status<S: AdminServer>(
-    connection: &mut S::Client,
-    path: &LockPath,
-) -> Result<LockStatus, S::Error> {
+async fn read_status<C: AdminClient>(client: &mut C, path: &LockPath) -> Result<LockStatus, C::Error> {
     let range = PathRange { prefix: path.as_str(), from: path.as_str(), limit: 1 };
-    let (mut queues, _) = read_queues::<S>(connection, range).await?;
+    let (mut queues, _) = read_queues(client, range).await?;
     let mut queue = queues.remove(path.as_str()).unwrap_or_default();
-    if let Some(holder) = S::transaction_on(connection, path).await? {
+    if let Some(holder) = client.transaction_on(path).await? {
         queue.insert(0, (Kind::Fair, holder));
     }
     Ok(status(path.as_str(), queue))
@@ -298,14 +279,14 @@ async fn read_status<S: AdminServer>(
 
 /// Reads the queues of as many paths from `range` as fit on one page. A queue is never split
 /// between pages. Also returns the first path that did not fit, if there is one.
-async fn read_queues<S: AdminServer>(
-    connection: &mut S::Client,
+async fn read_queues<C: AdminClient>(
+    client: &mut C,
     range: PathRange<'_>,
-) -> Result<(Queues, Option<String>), S::Error> {
+) -> Result<(Queues, Option<String>), C::Error> {
     let mut queues = Queues::new();
     let mut position = (range.from.to_owned(), -1);
     loop {
-        let rows = S::entries_after(connection, &position.0, position.1).await?;
+        let rows = client.entries_after(&position.0, position.1).await?;
         let Some(last) = rows.last() else { return Ok((queues, None)) };
         position = (last.path.clone(), last.entry.number);
 

@@ -24,7 +24,7 @@ use crate::{
         admin::LockEntry,
         job,
         queue::{
-            admin::{AdminServer, CHUNK, JobChunk, Row},
+            admin::{AdminClient, AdminServer, CHUNK, JobChunk, Row},
             server::{Failure, Server},
         },
     },
@@ -63,53 +63,6 @@ impl AdminServer for Redis {
         Ok(Connection { address: self.address.clone(), node })
     }
 
-    async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> RedisResult<Vec<Row>> {
-        let mut start = format!("[{path}\u{1}{:016}", ticket + 1);
-        loop {
-            let mut range = cmd("ZRANGEBYLEX");
-            range.arg((connection.address.key("line"), &start, "+", "LIMIT", 0, CHUNK));
-            let members: Vec<String> = range.query_async(&mut connection.node.commands).await?;
-            let Some(last) = members.last() else { return Ok(Vec::new()) };
-            start = format!("({last}");
-            // The sorted set also has members that only count readers and permits. If this chunk
-            // has nothing else, continue with the next chunk.
-            let entries: Vec<_> = members.iter().filter_map(|member| Member::parse(member)).collect();
-            if !entries.is_empty() {
-                return complete(connection, &entries).await;
-            }
-        }
-    }
-
-    async fn job_record(connection: &mut Connection, key: &str) -> RedisResult<Option<i64>> {
-        let mut read = cmd("HMGET");
-        read.arg((connection.address.key("permits"), key));
-        let (stored,): (Option<Vec<u8>>,) = read.query_async(&mut connection.node.commands).await?;
-        Ok(stored.as_deref().map(job::parse))
-    }
-
-    async fn job_records(
-        connection: &mut Connection,
-        prefix: &str,
-        cursor: Option<&str>,
-    ) -> RedisResult<JobChunk> {
-        // A backslash makes the next byte of a pattern literal.
-        let pattern: Vec<_> = prefix.bytes().flat_map(|byte| [b'\\', byte]).chain([b'*']).collect();
-        let mut scan = cmd("HSCAN");
-        scan.arg((
-            connection.address.key("permits"),
-            cursor.unwrap_or("0"),
-            "MATCH",
-            pattern,
-            "COUNT",
-            CHUNK,
-        ));
-
-        let (next, fields): (String, Vec<(String, Vec<u8>)>) =
-            scan.query_async(&mut connection.node.commands).await?;
-        let rows = fields.into_iter().map(|(key, stored)| (key, job::parse(&stored))).collect();
-        Ok(JobChunk { rows, next: (next != "0").then_some(next) })
-    }
-
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
         let mut remove = Keys::of(&self.address).script("EVAL", BREAK, Uuid::nil());
         remove.arg(&holder.owner);
@@ -125,6 +78,46 @@ impl AdminServer for Redis {
         } else {
             Error::unavailable(self.address(), Duration::ZERO, Cause::new(error))
         }
+    }
+}
+
+impl AdminClient for Connection {
+    type Error = RedisError;
+
+    async fn entries_after(&mut self, path: &str, ticket: i64) -> RedisResult<Vec<Row>> {
+        let mut start = format!("[{path}\u{1}{:016}", ticket + 1);
+        loop {
+            let mut range = cmd("ZRANGEBYLEX");
+            range.arg((self.address.key("line"), &start, "+", "LIMIT", 0, CHUNK));
+            let members: Vec<String> = range.query_async(&mut self.node.commands).await?;
+            let Some(last) = members.last() else { return Ok(Vec::new()) };
+            start = format!("({last}");
+            // The sorted set also has members that only count readers and permits. If this chunk
+            // has nothing else, continue with the next chunk.
+            let entries: Vec<_> = members.iter().filter_map(|member| Member::parse(member)).collect();
+            if !entries.is_empty() {
+                return complete(self, &entries).await;
+            }
+        }
+    }
+
+    async fn job_record(&mut self, key: &str) -> RedisResult<Option<i64>> {
+        let mut read = cmd("HMGET");
+        read.arg((self.address.key("permits"), key));
+        let (stored,): (Option<Vec<u8>>,) = read.query_async(&mut self.node.commands).await?;
+        Ok(stored.as_deref().map(job::parse))
+    }
+
+    async fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> RedisResult<JobChunk> {
+        // A backslash makes the next byte of a pattern literal.
+        let pattern: Vec<_> = prefix.bytes().flat_map(|byte| [b'\\', byte]).chain([b'*']).collect();
+        let mut scan = cmd("HSCAN");
+        scan.arg((self.address.key("permits"), cursor.unwrap_or("0"), "MATCH", pattern, "COUNT", CHUNK));
+
+        let (next, fields): (String, Vec<(String, Vec<u8>)>) =
+            scan.query_async(&mut self.node.commands).await?;
+        let rows = fields.into_iter().map(|(key, stored)| (key, job::parse(&stored))).collect();
+        Ok(JobChunk { rows, next: (next != "0").then_some(next) })
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
         admin::LockEntry,
         job::parse,
         queue::{
-            admin::{AdminServer, CHUNK, JobChunk, Row},
+            admin::{AdminClient, AdminServer, CHUNK, JobChunk, Row},
             jobs::JobServer,
             server::Server,
         },
@@ -28,39 +28,6 @@ impl AdminServer for Sqlite {
         }
 
         Connection::open(self, &location, false).await.map_err(|error| self.convert(error))
-    }
-
-    async fn close_client(connection: Connection) {
-        connection.close().await;
-    }
-
-    async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
-        let text = format!(
-            "SELECT l.path, l.ticket, l.session, {KIND}, \
-             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, l.since * 1000, \
-             (SELECT beat FROM zklock_session WHERE id = l.session), \
-             (SELECT lease FROM zklock_session WHERE id = l.session) \
-             FROM zklock_line l WHERE (l.path, l.ticket) > ($1, $2) ORDER BY l.path, l.ticket LIMIT {CHUNK}"
-        );
-        let select = || query(AssertSqlSafe(text.clone())).bind(path.to_owned()).bind(ticket);
-        connection.run(select).await?.iter().map(admin::read_entry).collect()
-    }
-
-    async fn job_record(connection: &mut Connection, key: &str) -> sqlx::Result<Option<i64>> {
-        Self::exchange(connection, key, None).await.map(|(stored, _)| stored)
-    }
-
-    async fn job_records(
-        connection: &mut Connection,
-        prefix: &str,
-        cursor: Option<&str>,
-    ) -> sqlx::Result<JobChunk> {
-        let text = format!(
-            "SELECT path, CAST(permits AS text) FROM zklock_permits WHERE path >= $1 ORDER BY path LIMIT {CHUNK}"
-        );
-        let select = || query(AssertSqlSafe(text.clone())).bind(cursor.unwrap_or(prefix).to_owned());
-        let rows = connection.run(select).await?;
-        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, parse(row.try_get(1)?)))), prefix)
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
@@ -88,5 +55,38 @@ impl AdminServer for Sqlite {
             _ if Self::is_refusal(&error) => Error::refused_by_database(&error),
             _ => admin::failed(self.address(), error),
         }
+    }
+}
+
+impl AdminClient for Connection {
+    type Error = sqlx::Error;
+
+    async fn close_client(self) {
+        self.close().await;
+    }
+
+    async fn entries_after(&mut self, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
+        let text = format!(
+            "SELECT l.path, l.ticket, l.session, {KIND}, \
+             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, l.since * 1000, \
+             (SELECT beat FROM zklock_session WHERE id = l.session), \
+             (SELECT lease FROM zklock_session WHERE id = l.session) \
+             FROM zklock_line l WHERE (l.path, l.ticket) > ($1, $2) ORDER BY l.path, l.ticket LIMIT {CHUNK}"
+        );
+        let select = || query(AssertSqlSafe(text.clone())).bind(path.to_owned()).bind(ticket);
+        self.run(select).await?.iter().map(admin::read_entry).collect()
+    }
+
+    async fn job_record(&mut self, key: &str) -> sqlx::Result<Option<i64>> {
+        Sqlite::exchange(self, key, None).await.map(|(stored, _)| stored)
+    }
+
+    async fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> sqlx::Result<JobChunk> {
+        let text = format!(
+            "SELECT path, CAST(permits AS text) FROM zklock_permits WHERE path >= $1 ORDER BY path LIMIT {CHUNK}"
+        );
+        let select = || query(AssertSqlSafe(text.clone())).bind(cursor.unwrap_or(prefix).to_owned());
+        let rows = self.run(select).await?;
+        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, parse(row.try_get(1)?)))), prefix)
     }
 }
