@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{
     expiry::{Liveness, watch_lease},
-    jobs::{self, JobServer},
+    jobs::{self, Exchange, JobServer},
     poll::{self, Activity, Wakeups},
     reconnect::{ReconnectPause, Renewal},
     server::{
@@ -467,8 +467,8 @@ impl<S: JobServer> Driver<S> {
         let pending = self.shared.lock().job_request.take();
         let Some((request, reply)) = pending.filter(|(_, reply)| !reply.is_closed()) else { return Ok(()) };
 
-        let exchange = outlined(jobs::server::try_exchange::<S>(connection, &request.path, request.change));
-        self.relay(exchange, reply, jobs::server::convert).await
+        let exchange = Exchange { may_wait: false, ..Exchange::new(&request.path, request.change) };
+        self.relay(outlined(exchange.send::<S>(connection)), reply, jobs::server::convert).await
     }
 
     /// Runs a caller's `request` on the lock connection, and sends the result to `reply`. If the server rejects

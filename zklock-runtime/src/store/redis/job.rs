@@ -12,7 +12,7 @@ use crate::{
     error::Error,
     store::{
         job::{Change, JobOutcome, Record, parse},
-        queue::jobs::JobServer,
+        queue::jobs::{Exchange, JobServer, Stored},
     },
 };
 
@@ -25,14 +25,10 @@ pub(super) const REPLICA_AWAY: &str = "REPLICAAWAY";
 impl JobServer for Redis {
     const MAY_FORGET: bool = true;
 
-    async fn exchange(
-        connection: &mut Connection,
-        key: &str,
-        change: Option<Change>,
-    ) -> RedisResult<(Option<i64>, i64)> {
-        let change = change.map(|Change { from, to }| (from, to, required_copy(connection, to)));
+    async fn exchange(connection: &mut Connection, request: &Exchange) -> RedisResult<Stored> {
+        let change = request.change.map(|Change { from, to }| (from, to, required_copy(connection, to)));
         let (stored, seconds, micros): (Option<Vec<u8>>, i64, i64) =
-            connection.run_script(include_str!("job.lua"), Uuid::nil(), (key, change)).await?;
+            connection.run_script(include_str!("job.lua"), Uuid::nil(), (&request.key, change)).await?;
         Ok((stored.as_deref().map(parse), seconds * 1000 + micros / 1000))
     }
 

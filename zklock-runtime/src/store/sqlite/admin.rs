@@ -10,7 +10,7 @@ use crate::{
         job::parse,
         queue::{
             admin::{AdminClient, AdminServer, CHUNK, JobChunk, Row},
-            jobs::JobServer,
+            jobs::{Exchange, JobServer},
             server::Server,
         },
         sql::{admin, kinds::KIND},
@@ -78,7 +78,8 @@ impl AdminClient for Connection {
     }
 
     async fn job_record(&mut self, key: &str) -> sqlx::Result<Option<i64>> {
-        Sqlite::exchange(self, key, None).await.map(|(stored, _)| stored)
+        let read = Exchange { key: key.to_owned(), change: None, may_wait: true };
+        Sqlite::exchange(self, &read).await.map(|(stored, _)| stored)
     }
 
     async fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> sqlx::Result<JobChunk> {

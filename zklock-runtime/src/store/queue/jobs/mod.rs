@@ -10,4 +10,4 @@ pub(super) mod requests;
 pub(super) mod server;
 pub(super) mod worker;
 
-pub(crate) use self::server::JobServer;
+pub(crate) use self::server::{Exchange, JobServer, Stored};

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::HashMap, sync::Weak, time::Duration};
 
 use tokio::time::timeout;
 
-use super::server::{JobServer, exchange};
+use super::server::{Exchange, JobServer};
 use crate::{
     boxed::outlined,
     observe::log,
@@ -120,8 +120,8 @@ impl Seen {
         for (path, _) in records {
             let mut change = None;
             loop {
-                let Ok(Ok(reply)) = timeout(TIME_LIMIT, exchange::<S>(connection, &path, change)).await
-                else {
+                let exchange = Exchange::new(&path, change).send::<S>(connection);
+                let Ok(Ok(reply)) = timeout(TIME_LIMIT, exchange).await else {
                     return repaired;
                 };
                 let Some(repair) = self.repair(&path, reply) else { break };

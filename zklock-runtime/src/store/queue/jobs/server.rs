@@ -31,23 +31,9 @@ pub(crate) trait JobServer: Server {
         async { Ok(()) }
     }
 
-    /// Applies `change` to the number under `key`, in one round trip. Returns the number that is
-    /// stored afterwards, and the server's time in milliseconds since 1970.
-    fn exchange(
-        connection: &mut Self::Connection,
-        key: &str,
-        change: Option<Change>,
-    ) -> impl TryFuture<(Option<i64>, i64), Self::Error>;
-
-    /// Does the same as [`exchange`](Self::exchange), but fails with a transient error if another
-    /// transaction has locked the record. A wait on the lock connection would delay heartbeats and locks.
-    fn try_exchange(
-        connection: &mut Self::Connection,
-        key: &str,
-        change: Option<Change>,
-    ) -> impl TryFuture<(Option<i64>, i64), Self::Error> {
-        Self::exchange(connection, key, change)
-    }
+    /// Carries out `request` in one round trip.
+    fn exchange(connection: &mut Self::Connection, request: &Exchange)
+    -> impl TryFuture<Stored, Self::Error>;
 
     /// Connects to a server that may have forgotten records, even if it grants no locks yet.
     fn connect_for_repair(&self) -> impl Future<Output = Option<Self::Connection>> + Send {
@@ -65,29 +51,39 @@ pub(crate) fn key(path: &str) -> String {
     format!("{KEY_PREFIX}{path}")
 }
 
-/// Makes one round trip.
-pub(crate) async fn exchange<S: JobServer>(
-    connection: &mut S::Connection,
-    path: &LockPath,
-    change: Option<Change>,
-) -> Result<JobReply, S::Error> {
-    let sent = Tick::now();
-    let (stored, now) = S::exchange(connection, &key(path.as_str()), change).await?;
-    Ok(JobReply { stored, now, sent })
+/// A request to apply `change` to the number under `key`.
+pub(crate) struct Exchange {
+    pub(crate) key: String,
+    pub(crate) change: Option<Change>,
+    /// Whether the server may wait for a record that another transaction has locked. Otherwise it fails with a
+    /// transient error, because a wait on the lock connection would delay heartbeats and locks.
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "mysql")),
+        allow(dead_code, reason = "for row locks")
+    )]
+    pub(crate) may_wait: bool,
 }
 
-/// Makes one round trip that does not wait for a locked record.
-pub(crate) async fn try_exchange<S: JobServer>(
-    connection: &mut S::Connection,
-    path: &LockPath,
-    change: Option<Change>,
-) -> Result<JobReply, S::Error> {
-    let sent = Tick::now();
-    let (stored, now) = S::try_exchange(connection, &key(path.as_str()), change).await?;
-    Ok(JobReply { stored, now, sent })
+/// The number that is stored after an [`Exchange`], and the server's time in milliseconds since 1970.
+pub(crate) type Stored = (Option<i64>, i64);
+
+impl Exchange {
+    pub(crate) fn new(path: &LockPath, change: Option<Change>) -> Self {
+        Self { key: key(path.as_str()), change, may_wait: true }
+    }
+
+    /// Makes the round trip.
+    pub(crate) async fn send<S: JobServer>(
+        self,
+        connection: &mut S::Connection,
+    ) -> Result<JobReply, S::Error> {
+        let sent = Tick::now();
+        let (stored, now) = S::exchange(connection, &self).await?;
+        Ok(JobReply { stored, now, sent })
+    }
 }
 
-/// Converts an error of [`exchange`]. Every error that a later attempt may avoid becomes `Unavailable`.
+/// Converts the error of an [`Exchange`]. Every error that a later attempt may avoid becomes `Unavailable`.
 pub(crate) fn convert<S: JobServer>(error: S::Error, server: &S) -> Error {
     if S::is_transient(&error) || S::is_full(&error) {
         Error::unavailable(server.address(), Duration::ZERO, Cause::answered(error))

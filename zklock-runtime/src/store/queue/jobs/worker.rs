@@ -12,7 +12,7 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{
     repair::Seen,
     requests::Receivers,
-    server::{JobServer, convert, exchange},
+    server::{Exchange, JobServer, convert},
 };
 use crate::{
     background::clock::Tick,
@@ -123,8 +123,10 @@ impl<S: JobServer> Worker<S> {
         let limit = self.request_limits.next_pause();
         let result = match &mut route {
             Route::Own(connection) => {
-                let result = timeout(limit, exchange::<S>(connection, &request.path, request.change)).await;
-                result.map(|result| result.map_err(|error| convert(error, &*self.server)))
+                let exchange = Exchange::new(&request.path, request.change).send::<S>(connection);
+                timeout(limit, exchange)
+                    .await
+                    .map(|result| result.map_err(|error| convert(error, &*self.server)))
             }
             Route::LockConnection { .. } => {
                 timeout(limit, self.shared.send_job_request(request.clone())).await

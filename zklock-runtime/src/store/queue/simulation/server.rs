@@ -11,17 +11,14 @@ use crate::{
     error::Error,
     kind::Kind,
     path::LockPath,
-    store::{
-        job::Change,
-        queue::{
-            jobs::JobServer,
-            server::{
-                Amendment, AwaitedTurn, Batch, Connecting, ENDED, EntryAhead, Failure, GrantState, Heartbeat,
-                Inspected, LockConnection, PositionQuery, Reconcile, Reply, Server, SessionRow, Status,
-                Survey, Surveyed, Token, Wakeup,
-            },
-            session::convert_error,
+    store::queue::{
+        jobs::{Exchange, JobServer, Stored},
+        server::{
+            Amendment, AwaitedTurn, Batch, Connecting, ENDED, EntryAhead, Failure, GrantState, Heartbeat,
+            Inspected, LockConnection, PositionQuery, Reconcile, Reply, Server, SessionRow, Status, Survey,
+            Surveyed, Token, Wakeup,
         },
+        session::convert_error,
     },
     token::Ensemble,
 };
@@ -288,7 +285,7 @@ impl Link {
 }
 
 impl JobServer for Link {
-    async fn exchange(_: &mut Connection, _: &str, _: Option<Change>) -> Result<(Option<i64>, i64), Fault> {
+    async fn exchange(_: &mut Connection, _: &Exchange) -> Result<Stored, Fault> {
         unreachable!("the simulation calls no jobs")
     }
 }

@@ -9,7 +9,7 @@ use sqlx::{Row, query};
 use super::{Sqlite, address::Location, connection::Connection};
 use crate::store::{
     job::{Change, millis, parse},
-    queue::jobs::JobServer,
+    queue::jobs::{Exchange, JobServer, Stored},
 };
 
 /// Unlike a lock, a record must survive a crash of the machine, so the write is synced to disk.
@@ -31,15 +31,11 @@ impl JobServer for Sqlite {
         }
     }
 
-    async fn exchange(
-        connection: &mut Connection,
-        key: &str,
-        change: Option<Change>,
-    ) -> sqlx::Result<(Option<i64>, i64)> {
-        if let Some(Change { from, to }) = change {
-            connection.run(|| query(WRITE).bind(key.to_owned()).bind(to).bind(from)).await?;
+    async fn exchange(connection: &mut Connection, request: &Exchange) -> sqlx::Result<Stored> {
+        if let Some(Change { from, to }) = request.change {
+            connection.run(|| query(WRITE).bind(request.key.clone()).bind(to).bind(from)).await?;
         }
-        let row = connection.run(|| query(READ).bind(key.to_owned())).await?.pop();
+        let row = connection.run(|| query(READ).bind(request.key.clone())).await?.pop();
         let stored = row.map(|row| row.try_get(0).map(parse)).transpose()?;
         Ok((stored, millis(UNIX_EPOCH.elapsed().unwrap_or_default())))
     }
@@ -71,7 +67,8 @@ mod tests {
         connection.run(|| query("PRAGMA synchronous = NORMAL")).await.unwrap();
 
         let change = Some(Change { from: 0, to: 7 });
-        let (stored, _) = Sqlite::exchange(&mut connection, "job:/a", change).await.unwrap();
+        let request = Exchange { key: "job:/a".to_owned(), change, may_wait: true };
+        let (stored, _) = Sqlite::exchange(&mut connection, &request).await.unwrap();
         assert_eq!(stored, Some(7));
         assert_eq!(connection.count("PRAGMA synchronous").await.unwrap(), FULL);
     }
