@@ -12,11 +12,8 @@ use uuid::Uuid;
 use super::{
     Redis,
     address::{Address, Topology},
-    connection::find_primary,
+    connection::Connection,
     errors,
-    node::Node,
-    quorum::Quorum,
-    statements::Keys,
 };
 use crate::{
     error::{Cause, Error},
@@ -32,41 +29,32 @@ use crate::{
 
 const BREAK: &str = concat!(include_str!("queue.lua"), include_str!("break.lua"));
 
-/// A connection for an operator's requests.
-pub(in crate::store) struct Connection {
-    address: Arc<Address>,
-    node: Node,
-}
-
 /// Connects to the server that stores the locks. The caller limits the time.
-pub(super) async fn open(
-    address: &Arc<Address>,
-    session_timeout: Duration,
-) -> Result<(Node, Option<Quorum>), Error> {
-    let (mut node, quorum) = find_primary(address, session_timeout).await?;
+pub(super) async fn open(address: &Arc<Address>, session_timeout: Duration) -> Result<Connection, Error> {
+    let mut connection = Connection::open(address, session_timeout).await?;
     // A node of a cluster has the locks under other keys, so it would appear to have none.
-    if let Topology::Single(server) = &address.topology {
-        match &*node.mode().await.map_err(|error| address.not_connected(server, error))? {
+    if let Topology::Single(_) = address.topology {
+        match &*connection.node.mode().await.map_err(|error| connection.not_connected(error))? {
             "cluster" => return Err(address.unfit(errors::IS_CLUSTER_NODE)),
             "sentinel" => return Err(address.unfit(errors::IS_SENTINEL)),
             _ => {}
         }
     }
-    Ok((node, quorum))
+    Ok(connection)
 }
 
 impl AdminServer for Redis {
     type Client = Connection;
 
     async fn open_client(&self) -> Result<Connection, Error> {
-        let (node, _) = open(&self.address, self.lease).await?;
-        Ok(Connection { address: self.address.clone(), node })
+        let mut connection = open(&self.address, self.lease).await?;
+        // An operator's request has no lease, so the sentinels or nodes need not be polled any further.
+        connection.quorum = None;
+        Ok(connection)
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
-        let mut remove = Keys::of(&self.address).script("EVAL", BREAK, Uuid::nil());
-        remove.arg(&holder.owner);
-        remove.query_async(&mut connection.node.commands).await.map_err(|error| self.convert(error))
+        connection.run_script(BREAK, Uuid::nil(), &holder.owner).await.map_err(|error| self.convert(error))
     }
 
     fn convert(&self, error: RedisError) -> Error {

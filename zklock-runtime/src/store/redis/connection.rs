@@ -15,22 +15,11 @@ use super::{
 };
 use crate::error::Error;
 
-/// Connects to the server that stores the locks. For a Sentinel or Cluster address, it also returns
-/// the quorum that has named the server.
-pub(super) async fn find_primary(
-    address: &Arc<Address>,
-    session_timeout: Duration,
-) -> Result<(Node, Option<Quorum>), Error> {
-    if let Topology::Single(server) = &address.topology {
-        return Ok((Node::open(address, server, &address.login).await?, None));
-    }
-    let (node, quorum) = Quorum::connect(address, session_timeout).await?;
-    Ok((node, Some(quorum)))
-}
-
+/// A connection to the server that stores the locks.
 pub(super) struct Connection {
-    address: Arc<Address>,
-    node: Node,
+    pub(super) address: Arc<Address>,
+    pub(super) node: Node,
+    /// The sentinels or cluster nodes that have named the server as the primary.
     pub(super) quorum: Option<Quorum>,
     keys: Keys,
     /// The session whose wakeups the connection is subscribed to, and the name of its channel.
@@ -42,14 +31,20 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    /// Finds the primary, and connects to it. The caller limits the time.
     pub(super) async fn open(address: &Arc<Address>, session_timeout: Duration) -> Result<Self, Error> {
-        let (node, quorum) = find_primary(address, session_timeout).await?;
-        let keys = Keys::of(address);
+        let (node, quorum) = if let Topology::Single(server) = &address.topology {
+            (Node::open(address, server, &address.login).await?, None)
+        } else {
+            let (node, quorum) = Quorum::connect(address, session_timeout).await?;
+            (node, Some(quorum))
+        };
+
         Ok(Self {
             address: address.clone(),
             node,
             quorum,
-            keys,
+            keys: Keys::of(address),
             listens_for: None,
             batch_digest: String::new(),
             is_for_repair: false,

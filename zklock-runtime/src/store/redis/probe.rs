@@ -5,10 +5,10 @@ use std::{fmt, sync::Arc, time::Duration};
 use redis::{ConnectionAddr, aio::MultiplexedConnection};
 
 use super::{
-    address::{self, Address, Topology, named_by},
+    address::{self, Topology, named_by},
     admin,
+    connection::Connection,
     node::Node,
-    quorum::Quorum,
 };
 use crate::error::Error;
 
@@ -26,10 +26,9 @@ pub struct RedisProbe {
     pub master: Option<String>,
     /// The listed sentinels or cluster nodes. The list is empty for a single server.
     pub listed: Vec<ConnectionAddr>,
-    address: Arc<Address>,
-    quorum: Option<Quorum>,
-    /// The primary, followed by the other servers that have been reached.
-    nodes: Vec<Node>,
+    primary: Connection,
+    /// The other servers that have been reached.
+    others: Vec<Node>,
 }
 
 impl RedisProbe {
@@ -37,7 +36,7 @@ impl RedisProbe {
     pub async fn connect(url: &str) -> Result<(Self, MultiplexedConnection), Error> {
         let address = address::parse(url).map_err(Error::config)?;
         let address = Arc::new(address);
-        let (node, quorum) = admin::open(&address, SESSION_TIMEOUT).await?;
+        let primary = admin::open(&address, SESSION_TIMEOUT).await?;
         let master = match &address.topology {
             Topology::Sentinel { master, .. } => Some(master.clone()),
             _ => None,
@@ -46,38 +45,39 @@ impl RedisProbe {
         let namespace = address.namespace.clone();
         let database = address.login.db();
         let listed = address.listed().to_vec();
-        let commands = node.commands.clone();
-        Ok((Self { namespace, database, master, listed, address, quorum, nodes: vec![node] }, commands))
+        let commands = primary.node.commands.clone();
+        Ok((Self { namespace, database, master, listed, primary, others: Vec::new() }, commands))
     }
 
     /// Describes each listed server that fails, is silent or names another primary.
     pub async fn dissenters(&mut self) -> Vec<String> {
-        let Some(quorum) = &mut self.quorum else { return Vec::new() };
+        let Some(quorum) = &mut self.primary.quorum else { return Vec::new() };
         quorum.dissenters().await
     }
 
     /// Connects to the listed server with this index. The caller limits the time.
     pub async fn open_listed(&mut self, index: usize) -> Result<MultiplexedConnection, Error> {
-        let node = Node::open(&self.address, &self.listed[index], self.address.listed_login()).await?;
+        let address = &self.primary.address;
+        let node = Node::open(address, &self.listed[index], address.listed_login()).await?;
         Ok(self.keep(node))
     }
 
     /// Connects to a replica as if it had become the primary. The caller limits the time.
     pub async fn open_replica(&mut self, host: &str, port: u16) -> Result<MultiplexedConnection, Error> {
-        let server = named_by(&self.nodes[0].server, host, port);
-        let node = Node::open(&self.address, &server, &self.address.login).await?;
+        let server = named_by(&self.primary.node.server, host, port);
+        let node = Node::open(&self.primary.address, &server, &self.primary.address.login).await?;
         Ok(self.keep(node))
     }
 
     fn keep(&mut self, node: Node) -> MultiplexedConnection {
         let commands = node.commands.clone();
-        self.nodes.push(node);
+        self.others.push(node);
         commands
     }
 }
 
 impl fmt::Debug for RedisProbe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RedisProbe({})", self.address)
+        write!(f, "RedisProbe({})", self.primary.address)
     }
 }
