@@ -241,7 +241,7 @@ impl<S: JobServer> Driver<S> {
             }
 
             let now = Tick::now();
-            let checks = self.shared.take_freed() || checks_all || now >= next_check;
+            let checks = std::mem::take(&mut self.shared.lock().has_freed) || checks_all || now >= next_check;
             heartbeat_due |= now >= next_heartbeat;
             if checks
                 || heartbeat_due

@@ -32,9 +32,9 @@ impl<S: Server> Driver<S> {
         };
 
         let may_pass = is_transient || is_full;
-        if !may_pass
+        if let [join] = &batch.joins[..]
+            && !may_pass
             && !is_broken
-            && batch.joins.len() == 1
             && batch.leaves.is_empty()
             && batch.checks.is_empty()
         {
@@ -44,8 +44,12 @@ impl<S: Server> Driver<S> {
             if matches!(error, Error::Refused { .. }) {
                 state.on_failed_join(batch, self.session_timeout);
             }
+            let rejected = state.queues.take_waiters(join.entry);
+            state.queues.on_no_reply();
             drop(state);
-            self.shared.refused(batch, &error);
+            for waiter in rejected {
+                let _ = waiter.turn.send(Err(error.clone()));
+            }
             return Ok(());
         }
 

@@ -253,9 +253,7 @@ impl Store for QueueStore {
 
     #[cfg(feature = "postgres")]
     fn expected(&self, paths: &Paths) -> Option<reservation::Expected> {
-        let state = self.shared.lock();
-        let leaving = paths.iter().flat_map(|path| state.queues.leaving_from(path)).collect();
-        Some(reservation::Expected { session: state.session, ensemble: state.ensemble, leaving })
+        Some(self.shared.lock().expected(paths))
     }
 
     #[cfg(feature = "postgres")]
@@ -274,7 +272,8 @@ impl Store for QueueStore {
 
     #[cfg(feature = "sqlx")]
     fn ensemble(&self, _: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
-        let ensemble = self.shared.ensemble();
+        let state = self.shared.lock();
+        let ensemble = if state.is_closed { Err(Error::closed()) } else { Ok(state.ensemble) };
         Box::pin(async { ensemble })
     }
 
@@ -318,25 +317,12 @@ impl_debug!(QueueStore, |store| server: store.shared.server);
 
 /// A configured store that has not connected yet.
 #[cfg_attr(not(feature = "sqlx"), allow(unreachable_pub, reason = "`LockDatabase` needs it public"))]
-pub struct Connect(Arc<dyn AnyServer>);
-
-/// A server whose type is erased.
-trait AnyServer: AdminStore {
-    fn run(self: Arc<Self>, background: Arc<Background>, settings: Settings)
-    -> BoxFuture<'static, Connected>;
+pub struct Connect {
+    admin: Arc<dyn AdminStore>,
+    run: Box<dyn FnOnce(Arc<Background>, Settings) -> PendingStore + Send + Sync>,
 }
 
-impl<S: JobServer + AdminStore> AnyServer for S {
-    fn run(
-        self: Arc<Self>,
-        background: Arc<Background>,
-        settings: Settings,
-    ) -> BoxFuture<'static, Connected> {
-        Box::pin(async move { Ok(Arc::new(QueueStore::connect(self, background, settings).await?) as _) })
-    }
-}
-
-type Connected = Result<Arc<dyn Store>, Error>;
+type PendingStore = BoxFuture<'static, Result<Arc<dyn Store>, Error>>;
 
 /// The settings from `LocksBuilder` that the engine needs.
 #[derive(Debug)]
@@ -354,20 +340,21 @@ pub(crate) struct Settings {
 
 impl Connect {
     pub(crate) fn to(server: impl JobServer + AdminStore) -> Self {
-        Self(Arc::new(server))
+        let server = Arc::new(server);
+        let admin = server.clone();
+        let run = |background, settings| {
+            boxed(async { Ok(Arc::new(QueueStore::connect(server, background, settings).await?) as _) })
+        };
+        Self { admin, run: Box::new(run) }
     }
 
     /// Returns the operator's view of the store, without connecting to it.
     pub(crate) fn admin(&self) -> Arc<dyn AdminStore> {
-        self.0.clone()
+        self.admin.clone()
     }
 
-    pub(crate) fn run(
-        self,
-        background: Arc<Background>,
-        settings: Settings,
-    ) -> BoxFuture<'static, Connected> {
-        self.0.run(background, settings)
+    pub(crate) fn run(self, background: Arc<Background>, settings: Settings) -> PendingStore {
+        (self.run)(background, settings)
     }
 }
 

@@ -112,9 +112,8 @@ impl Reservation {
             return ReservationStep::HoldBack;
         }
 
-        let leaving = self.paths.iter().flat_map(|path| state.queues.leaving_from(path)).collect();
         ReservationStep::Attempt {
-            expected: Expected { session: state.session, ensemble: state.ensemble, leaving },
+            expected: state.expected(&self.paths),
             is_held: self.paths.iter().filter_map(reserved).any(|reserved| !reserved.holders.is_empty()),
         }
     }
@@ -181,6 +180,11 @@ impl Reservation {
 }
 
 impl State {
+    pub(super) fn expected(&self, paths: &Paths) -> Expected {
+        let leaving = paths.iter().flat_map(|path| self.queues.leaving_from(path)).collect();
+        Expected { session: self.session, ensemble: self.ensemble, leaving }
+    }
+
     fn must_queue(&self) -> bool {
         let is_running = |pause: &Pause| Tick::now() < pause.until;
         self.is_closed || self.is_unfit && self.reservations.pause.as_ref().is_some_and(is_running)

@@ -157,14 +157,13 @@ impl Shared {
         })
     }
 
+    /// Lets the driver send `command`. If the store is closed, the channel ends without a reply.
     pub(super) fn ask(&self, command: AdminCommand) -> oneshot::Receiver<Result<Vec<QueueEntry>, Error>> {
         let (reply, replied) = oneshot::channel();
         let mut state = self.lock();
-        if state.is_closed {
-            let _ = reply.send(Err(Error::closed()));
-            return replied;
+        if !state.is_closed {
+            state.admin_requests.push_back(AdminRequest { command, reply });
         }
-        state.admin_requests.push_back(AdminRequest { command, reply });
         drop(state);
         self.work.notify_one();
         replied
@@ -186,28 +185,19 @@ impl Shared {
         self.lock().unavailable(&self.server, waited)
     }
 
-    #[cfg(feature = "sqlx")]
-    pub(super) fn ensemble(&self) -> Result<Ensemble, Error> {
-        let state = self.lock();
-        if state.is_closed { Err(Error::closed()) } else { Ok(state.ensemble) }
-    }
-
-    /// Returns and clears the `has_freed` flag. The flag means that a transaction of this process
-    /// has released a lock for which other tasks are waiting.
-    pub(super) fn take_freed(&self) -> bool {
-        std::mem::take(&mut self.lock().has_freed)
-    }
-
     /// Returns when the next batch must be sent: never if there is no work, and at once if any work
     /// is urgent. Work that can wait is due at the time `gathered`, so that more work can join the
     /// batch.
     pub(super) fn next_batch_due(&self, gathered: Tick) -> Tick {
         let state = self.lock();
-        match state.urgency() {
-            Urgency::Idle => state.limits.retry_due(),
-            Urgency::MayGather => gathered,
-            Urgency::Immediate => Tick::from_nanos(0),
+        let at_once = Tick::from_nanos(0);
+        if state.has_freed || !state.admin_requests.is_empty() || state.job_request.is_some() {
+            return at_once;
         }
+        if !state.queues.has_pending_work(&state.limits) {
+            return state.limits.retry_due();
+        }
+        if state.queues.may_gather() { gathered } else { at_once }
     }
 
     /// Returns whether a call is waiting for a lock or for the reply to an admin request.
@@ -287,21 +277,6 @@ impl Shared {
         self.lock().queues.on_no_reply();
     }
 
-    /// Handles a batch that the server rejected. If the batch added exactly one entry, the waiters
-    /// of that entry get `error`. All other pending entries are sent again.
-    pub(super) fn refused(&self, batch: &Batch, error: &Error) {
-        let mut state = self.lock();
-        let dismissed = match &batch.joins[..] {
-            [join] => state.queues.take_waiters(join.entry),
-            _ => Vec::new(),
-        };
-        state.queues.on_no_reply();
-        drop(state);
-        for Waiter { turn, .. } in dismissed {
-            let _ = turn.send(Err(error.clone()));
-        }
-    }
-
     /// Records that the connection was lost, or that reconnecting failed.
     pub(super) fn on_disconnect(&self, error: Error) {
         let mut state = self.lock();
@@ -355,10 +330,8 @@ impl Shared {
         let waiters = state.queues.dismiss();
         let admin_requests = std::mem::take(&mut state.admin_requests);
         drop(state);
-        drop(waiters);
-        for admin_request in admin_requests {
-            let _ = admin_request.reply.send(Err(Error::closed()));
-        }
+        // Each caller takes the end of its channel for `Error::Closed`.
+        drop((waiters, admin_requests));
         self.work.notify_one();
     }
 
@@ -390,27 +363,7 @@ fn end_holds(holds: &[Holder], reason: LostReason) {
     }
 }
 
-/// How soon the driver must send the pending work to the server.
-enum Urgency {
-    /// There is nothing to send, apart from paused work.
-    Idle,
-    /// The batch may wait for more work, because the delay makes no waiter wait longer.
-    MayGather,
-    /// Some work must be sent at once.
-    Immediate,
-}
-
 impl State {
-    fn urgency(&self) -> Urgency {
-        if self.has_freed || !self.admin_requests.is_empty() || self.job_request.is_some() {
-            return Urgency::Immediate;
-        }
-        if !self.queues.has_pending_work(&self.limits) {
-            return Urgency::Idle;
-        }
-        if self.queues.may_gather() { Urgency::MayGather } else { Urgency::Immediate }
-    }
-
     /// Returns the locks that calls of this process have taken inside their transactions. These
     /// locks have no queue entry.
     #[cfg_attr(

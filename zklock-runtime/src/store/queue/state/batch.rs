@@ -117,22 +117,14 @@ impl<W, H, D> QueueState<W, H, D> {
 
         let joined: HashSet<&LockPath> =
             new.iter().filter_map(|entry_id| Some(&self.entries.get(entry_id)?.path)).collect();
-        let mut leaves = Vec::new();
-        let mut others = Vec::new();
-        for (entry_id, leaving) in allowed {
-            let is_joined = leaving.path.as_ref().is_some_and(|path| joined.contains(path));
-            if is_joined {
-                leaves.push(*entry_id);
-            } else {
-                others.push(*entry_id);
-            }
-        }
+        let (first, others): (Vec<_>, Vec<_>) =
+            allowed.partition(|(_, leaving)| leaving.path.as_ref().is_some_and(|path| joined.contains(path)));
 
-        if leaves.len() > largest {
+        if first.len() > largest {
             new.clear();
         }
-        let length = leaves.len().clamp(size, largest);
-        leaves.into_iter().chain(others).take(length).collect()
+        let length = first.len().clamp(size, largest);
+        first.into_iter().chain(others).map(|(entry_id, _)| *entry_id).take(length).collect()
     }
 
     /// Returns the next range of entry ids for which the server is asked which entries exist. If
@@ -207,12 +199,7 @@ impl<W, H, D> QueueState<W, H, D> {
         reply: Reply,
         mut grant: impl GrantFn<W, H>,
     ) -> Outcome<W, H, D> {
-        let mut left = Vec::new();
-        for entry_id in &batch.leaves {
-            if let Some(leaving) = self.leaving.remove(entry_id) {
-                left.extend(leaving.done);
-            }
-        }
+        let left = batch.leaves.iter().filter_map(|entry_id| self.leaving.remove(entry_id)?.done).collect();
         let mut outcome = Outcome { left, refused: Vec::new(), lost: Vec::new(), has_turn: false };
 
         let mut missing = mem::take(&mut self.asked);
@@ -263,13 +250,8 @@ impl<W, H, D> QueueState<W, H, D> {
                     *next = (*next + 4).min(MAX_ADMITTED);
                 }
 
-                if !self.pass_to(
-                    entry_id,
-                    ticket,
-                    Granted { entry: entry_id, token, handover: 0 },
-                    now,
-                    grant,
-                ) {
+                let granted = Granted { entry: entry_id, token, handover: 0 };
+                if !self.pass_to(entry_id, ticket, granted, now, grant) {
                     self.leave(entry_id);
                 }
                 return;

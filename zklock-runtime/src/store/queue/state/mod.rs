@@ -103,6 +103,16 @@ struct Entry<W, H> {
     stage: Stage<H>,
 }
 
+impl<W, H> Entry<W, H> {
+    fn hold(&self) -> Option<&H> {
+        if let Stage::Held { hold, .. } = &self.stage { Some(hold) } else { None }
+    }
+
+    fn position(&self) -> Option<&Position> {
+        if let Stage::Queued { position, .. } = &self.stage { position.as_deref() } else { None }
+    }
+}
+
 #[derive(Debug)]
 enum Stage<H> {
     /// The server has not confirmed the entry yet.
@@ -202,10 +212,7 @@ impl<W, H, D> QueueState<W, H, D> {
     /// Returns the lock that this process holds on `path`. If it holds several, such as read locks,
     /// this returns the first.
     pub(super) fn hold(&self, path: &LockPath) -> Option<&H> {
-        match &self.holder(path)?.stage {
-            Stage::Held { hold, .. } => Some(hold),
-            Stage::Joining | Stage::Queued { .. } => None,
-        }
+        self.holder(path)?.hold()
     }
 
     /// Returns whether a task of this process holds the path or waits for it.
@@ -328,10 +335,7 @@ impl<W, H, D> QueueState<W, H, D> {
 
     /// Returns all locks that this process holds through the queues.
     pub(super) fn holds(&self) -> impl Iterator<Item = &H> {
-        self.entries.values().filter_map(|entry| match &entry.stage {
-            Stage::Held { hold, .. } => Some(hold),
-            Stage::Joining | Stage::Queued { .. } => None,
-        })
+        self.entries.values().filter_map(Entry::hold)
     }
 
     /// Removes and returns the waiters of one entry.
@@ -350,12 +354,10 @@ impl<W, H, D> QueueState<W, H, D> {
     #[must_use = "drop the values only after unlocking the state mutex"]
     pub(super) fn dismiss(&mut self) -> Vec<W> {
         let mut dismissed = Vec::new();
-        self.waiting.clear();
         let all: Vec<i64> = self.entries.keys().copied().collect();
         for entry_id in all {
-            let Some(entry) = self.entries.get_mut(&entry_id) else { continue };
-            dismissed.extend(mem::take(&mut entry.waiters).into_iter().map(|(_, waiter)| waiter));
-            if !matches!(entry.stage, Stage::Held { .. }) {
+            dismissed.extend(self.take_waiters(entry_id));
+            if self.entries.get(&entry_id).is_some_and(|entry| entry.hold().is_none()) {
                 self.leave(entry_id);
             }
         }

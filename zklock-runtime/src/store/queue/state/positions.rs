@@ -1,6 +1,6 @@
 //! Tracks the position of the first local waiter on each path, which decides when the process polls.
 
-use super::{Entry, QueueState, Stage};
+use super::{QueueState, Stage};
 use crate::{
     background::clock::Tick,
     path::LockPath,
@@ -109,15 +109,6 @@ impl<W, H, D> QueueState<W, H, D> {
         self.last_change = now;
         if let Some(local) = self.paths.get_mut(path) {
             local.last_move = Some(now);
-        }
-    }
-}
-
-impl<W, H> Entry<W, H> {
-    pub(super) fn position(&self) -> Option<&Position> {
-        match &self.stage {
-            Stage::Queued { position, .. } => position.as_deref(),
-            Stage::Joining | Stage::Held { .. } => None,
         }
     }
 }
