@@ -1,5 +1,10 @@
 //! The interface between the queue engine and a server. `batch` has the messages that they exchange most.
 
+#![cfg_attr(
+    not(all(feature = "postgres", feature = "mysql", feature = "sqlite", feature = "redis")),
+    allow(dead_code, reason = "each server uses only a part of this interface")
+)]
+
 mod batch;
 
 use std::time::Duration;
@@ -191,7 +196,6 @@ pub(crate) const MAX_AHEAD: usize = 256;
 
 /// What a signal from the server says about the waiting entries of this session.
 #[derive(Debug)]
-#[allow(dead_code, reason = "each server sends only some of these signals")]
 pub(crate) enum Wakeup {
     /// Any of the entries may have reached the front of its queue.
     AnyEntry,
@@ -203,7 +207,6 @@ pub(crate) enum Wakeup {
 
 /// The queue entry directly ahead of a process's first waiter on a path.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only MySQL listens"))]
 pub(crate) struct Predecessor {
     pub(crate) path: LockPath,
     pub(crate) ticket: i64,
@@ -213,7 +216,6 @@ pub(crate) struct Predecessor {
     pub(crate) is_in_first_turn: bool,
 }
 
-#[cfg(feature = "mysql")]
 impl Predecessor {
     pub(crate) fn is_same_entry(&self, other: &Self) -> bool {
         self.ticket == other.ticket && self.path == other.path
@@ -222,7 +224,6 @@ impl Predecessor {
 
 /// Tells a server that must poll for its [wakeups](Server::wakeup) when they are needed.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "sqlite"), allow(dead_code, reason = "only SQLite polls for its wakeups"))]
 pub(crate) struct AwaitedTurn {
     /// No waiter of the session expects its turn before this time.
     pub(crate) not_before: Tick,
@@ -236,15 +237,10 @@ pub(crate) struct Connecting {
     pub(crate) purpose: Purpose,
     /// Whether no caller is waiting for this connection. It must then create no tables, because a
     /// dump may be about to be loaded into the empty database.
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis does not need it"))]
     pub(crate) is_idle: bool,
     /// How long this process waits for the reply to one request before it reconnects. The server
     /// should abort the request sooner. Otherwise its transaction could keep the session's row
     /// locked, and block the heartbeats on the new connection.
-    #[cfg_attr(
-        not(any(feature = "postgres", feature = "mysql")),
-        allow(dead_code, reason = "only for database servers")
-    )]
     pub(crate) request_timeout: Duration,
 }
 

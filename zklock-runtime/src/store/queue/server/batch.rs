@@ -40,10 +40,6 @@ pub(crate) struct Batch {
     /// The existing entries whose status is requested. New entries always get a status.
     pub(crate) checks: Vec<Check>,
     /// Whether the statuses need not name a transaction that holds a path.
-    #[cfg_attr(
-        not(feature = "postgres"),
-        allow(dead_code, reason = "the name is expensive only on PostgreSQL")
-    )]
     pub(crate) may_omit_holders: bool,
     /// Asks which of this session's queue entries exist in a range of ids, so that the process can
     /// compare them with its own list.
@@ -73,7 +69,6 @@ impl Batch {
 /// A request for the entries of this session whose ids are between `from` and `until`, inclusive.
 #[derive(Clone, Debug)]
 pub(crate) struct Reconcile {
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis does not need it"))]
     pub(crate) from: i64,
     pub(crate) until: i64,
     /// The ids in the range that the process believes to exist. A server may check only these ids,
@@ -98,7 +93,6 @@ pub(crate) struct Join {
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
     pub(crate) path: LockPath,
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis does not need it"))]
     pub(crate) kind: Kind,
     pub(crate) entry: i64,
 }
@@ -156,10 +150,6 @@ pub(crate) enum GrantState {
     /// is just trying to take it.
     Blocked,
     /// Like `Blocked`, with a description of the transaction's owner for error messages.
-    #[cfg_attr(
-        not(any(feature = "postgres", feature = "mysql")),
-        allow(dead_code, reason = "only for database servers")
-    )]
     BlockedBy(String),
     /// The semaphore request was rejected, because other requests in the queue declare a different
     /// number of permits. The value is their number.
