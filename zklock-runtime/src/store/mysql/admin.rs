@@ -78,10 +78,7 @@ impl AdminServer for MySql {
             Some(my::NO_DATABASE_SELECTED | my::UNKNOWN_TABLE) => admin::no_tables(&self.address()),
             Some(my::TLS_REQUIRED) => Error::refused_by_database(&error),
             _ if my::is_login_rejected(&error) || my::is_access_denied(&error) => self.refused(&error),
-            _ => self
-                .options
-                .mistake(&self.address(), &error)
-                .unwrap_or_else(|| admin::failed(self.address(), error)),
+            _ => self.options.failed(self.address(), error),
         }
     }
 }

@@ -10,7 +10,7 @@ use sqlx::{
 use uuid::Uuid;
 
 use super::{
-    MySql, TABLES, Topology,
+    MySql, TABLES,
     entry_locks::EntryLocks,
     grants,
     listeners::Listeners,
@@ -21,10 +21,7 @@ use crate::{
     background::clock::Tick,
     boxed::outlined,
     error::{Cause, Error, code::my},
-    store::{
-        queue::server::{Connecting, Purpose, Server},
-        sql::warn_about_writers,
-    },
+    store::queue::server::{Connecting, Purpose, Server},
     token::Ensemble,
 };
 
@@ -128,10 +125,6 @@ impl MySql {
             _ if my::is_login_rejected(&error) => self.refused(&error),
             // The server requires TLS.
             Some(my::TLS_REQUIRED) => Error::cannot_connect(&self.address(), error),
-            // sqlx was built without a feature that this login requires, or cannot parse a key.
-            _ if matches!(error, sqlx::Error::Configuration(_)) => {
-                Error::config(format!("cannot connect to {}: {}", self.address(), Cause::message_of(&error)))
-            }
             _ => self
                 .options
                 .mistake(&self.address(), &error)
@@ -150,13 +143,6 @@ impl MySql {
                 "; if the user and the password are right, the server may require TLS, so set `ssl-mode`";
         }
         refused
-    }
-
-    /// Warns if the server is a node of Galera, or of Group Replication with several primaries.
-    pub(super) async fn warn_about_cluster(&self, connection: &mut MySqlConnection) {
-        if let Some(setting) = Topology::sign_on(connection).await {
-            warn_about_writers(&self.address(), setting);
-        }
     }
 
     /// Prepares the lock tables on a new connection, and returns the id of the lock store.

@@ -71,20 +71,17 @@ impl Label {
     }
 }
 
-/// Returns who holds the given `paths` inside an open transaction, or all such holders if `paths`
-/// is empty. A holder that has not inserted its label row yet is missing from the result.
+/// Returns the labels of the open transactions that hold `paths`, of which there must be at least one.
+/// A holder that has not inserted its label row yet is missing from the result.
 ///
 /// No transaction may be open on `connection`. Only the SELECT privilege is required.
 pub(super) async fn labels(
     connection: &mut MySqlConnection,
     paths: &[&LockPath],
 ) -> sqlx::Result<Vec<Label>> {
-    let mut prefixes: Vec<_> = paths.iter().map(|path| format!("{PREFIX}{}%", hash(path))).collect();
-    if prefixes.is_empty() {
-        prefixes.push(format!("{PREFIX}%"));
-    }
-    let ranges: Vec<_> =
-        prefixes.iter().map(|prefix| format!("path LIKE {}", Hex(prefix.as_bytes()))).collect();
+    let range =
+        |path: &&LockPath| format!("path LIKE {}", Hex(format!("{PREFIX}{}%", hash(path)).as_bytes()));
+    let ranges: Vec<_> = paths.iter().map(range).collect();
     let rows = format!("path FROM zklock_path WHERE {}", ranges.join(" OR "));
 
     // Only uncommitted label rows belong to current holders. If the user's function runs COMMIT

@@ -1,6 +1,6 @@
 //! Stores locks in MySQL or MariaDB tables, as a server for the [queue engine](super::queue).
 //!
-//! `address` creates the store, `location` picks its database, `connection` talks to the server, and
+//! `location` picks its database, `connection` talks to the server, and
 //! `statements` builds the SQL. `topology` asks whether the server belongs to a cluster.
 //!
 //! Row locks serialize the transactions that join a path (G1, G9). The server has no notifications.
@@ -19,7 +19,6 @@
 //! - `zklock_path` has the rows that transaction locks lock. Only the row lock matters, not the
 //!   existence of the row. The table also has the uncommitted rows with which `label` names holders.
 
-mod address;
 mod admin;
 mod break_note;
 mod connection;
@@ -38,14 +37,16 @@ use std::{
     any::TypeId,
     collections::{HashMap, HashSet},
     io,
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use sqlx::{FromRow, MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
+use sqlx::{
+    FromRow, MySql as Db, MySqlConnection, Pool, Row,
+    mysql::{MySqlConnectOptions, MySqlRow},
+};
 use uuid::Uuid;
 
-pub(super) use self::address::connect;
 pub use self::topology::Topology;
 use self::{
     connection::{Connection, begin_run, run_and_release, unlocked},
@@ -66,7 +67,13 @@ use crate::{
             LockConnection, Predecessor, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
             Wakeup,
         },
-        sql::{admin::time, kinds, options::Options},
+        sql::{
+            admin::time,
+            home::{Connect, Home},
+            kinds,
+            options::Options,
+            warn_about_writers,
+        },
     },
     token::Ensemble,
 };
@@ -90,6 +97,19 @@ struct MySql {
     location: OnceLock<Location>,
 }
 
+impl Home for Db {
+    const LOCK_TABLES: &'static str = TABLES;
+
+    fn connect(pool: Pool<Self>, migrate: bool) -> Connect {
+        Connect::to(MySql { options: Options::OfPool(pool), migrate, location: OnceLock::new() })
+    }
+}
+
+/// Returns the store for a database that was given by URL instead of by pool.
+pub(super) fn connect(options: MySqlConnectOptions, migrate: bool) -> Connect {
+    Connect::to(MySql { options: Options::Own(Arc::new(options)), migrate, location: OnceLock::new() })
+}
+
 impl Server for MySql {
     type Connection = Connection;
     type Error = sqlx::Error;
@@ -107,8 +127,10 @@ impl Server for MySql {
 
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let mut connection = self.connect_to_tables(connecting).await?;
-        if connecting.purpose == Purpose::Start {
-            self.warn_about_cluster(&mut connection.inner).await;
+        if connecting.purpose == Purpose::Start
+            && let Some(sign) = Topology::sign_on(&mut connection.inner).await
+        {
+            warn_about_writers(&self.address(), sign);
         }
         let ensemble = connection.ensemble;
         Ok((connection, ensemble))
@@ -174,18 +196,7 @@ impl LockConnection for Connection {
             rows => rows?,
         };
 
-        // Find the paths that a transaction holds directly, without a queue entry. Such a path has
-        // a locked row in `zklock_path`, so the plain query returned the row and the `SKIP LOCKED`
-        // query did not.
-        let mut taken: HashSet<&[u8]> = HashSet::new();
-        for row in &rows {
-            match row.try_get::<i64, _>(0)? {
-                statements::PATH => _ = taken.insert(row.try_get(1)?),
-                statements::FREE_PATH => _ = taken.remove(row.try_get::<&[u8], _>(1)?),
-                _ => {}
-            }
-        }
-
+        let taken = taken_paths(&rows)?;
         let is_taken = |(_, path): &(i64, &LockPath)| taken.contains(path.as_str().as_bytes());
         let taken: Taken<'_> = batch.checked().filter(is_taken).collect();
 
@@ -277,19 +288,13 @@ impl LockConnection for Connection {
         let rows = self.run(statements::begin() + &statements::inspect(path)).await?;
 
         let mut entries = Vec::new();
-        let count = |kind| {
-            rows.iter().filter(|row| matches!(row.try_get::<i64, _>(0), Ok(found) if found == kind)).count()
-        };
-        if count(statements::PATH) > count(statements::FREE_PATH) {
+        if !taken_paths(&rows)?.is_empty() {
             let label = label::labels(&mut self.inner, &[path]).await?.pop();
             let identity = label.as_ref().map_or("a transaction", |label| &label.identity).to_owned();
             let since = label.as_ref().and_then(Label::time);
             let function = label.map(|label| label.function);
-            entries.push((
-                Kind::Fair,
-                None,
-                QueueEntry::new("transaction".to_owned(), Some(identity), function, since),
-            ));
+            let holder = QueueEntry::new("transaction".to_owned(), Some(identity), function, since);
+            entries.push((Kind::Fair, None, holder));
         }
 
         for row in &rows {
@@ -299,6 +304,20 @@ impl LockConnection for Connection {
         }
         Ok(entries)
     }
+}
+
+/// Finds the paths that a transaction holds directly, without a queue entry. Such a path has a locked row in
+/// `zklock_path`, so the plain query returned the row and the `SKIP LOCKED` query did not.
+fn taken_paths(rows: &[MySqlRow]) -> sqlx::Result<HashSet<&[u8]>> {
+    let mut taken = HashSet::new();
+    for row in rows {
+        match row.try_get::<i64, _>(0)? {
+            statements::PATH => _ = taken.insert(row.try_get(1)?),
+            statements::FREE_PATH => _ = taken.remove(row.try_get::<&[u8], _>(1)?),
+            _ => {}
+        }
+    }
+    Ok(taken)
 }
 
 fn inspected(row: &MySqlRow) -> sqlx::Result<Inspected> {

@@ -18,7 +18,7 @@ use super::{
     holder::HOLDERS,
     job,
     signal::Delivery,
-    statements::{self, Quoted, wake_next},
+    statements::{self, BEGIN_READ, Quoted, wake_next},
 };
 use crate::{
     error::{
@@ -35,10 +35,6 @@ use crate::{
         sql::{admin, kinds::KIND},
     },
 };
-
-/// Starts a transaction that only reads. The time limit ends a query whose caller has given up.
-const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY; SET LOCAL statement_timeout = 10000; \
-                     SET LOCAL jit = off; ";
 
 impl AdminServer for Postgres {
     type Client = Connection;
@@ -79,10 +75,7 @@ impl AdminServer for Postgres {
             _ if pg::is_login_rejected(&error) || pg::is(&error, &[pg::INSUFFICIENT_PRIVILEGE]) => {
                 Error::refused_by_database(&error)
             }
-            _ => self
-                .options
-                .mistake(&self.address(), &error)
-                .unwrap_or_else(|| admin::failed(self.address(), error)),
+            _ => self.options.failed(self.address(), error),
         }
     }
 }
@@ -94,7 +87,7 @@ impl AdminClient for Connection {
         // Disable sorting, so that the query uses the index. With stale table statistics, the
         // planner might otherwise sort all rows.
         let text = format!(
-            "{BEGIN} SET LOCAL enable_sort = off; \
+            "{BEGIN_READ} SET LOCAL enable_sort = off; \
              SELECT l.path, l.ticket, l.session::text, {KIND}, \
              (SELECT identity FROM zklock_session WHERE id = l.session), l.function, \
              (date_part('epoch', l.since) * 1000000)::int8, \
@@ -148,12 +141,12 @@ impl AdminClient for Connection {
     }
 
     async fn job_record(&mut self, key: &str) -> sqlx::Result<Option<i64>> {
-        job::read_after(self, BEGIN, key).await.map(|(stored, _)| stored)
+        job::read_after(self, BEGIN_READ, key).await.map(|(stored, _)| stored)
     }
 
     async fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> sqlx::Result<JobChunk> {
         let text = format!(
-            "{BEGIN} SET LOCAL enable_sort = off; \
+            "{BEGIN_READ} SET LOCAL enable_sort = off; \
              SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}; ",
             Quoted(cursor.unwrap_or(prefix))
         );
@@ -202,12 +195,8 @@ impl Postgres {
             }
         }
 
-        while !connection
-            .run(format!("{BEGIN} SELECT 1 {same}; "))
-            .await
-            .map_err(|error| self.convert(error))?
-            .is_empty()
-        {
+        let is_open = format!("{BEGIN_READ} SELECT 1 {same}; ");
+        while !connection.run(is_open.clone()).await.map_err(|error| self.convert(error))?.is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(true)
@@ -218,7 +207,7 @@ impl Postgres {
 /// each entry, `number` is the backend's pid and `owner` is its virtual transaction id.
 async fn holders(connection: &mut Connection, condition: &str) -> sqlx::Result<Vec<(i64, LockEntry)>> {
     let text = format!(
-        "{BEGIN} SELECT key, pid::int8, virtualtransaction, identity, function, \
+        "{BEGIN_READ} SELECT key, pid::int8, virtualtransaction, identity, function, \
          (date_part('epoch', since) * 1000000)::int8 FROM ({HOLDERS}) holders WHERE pid IS NOT NULL AND {condition}; "
     );
 
@@ -245,7 +234,7 @@ async fn written_paths(connection: &mut Connection, range: PathRange<'_>) -> sql
     // `pg_locks` omits the id of a released savepoint, so select every row whose `xmax` is no older
     // than the oldest open transaction. The caller compares the paths with the advisory locks.
     let text = format!(
-        "{BEGIN} SELECT path FROM zklock_fence WHERE path >= {} AND starts_with(path, {}) AND xmax <> '0' \
+        "{BEGIN_READ} SELECT path FROM zklock_fence WHERE path >= {} AND starts_with(path, {}) AND xmax <> '0' \
          AND age(xmax) <= (SELECT max(age(transactionid)) FROM pg_locks WHERE locktype = 'transactionid' AND granted); ",
         Quoted(range.from),
         Quoted(range.prefix)

@@ -15,7 +15,7 @@ use super::{
     Postgres, TABLES,
     connection::Connection,
     new_tables::{check_single, is_fixed_to, refusal},
-    statements,
+    statements::{self, BEGIN_READ},
 };
 use crate::{
     boxed::boxed,
@@ -32,9 +32,6 @@ use crate::{
         },
     },
 };
-
-/// Starts a transaction that also works on a standby and for a role that may only read.
-const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY; SET LOCAL statement_timeout = 10000; SET LOCAL jit = off; ";
 
 const INVENTORY: &str = include_str!("inventory.sql").trim_ascii_end();
 
@@ -133,7 +130,7 @@ impl Connection {
     }
 
     async fn take_inventory(&mut self) -> sqlx::Result<()> {
-        let rows = self.run(format!("{BEGIN}{INVENTORY}; ")).await?;
+        let rows = self.run(format!("{BEGIN_READ}{INVENTORY}; ")).await?;
         let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
         self.inventory = Inventory {
             schema: row.try_get("schema")?,
@@ -185,7 +182,7 @@ impl Postgres {
         }
 
         let Some(of_pool) = boxed(self.place_of_pool()).await? else { return Ok(()) };
-        if of_pool.settings == Place::read(&connection.run(format!("{BEGIN}{PLACE}")).await?)?.settings {
+        if of_pool.settings == Place::read(&connection.run(format!("{BEGIN_READ}{PLACE}")).await?)?.settings {
             connection.inventory.search_path = of_pool.search_path;
             return Ok(());
         }
@@ -206,7 +203,8 @@ impl Postgres {
 
     async fn place_of_pool(&self) -> sqlx::Result<Option<Place>> {
         let Some(mut connection) = self.options.connect_like_pool().await? else { return Ok(None) };
-        let rows = raw_sql(AssertSqlSafe(format!("{BEGIN}{PLACE}COMMIT"))).fetch_all(&mut connection).await;
+        let rows =
+            raw_sql(AssertSqlSafe(format!("{BEGIN_READ}{PLACE}COMMIT"))).fetch_all(&mut connection).await;
         let _ = connection.close().await;
         Place::read(&rows?).map(Some)
     }

@@ -1,6 +1,6 @@
 //! Stores locks in PostgreSQL tables, as a server for the [queue engine](super::queue).
 //!
-//! `address` creates the store, `location` finds or creates the tables, `connection` talks to the
+//! `location` finds or creates the tables, `connection` talks to the
 //! server, and `statements`, `batch` and `prepared` build the SQL. Advisory locks serialize the
 //! transactions that join a path (G1, G9), and `NOTIFY` wakes the next waiter. `holder` names the
 //! holders of transaction locks, and frees the locks of holders whose session has expired (G8).
@@ -17,7 +17,6 @@
 //! - `zklock_permits` has the stored numbers of permits, and the sequence `zklock_ticket` issues
 //!   tickets and token numbers. `zklock_permits` also has the rows of `break_note` and `job`.
 
-mod address;
 mod admin;
 mod batch;
 mod break_note;
@@ -37,17 +36,19 @@ use std::{
     any::TypeId,
     io,
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use sha2::{Digest, Sha256};
-use sqlx::{FromRow, Postgres as Db, Row, postgres::PgRow};
+use sqlx::{
+    FromRow, Pool, Postgres as Db, Row,
+    postgres::{PgConnectOptions, PgRow},
+};
 use uuid::Uuid;
 
-pub(super) use self::address::connect;
 use self::connection::Connection;
 pub(crate) use self::{break_note::transaction_key, holder::label};
 use crate::{
@@ -62,7 +63,12 @@ use crate::{
             Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected,
             LockConnection, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
         },
-        sql::{admin::time, kinds, options::Options},
+        sql::{
+            admin::time,
+            home::{Connect, Home},
+            kinds,
+            options::Options,
+        },
     },
     token::Ensemble,
 };
@@ -102,6 +108,19 @@ impl Postgres {
     fn unavailable(&self, waited: Duration, source: Cause) -> Error {
         Error::unavailable(self.address(), waited, source)
     }
+}
+
+impl Home for Db {
+    const LOCK_TABLES: &'static str = TABLES;
+
+    fn connect(pool: Pool<Self>, migrate: bool) -> Connect {
+        Connect::to(Postgres::new(Options::OfPool(pool), migrate))
+    }
+}
+
+/// Returns the store for a database that was given by URL instead of by pool.
+pub(super) fn connect(options: PgConnectOptions, migrate: bool) -> Connect {
+    Connect::to(Postgres::new(Options::Own(Arc::new(options)), migrate))
 }
 
 impl Server for Postgres {

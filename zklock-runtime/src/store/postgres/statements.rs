@@ -81,6 +81,11 @@ pub(super) fn begin() -> String {
         .to_owned()
 }
 
+/// Starts a transaction that also works on a standby and for a role that may only read. The time limit ends
+/// a query whose caller has given up.
+pub(super) const BEGIN_READ: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY; \
+     SET LOCAL statement_timeout = 10000; SET LOCAL jit = off; ";
+
 /// Limits the time of each further statement in the transaction.
 pub(super) fn limit(limit: Duration) -> String {
     format!("SET LOCAL statement_timeout = {}; ", limit.as_millis())

@@ -73,6 +73,11 @@ impl<DB: sqlx::Database> Options<DB> {
         };
         Some(Error::cannot_connect(server, mistake))
     }
+
+    /// Converts the error of an operator's request, which may be a [`mistake`](Self::mistake).
+    pub(in crate::store) fn failed(&self, server: String, error: sqlx::Error) -> Error {
+        self.mistake(&server, &error).unwrap_or_else(|| super::admin::failed(server, error))
+    }
 }
 
 /// Returns a message if one of the TLS files in `options` is not in the form that sqlx reads. sqlx takes such a

@@ -102,19 +102,13 @@ impl Server for Sqlite {
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
         let location = self.location.clone().map_err(Error::config)?;
-        if let Location::File(file) = &location
-            && connecting.is_idle
-            && self.migrate
-            && !file.exists()
-            && connecting.purpose == Purpose::Start
-        {
-            return Err(Error::unavailable(self.address(), Duration::ZERO, Cause::empty_tables()));
-        }
-
-        if let (Location::File(file), Purpose::Start) = (&location, connecting.purpose) {
-            sharing::check(file)?;
-        }
         if let Location::File(file) = &location {
+            if connecting.purpose == Purpose::Start {
+                if connecting.is_idle && self.migrate && !file.exists() {
+                    return Err(Error::unavailable(self.address(), Duration::ZERO, Cause::empty_tables()));
+                }
+                sharing::check(file)?;
+            }
             check_sqlite_reader(file)?;
         }
 

@@ -26,8 +26,7 @@ pub(super) fn has_ended(_: &str) -> bool {
 
 /// Identifies the scope in which process ids are unique: the boot id and the PID namespace. A
 /// container has its own namespace, and a virtual machine that shares the folder has its own boot
-/// id.
-#[cfg(target_os = "linux")]
+/// id. Only Linux has these files, so the result is `None` on other systems.
 fn pid_scope() -> Option<&'static str> {
     use std::{fs, sync::LazyLock};
     // Both values belong to the process and never change, so they are read only once.
@@ -37,11 +36,6 @@ fn pid_scope() -> Option<&'static str> {
         Some(format!("{} {}", system.trim(), namespace.display()))
     });
     PID_SCOPE.as_deref()
-}
-
-#[cfg(not(target_os = "linux"))]
-fn pid_scope() -> Option<&'static str> {
-    None
 }
 
 #[cfg(all(test, target_os = "linux"))]

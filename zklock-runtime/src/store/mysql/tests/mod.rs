@@ -4,8 +4,6 @@ mod batch;
 mod interruption;
 mod wakeup;
 
-use std::sync::Arc;
-
 use super::*;
 use crate::store::{queue::tests::revival, sql::tests::position};
 

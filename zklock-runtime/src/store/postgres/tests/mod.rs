@@ -2,8 +2,6 @@
 
 mod batch;
 
-use std::sync::Arc;
-
 use super::*;
 use crate::store::{queue::tests::revival, sql::tests::position};
 
