@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
 use sqlx::{AssertSqlSafe, Connection as _, Row, postgres::PgRow, raw_sql};
 use tokio::time::timeout;
 
@@ -72,8 +73,9 @@ impl Place {
     }
 }
 
-/// What a connection has found out about the lock tables and the server.
-#[derive(Default)]
+/// What a connection has found out about the lock tables and the server. The fields are the columns of
+/// `inventory.sql`.
+#[derive(Default, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "the fields are independent columns of one query")]
 pub(super) struct Inventory {
     /// The quoted schema of the lock tables, or `None` if none of them exists.
@@ -130,26 +132,9 @@ impl Connection {
     }
 
     async fn take_inventory(&mut self) -> sqlx::Result<()> {
-        let rows = self.run(format!("{BEGIN_READ}{INVENTORY}; ")).await?;
-        let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
-        self.inventory = Inventory {
-            schema: row.try_get("schema")?,
-            missing: row.try_get("missing")?,
-            may_lock: row.try_get("may_lock")?,
-            grants: row.try_get("grants")?,
-            without_policy: row.try_get("without_policy")?,
-            may_notify: row.try_get("may_notify")?,
-            may_create: row.try_get("may_create")?,
-            first_schema: row.try_get("first_schema")?,
-            search_path: row.try_get("search_path")?,
-            has_index: row.try_get("has_index")?,
-            other_schemas: row.try_get("other_schemas")?,
-            cluster_extension: row.try_get("cluster_extension")?,
-            is_standby: row.try_get("is_standby")?,
-            offers_tls: row.try_get("offers_tls")?,
-            is_read_only_by_default: row.try_get("is_read_only_by_default")?,
-            has_transaction_timeout: row.try_get("has_transaction_timeout")?,
-        };
+        let text = format!("{BEGIN_READ}SELECT row_to_json(inventory)::text FROM ({INVENTORY}) inventory; ");
+        let row = self.run(text).await?.pop().ok_or(sqlx::Error::RowNotFound)?;
+        self.inventory = serde_json::from_str(row.try_get(0)?).map_err(sqlx::Error::decode)?;
         Ok(())
     }
 }
