@@ -1,6 +1,6 @@
 //! Stores locks in MySQL or MariaDB tables, as a server for the [queue engine](super::queue).
 //!
-//! `address` creates the store, `location` picks its database, `connection` talks to the server, and
+//! `location` picks its database, `connection` talks to the server, and
 //! `statements` builds the SQL. `topology` asks whether the server belongs to a cluster.
 //!
 //! Row locks serialize the transactions that join a path (G1, G9). The server has no notifications.
@@ -19,37 +19,34 @@
 //! - `zklock_path` has the rows that transaction locks lock. Only the row lock matters, not the
 //!   existence of the row. The table also has the uncommitted rows with which `label` names holders.
 
-mod address;
 mod admin;
-#[cfg(test)]
-mod batch_tests;
 mod break_note;
 mod connection;
 mod entry_locks;
 mod grants;
-#[cfg(test)]
-mod interruption_tests;
 mod job;
 mod label;
 mod listeners;
 mod location;
 mod statements;
-mod topology;
 #[cfg(test)]
-mod wakeup_tests;
+mod tests;
+mod topology;
 
 use std::{
     any::TypeId,
     collections::{HashMap, HashSet},
     io,
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use sqlx::{FromRow, MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
+use sqlx::{
+    FromRow, MySql as Db, MySqlConnection, Pool, Row,
+    mysql::{MySqlConnectOptions, MySqlRow},
+};
 use uuid::Uuid;
 
-pub(super) use self::address::connect;
 pub use self::topology::Topology;
 use self::{
     connection::{Connection, begin_run, run_and_release, unlocked},
@@ -67,9 +64,16 @@ use crate::{
         QueueEntry,
         queue::server::{
             Amendment, AwaitedTurn, Batch, Connecting, EntryAhead, GrantState, Heartbeat, Inspected,
-            Predecessor, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, Wakeup,
+            LockConnection, Predecessor, Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token,
+            Wakeup,
         },
-        sql::{admin::time, kinds, options::Options},
+        sql::{
+            admin::time,
+            home::{Connect, Home},
+            kinds,
+            options::Options,
+            warn_about_writers,
+        },
     },
     token::Ensemble,
 };
@@ -93,15 +97,25 @@ struct MySql {
     location: OnceLock<Location>,
 }
 
+impl Home for Db {
+    const LOCK_TABLES: &'static str = TABLES;
+
+    fn connect(pool: Pool<Self>, migrate: bool) -> Connect {
+        Connect::to(MySql { options: Options::OfPool(pool), migrate, location: OnceLock::new() })
+    }
+}
+
+/// Returns the store for a database that was given by URL instead of by pool.
+pub(super) fn connect(options: MySqlConnectOptions, migrate: bool) -> Connect {
+    Connect::to(MySql { options: Options::Own(Arc::new(options)), migrate, location: OnceLock::new() })
+}
+
 impl Server for MySql {
     type Connection = Connection;
     type Error = sqlx::Error;
 
     const CAN_LISTEN: bool = true;
-
-    fn transaction_lock_database() -> Option<TypeId> {
-        Some(TypeId::of::<Db>())
-    }
+    const TRANSACTION_LOCK_DATABASE: Option<TypeId> = Some(TypeId::of::<Db>());
 
     fn address(&self) -> String {
         let options = self.options.now();
@@ -113,188 +127,17 @@ impl Server for MySql {
 
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let mut connection = self.connect_to_tables(connecting).await?;
-        if connecting.purpose == Purpose::Start {
-            self.warn_about_cluster(&mut connection.inner).await;
+        if connecting.purpose == Purpose::Start
+            && let Some(sign) = Topology::sign_on(&mut connection.inner).await
+        {
+            warn_about_writers(&self.address(), sign);
         }
         let ensemble = connection.ensemble;
         Ok((connection, ensemble))
     }
 
-    async fn open(&self, connection: &mut Connection, session: &SessionRow) -> sqlx::Result<()> {
-        connection.run(statements::begin() + &statements::open(session)).await.map(drop)
-    }
-
-    async fn send_batch(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        batch: &Batch,
-    ) -> sqlx::Result<Reply> {
-        let ensemble = connection.ensemble;
-        let timeout = connection.statement_timeout;
-        let take_entry_locks = connection.entry_locks.take(session, ensemble, batch);
-        let budget_query = connection.listeners.budget_query(batch);
-        let release = connection.entry_locks.release(ensemble, batch);
-        let ask = |leaves: &[i64]| {
-            // Positions alone need no transaction and no settings, because a wrong one costs only time.
-            let mut text = String::new();
-            if batch.concerns_grants() || batch.heartbeat.is_some() {
-                text = statements::begin_with_timeout(timeout);
-            }
-            statements::batch(&mut text, session, ensemble, batch, leaves);
-            text + &take_entry_locks + &budget_query
-        };
-
-        let rows = match run_and_release(&mut connection.inner, ask(&batch.leaves), &release).await {
-            Err(error) if my::is_locked(&error) && !batch.leaves.is_empty() => {
-                let unlocked = unlocked(&mut connection.inner, session, &batch.leaves).await?;
-                if unlocked.len() == batch.leaves.len() {
-                    return Err(error);
-                }
-                run_and_release(&mut connection.inner, ask(&unlocked), &release).await?
-            }
-            rows => rows?,
-        };
-
-        // Find the paths that a transaction holds directly, without a queue entry. Such a path has
-        // a locked row in `zklock_path`, so the plain query returned the row and the `SKIP LOCKED`
-        // query did not.
-        let mut taken: HashSet<&[u8]> = HashSet::new();
-        for row in &rows {
-            match row.try_get::<i64, _>(0)? {
-                statements::PATH => _ = taken.insert(row.try_get(1)?),
-                statements::FREE_PATH => _ = taken.remove(row.try_get::<&[u8], _>(1)?),
-                _ => {}
-            }
-        }
-
-        let is_taken = |(_, path): &(i64, &LockPath)| taken.contains(path.as_str().as_bytes());
-        let taken: Taken<'_> = batch.checked().filter(is_taken).collect();
-
-        // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
-        let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
-        let mut tokens = Tokens::default();
-        for row in &rows {
-            match row.try_get::<i64, _>(0)? {
-                statements::ALIVE => reply.is_expired = false,
-                statements::RUN => (tokens.run, tokens.started) = (row.try_get(1)?, Some(row.try_get(2)?)),
-                statements::STATUS => reply.statuses.push(status(row, batch, &taken, &mut tokens)?),
-                statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(row)?),
-                statements::ENTRY => reply.entries.push(row.try_get(1)?),
-                statements::HEARTBEAT => reply.heartbeats.push(heartbeat(row)?),
-                statements::BUDGET => connection.listeners.on_budget(row),
-                _ => {}
-            }
-        }
-
-        connection.entry_locks.on_reply(ensemble, batch, &reply);
-        connection.listeners.on_reply(batch, &reply);
-
-        if tokens.are_missing && !reply.is_expired {
-            // No fencing token could be issued, because the server has restarted or another server
-            // has taken over the address. Start a new run of tokens. If the lock store's id has
-            // changed too, the session has expired.
-            reply.is_expired |= begin_run(&mut connection.inner, false).await? != ensemble;
-        }
-
-        let tries = kinds::tries(&batch.joins);
-        let is_refused = |status: &&Status| match status.turn {
-            GrantState::Behind { .. } | GrantState::Blocked | GrantState::BlockedBy(_) => {
-                tries.contains(&status.entry)
-            }
-            GrantState::Disagrees(_) => true,
-            GrantState::Granted(_) => false,
-        };
-        let behind: Vec<i64> = reply.statuses.iter().filter(is_refused).map(|status| status.entry).collect();
-        if !behind.is_empty() {
-            // Delete the rows of the rejected requests before their callers get the error. This
-            // needs a separate transaction. Within the batch, the DELETE would have had to examine
-            // the whole queue, and would wait for other sessions' row locks.
-            connection.run(statements::begin() + &statements::leave(session, &behind)).await?;
-        }
-
-        name_holders(&mut connection.inner, &taken, &mut reply.statuses).await?;
-        Ok(reply)
-    }
-
     fn connection_lifetime(&self) -> Option<Duration> {
         self.options.of_pool().get_max_lifetime()
-    }
-
-    async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {
-        let text = statements::begin() + &statements::survey();
-        let mut survey = Survey::default();
-        for row in connection.run(text).await? {
-            match row.try_get::<i64, _>(0)? {
-                statements::CLOCK => survey.now = row.try_get(1)?,
-                statements::HEARTBEAT => survey.sessions.push(Surveyed {
-                    heartbeat: heartbeat(&row)?,
-                    last_heard: row.try_get(2)?,
-                    has_entries: row.try_get::<Option<i64>, _>(4)?.is_some(),
-                }),
-                _ => {}
-            }
-        }
-        Ok(survey)
-    }
-
-    async fn end_session(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        heartbeat: Option<i64>,
-    ) -> sqlx::Result<bool> {
-        let text = statements::begin() + &statements::end_session(session, heartbeat);
-        let rows = connection.run(text).await?;
-        Ok(!rows.iter().any(|row| matches!(row.try_get::<i64, _>(0), Ok(statements::UNFINISHED))))
-    }
-
-    async fn remove_orphans(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<()> {
-        connection.run(statements::begin() + &statements::remove_orphans(path)).await.map(drop)
-    }
-
-    async fn amend(
-        &self,
-        connection: &mut Connection,
-        session: Uuid,
-        amendment: &Amendment,
-    ) -> sqlx::Result<()> {
-        connection.run(statements::begin() + &statements::amend(session, amendment)).await.map(drop)
-    }
-
-    async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
-        // Only the hourly sweep of old rows calls this method, so sweep the break notes too.
-        break_note::remove_old(&mut connection.inner).await;
-        let rows =
-            connection.run(statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
-        rows.iter().map(|row| String::from_utf8(row.try_get(0).ok()?).ok()).collect()
-    }
-
-    async fn inspect(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
-        let rows = connection.run(statements::begin() + &statements::inspect(path)).await?;
-
-        let mut entries = Vec::new();
-        let count = |kind| {
-            rows.iter().filter(|row| matches!(row.try_get::<i64, _>(0), Ok(found) if found == kind)).count()
-        };
-        if count(statements::PATH) > count(statements::FREE_PATH) {
-            let label = label::labels(&mut connection.inner, &[path]).await?.pop();
-            let identity = label.as_ref().map_or("a transaction", |label| &label.identity).to_owned();
-            let since = label.as_ref().and_then(Label::time);
-            let function = label.map(|label| label.function);
-            entries.push((
-                Kind::Fair,
-                None,
-                QueueEntry::new("transaction".to_owned(), Some(identity), function, since),
-            ));
-        }
-
-        for row in &rows {
-            if row.try_get::<i64, _>(0)? == statements::NOTHING {
-                entries.push(inspected(row)?);
-            }
-        }
-        Ok(entries)
     }
 
     fn listen(&self, connection: &mut Connection, predecessors: &[Predecessor]) -> Vec<LockPath> {
@@ -317,6 +160,164 @@ impl Server for MySql {
     fn is_refusal(error: &sqlx::Error) -> bool {
         my::is_access_denied(error)
     }
+}
+
+impl LockConnection for Connection {
+    type Error = sqlx::Error;
+
+    async fn open_session(&mut self, session: &SessionRow) -> sqlx::Result<()> {
+        self.run(statements::begin() + &statements::open(session)).await.map(drop)
+    }
+
+    async fn send_batch(&mut self, session: Uuid, batch: &Batch) -> sqlx::Result<Reply> {
+        let ensemble = self.ensemble;
+        let timeout = self.statement_timeout;
+        let take_entry_locks = self.entry_locks.take(session, ensemble, batch);
+        let budget_query = self.listeners.budget_query(batch);
+        let release = self.entry_locks.release(ensemble, batch);
+        let ask = |leaves: &[i64]| {
+            // Positions alone need no transaction and no settings, because a wrong one costs only time.
+            let mut text = String::new();
+            if batch.concerns_grants() || batch.heartbeat.is_some() {
+                text = statements::begin_with_timeout(timeout);
+            }
+            statements::batch(&mut text, session, ensemble, batch, leaves);
+            text + &take_entry_locks + &budget_query
+        };
+
+        let rows = match run_and_release(&mut self.inner, ask(&batch.leaves), &release).await {
+            Err(error) if my::is_locked(&error) && !batch.leaves.is_empty() => {
+                let unlocked = unlocked(&mut self.inner, session, &batch.leaves).await?;
+                if unlocked.len() == batch.leaves.len() {
+                    return Err(error);
+                }
+                run_and_release(&mut self.inner, ask(&unlocked), &release).await?
+            }
+            rows => rows?,
+        };
+
+        let taken = taken_paths(&rows)?;
+        let is_taken = |(_, path): &(i64, &LockPath)| taken.contains(path.as_str().as_bytes());
+        let taken: Taken<'_> = batch.checked().filter(is_taken).collect();
+
+        // A batch with a heartbeat reports an expired session unless an `ALIVE` row confirms it.
+        let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
+        let mut tokens = Tokens::default();
+        for row in &rows {
+            match row.try_get::<i64, _>(0)? {
+                statements::ALIVE => reply.is_expired = false,
+                statements::RUN => (tokens.run, tokens.started) = (row.try_get(1)?, Some(row.try_get(2)?)),
+                statements::STATUS => reply.statuses.push(status(row, batch, &taken, &mut tokens)?),
+                statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(row)?),
+                statements::ENTRY => reply.entries.push(row.try_get(1)?),
+                statements::HEARTBEAT => reply.heartbeats.push(heartbeat(row)?),
+                statements::BUDGET => self.listeners.on_budget(row),
+                _ => {}
+            }
+        }
+
+        self.entry_locks.on_reply(ensemble, batch, &reply);
+        self.listeners.on_reply(batch, &reply);
+
+        if tokens.are_missing && !reply.is_expired {
+            // No fencing token could be issued, because the server has restarted or another server
+            // has taken over the address. Start a new run of tokens. If the lock store's id has
+            // changed too, the session has expired.
+            reply.is_expired |= begin_run(&mut self.inner, false).await? != ensemble;
+        }
+
+        let tries = kinds::tries(&batch.joins);
+        let is_refused = |status: &&Status| match status.turn {
+            GrantState::Behind { .. } | GrantState::Blocked | GrantState::BlockedBy(_) => {
+                tries.contains(&status.entry)
+            }
+            GrantState::Disagrees(_) => true,
+            GrantState::Granted(_) => false,
+        };
+        let behind: Vec<i64> = reply.statuses.iter().filter(is_refused).map(|status| status.entry).collect();
+        if !behind.is_empty() {
+            // Delete the rows of the rejected requests before their callers get the error. This
+            // needs a separate transaction. Within the batch, the DELETE would have had to examine
+            // the whole queue, and would wait for other sessions' row locks.
+            self.run(statements::begin() + &statements::leave(session, &behind)).await?;
+        }
+
+        name_holders(&mut self.inner, &taken, &mut reply.statuses).await?;
+        Ok(reply)
+    }
+
+    async fn survey(&mut self) -> sqlx::Result<Survey> {
+        let text = statements::begin() + &statements::survey();
+        let mut survey = Survey::default();
+        for row in self.run(text).await? {
+            match row.try_get::<i64, _>(0)? {
+                statements::CLOCK => survey.now = row.try_get(1)?,
+                statements::HEARTBEAT => survey.sessions.push(Surveyed {
+                    heartbeat: heartbeat(&row)?,
+                    last_heard: row.try_get(2)?,
+                    has_entries: row.try_get::<Option<i64>, _>(4)?.is_some(),
+                }),
+                _ => {}
+            }
+        }
+        Ok(survey)
+    }
+
+    async fn end_session(&mut self, session: Uuid, heartbeat: Option<i64>) -> sqlx::Result<bool> {
+        let text = statements::begin() + &statements::end_session(session, heartbeat);
+        let rows = self.run(text).await?;
+        Ok(!rows.iter().any(|row| matches!(row.try_get::<i64, _>(0), Ok(statements::UNFINISHED))))
+    }
+
+    async fn remove_orphans(&mut self, path: &LockPath) -> sqlx::Result<()> {
+        self.run(statements::begin() + &statements::remove_orphans(path)).await.map(drop)
+    }
+
+    async fn amend(&mut self, session: Uuid, amendment: &Amendment) -> sqlx::Result<()> {
+        self.run(statements::begin() + &statements::amend(session, amendment)).await.map(drop)
+    }
+
+    async fn paths(&mut self) -> Option<Vec<String>> {
+        // Only the hourly sweep of old rows calls this method, so sweep the break notes too.
+        break_note::remove_old(&mut self.inner).await;
+        let rows = self.run(statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
+        rows.iter().map(|row| String::from_utf8(row.try_get(0).ok()?).ok()).collect()
+    }
+
+    async fn inspect(&mut self, path: &LockPath) -> sqlx::Result<Vec<Inspected>> {
+        let rows = self.run(statements::begin() + &statements::inspect(path)).await?;
+
+        let mut entries = Vec::new();
+        if !taken_paths(&rows)?.is_empty() {
+            let label = label::labels(&mut self.inner, &[path]).await?.pop();
+            let identity = label.as_ref().map_or("a transaction", |label| &label.identity).to_owned();
+            let since = label.as_ref().and_then(Label::time);
+            let function = label.map(|label| label.function);
+            let holder = QueueEntry::new("transaction".to_owned(), Some(identity), function, since);
+            entries.push((Kind::Fair, None, holder));
+        }
+
+        for row in &rows {
+            if row.try_get::<i64, _>(0)? == statements::NOTHING {
+                entries.push(inspected(row)?);
+            }
+        }
+        Ok(entries)
+    }
+}
+
+/// Finds the paths that a transaction holds directly, without a queue entry. Such a path has a locked row in
+/// `zklock_path`, so the plain query returned the row and the `SKIP LOCKED` query did not.
+fn taken_paths(rows: &[MySqlRow]) -> sqlx::Result<HashSet<&[u8]>> {
+    let mut taken = HashSet::new();
+    for row in rows {
+        match row.try_get::<i64, _>(0)? {
+            statements::PATH => _ = taken.insert(row.try_get(1)?),
+            statements::FREE_PATH => _ = taken.remove(row.try_get::<&[u8], _>(1)?),
+            _ => {}
+        }
+    }
+    Ok(taken)
 }
 
 fn inspected(row: &MySqlRow) -> sqlx::Result<Inspected> {
@@ -419,49 +420,4 @@ fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens)
 
     let turn = kinds::disagreement(batch, entry, row.try_get(6)?).unwrap_or(turn);
     Ok(Status { entry, ticket: row.try_get(2)?, turn })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::store::{queue::revival_tests, sql::position_tests};
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn a_position_lists_the_front_of_its_queue_on_mariadb() {
-        let server = zklock_testkit::MariaDb::shared().await.unwrap();
-        let url = server.create_database("positions").await.unwrap();
-
-        let options = Options::Own(Arc::new(url.parse().unwrap()));
-        let server = MySql { options, migrate: true, location: OnceLock::new() };
-        position_tests::lists_the_front_of_a_queue(server).await;
-    }
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn g01_a_removal_spares_a_session_that_has_revived_on_mariadb() {
-        let server = zklock_testkit::MariaDb::shared().await.unwrap();
-        let url = server.create_database("revival").await.unwrap();
-
-        let options = Options::Own(Arc::new(url.parse().unwrap()));
-        let server = MySql { options, migrate: true, location: OnceLock::new() };
-        revival_tests::spares_a_session_that_has_revived(server).await;
-    }
-
-    /// A server that restarts within the second in which it started would repeat its `UUID_SHORT()`
-    /// values, and therefore its tokens.
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn g01_a_server_grants_nothing_in_the_second_of_its_start() {
-        let server = zklock_testkit::MariaDb::start().await.unwrap();
-        let url = server.create_database("young").await.unwrap();
-        for _ in 0..3 {
-            server.restart().await.unwrap();
-            let locks = crate::Locks::connect(&url).await.unwrap();
-            assert_ne!(server.sql(&url, "SHOW GLOBAL STATUS LIKE 'Uptime'").await.unwrap(), "Uptime\t0");
-            locks.close().await;
-        }
-    }
 }

@@ -18,7 +18,7 @@ use super::{
     holder::HOLDERS,
     job,
     signal::Delivery,
-    statements::{self, Quoted, wake_next},
+    statements::{self, BEGIN_READ, Quoted, wake_next},
 };
 use crate::{
     error::{
@@ -29,98 +29,18 @@ use crate::{
     store::{
         admin::{EntryKind, LockEntry, PathRange},
         queue::{
-            admin::{AdminServer, CHUNK, JobChunk, Row, Transactions},
+            admin::{AdminClient, AdminServer, CHUNK, JobChunk, Row, Transactions},
             server::Server,
         },
         sql::{admin, kinds::KIND},
     },
 };
 
-/// Starts a transaction that only reads. The time limit ends a query whose caller has given up.
-const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY; SET LOCAL statement_timeout = 10000; \
-                     SET LOCAL jit = off; ";
-
 impl AdminServer for Postgres {
     type Client = Connection;
 
     async fn open_client(&self) -> Result<Connection, Error> {
         self.open_connection().await.map_err(|error| self.convert(error))
-    }
-
-    async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
-        // Disable sorting, so that the query uses the index. With stale table statistics, the
-        // planner might otherwise sort all rows.
-        let text = format!(
-            "{BEGIN} SET LOCAL enable_sort = off; \
-             SELECT l.path, l.ticket, l.session::text, {KIND}, \
-             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, \
-             (date_part('epoch', l.since) * 1000000)::int8, \
-             (SELECT beat FROM zklock_session WHERE id = l.session), \
-             (SELECT lease::int8 FROM zklock_session WHERE id = l.session) \
-             FROM zklock_line l WHERE (l.path, l.ticket) > ({}, {ticket}) ORDER BY l.path, l.ticket LIMIT {CHUNK}; ",
-            Quoted(path)
-        );
-        connection.run(text).await?.iter().map(admin::read_entry).collect()
-    }
-
-    async fn transactions(
-        connection: &mut Connection,
-        range: PathRange<'_>,
-        queued: &[&str],
-        _: Option<&str>,
-    ) -> sqlx::Result<Transactions> {
-        let mut found = Transactions::default();
-        let mut by_key: HashMap<_, _> = holders(connection, "true").await?.into_iter().collect();
-        if by_key.is_empty() {
-            return Ok(found);
-        }
-
-        // The fence row of a new path is not visible before its transaction commits. The path may
-        // still be known from a waiter, or because the operator has given it as the prefix.
-        let known = queued.iter().chain([&range.prefix]).filter(|path| range.contains(path));
-        let known: Vec<_> = known.filter_map(|path| LockPath::new(path).ok()).collect();
-        for path in written_paths(connection, range).await?.into_iter().chain(known) {
-            found
-                .holders
-                .extend(by_key.remove(&Keys::of(&path).held).map(|holder| (path.to_string(), holder)));
-        }
-
-        // No path was found for the remaining advisory locks. Some belong to other programs, and
-        // some to transactions that have ended since the first query. Query again, and keep only
-        // the holders that are still there and have zklock's `application_name`. That name also
-        // tells which of a holder's advisory locks is the lock on the path.
-        let mut seen: HashSet<_> = found.holders.iter().map(|(_, holder)| holder.name.clone()).collect();
-        let earlier: HashSet<_> = by_key.into_values().map(|holder| holder.name).collect();
-        for (key, holder) in holders(connection, "is_path").await? {
-            if earlier.contains(&holder.name) && seen.insert(holder.name.clone()) {
-                found.without_path.push((format!("hash:{key:016x}"), holder));
-            }
-        }
-        Ok(found)
-    }
-
-    async fn transaction_on(connection: &mut Connection, path: &LockPath) -> sqlx::Result<Option<LockEntry>> {
-        let mut found = holders(connection, &format!("key = {}", Keys::of(path).held)).await?;
-        Ok(found.pop().map(|(_, holder)| holder))
-    }
-
-    async fn job_record(connection: &mut Connection, key: &str) -> sqlx::Result<Option<i64>> {
-        job::read_after(connection, BEGIN, key).await.map(|(stored, _)| stored)
-    }
-
-    async fn job_records(
-        connection: &mut Connection,
-        prefix: &str,
-        cursor: Option<&str>,
-    ) -> sqlx::Result<JobChunk> {
-        let text = format!(
-            "{BEGIN} SET LOCAL enable_sort = off; \
-             SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}; ",
-            Quoted(cursor.unwrap_or(prefix))
-        );
-
-        let rows = connection.run(text).await?;
-        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))), prefix)
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
@@ -149,29 +69,102 @@ impl AdminServer for Postgres {
         Ok(!rows.is_empty())
     }
 
-    async fn write_break_note(connection: &mut Connection, holder: &LockEntry) -> sqlx::Result<()> {
-        break_note::write(connection, holder).await
-    }
-
-    async fn withdraw_break_note(connection: &mut Connection, holder: &LockEntry) -> sqlx::Result<()> {
-        break_note::withdraw(connection, holder).await
-    }
-
-    async fn find_break_note(connection: &mut Connection, writer: Uuid, _: Uuid) -> sqlx::Result<bool> {
-        break_note::exists(connection, writer).await
-    }
-
     fn convert(&self, error: sqlx::Error) -> Error {
         match code(&error).as_deref() {
             Some(pg::UNKNOWN_TABLE) => admin::no_tables(&self.address()),
             _ if pg::is_login_rejected(&error) || pg::is(&error, &[pg::INSUFFICIENT_PRIVILEGE]) => {
                 Error::refused_by_database(&error)
             }
-            _ => self
-                .options
-                .mistake(&self.address(), &error)
-                .unwrap_or_else(|| admin::failed(self.address(), error)),
+            _ => self.options.failed(self.address(), error),
         }
+    }
+}
+
+impl AdminClient for Connection {
+    type Error = sqlx::Error;
+
+    async fn entries_after(&mut self, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
+        // Disable sorting, so that the query uses the index. With stale table statistics, the
+        // planner might otherwise sort all rows.
+        let text = format!(
+            "{BEGIN_READ} SET LOCAL enable_sort = off; \
+             SELECT l.path, l.ticket, l.session::text, {KIND}, \
+             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, \
+             (date_part('epoch', l.since) * 1000000)::int8, \
+             (SELECT beat FROM zklock_session WHERE id = l.session), \
+             (SELECT lease::int8 FROM zklock_session WHERE id = l.session) \
+             FROM zklock_line l WHERE (l.path, l.ticket) > ({}, {ticket}) ORDER BY l.path, l.ticket LIMIT {CHUNK}; ",
+            Quoted(path)
+        );
+        self.run(text).await?.iter().map(admin::read_entry).collect()
+    }
+
+    async fn transactions(
+        &mut self,
+        range: PathRange<'_>,
+        queued: &[&str],
+        _: Option<&str>,
+    ) -> sqlx::Result<Transactions> {
+        let mut found = Transactions::default();
+        let mut by_key: HashMap<_, _> = holders(self, "true").await?.into_iter().collect();
+        if by_key.is_empty() {
+            return Ok(found);
+        }
+
+        // The fence row of a new path is not visible before its transaction commits. The path may
+        // still be known from a waiter, or because the operator has given it as the prefix.
+        let known = queued.iter().chain([&range.prefix]).filter(|path| range.contains(path));
+        let known: Vec<_> = known.filter_map(|path| LockPath::new(path).ok()).collect();
+        for path in written_paths(self, range).await?.into_iter().chain(known) {
+            found
+                .holders
+                .extend(by_key.remove(&Keys::of(&path).held).map(|holder| (path.to_string(), holder)));
+        }
+
+        // No path was found for the remaining advisory locks. Some belong to other programs, and
+        // some to transactions that have ended since the first query. Query again, and keep only
+        // the holders that are still there and have zklock's `application_name`. That name also
+        // tells which of a holder's advisory locks is the lock on the path.
+        let mut seen: HashSet<_> = found.holders.iter().map(|(_, holder)| holder.name.clone()).collect();
+        let earlier: HashSet<_> = by_key.into_values().map(|holder| holder.name).collect();
+        for (key, holder) in holders(self, "is_path").await? {
+            if earlier.contains(&holder.name) && seen.insert(holder.name.clone()) {
+                found.without_path.push((format!("hash:{key:016x}"), holder));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn transaction_on(&mut self, path: &LockPath) -> sqlx::Result<Option<LockEntry>> {
+        let mut found = holders(self, &format!("key = {}", Keys::of(path).held)).await?;
+        Ok(found.pop().map(|(_, holder)| holder))
+    }
+
+    async fn job_record(&mut self, key: &str) -> sqlx::Result<Option<i64>> {
+        job::read_after(self, BEGIN_READ, key).await.map(|(stored, _)| stored)
+    }
+
+    async fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> sqlx::Result<JobChunk> {
+        let text = format!(
+            "{BEGIN_READ} SET LOCAL enable_sort = off; \
+             SELECT path, permits FROM zklock_permits WHERE path >= {} ORDER BY path LIMIT {CHUNK}; ",
+            Quoted(cursor.unwrap_or(prefix))
+        );
+
+        let rows = self.run(text).await?;
+        admin::job_chunk(rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))), prefix)
+    }
+
+    async fn write_break_note(&mut self, holder: &LockEntry) -> sqlx::Result<()> {
+        break_note::write(self, holder).await
+    }
+
+    async fn withdraw_break_note(&mut self, holder: &LockEntry) -> sqlx::Result<()> {
+        break_note::withdraw(self, holder).await
+    }
+
+    async fn find_break_note(&mut self, writer: Uuid, _: Uuid) -> sqlx::Result<bool> {
+        break_note::exists(self, writer).await
     }
 }
 
@@ -202,12 +195,8 @@ impl Postgres {
             }
         }
 
-        while !connection
-            .run(format!("{BEGIN} SELECT 1 {same}; "))
-            .await
-            .map_err(|error| self.convert(error))?
-            .is_empty()
-        {
+        let is_open = format!("{BEGIN_READ} SELECT 1 {same}; ");
+        while !connection.run(is_open.clone()).await.map_err(|error| self.convert(error))?.is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(true)
@@ -218,7 +207,7 @@ impl Postgres {
 /// each entry, `number` is the backend's pid and `owner` is its virtual transaction id.
 async fn holders(connection: &mut Connection, condition: &str) -> sqlx::Result<Vec<(i64, LockEntry)>> {
     let text = format!(
-        "{BEGIN} SELECT key, pid::int8, virtualtransaction, identity, function, \
+        "{BEGIN_READ} SELECT key, pid::int8, virtualtransaction, identity, function, \
          (date_part('epoch', since) * 1000000)::int8 FROM ({HOLDERS}) holders WHERE pid IS NOT NULL AND {condition}; "
     );
 
@@ -245,7 +234,7 @@ async fn written_paths(connection: &mut Connection, range: PathRange<'_>) -> sql
     // `pg_locks` omits the id of a released savepoint, so select every row whose `xmax` is no older
     // than the oldest open transaction. The caller compares the paths with the advisory locks.
     let text = format!(
-        "{BEGIN} SELECT path FROM zklock_fence WHERE path >= {} AND starts_with(path, {}) AND xmax <> '0' \
+        "{BEGIN_READ} SELECT path FROM zklock_fence WHERE path >= {} AND starts_with(path, {}) AND xmax <> '0' \
          AND age(xmax) <= (SELECT max(age(transactionid)) FROM pg_locks WHERE locktype = 'transactionid' AND granted); ",
         Quoted(range.from),
         Quoted(range.prefix)

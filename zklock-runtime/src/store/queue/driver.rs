@@ -11,10 +11,12 @@ use uuid::Uuid;
 
 use super::{
     expiry::{Liveness, watch_lease},
-    jobs::{self, JobServer},
+    jobs::{self, Exchange, JobServer},
     poll::{self, Activity, Wakeups},
     reconnect::{ReconnectPause, Renewal},
-    server::{AwaitedTurn, Batch, Failure, Heartbeat, Purpose, Reply, Server, Wakeup, valid_for},
+    server::{
+        AwaitedTurn, Batch, Failure, Heartbeat, LockConnection, Purpose, Reply, Server, Wakeup, valid_for,
+    },
     session::{OwnSession, connect, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
@@ -171,7 +173,7 @@ impl<S: JobServer> Driver<S> {
 
         shared.end();
         if let Some(connection) = last_connection {
-            S::disconnect(connection).await;
+            connection.disconnect().await;
         }
     }
 
@@ -239,7 +241,7 @@ impl<S: JobServer> Driver<S> {
             }
 
             let now = Tick::now();
-            let checks = self.shared.take_freed() || checks_all || now >= next_check;
+            let checks = std::mem::take(&mut self.shared.lock().has_freed) || checks_all || now >= next_check;
             heartbeat_due |= now >= next_heartbeat;
             if checks
                 || heartbeat_due
@@ -380,7 +382,7 @@ impl<S: JobServer> Driver<S> {
                 && session.counter.is_fresh(self.session_timeout / BUSY_HEARTBEATS, sent);
         }
 
-        let reply = self.server.send_batch(connection, session.id, &batch);
+        let reply = connection.send_batch(session.id, &batch);
         let reply = match timeout(limit, reply).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => return self.on_error(&batch, error, sent).await,
@@ -407,7 +409,7 @@ impl<S: JobServer> Driver<S> {
             && !batch.skips_write
         {
             session.counter.acknowledge(number, sent);
-            let confirmed = sent.min(S::confirmed_at(connection));
+            let confirmed = sent.min(connection.confirmed_at());
             session.lease.confirm(confirmed + valid_for(self.session_timeout));
             session.lease.connected(true);
         }
@@ -449,11 +451,11 @@ impl<S: JobServer> Driver<S> {
         let request = async {
             match &command {
                 AdminCommand::Inspect(path) => {
-                    let queue = self.server.inspect(connection, path).await?;
+                    let queue = connection.inspect(path).await?;
                     Ok(mark_holders(queue.into_iter().map(|(kind, _, entry)| (kind, entry))))
                 }
                 AdminCommand::Amend(amendment) => {
-                    self.server.amend(connection, session.id, amendment).await.map(|()| Vec::new())
+                    connection.amend(session.id, amendment).await.map(|()| Vec::new())
                 }
             }
         };
@@ -465,8 +467,8 @@ impl<S: JobServer> Driver<S> {
         let pending = self.shared.lock().job_request.take();
         let Some((request, reply)) = pending.filter(|(_, reply)| !reply.is_closed()) else { return Ok(()) };
 
-        let exchange = outlined(jobs::server::try_exchange::<S>(connection, &request.path, request.change));
-        self.relay(exchange, reply, jobs::server::convert).await
+        let exchange = Exchange { may_wait: false, ..Exchange::new(&request.path, request.change) };
+        self.relay(outlined(exchange.send::<S>(connection)), reply, jobs::server::convert).await
     }
 
     /// Runs a caller's `request` on the lock connection, and sends the result to `reply`. If the server rejects

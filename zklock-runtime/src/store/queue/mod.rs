@@ -19,8 +19,6 @@
 //! - `reservation` and `hold_back` coordinate the queue with transaction locks.
 //! - `jobs` reads and writes the records of jobs, normally on a second connection.
 
-#[cfg(test)]
-pub(super) mod batch_tests;
 mod cleanup;
 mod deadlines;
 mod driver;
@@ -29,16 +27,12 @@ mod failure;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod hold_back;
 pub(super) mod jobs;
-#[cfg(test)]
-mod lease_tests;
 mod limits;
 mod poll;
 mod position;
 mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;
-#[cfg(test)]
-pub(super) mod revival_tests;
 pub(super) mod server;
 mod session;
 mod shared;
@@ -46,6 +40,8 @@ mod shared;
 mod simulation;
 mod state;
 mod survey;
+#[cfg(test)]
+pub(super) mod tests;
 mod waiters;
 
 pub(super) mod admin;
@@ -154,7 +150,7 @@ impl QueueStore {
             admin,
             jobs,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
-            transaction_lock_database: S::transaction_lock_database(),
+            transaction_lock_database: S::TRANSACTION_LOCK_DATABASE,
             #[cfg(feature = "sqlx")]
             in_use: Box::new(move || Box::pin(in_use(asked.clone(), lease))),
             timers,
@@ -221,10 +217,12 @@ impl QueueStore {
 /// cannot delay heartbeats.
 #[cfg(feature = "sqlx")]
 async fn in_use<S: server::Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
+    use server::LockConnection;
+
     let connecting = session::connecting(server::Purpose::Background, session_timeout);
     let (mut connection, ensemble) = session::connect(&*server, connecting).await.ok()?;
-    let paths = server.paths(&mut connection).await;
-    S::disconnect(connection).await;
+    let paths = connection.paths().await;
+    connection.disconnect().await;
     Some(super::InUse { ensemble, paths: paths?, tokens_from: None })
 }
 
@@ -255,9 +253,7 @@ impl Store for QueueStore {
 
     #[cfg(feature = "postgres")]
     fn expected(&self, paths: &Paths) -> Option<reservation::Expected> {
-        let state = self.shared.lock();
-        let leaving = paths.iter().flat_map(|path| state.queues.leaving_from(path)).collect();
-        Some(reservation::Expected { session: state.session, ensemble: state.ensemble, leaving })
+        Some(self.shared.lock().expected(paths))
     }
 
     #[cfg(feature = "postgres")]
@@ -276,7 +272,8 @@ impl Store for QueueStore {
 
     #[cfg(feature = "sqlx")]
     fn ensemble(&self, _: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
-        let ensemble = self.shared.ensemble();
+        let state = self.shared.lock();
+        let ensemble = if state.is_closed { Err(Error::closed()) } else { Ok(state.ensemble) };
         Box::pin(async { ensemble })
     }
 
@@ -320,25 +317,12 @@ impl_debug!(QueueStore, |store| server: store.shared.server);
 
 /// A configured store that has not connected yet.
 #[cfg_attr(not(feature = "sqlx"), allow(unreachable_pub, reason = "`LockDatabase` needs it public"))]
-pub struct Connect(Arc<dyn AnyServer>);
-
-/// A server whose type is erased.
-trait AnyServer: AdminStore {
-    fn run(self: Arc<Self>, background: Arc<Background>, settings: Settings)
-    -> BoxFuture<'static, Connected>;
+pub struct Connect {
+    admin: Arc<dyn AdminStore>,
+    run: Box<dyn FnOnce(Arc<Background>, Settings) -> PendingStore + Send + Sync>,
 }
 
-impl<S: JobServer + AdminStore> AnyServer for S {
-    fn run(
-        self: Arc<Self>,
-        background: Arc<Background>,
-        settings: Settings,
-    ) -> BoxFuture<'static, Connected> {
-        Box::pin(async move { Ok(Arc::new(QueueStore::connect(self, background, settings).await?) as _) })
-    }
-}
-
-type Connected = Result<Arc<dyn Store>, Error>;
+type PendingStore = BoxFuture<'static, Result<Arc<dyn Store>, Error>>;
 
 /// The settings from `LocksBuilder` that the engine needs.
 #[derive(Debug)]
@@ -356,20 +340,21 @@ pub(crate) struct Settings {
 
 impl Connect {
     pub(crate) fn to(server: impl JobServer + AdminStore) -> Self {
-        Self(Arc::new(server))
+        let server = Arc::new(server);
+        let admin = server.clone();
+        let run = |background, settings| {
+            boxed(async { Ok(Arc::new(QueueStore::connect(server, background, settings).await?) as _) })
+        };
+        Self { admin, run: Box::new(run) }
     }
 
     /// Returns the operator's view of the store, without connecting to it.
     pub(crate) fn admin(&self) -> Arc<dyn AdminStore> {
-        self.0.clone()
+        self.admin.clone()
     }
 
-    pub(crate) fn run(
-        self,
-        background: Arc<Background>,
-        settings: Settings,
-    ) -> BoxFuture<'static, Connected> {
-        self.0.run(background, settings)
+    pub(crate) fn run(self, background: Arc<Background>, settings: Settings) -> PendingStore {
+        (self.run)(background, settings)
     }
 }
 

@@ -12,11 +12,8 @@ use uuid::Uuid;
 use super::{
     Redis,
     address::{Address, Topology},
-    connection::find_primary,
+    connection::Connection,
     errors,
-    node::Node,
-    quorum::Quorum,
-    statements::Keys,
 };
 use crate::{
     error::{Cause, Error},
@@ -24,7 +21,7 @@ use crate::{
         admin::LockEntry,
         job,
         queue::{
-            admin::{AdminServer, CHUNK, JobChunk, Row},
+            admin::{AdminClient, AdminServer, CHUNK, JobChunk, Row},
             server::{Failure, Server},
         },
     },
@@ -32,88 +29,32 @@ use crate::{
 
 const BREAK: &str = concat!(include_str!("queue.lua"), include_str!("break.lua"));
 
-/// A connection for an operator's requests.
-pub(in crate::store) struct Connection {
-    address: Arc<Address>,
-    node: Node,
-}
-
 /// Connects to the server that stores the locks. The caller limits the time.
-pub(super) async fn open(
-    address: &Arc<Address>,
-    session_timeout: Duration,
-) -> Result<(Node, Option<Quorum>), Error> {
-    let (mut node, quorum) = find_primary(address, session_timeout).await?;
+pub(super) async fn open(address: &Arc<Address>, session_timeout: Duration) -> Result<Connection, Error> {
+    let mut connection = Connection::open(address, session_timeout).await?;
     // A node of a cluster has the locks under other keys, so it would appear to have none.
-    if let Topology::Single(server) = &address.topology {
-        match &*node.mode().await.map_err(|error| address.not_connected(server, error))? {
+    if let Topology::Single(_) = address.topology {
+        match &*connection.node.mode().await.map_err(|error| connection.not_connected(error))? {
             "cluster" => return Err(address.unfit(errors::IS_CLUSTER_NODE)),
             "sentinel" => return Err(address.unfit(errors::IS_SENTINEL)),
             _ => {}
         }
     }
-    Ok((node, quorum))
+    Ok(connection)
 }
 
 impl AdminServer for Redis {
     type Client = Connection;
 
     async fn open_client(&self) -> Result<Connection, Error> {
-        let (node, _) = open(&self.address, self.lease).await?;
-        Ok(Connection { address: self.address.clone(), node })
-    }
-
-    async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> RedisResult<Vec<Row>> {
-        let mut start = format!("[{path}\u{1}{:016}", ticket + 1);
-        loop {
-            let mut range = cmd("ZRANGEBYLEX");
-            range.arg((connection.address.key("line"), &start, "+", "LIMIT", 0, CHUNK));
-            let members: Vec<String> = range.query_async(&mut connection.node.commands).await?;
-            let Some(last) = members.last() else { return Ok(Vec::new()) };
-            start = format!("({last}");
-            // The sorted set also has members that only count readers and permits. If this chunk
-            // has nothing else, continue with the next chunk.
-            let entries: Vec<_> = members.iter().filter_map(|member| Member::parse(member)).collect();
-            if !entries.is_empty() {
-                return complete(connection, &entries).await;
-            }
-        }
-    }
-
-    async fn job_record(connection: &mut Connection, key: &str) -> RedisResult<Option<i64>> {
-        let mut read = cmd("HMGET");
-        read.arg((connection.address.key("permits"), key));
-        let (stored,): (Option<Vec<u8>>,) = read.query_async(&mut connection.node.commands).await?;
-        Ok(stored.as_deref().map(job::parse))
-    }
-
-    async fn job_records(
-        connection: &mut Connection,
-        prefix: &str,
-        cursor: Option<&str>,
-    ) -> RedisResult<JobChunk> {
-        // A backslash makes the next byte of a pattern literal.
-        let pattern: Vec<_> = prefix.bytes().flat_map(|byte| [b'\\', byte]).chain([b'*']).collect();
-        let mut scan = cmd("HSCAN");
-        scan.arg((
-            connection.address.key("permits"),
-            cursor.unwrap_or("0"),
-            "MATCH",
-            pattern,
-            "COUNT",
-            CHUNK,
-        ));
-
-        let (next, fields): (String, Vec<(String, Vec<u8>)>) =
-            scan.query_async(&mut connection.node.commands).await?;
-        let rows = fields.into_iter().map(|(key, stored)| (key, job::parse(&stored))).collect();
-        Ok(JobChunk { rows, next: (next != "0").then_some(next) })
+        let mut connection = open(&self.address, self.lease).await?;
+        // An operator's request has no lease, so the sentinels or nodes need not be polled any further.
+        connection.quorum = None;
+        Ok(connection)
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
-        let mut remove = Keys::of(&self.address).script("EVAL", BREAK, Uuid::nil());
-        remove.arg(&holder.owner);
-        remove.query_async(&mut connection.node.commands).await.map_err(|error| self.convert(error))
+        connection.run_script(BREAK, Uuid::nil(), &holder.owner).await.map_err(|error| self.convert(error))
     }
 
     fn convert(&self, error: RedisError) -> Error {
@@ -125,6 +66,46 @@ impl AdminServer for Redis {
         } else {
             Error::unavailable(self.address(), Duration::ZERO, Cause::new(error))
         }
+    }
+}
+
+impl AdminClient for Connection {
+    type Error = RedisError;
+
+    async fn entries_after(&mut self, path: &str, ticket: i64) -> RedisResult<Vec<Row>> {
+        let mut start = format!("[{path}\u{1}{:016}", ticket + 1);
+        loop {
+            let mut range = cmd("ZRANGEBYLEX");
+            range.arg((self.address.key("line"), &start, "+", "LIMIT", 0, CHUNK));
+            let members: Vec<String> = range.query_async(&mut self.node.commands).await?;
+            let Some(last) = members.last() else { return Ok(Vec::new()) };
+            start = format!("({last}");
+            // The sorted set also has members that only count readers and permits. If this chunk
+            // has nothing else, continue with the next chunk.
+            let entries: Vec<_> = members.iter().filter_map(|member| Member::parse(member)).collect();
+            if !entries.is_empty() {
+                return complete(self, &entries).await;
+            }
+        }
+    }
+
+    async fn job_record(&mut self, key: &str) -> RedisResult<Option<i64>> {
+        let mut read = cmd("HMGET");
+        read.arg((self.address.key("permits"), key));
+        let (stored,): (Option<Vec<u8>>,) = read.query_async(&mut self.node.commands).await?;
+        Ok(stored.as_deref().map(job::parse))
+    }
+
+    async fn job_records(&mut self, prefix: &str, cursor: Option<&str>) -> RedisResult<JobChunk> {
+        // A backslash makes the next byte of a pattern literal.
+        let pattern: Vec<_> = prefix.bytes().flat_map(|byte| [b'\\', byte]).chain([b'*']).collect();
+        let mut scan = cmd("HSCAN");
+        scan.arg((self.address.key("permits"), cursor.unwrap_or("0"), "MATCH", pattern, "COUNT", CHUNK));
+
+        let (next, fields): (String, Vec<(String, Vec<u8>)>) =
+            scan.query_async(&mut self.node.commands).await?;
+        let rows = fields.into_iter().map(|(key, stored)| (key, job::parse(&stored))).collect();
+        Ok(JobChunk { rows, next: (next != "0").then_some(next) })
     }
 }
 

@@ -13,25 +13,14 @@ use super::{
     quorum::Quorum,
     statements::{ADMIN, BATCH, Keys},
 };
-use crate::{background::clock::Tick, error::Error};
+use crate::error::Error;
 
-/// Connects to the server that stores the locks. For a Sentinel or Cluster address, it also returns
-/// the quorum that has named the server.
-pub(super) async fn find_primary(
-    address: &Arc<Address>,
-    session_timeout: Duration,
-) -> Result<(Node, Option<Quorum>), Error> {
-    if let Topology::Single(server) = &address.topology {
-        return Ok((Node::open(address, server, &address.login).await?, None));
-    }
-    let (node, quorum) = Quorum::connect(address, session_timeout).await?;
-    Ok((node, Some(quorum)))
-}
-
+/// A connection to the server that stores the locks.
 pub(super) struct Connection {
-    address: Arc<Address>,
-    node: Node,
-    quorum: Option<Quorum>,
+    pub(super) address: Arc<Address>,
+    pub(super) node: Node,
+    /// The sentinels or cluster nodes that have named the server as the primary.
+    pub(super) quorum: Option<Quorum>,
     keys: Keys,
     /// The session whose wakeups the connection is subscribed to, and the name of its channel.
     listens_for: Option<(Uuid, String)>,
@@ -42,14 +31,20 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    /// Finds the primary, and connects to it. The caller limits the time.
     pub(super) async fn open(address: &Arc<Address>, session_timeout: Duration) -> Result<Self, Error> {
-        let (node, quorum) = find_primary(address, session_timeout).await?;
-        let keys = Keys::of(address);
+        let (node, quorum) = if let Topology::Single(server) = &address.topology {
+            (Node::open(address, server, &address.login).await?, None)
+        } else {
+            let (node, quorum) = Quorum::connect(address, session_timeout).await?;
+            (node, Some(quorum))
+        };
+
         Ok(Self {
             address: address.clone(),
             node,
             quorum,
-            keys,
+            keys: Keys::of(address),
             listens_for: None,
             batch_digest: String::new(),
             is_for_repair: false,
@@ -65,14 +60,6 @@ impl Connection {
     /// Converts an error that occurred while this connection was being set up.
     pub(super) fn not_connected(&self, error: RedisError) -> Error {
         self.address.not_connected(&self.node.server, error)
-    }
-
-    /// Returns the time at which the sentinels or the listed nodes last confirmed the server as the
-    /// primary. For a single server, only its own replies count.
-    pub(super) fn confirmed_at(&self) -> Tick {
-        self.quorum
-            .as_ref()
-            .map_or(Tick::NEVER, |quorum| quorum.confirmed_at().unwrap_or(Tick::from_nanos(0)))
     }
 
     /// Returns whether the address names sentinels or a cluster.
@@ -147,7 +134,7 @@ impl Connection {
         }
     }
 
-    pub(super) async fn send_batch(
+    pub(super) async fn run_batch(
         &mut self,
         session: Uuid,
         arguments: impl FnOnce(&mut Cmd),

@@ -4,14 +4,14 @@ use std::{cmp::Reverse, collections::HashMap, sync::Weak, time::Duration};
 
 use tokio::time::timeout;
 
-use super::server::{JobServer, exchange};
+use super::server::{Exchange, JobServer};
 use crate::{
     boxed::outlined,
     observe::log,
     path::LockPath,
     store::{
         job::{Change, JobOutcome, JobReply, JobRequest, Record},
-        queue::shared::Shared,
+        queue::{server::LockConnection, shared::Shared},
     },
     sync::Mutex,
 };
@@ -104,7 +104,7 @@ impl Seen {
                 log!(warn: records, "the lock store has lost records of jobs, so zklock has written back the \
                     last ones that this process has seen; check whether a job has run twice");
             }
-            S::disconnect(connection).await;
+            connection.disconnect().await;
         }
     }
 
@@ -120,8 +120,8 @@ impl Seen {
         for (path, _) in records {
             let mut change = None;
             loop {
-                let Ok(Ok(reply)) = timeout(TIME_LIMIT, exchange::<S>(connection, &path, change)).await
-                else {
+                let exchange = Exchange::new(&path, change).send::<S>(connection);
+                let Ok(Ok(reply)) = timeout(TIME_LIMIT, exchange).await else {
                     return repaired;
                 };
                 let Some(repair) = self.repair(&path, reply) else { break };
