@@ -7,6 +7,8 @@
 //!   may have committed.
 //! - An unknown outcome remains the result of the call until a later attempt succeeds.
 //!
+//! `error::verdict` judges each single error.
+//!
 //! A call is not repeated if its connection breaks at the start of a savepoint of the body, because sqlx then loses
 //! count of the transaction. Only the attempts of one call ask the synchronous replicas to confirm a stored result. A
 //! new call with the same key reads only the primary.
@@ -205,18 +207,7 @@ impl Retry {
             }
         };
 
-        // `wait` already covers a busy lock and an outage. A deadlock lasts until the caller releases its own
-        // locks, and an overrun has used up the time that the caller was willing to spend. Repeating a refused
-        // call would keep it in memory, which `max_calls` must prevent.
-        let is_final = matches!(
-            error,
-            Error::Busy { .. }
-                | Error::Unavailable { .. }
-                | Error::Deadlock { .. }
-                | Error::Overrun { .. }
-                | Error::Overloaded { .. }
-        );
-        if !may_repeat || is_final || !error.is_retryable_alone() {
+        if !may_repeat || !error.is_worth_another_attempt() {
             return None;
         }
 

@@ -1,17 +1,19 @@
-//! Lets [`is_retryable`](super::is_retryable) use what the option `retry` knows about a failed attempt.
+//! Lets `verdict` and [`is_retryable`](super::is_retryable) use what the option `retry` knows about a failed attempt.
 //!
 //! The facts cannot be an argument, because a function that the user has named with `retry_if` calls
 //! `is_retryable` too. They only decide whether another attempt may succeed. `call::retry` has already decided
 //! that it is safe.
 
+#![cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no attempt"))]
+
 use std::{cell::Cell, error::Error as StdError, iter::successors};
 
-use super::{Caller, Error, failover};
+use super::{Caller, failover};
 
 /// An attempt whose body has returned an error.
 pub(crate) struct FailedAttempt {
     /// The calls around the one that has `retry`. Another attempt does not repeat their commits.
-    callers: Vec<Caller>,
+    pub(super) callers: Vec<Caller>,
     /// Whether the call has an idempotency key.
     has_key: bool,
     /// Whether the connection of the attempt's transaction has failed.
@@ -52,28 +54,9 @@ impl FailedAttempt {
             && (failover::is_demotion(error) || self.is_disconnected && failover::is_disconnect(error))
     }
 
-    /// Returns whether `error` follows a commit inside this attempt, as opposed to one in the calls around it.
-    pub(super) fn would_repeat_commit(&self, error: &Error) -> bool {
-        let is_around = |caller: &Caller| self.callers.iter().any(|around| around.is_same_call(caller));
-        error.facts().callers.iter().any(|caller| caller.forbids_repeat() && !is_around(caller))
-    }
-
-    /// Returns whether another attempt may cure `error`, which the body has got from an inner call.
-    pub(super) fn may_repeat_inner_call(&self, error: &Error) -> bool {
-        if self.would_repeat_commit(error) {
-            return false;
-        }
-
-        match error {
-            _ if error.is_retryable_alone() => true,
-            // A joined call cannot confirm its rollback on a broken connection, but the key of this call covers it.
-            Error::NotCommitted { source, .. } | Error::TransactionEnded { source, .. }
-                if self.is_disconnected =>
-            {
-                let first: &(dyn StdError + 'static) = source.inner();
-                successors(Some(first), |&error| error.source()).any(|error| self.is_failover(error))
-            }
-            _ => false,
-        }
+    /// Returns whether the attempt's connection has failed, and a failover explains `cause` or one of its sources.
+    pub(super) fn has_broken_in_failover(&self, cause: &(dyn StdError + 'static)) -> bool {
+        self.is_disconnected
+            && successors(Some(cause), |&error| error.source()).any(|error| self.is_failover(error))
     }
 }

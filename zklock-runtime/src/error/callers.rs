@@ -11,7 +11,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use super::Error;
+use super::{Error, FailedAttempt};
 
 /// The link from an error to one enclosing call.
 #[derive(Clone, Debug)]
@@ -32,8 +32,11 @@ impl Caller {
         self.had_committed || self.has_failed_after_commit.load(Ordering::Acquire)
     }
 
-    pub(super) fn is_same_call(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.has_failed_after_commit, &other.has_failed_after_commit)
+    /// Returns whether this call encloses the attempt that the option `retry` is judging, if there is one.
+    pub(super) fn is_around_attempt(&self) -> bool {
+        let is_same =
+            |other: &Self| Arc::ptr_eq(&self.has_failed_after_commit, &other.has_failed_after_commit);
+        FailedAttempt::with(|attempt| attempt.callers.iter().any(is_same))
     }
 }
 
@@ -44,11 +47,6 @@ impl Error {
             self.facts_mut().callers.extend_from_slice(callers);
         }
         self
-    }
-
-    /// Returns whether a repeat of an enclosing call might commit an inner transaction a second time.
-    pub(super) fn follows_commit(&self) -> bool {
-        self.facts().callers.iter().any(Caller::forbids_repeat)
     }
 }
 

@@ -5,8 +5,6 @@
 
 use std::{error::Error as StdError, io};
 
-use sqlx::error::DatabaseError;
-
 /// Returns whether `error` can be the result of a connection that has ended.
 ///
 /// An I/O error may belong to any connection, so the caller must know that the transaction's own one has failed.
@@ -27,8 +25,11 @@ pub(super) fn is_disconnect(error: &(dyn StdError + 'static)) -> bool {
 
     // Class 08 is a connection failure, which PgBouncer and a stopping MySQL server report. 57P01 and 57P02 mean
     // that PostgreSQL is stopping or has crashed, and 70100 that MariaDB or MySQL has killed the connection.
-    let code = reply(error).and_then(DatabaseError::code);
-    code.is_some_and(|code| code.starts_with("08") || matches!(&*code, "57P01" | "57P02" | "70100"))
+    #[cfg(feature = "sqlx")]
+    if let Some(code) = reply(error).and_then(sqlx::error::DatabaseError::code) {
+        return code.starts_with("08") || matches!(&*code, "57P01" | "57P02" | "70100");
+    }
+    false
 }
 
 /// Returns whether `error` says that a MariaDB or MySQL server has stopped being a primary. PostgreSQL closes its
@@ -51,6 +52,7 @@ pub(super) fn is_demotion(error: &(dyn StdError + 'static)) -> bool {
     false
 }
 
-fn reply<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a (dyn DatabaseError + 'static)> {
-    Some(&**error.downcast_ref::<Box<dyn DatabaseError>>()?)
+#[cfg(feature = "sqlx")]
+fn reply<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a (dyn sqlx::error::DatabaseError + 'static)> {
+    Some(&**error.downcast_ref::<Box<dyn sqlx::error::DatabaseError>>()?)
 }

@@ -1,13 +1,12 @@
 //! The error type of zklock.
 //!
 //! This file defines the variants, and `constructors` builds them. Each variant has an `outcome`, which holds what
-//! its documented fields do not say, including the links to the calls around it (`callers`). `classify` decides what
-//! an error means for the caller, in particular whether a retry is safe, `cause` interprets the underlying error of a
-//! driver, and `message` has the text of each error. An error never claims that writes were rolled back unless that
-//! is known (G12). `retry` also classifies the errors of a body, for the option `retry` with the help of `attempt`
-//! and `failover`. `http` and `axum` build responses.
+//! its documented fields do not say, including the links to the calls around it (`callers`). `verdict` decides
+//! from these facts whether a call may have committed, and whether a retry is safe. An error never claims that writes
+//! were rolled back unless that is known (G12). `retry` extends that decision to the errors of a body, for the option
+//! `retry` with the help of `attempt` and `failover`. `classify` names an error, `cause` interprets the underlying
+//! error of a driver, and `message` has the text of each error. `http` and `axum` build responses.
 
-#[cfg(feature = "sqlx")]
 mod attempt;
 #[cfg(feature = "axum")]
 mod axum;
@@ -21,7 +20,6 @@ mod constructors;
 #[cfg(any(feature = "diesel-2", feature = "diesel-async-0_9"))]
 pub(crate) mod diesel;
 mod dns;
-#[cfg(feature = "sqlx")]
 mod failover;
 mod http;
 pub(crate) mod login;
@@ -30,16 +28,16 @@ mod outcome;
 mod retry;
 #[cfg(feature = "sea-orm")]
 mod sea_orm;
+mod verdict;
 
 use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
-#[cfg(feature = "sqlx")]
-pub(crate) use self::attempt::FailedAttempt;
 #[cfg(feature = "axum")]
 pub(crate) use self::axum::KEY_HEADER;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::cause::is_tls_mistake;
 pub(crate) use self::{
+    attempt::FailedAttempt,
     callers::Caller,
     outcome::{Outcome, Topic},
 };

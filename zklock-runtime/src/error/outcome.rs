@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use super::{Caller, Error};
 
 /// The facts that decide whether a failed call may have committed, and whether it may be repeated. Every variant of
-/// [`Error`] has one, and the methods of `Error` interpret it.
+/// [`Error`] has one, and `verdict` interprets it.
 ///
 /// Most errors have no such fact. The box keeps those errors small, and with them the future of every call.
 #[derive(Clone, Default)]

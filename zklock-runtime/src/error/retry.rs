@@ -2,9 +2,7 @@
 
 use std::{cell::Cell, error::Error as StdError};
 
-use super::Error;
-#[cfg(feature = "sqlx")]
-use super::FailedAttempt;
+use super::{Error, FailedAttempt, verdict::Verdict};
 
 /// Returns `true` if a `transactional` call that failed with `error` can safely be repeated, and a
 /// later attempt may succeed. For an [`Error`], this is [`Error::is_retryable`], but the function also
@@ -40,7 +38,6 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
         return visited.is_retryable;
     }
 
-    #[cfg(feature = "sqlx")]
     if FailedAttempt::with(|attempt| attempt.is_failover(error)) {
         return true;
     }
@@ -98,10 +95,10 @@ pub fn may_have_committed(error: &(dyn StdError + 'static)) -> bool {
     visited.is_some_and(|visited| visited.may_have_committed) || source.is_some_and(may_have_committed)
 }
 
-/// Returns the facts about `error` if it is an [`Error`] or forwards to one, and the next error to search.
+/// Returns the verdict on `error` if it is an [`Error`] or forwards to one, and the next error to search.
 fn inspect<'a>(
     error: &'a (dyn StdError + 'static),
-) -> (Option<Visited>, Option<&'a (dyn StdError + 'static)>) {
+) -> (Option<Verdict>, Option<&'a (dyn StdError + 'static)>) {
     #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
     if let Some(sea_orm::RuntimeErr::SqlxError(error)) = error.downcast_ref() {
         return (None, Some(&**error));
@@ -147,17 +144,10 @@ fn is_conflict(reply: &dyn sqlx::error::DatabaseError) -> bool {
     false
 }
 
-/// What a search needs to know about an [`Error`].
-#[derive(Clone, Copy)]
-struct Visited {
-    is_retryable: bool,
-    may_have_committed: bool,
-}
-
 thread_local! {
     /// Describes the last [`Error`] whose `source` this thread asked for. This is a thread-local, because
     /// `source` has no parameter through which `inspect` could receive the facts.
-    static LAST_VISITED: Cell<Option<Visited>> = const { Cell::new(None) };
+    static LAST_VISITED: Cell<Option<Verdict>> = const { Cell::new(None) };
 }
 
 /// Lets [`inspect`] notice `error`. `Error::source` calls this function.
@@ -166,12 +156,11 @@ thread_local! {
 /// those wrappers only forward `source`. The search would then find the deadlock that caused a
 /// `TransactionEnded`, and would allow the retry of a call that was partly committed.
 pub(super) fn visit(error: &Error) {
-    #[cfg(feature = "sqlx")]
     if error.is_retryable_alone() && !error.follows_commit() {
         FailedAttempt::note_retryable_error();
     }
 
     let visited =
-        Visited { is_retryable: error.is_retryable(), may_have_committed: error.may_have_committed() };
+        Verdict { is_retryable: error.is_retryable(), may_have_committed: error.may_have_committed() };
     LAST_VISITED.set(Some(visited));
 }
