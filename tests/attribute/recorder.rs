@@ -74,6 +74,7 @@ pub struct Pool {
 }
 
 pub mod __private {
+    use futures_util::TryFutureExt as _;
     pub use zklock::__private::*;
     use zklock::Error;
 
@@ -95,14 +96,20 @@ pub mod __private {
         }
     }
 
-    pub fn enter<'a>(
-        spec: &'static Spec,
-        locks: Option<&'a Locks>,
+    pub fn request(
+        kind: Kind,
+        spec: &Spec,
+        locks: Option<&Locks>,
         path: Result<zklock::LockPath, Error>,
-    ) -> impl Future<Output = Result<Call, Error>> + Send + 'a {
-        let Spec { function, fair, timeout, wait, .. } = spec;
+    ) -> Request {
+        let Spec { function, timeout, wait, .. } = spec;
+        let fair = kind != Kind::Unfair;
         log(format!("enter {function} fair={fair} timeout={timeout:?} wait={wait:?}"));
-        async move { Ok(Call(Some(zklock::__private::enter(spec, locks, path).await?))) }
+        zklock::__private::request(kind, spec, locks, path)
+    }
+
+    pub fn enter(request: Request, keeping: Keeping) -> impl Future<Output = Result<Call, Error>> + Send {
+        zklock::__private::enter(request, keeping).map_ok(|call| Call(Some(call)))
     }
 
     pub fn via<T, S>(_: Kind, _: Option<&Locks>, _: &TxSpec, _: &S, _: Option<&Once>) -> Via {
@@ -110,30 +117,15 @@ pub mod __private {
         Via::Queue
     }
 
-    pub fn enter_transaction<'a>(
-        _: Kind,
-        spec: &'static Spec,
-        locks: Option<&'a Locks>,
-        path: Result<zklock::LockPath, Error>,
-        _: Via,
-    ) -> impl Future<Output = Result<Call, Error>> + Send + use<'a> {
-        enter(spec, locks, path)
+    pub fn enter_transaction(request: Request, _: Via) -> impl Future<Output = Result<Call, Error>> + Send {
+        enter(request, Keeping::ByDefault)
     }
 
-    pub fn request<'a>(
-        _: Kind,
-        spec: &'static Spec,
-        locks: Option<&'a Locks>,
-        path: Result<zklock::LockPath, Error>,
-    ) -> Entering<'a> {
-        Box::pin(enter(spec, locks, path))
-    }
+    type Entering = std::pin::Pin<Box<dyn Future<Output = Result<Call, Error>> + Send>>;
 
-    type Entering<'a> = std::pin::Pin<Box<dyn Future<Output = Result<Call, Error>> + Send + 'a>>;
-
-    pub fn enter_joining<'a, T, S>(request: Entering<'a>, _: Via, _: &mut S) -> Entering<'a> {
+    pub fn enter_joining<T, S>(request: Request, via: Via, _: &mut S) -> Entering {
         let _ = std::marker::PhantomData::<T>;
-        request
+        Box::pin(enter_transaction(request, via))
     }
 
     pub fn guard(call: &Call) -> &zklock::Guard {

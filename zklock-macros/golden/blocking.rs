@@ -14,7 +14,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "report"
                 ),
-                fair: true,
                 timeout: ::zklock::__private::Limit::Some(
                     ::zklock::__private::core::time::Duration::new(600u64, 0u32),
                 ),
@@ -30,8 +29,9 @@ impl Service {
         let out = match blocking
             .enter(
                 ::zklock::__private::blocking::Reentry::Refused,
-                ::zklock::__private::enter_keeping(
-                    ::zklock::__private::enter(
+                ::zklock::__private::blocking::enter(
+                    ::zklock::__private::request(
+                        ::zklock::__private::Kind::Fair,
                         spec,
                         ::zklock::__private::core::option::Option::None,
                         path,

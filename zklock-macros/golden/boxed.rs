@@ -28,7 +28,6 @@ impl Service {
                     function: ::zklock::__private::core::concat!(
                         ::zklock::__private::core::module_path!(), "::", "pay"
                     ),
-                    fair: true,
                     timeout: ::zklock::__private::Limit::Default,
                     wait: ::zklock::__private::Limit::Default,
                     template: ::zklock::__private::core::option::Option::Some(
@@ -54,10 +53,12 @@ impl Service {
                 ::zklock::__private::core::option::Option::None,
             );
             let out = match ::zklock::__private::enter_transaction(
-                    kind,
-                    spec,
-                    ::zklock::__private::core::option::Option::None,
-                    path,
+                    ::zklock::__private::request(
+                        kind,
+                        spec,
+                        ::zklock::__private::core::option::Option::None,
+                        path,
+                    ),
                     via,
                 )
                 .await

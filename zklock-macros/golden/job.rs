@@ -14,7 +14,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "report"
                 ),
-                fair: true,
                 timeout: ::zklock::__private::Limit::Some(
                     ::zklock::__private::core::time::Duration::new(240u64, 0u32),
                 ),
@@ -23,9 +22,12 @@ impl Service {
             }
         };
         let enter = ::zklock::__private::enter_job(
-            spec,
-            ::zklock::__private::core::option::Option::None,
-            path,
+            ::zklock::__private::request(
+                ::zklock::__private::Kind::Fair,
+                spec,
+                ::zklock::__private::core::option::Option::None,
+                path,
+            ),
             ::zklock::__private::core::time::Duration::new(300u64, 0u32),
             3,
         );

@@ -6,7 +6,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "pay"
                 ),
-                fair: true,
                 timeout: ::zklock::__private::Limit::None,
                 wait: ::zklock::__private::Limit::Default,
                 template: ::zklock::__private::core::option::Option::None,

@@ -61,7 +61,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "pay"
                 ),
-                fair: true,
                 timeout: ::zklock::__private::Limit::Default,
                 wait: ::zklock::__private::Limit::Default,
                 template: ::zklock::__private::core::option::Option::Some(
@@ -90,10 +89,12 @@ impl Service {
         let out = match refusal
             .defer(
                 ::zklock::__private::enter_transaction(
-                    kind,
-                    spec,
-                    ::zklock::__private::core::option::Option::None,
-                    ::zklock::__private::path_of(&once),
+                    ::zklock::__private::request(
+                        kind,
+                        spec,
+                        ::zklock::__private::core::option::Option::None,
+                        ::zklock::__private::path_of(&once),
+                    ),
                     via,
                 ),
             )

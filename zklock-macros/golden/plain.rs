@@ -20,7 +20,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "pay"
                 ),
-                fair: true,
                 timeout: ::zklock::__private::Limit::Some(
                     ::zklock::__private::core::time::Duration::new(60u64, 500000000u32),
                 ),
@@ -31,9 +30,13 @@ impl Service {
             }
         };
         let out = match ::zklock::__private::enter(
-                spec,
-                ::zklock::__private::core::option::Option::None,
-                path,
+                ::zklock::__private::request(
+                    ::zklock::__private::Kind::Fair,
+                    spec,
+                    ::zklock::__private::core::option::Option::None,
+                    path,
+                ),
+                ::zklock::__private::Keeping::ByDefault,
             )
             .await
         {

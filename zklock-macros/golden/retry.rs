@@ -15,7 +15,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "pay"
                 ),
-                fair: true,
                 timeout: ::zklock::__private::Limit::Default,
                 wait: ::zklock::__private::Limit::Default,
                 template: ::zklock::__private::core::option::Option::Some("/orders/{id}"),
@@ -49,7 +48,12 @@ impl Service {
                 &::zklock::__private::Installed,
                 ::zklock::__private::core::option::Option::None,
             );
-            let out = match attempts.enter(via).await {
+            let out = match ::zklock::__private::enter_transaction(
+                    attempts.request(&via),
+                    via,
+                )
+                .await
+            {
                 ::zklock::__private::core::result::Result::Ok(mut call) => {
                     match ::zklock::__private::begin::<
                         PgConnection,

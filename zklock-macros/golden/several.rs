@@ -1,7 +1,7 @@
 impl Service {
     async fn pay(audit: &LockPath, to: &[u64], key: &str) -> Result<(), AppError> {
         let path = {
-            let mut list = ::zklock::__private::path_list();
+            let mut list = ::zklock::__private::PathList::new();
             for id in to {
                 list.push(
                     ::zklock::__private::path(
@@ -55,7 +55,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "pay"
                 ),
-                fair: true,
                 timeout: ::zklock::__private::Limit::Default,
                 wait: ::zklock::__private::Limit::Default,
                 template: ::zklock::__private::core::option::Option::None,
@@ -82,10 +81,12 @@ impl Service {
         let out = match refusal
             .defer(
                 ::zklock::__private::enter_transaction(
-                    kind,
-                    spec,
-                    ::zklock::__private::core::option::Option::None,
-                    ::zklock::__private::paths_of(&once, path),
+                    ::zklock::__private::request(
+                        kind,
+                        spec,
+                        ::zklock::__private::core::option::Option::None,
+                        ::zklock::__private::paths_of(&once, path),
+                    ),
                     via,
                 ),
             )

@@ -13,15 +13,18 @@ impl Service {
             function: ::zklock::__private::core::concat!(
                 ::zklock::__private::core::module_path!(), "::", "book"
             ),
-            fair: true,
             timeout: ::zklock::__private::limit(config.limit),
             wait: ::zklock::__private::Limit::Default,
             template: ::zklock::__private::core::option::Option::Some("/seats/{seat}"),
         };
         let out = match ::zklock::__private::enter(
-                &spec,
-                ::zklock::__private::core::option::Option::None,
-                path,
+                ::zklock::__private::request(
+                    ::zklock::__private::Kind::Fair,
+                    &spec,
+                    ::zklock::__private::core::option::Option::None,
+                    path,
+                ),
+                ::zklock::__private::Keeping::ByDefault,
             )
             .await
         {

@@ -15,7 +15,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "pay"
                 ),
-                fair: false,
                 timeout: ::zklock::__private::Limit::Default,
                 wait: ::zklock::__private::Limit::Some(
                     ::zklock::__private::core::time::Duration::new(0u64, 0u32),
@@ -43,10 +42,12 @@ impl Service {
             ::zklock::__private::core::option::Option::None,
         );
         let out = match ::zklock::__private::enter_transaction(
-                kind,
-                spec,
-                ::zklock::__private::core::option::Option::Some(locks),
-                path,
+                ::zklock::__private::request(
+                    kind,
+                    spec,
+                    ::zklock::__private::core::option::Option::Some(locks),
+                    path,
+                ),
                 via,
             )
             .await

@@ -60,7 +60,6 @@ impl Service {
                 function: ::zklock::__private::core::concat!(
                     ::zklock::__private::core::module_path!(), "::", "pay"
                 ),
-                fair: true,
                 timeout: ::zklock::__private::Limit::Default,
                 wait: ::zklock::__private::Limit::Default,
                 template: ::zklock::__private::core::option::Option::Some(
@@ -98,7 +97,12 @@ impl Service {
                 once.as_ref().ok(),
             );
             let mut refusal = <::zklock::__private::Refusal as ::zklock::__private::core::default::Default>::default();
-            let out = match refusal.defer(attempts.enter(via)).await {
+            let out = match refusal
+                .defer(
+                    ::zklock::__private::enter_transaction(attempts.request(&via), via),
+                )
+                .await
+            {
                 ::zklock::__private::core::result::Result::Ok(mut call) => {
                     match ::zklock::__private::begin_once::<
                         PgConnection,

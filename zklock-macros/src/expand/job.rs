@@ -12,7 +12,7 @@ impl Expansion<'_> {
     pub(super) fn job(
         &self,
         job: &Job,
-        arguments: &TokenStream,
+        request: &TokenStream,
         locks: &TokenStream,
         held: &TokenStream,
     ) -> TokenStream {
@@ -32,7 +32,7 @@ impl Expansion<'_> {
 
         quote! {
             // A separate statement ends the temporaries of the user's expressions before the first await.
-            let #enter = #rt::enter_job(#arguments, #period, #attempts);
+            let #enter = #rt::enter_job(#request, #period, #attempts);
             #bind_blocking
             let #out = match #entered {
                 #result::Ok(#option::Some(#run)) => { #held }

@@ -25,7 +25,7 @@ mod transaction;
 mod until_commit;
 
 use proc_macro2::{Ident, TokenStream};
-use quote::{quote, quote_spanned};
+use quote::{ToTokens, quote, quote_spanned};
 use syn::{
     Signature, Token, Type, TypeInfer,
     ext::IdentExt,
@@ -121,7 +121,7 @@ impl Expansion<'_> {
 
         let bind_guard =
             plan.guard.map(|param| bind(param, &respan(&quote!(#rt::guard(#guard)), param.ty.span())));
-        let (bind_period, start_period) = self.at_least().unzip();
+        let bind_period = self.bind_period();
 
         let held = match (&plan.transaction, &plan.until_commit) {
             (None, Some(UntilCommit::Given(given))) if plan.once.is_some() => {
@@ -135,7 +135,6 @@ impl Expansion<'_> {
                 let released = self.wait(&quote!(#error));
 
                 quote! {
-                    #start_period
                     #lend_guard
                     let #out = #run;
                     // Only the error branch awaits. The body's result is never held across an
@@ -163,15 +162,16 @@ impl Expansion<'_> {
         };
 
         let (bind_spec, spec) = self.spec();
-        let arguments = quote!(#spec, #given_locks, #path_of);
+        // A transactional call also needs the kind for its route, and so has evaluated it before.
+        let kind = if plan.transaction.is_some() { local("kind").into_token_stream() } else { self.kind() };
+        let request = quote!(#rt::request(#kind, #spec, #given_locks, #path_of));
         let attempts = if let (Some(retry), Some(transaction)) = (&plan.retry, &plan.transaction) {
-            self.retrying(retry, transaction, &arguments, &held)
+            self.retrying(retry, transaction, &request, &held)
         } else if let Some(job) = &plan.job {
-            self.job(job, &arguments, &given_locks, &held)
+            self.job(job, &request, &given_locks, &held)
         } else {
-            let (bind_outer, enter) = self
-                .enter_joining(&arguments)
-                .unwrap_or_else(|| (TokenStream::new(), self.enter(&arguments)));
+            let (bind_outer, enter) =
+                self.enter_joining(&request).unwrap_or_else(|| (TokenStream::new(), self.enter(&request)));
             let bind = |transaction| (self.bind_kind(), self.bind_via(transaction, &given_locks));
             let (bind_kind, bind_via) = plan.transaction.as_ref().map(bind).unzip();
             let attempt = self.attempt(self.with_period(enter), &given_locks, &held);
@@ -233,24 +233,23 @@ impl Expansion<'_> {
         self.plan.guard.map(|_| quote!(let #guard = &#call;))
     }
 
-    /// Generates the call of the runtime function that acquires the lock.
-    fn enter(&self, arguments: &TokenStream) -> TokenStream {
+    /// Generates the call of the runtime function that acquires the locks of `request`.
+    fn enter(&self, request: &TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;
         if let Some(UntilCommit::Given(given)) = &plan.until_commit {
-            return self.enter_given(given, arguments);
+            return self.enter_given(given, request);
         }
         if plan.transaction.is_some() {
-            let [kind, via] = ["kind", "via"].map(local);
-            return quote!(#rt::enter_transaction(#kind, #arguments, #via));
+            let via = local("via");
+            return quote!(#rt::enter_transaction(#request, #via));
         }
 
-        let enter = if plan.kind.is_some() {
-            let kind = self.kind();
-            quote!(#rt::enter_as(#kind, #arguments))
+        let keeping = self.keeping();
+        if plan.blocking.is_some() {
+            quote!(#rt::blocking::enter(#request, #keeping))
         } else {
-            quote!(#rt::enter(#arguments))
-        };
-        self.with_keeping(enter)
+            quote!(#rt::enter(#request, #keeping))
+        }
     }
 
     /// Wraps the user's body in an async block or a closure that first binds the injected parameters.

@@ -39,13 +39,10 @@ impl Expansion<'_> {
             let Some(Repeat { pat, items }) = repeat else { return quote!(#list.push(#path);) };
             quote!(for #pat in #items { #list.push(#path); if #list.is_refused() { break; } })
         });
-        if paths.iter().any(|(_, repeat)| repeat.is_some()) {
-            return quote!({ let mut #list = #rt::path_list(); #(#pushes)* #list.finish() });
-        }
-        quote!(#rt::paths({ let mut #list = ::std::vec::Vec::new(); #(#pushes)* #list }))
+        quote!({ let mut #list = #rt::PathList::new(); #(#pushes)* #list.finish() })
     }
 
-    /// Generates the runtime's `Spec`, which holds the function name, `fair`, `timeout`, `wait` and
+    /// Generates the runtime's `Spec`, which holds the function name, `timeout`, `wait` and
     /// the path template.
     ///
     /// Returns a statement that declares the value and an expression that borrows it. A constant
@@ -53,7 +50,6 @@ impl Expansion<'_> {
     /// scope.
     pub(super) fn spec(&self) -> (TokenStream, TokenStream) {
         let Self { plan, name, rt, .. } = self;
-        let fair = plan.fair;
         let timeout = self.limit(&plan.timeout);
         let wait = self.limit(&plan.wait);
         let template = if let Some(template) = template(&plan.path) {
@@ -65,7 +61,6 @@ impl Expansion<'_> {
         let value = quote! {
             #rt::Spec {
                 function: #rt::core::concat!(#rt::core::module_path!(), "::", #name),
-                fair: #fair,
                 timeout: #timeout,
                 wait: #wait,
                 template: #template,
@@ -95,20 +90,18 @@ impl Expansion<'_> {
         }
     }
 
-    /// Generates the two statements of `at_least`. The first evaluates the period before the lock is
-    /// requested, and the second starts the period once the lock is granted.
-    pub(super) fn at_least(&self) -> Option<(TokenStream, TokenStream)> {
-        let rt = &self.rt;
+    /// Generates the statement that evaluates the period of `at_least`, before the lock is requested.
+    pub(super) fn bind_period(&self) -> Option<TokenStream> {
         let value = self.limit(self.plan.at_least.as_ref()?);
-        let [period, call] = ["period", "call"].map(local);
-        Some((quote!(let #period = #value;), quote!(#rt::keep_at_least(&#call, #period);)))
+        let period = local("period");
+        Some(quote!(let #period = #value;))
     }
 
     /// Wraps `enter`, the future that acquires the lock, if the function has `at_least`.
     pub(super) fn with_period(&self, enter: TokenStream) -> TokenStream {
         let rt = &self.rt;
         let period = local("period");
-        if self.plan.at_least.is_some() { quote!(#rt::enter_with_period(#enter, #period)) } else { enter }
+        if self.plan.at_least.is_some() { quote!(#rt::with_period(#enter, #period)) } else { enter }
     }
 
     /// Generates a constant slice that describes the text and the placeholders of `parts` to the

@@ -15,18 +15,18 @@ use super::{
 use crate::plan::{Retry, Source, Transaction};
 
 impl Expansion<'_> {
-    /// Generates the statements that make the attempts, and bind the result of the call to `out`. `arguments`
-    /// describe the lock, and `held` is the code that runs under it.
+    /// Generates the statements that make the attempts, and bind the result of the call to `out`. `request`
+    /// describes the lock, and `held` is the code that runs under it.
     pub(super) fn retrying(
         &self,
         retry: &Retry,
         transaction: &Transaction<'_>,
-        arguments: &TokenStream,
+        request: &TokenStream,
         held: &TokenStream,
     ) -> TokenStream {
         let Self { plan, rt, .. } = self;
-        let [attempts, kind, locks, via, once, source, out, pause] =
-            ["attempts", "kind", "locks", "via", "once", "source", "out", "pause"].map(local);
+        let [attempts, locks, via, once, source, out, pause] =
+            ["attempts", "locks", "via", "once", "source", "out", "pause"].map(local);
         let connection = &transaction.connection;
         let written_limit = &retry.limit;
         let limit = local("limit");
@@ -39,7 +39,7 @@ impl Expansion<'_> {
                 quote!(#rt::enter_joining::<#connection, _>(#attempts.request(&#via), #via, &mut #name)),
             )
         } else {
-            (None, None, quote!(#attempts.enter(#via)))
+            (None, None, quote!(#rt::enter_transaction(#attempts.request(&#via), #via)))
         };
 
         let next_key =
@@ -55,7 +55,7 @@ impl Expansion<'_> {
         quote! {
             #bind_kind
             let #limit: #rt::core::primitive::u32 = #written_limit;
-            let (mut #attempts, #locks) = #rt::retry::Attempts::new(#rt::request(#kind, #arguments), #limit);
+            let (mut #attempts, #locks) = #rt::retry::Attempts::new(#request, #limit);
             #bind_source
             let #out = #label loop {
                 #next_key

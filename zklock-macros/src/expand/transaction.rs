@@ -81,7 +81,6 @@ impl Expansion<'_> {
         };
         let run = self.keeping_for_enclosing(run);
 
-        // The runtime defines `earlier` and `note` under the names `stored_result` and `store_result`.
         let run = if self.plan.once.is_some() {
             let kept = local("answers");
             quote! {
@@ -162,26 +161,25 @@ impl Expansion<'_> {
             quote!(#rt::via_unevaluated(#joins))
         };
 
-        // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy. The runtime
-        // defines `own_locks` under the name `clone_locks`.
+        // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy.
         let cloned_locks = local("cloned_locks");
         let bind_cloned_locks = (plan.once.is_some() && transaction.source.joins())
-            .then(|| quote!(let #cloned_locks = #rt::clone_locks(#locks);));
+            .then(|| quote!(let #cloned_locks = #rt::core::option::Option::<&#rt::Locks>::cloned(#locks);));
 
         quote!(let #via = #chosen; #bind_cloned_locks)
     }
 
     /// Generates the statements and the call that acquire the lock, if the transaction to join can be
-    /// asked for the locks that it already has.
-    pub(super) fn enter_joining(&self, arguments: &TokenStream) -> Option<(TokenStream, TokenStream)> {
+    /// asked for the locks that it already has. `given` builds the request.
+    pub(super) fn enter_joining(&self, given: &TokenStream) -> Option<(TokenStream, TokenStream)> {
         let Self { plan, rt, .. } = self;
         let Transaction { connection, source, .. } =
             plan.transaction.as_ref().filter(|transaction| transaction.source.may_join_before_lock())?;
-        let [kind, via, request] = ["kind", "via", "request"].map(local);
+        let [via, request] = ["via", "request"].map(local);
         // A generic parameter cannot be reborrowed, so it moves into a mutable variable of the same name.
         let outer = if let Source::Generic(name) = source { name.clone() } else { local("source") };
         let (source, span) = self.source(source);
-        let bind = quote!(let #request = #rt::request(#kind, #arguments); let mut #outer = #source;);
+        let bind = quote!(let #request = #given; let mut #outer = #source;);
         let enter = quote!(#rt::enter_joining::<#connection, _>(#request, #via, &mut #outer));
         Some((bind, respan(&enter, span?)))
     }

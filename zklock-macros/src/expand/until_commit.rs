@@ -14,18 +14,15 @@ use crate::{
 };
 
 impl Expansion<'_> {
-    /// Tells `enter`, the future of a call without a transaction, whether an enclosing transaction keeps its lock.
-    pub(super) fn with_keeping(&self, enter: TokenStream) -> TokenStream {
+    /// Generates the value that says whether an enclosing transaction keeps the lock of a call without a transaction.
+    pub(super) fn keeping(&self) -> TokenStream {
         let Self { plan, rt, .. } = self;
-        let keeping = match plan.until_commit {
-            // Without a database feature, no enclosing call has a transaction.
-            _ if !cfg!(feature = "transactional") => return enter,
-            Some(UntilCommit::Never) => quote!(Never),
-            Some(UntilCommit::Enclosing) => quote!(Required),
-            _ if plan.blocking.is_some() => quote!(Impossible),
-            _ => return enter,
-        };
-        quote!(#rt::enter_keeping(#enter, #rt::Keeping::#keeping))
+        match plan.until_commit {
+            Some(UntilCommit::Never) => quote!(#rt::Keeping::Never),
+            Some(UntilCommit::Enclosing) => quote!(#rt::Keeping::Required),
+            _ if plan.blocking.is_some() => quote!(#rt::Keeping::Impossible),
+            _ => quote!(#rt::Keeping::ByDefault),
+        }
     }
 
     /// Puts the step that gives the lock to the enclosing transactions before `run`, the body of a call that has a
@@ -47,12 +44,11 @@ impl Expansion<'_> {
     }
 
     /// Generates the call that acquires the lock for the transaction.
-    pub(super) fn enter_given(&self, given: &Given, arguments: &TokenStream) -> TokenStream {
+    pub(super) fn enter_given(&self, given: &Given, request: &TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;
-        let kind = self.kind();
         let tx = self.borrow(given);
         let has_key = plan.once.is_some();
-        quote!(#rt::until_commit::enter(#kind, #arguments, #tx, #has_key))
+        quote!(#rt::until_commit::enter(#request, #tx, #has_key))
     }
 
     /// Generates the code that claims the idempotency key, runs `body` and stores its result.

@@ -22,9 +22,9 @@ pub enum Part {
     Value(&'static str),
 }
 
-/// Builds a path from a template whose literal text the macro has already validated. `values` has
-/// one element for each [`Part::Value`].
-pub(crate) fn fill(template: &[&[Part]], values: &[&dyn Display]) -> Result<LockPath, Error> {
+/// Builds a path from a template whose literal text the macro has already validated. `template` is a list of
+/// segments, each of which is a list of parts. `values` has one element for each [`Part::Value`].
+pub fn fill(template: &[&[Part]], values: &[&dyn Display]) -> Result<LockPath, Error> {
     let mut path = Encoder { text: scratch::take(), ..Encoder::default() };
     let mut values = values.iter();
 

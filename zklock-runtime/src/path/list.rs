@@ -90,7 +90,9 @@ impl PathList {
     /// end, so that its error names an invalid path or the exact number of paths.
     const CAPACITY: usize = 1 << 16;
 
-    pub(crate) fn new() -> Self {
+    /// Starts an empty list.
+    #[expect(clippy::new_without_default, reason = "the generated code names this function")]
+    pub fn new() -> Self {
         Self(Ok(Vec::new()))
     }
 

@@ -25,8 +25,7 @@ use crate::{
     typed::{library_or_command, shown},
 };
 
-pub use self::encoding::Part;
-pub(crate) use self::encoding::fill;
+pub use self::encoding::{Part, fill};
 
 /// The name of a lock: an absolute path such as `/orders/42`.
 ///

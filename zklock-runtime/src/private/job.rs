@@ -2,13 +2,12 @@
 
 use std::{panic::Location, time::Duration};
 
-use super::{Kind, Locks, Paths, Spec};
+use super::Request;
 use crate::{
     api::job::OncePerJob,
     boxed::BoxFuture,
     call::job::{self, JobCall, JobRun},
     error::Error,
-    path::LockPath,
 };
 
 /// The return type of a function with `once_per`.
@@ -40,14 +39,11 @@ impl<E> JobResult for Result<(), E> {
 /// Waits until an annotated function may run its body. Returns `None` if another call has succeeded.
 #[track_caller]
 pub fn enter_job(
-    spec: &Spec,
-    locks: Option<&Locks>,
-    path: Result<LockPath, Error>,
+    request: Request,
     period: Duration,
     attempts: u32,
 ) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
-    let request = spec.request(Kind::Fair, locks, path.map(Paths::from));
-    job::start(request, Some(Location::caller()), period, attempts, None)
+    job::start(request.0, Some(Location::caller()), period, attempts, None)
 }
 
 /// Does the same as [`enter_job`] for the command, which supervises its child process itself.

@@ -122,8 +122,3 @@ where
 {
     replay_without_lock::<T::Database, R>(locks, source.origin(), once, codec, busy)
 }
-
-/// Copies the argument for [`without_lock`], because it may borrow from the transaction to join.
-pub fn clone_locks(locks: Option<&Locks>) -> Option<Locks> {
-    locks.cloned()
-}

@@ -4,18 +4,17 @@
 
 use std::sync::Arc;
 
-use super::{Call, Interrupted, Kind, Locks, Paths, Spec, Via};
+use super::{Call, Interrupted, Kind, Locks, Request, Via};
 use crate::{
     boxed::BoxFuture,
-    call::transactional::{
-        engine::engine,
-        step::{Step, WithValue},
-        verdict::End,
-    },
     call::{
-        acquire::LockRequest,
         joining::{acquire_in, acquire_in_any},
         route,
+        transactional::{
+            engine::engine,
+            step::{Step, WithValue},
+            verdict::{End, judge},
+        },
     },
     error::Error,
     transaction::Once,
@@ -42,40 +41,19 @@ where
     locks.map_or(Via::Queue, |locks| route::via(&locks, kind, *spec, source, once))
 }
 
-/// Replaces [`via`] if the `pool` expression must not be evaluated yet. `joins` says that the expression
-/// is a transaction.
-pub fn via_unevaluated(joins: bool) -> Via {
-    route::via_unevaluated(joins)
-}
-
 /// Returns a future that acquires the locks of a transactional call. Unless the call joins an outer
 /// transaction, that is the work of `transactional::acquire`.
-pub fn enter_transaction(
-    kind: Kind,
-    spec: &Spec,
-    locks: Option<&Locks>,
-    paths: Result<impl Into<Paths>, Error>,
-    via: Via,
-) -> BoxFuture<'static, Result<Call, Error>> {
-    match spec.request(kind, locks, paths.map(Into::into)) {
+pub fn enter_transaction(request: Request, via: Via) -> BoxFuture<'static, Result<Call, Error>> {
+    match request.0 {
         Ok(request) => acquire_in_any(request, via, None),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }
 }
 
-/// The locks that a call wants. It borrows nothing, because the expressions for `locks` and `pool` may
-/// borrow the same argument.
-#[derive(Debug)]
-pub struct Request(pub(super) Result<LockRequest, Error>);
-
-/// Builds the argument of [`enter_joining`].
-pub fn request(
-    kind: Kind,
-    spec: &Spec,
-    locks: Option<&Locks>,
-    paths: Result<impl Into<Paths>, Error>,
-) -> Request {
-    Request(spec.request(kind, locks, paths.map(Into::into)))
+/// Replaces [`via`] if the `pool` expression must not be evaluated yet. `joins` says that the expression
+/// is a transaction.
+pub fn via_unevaluated(joins: bool) -> Via {
+    route::via_unevaluated(joins)
 }
 
 /// Replaces [`enter_transaction`] if `source` may be a transaction that already has one of the locks.
@@ -134,12 +112,9 @@ pub fn close<'f, 't: 'f, T, R>(
 where
     T: TxParam + 't,
 {
-    match output {
-        Ok(value) => {
-            let end = if commits(&value) { End::Commit } else { End::RollBack };
-            while_held(call, T::close(slot, end == End::Commit)).with_value(Verdict { value, end })
-        }
-        Err(interrupted) => Step::Failed(interrupted.error(call.guard.hold())).without_value(),
+    match judge(call, output, commits) {
+        Ok(verdict) => while_held(call, T::close(slot, verdict.end == End::Commit)).with_value(verdict),
+        Err(error) => Step::Failed(error).without_value(),
     }
 }
 

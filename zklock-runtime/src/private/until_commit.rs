@@ -3,7 +3,7 @@
 
 use std::{marker::PhantomData, ops::ControlFlow, sync::Arc};
 
-use super::{Call, Interrupted, Kind, Locks, Once, Paths, Spec, once::ResultCodec};
+use super::{Call, Interrupted, Locks, Once, Request, once::ResultCodec};
 use crate::{
     api::blocking::wait,
     boxed::BoxFuture,
@@ -17,15 +17,12 @@ use crate::{
 };
 
 /// Returns a future that gives the call's locks to `tx`.
-pub fn enter<'t>(
-    kind: Kind,
-    spec: &Spec,
-    locks: Option<&Locks>,
-    paths: Result<impl Into<Paths>, Error>,
-    tx: &'t mut impl SqlTransaction,
+pub fn enter(
+    request: Request,
+    tx: &mut impl SqlTransaction,
     has_key: bool,
-) -> BoxFuture<'t, Result<Call, Error>> {
-    match spec.request(kind, locks, paths.map(Into::into)) {
+) -> BoxFuture<'_, Result<Call, Error>> {
+    match request.0 {
         Ok(request) => lock(request, tx, if has_key { Purpose::BodyWithKey } else { Purpose::Body }),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }

@@ -8,13 +8,12 @@ use std::{future::ready, mem};
 pub use self::body_error::{Described, Returned, is_retryable, methods};
 pub use self::pool_exit::check_exit;
 use super::{
-    Call, Locks, Via,
-    transaction::{Request, Source, Tx, TxParam},
+    Call, Locks, Request, Via,
+    transaction::{Source, Tx, TxParam},
 };
 use crate::{
     boxed::BoxFuture,
     call::{
-        joining::acquire_in_any,
         retry::Retry,
         transactional::{engine::engine, errors::before_the_body},
     },
@@ -33,20 +32,12 @@ impl Attempts {
         (Self(Box::new(request.0.map(|request| Retry::new(request, limit)))), locks)
     }
 
-    /// Starts an attempt, and returns the argument of `enter_joining`.
+    /// Starts an attempt, and returns its request.
     pub fn request(&mut self, via: &Via) -> Request {
         Request(match &mut *self.0 {
             Ok(retry) => retry.start_attempt(via),
             Err(error) => Err(error.clone()),
         })
-    }
-
-    /// Starts an attempt, and replaces `enter_transaction`.
-    pub fn enter(&mut self, via: Via) -> BoxFuture<'static, Result<Call, Error>> {
-        match self.request(&via).0 {
-            Ok(request) => acquire_in_any(request, via, None),
-            Err(error) => Box::pin(ready(Err(error))),
-        }
     }
 
     /// Records that the body is about to run, and replaces `open`.

@@ -37,15 +37,11 @@ on_each_server!(
 
 const PATH: &str = "/it's";
 
-const SPEC: Spec =
-    Spec { function: "tests::body", fair: true, timeout: Limit::None, wait: Limit::None, template: None };
+const SPEC: Spec = Spec { function: "tests::body", timeout: Limit::None, wait: Limit::None, template: None };
 
 fn enter(locks: &Locks, once: Option<Arc<Once>>) -> BoxFuture<'static, Result<Call, crate::Error>> {
     private::enter_transaction(
-        Kind::Fair,
-        &SPEC,
-        Some(locks),
-        LockPath::new(PATH),
+        private::request(Kind::Fair, &SPEC, Some(locks), LockPath::new(PATH)),
         Via::Transaction { once, isolation: None },
     )
 }
