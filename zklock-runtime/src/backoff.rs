@@ -29,7 +29,6 @@ impl Backoff {
 }
 
 /// Returns a random duration between zero and `longest`.
-#[cfg(any(feature = "zookeeper", feature = "sqlx"))]
 pub(crate) fn jitter(longest: Duration) -> Duration {
     // The first 32 bits of a version 4 UUID come from the operating system. A generator with its own state, such
     // as `fastrand`, would give all forked children of a process the same pauses.

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use uuid::Uuid;
-
-use crate::{background::clock::Tick, call::chain::Frame, path::LockPath};
+use crate::{background::clock::Tick, backoff::jitter, call::chain::Frame, path::LockPath};
 
 /// How long a call is willing to wait for a lock.
 #[derive(Clone, Copy, Debug)]
@@ -64,13 +62,13 @@ impl OuterLocks {
             return until;
         }
         let longest = until.since(asked).min(self.end.since(asked) / 4 * 3);
-        asked + if self.is_out_of_order { longest.mul_f64(random_between(0.75, 0.9)) } else { longest }
+        asked
+            + if self.is_out_of_order {
+                longest.mul_f64(0.75) + jitter(longest.mul_f64(0.15))
+            } else {
+                longest
+            }
     }
-}
-
-fn random_between(from: f64, to: f64) -> f64 {
-    let [random, ..] = Uuid::new_v4().into_bytes();
-    from + (to - from) * f64::from(random) / 255.0
 }
 
 #[cfg(test)]

@@ -8,8 +8,6 @@
 //! task, if the connection fails before the rollback, or if the body runs ROLLBACK or ignores a conflict and then
 //! writes again.
 
-use std::sync::atomic::{AtomicU8, Ordering};
-
 use super::Frame;
 use crate::error::{Error, code::my};
 
@@ -25,8 +23,6 @@ pub(crate) enum InnerFailure {
 }
 
 impl InnerFailure {
-    const ALL: [Self; 3] = [Self::Unrelated, Self::Conflict, Self::AfterEnd];
-
     fn of(error: &Error) -> Self {
         match error {
             Error::Database { .. } if error.follows_end() => Self::AfterEnd,
@@ -39,10 +35,6 @@ impl InnerFailure {
     }
 }
 
-/// An `Option<InnerFailure>` that is small enough not to enlarge a frame. Zero stands for `None`.
-#[derive(Default)]
-pub(super) struct InnerFailureCell(AtomicU8);
-
 impl Frame {
     /// Records in this call and the enclosing ones that a nested call has failed with `error`.
     pub(super) fn record_inner_failure(&self, error: &Error) {
@@ -52,14 +44,13 @@ impl Frame {
 
         let failure = InnerFailure::of(error);
         for body in self.bodies() {
-            body.inner_failure.0.store(failure as u8 + 1, Ordering::Release);
+            body.extras.lock().get_or_insert_default().inner_failure = Some(failure);
         }
     }
 
     /// Returns the latest failure of a call that was nested in this body.
     pub(in crate::call) fn inner_failure(&self) -> Option<InnerFailure> {
-        let stored = self.as_body()?.inner_failure.0.load(Ordering::Acquire);
-        InnerFailure::ALL.into_iter().find(|&failure| failure as u8 + 1 == stored)
+        self.as_body()?.extras.lock().as_ref()?.inner_failure
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) use self::{
 #[cfg(feature = "sqlx")]
 pub(crate) use self::{inner_failure::InnerFailure, kept_locks::BegunBy, rollback::Rollback};
 #[cfg(feature = "sqlx")]
-use self::{inner_failure::InnerFailureCell, rollback::RollbackCell, work_list::WorkList};
+use self::{rollback::RollbackCell, work_list::WorkList};
 #[cfg(feature = "sqlx")]
 use super::transaction_turn::TransactionTurn;
 #[cfg(feature = "mysql")]
@@ -102,8 +102,6 @@ struct Body {
     #[cfg(feature = "sqlx")]
     rollback: RollbackCell,
     #[cfg(feature = "sqlx")]
-    inner_failure: InnerFailureCell,
-    #[cfg(feature = "sqlx")]
     extras: Mutex<Option<Box<Extras>>>,
     /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
     /// small.
@@ -122,6 +120,8 @@ struct Extras {
     turn: Option<TransactionTurn>,
     /// The flag that this call shares with the errors of its inner calls. The first such error creates it.
     has_failed_after_commit: Option<Arc<AtomicBool>>,
+    /// The latest failure of a call that was nested in this body.
+    inner_failure: Option<InnerFailure>,
     /// Lets a call with `until_commit` end a connection of the application that would hang.
     #[cfg(feature = "mysql")]
     kill_switch: Option<Arc<KillSwitch<sqlx::MySql>>>,
@@ -226,8 +226,6 @@ impl Body {
             joins_application: AtomicBool::new(false),
             #[cfg(feature = "sqlx")]
             rollback: RollbackCell::default(),
-            #[cfg(feature = "sqlx")]
-            inner_failure: InnerFailureCell::default(),
             #[cfg(feature = "sqlx")]
             extras: Mutex::new(None),
             transaction: Mutex::new(None),

@@ -80,9 +80,7 @@ impl Frame {
     /// Returns the pool from which this call or an enclosing call has taken `connection` for its own
     /// transaction.
     pub(crate) fn pool_of<DB: Database>(&self, connection: usize) -> Option<sqlx::Pool<DB>> {
-        self.with_transaction_on(connection, |_, open| {
-            open.running.downcast_ref::<Running<DB>>().map(|running| running.pool().clone())
-        })?
+        Some(self.transaction_on::<DB>(connection)?.pool().clone())
     }
 
     /// Calls `visit` with the open transaction on `connection`, and returns `None` if this call

@@ -42,7 +42,12 @@ pub(crate) struct Work {
 impl WorkList {
     /// Returns the list of the innermost call that runs on `connection` or refuses all work.
     pub(crate) fn find(connection: usize) -> Option<Arc<Self>> {
-        current()?.work_lists().find(|list| list.connection.is_none_or(|own| own == connection)).cloned()
+        let frame = current()?;
+        frame
+            .chain()
+            .filter_map(Frame::work_list)
+            .find(|list| list.connection.is_none_or(|own| own == connection))
+            .cloned()
     }
 
     /// Returns whether a write at `depth` commits exactly if the call of this list does.
@@ -61,10 +66,5 @@ impl Frame {
 
     pub(crate) fn work_list(&self) -> Option<&Arc<WorkList>> {
         self.as_body()?.work_list.get()
-    }
-
-    /// Returns the lists of `after_commit` work of this call and of the enclosing calls, innermost first.
-    fn work_lists(&self) -> impl Iterator<Item = &Arc<WorkList>> {
-        self.chain().filter_map(Self::work_list)
     }
 }
