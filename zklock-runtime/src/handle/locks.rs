@@ -20,6 +20,7 @@ use crate::{
     observe::{Health, HeldLock, Observer, Snapshot, Throttle, WaitingLock},
     path::{LockPath, jobs::JobPaths},
     store::{QueueEntry, Store, lazy::Lazy},
+    sync::wait_until,
 };
 #[cfg(feature = "sqlx")]
 use crate::{handle::mixed_use::MixedUse, transaction::own::commit_work::WorkLedger};
@@ -321,12 +322,7 @@ impl Locks {
 
     /// Waits until `shutdown` or `close` has been called. This future is cancel safe.
     pub(crate) async fn stopping(&self) {
-        // Create the `Notified` before checking the flag. It receives `notify_waiters` from the
-        // moment it is created, so a shutdown that begins right after the check is not missed.
-        let stopping = self.0.stopping.notified();
-        if !self.is_stopping() {
-            stopping.await;
-        }
+        wait_until(&self.0.stopping, || self.is_stopping()).await;
     }
 
     pub(crate) fn call_limit(&self) -> Option<&Arc<CallLimit>> {

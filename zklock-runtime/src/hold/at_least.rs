@@ -5,7 +5,6 @@
 //! entry, and leaves its removal to a background task.
 
 use std::{
-    pin::Pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -19,7 +18,7 @@ use uuid::Uuid;
 use super::{Contender, Done, Hold, State, entry::StoreEntry};
 use crate::{
     background::{clock::Tick, thread::Background},
-    boxed::boxed,
+    boxed::{BoxFuture, boxed},
     error::{Error, LostReason},
     observe::log,
 };
@@ -95,7 +94,7 @@ impl Contender for DelayedEntry {
         // A guard releases its hold before dropping it, so the hold still exists.
         let Some(hold) = self.hold.upgrade() else { return };
         if self.has_period_ended(&hold) {
-            return self.remove(&hold, done);
+            return self.entry.remove(&hold, done);
         }
         let runtime = self.background.handle().clone();
         runtime.spawn(boxed(async move {
@@ -104,7 +103,7 @@ impl Contender for DelayedEntry {
                 () = self.lost.notified() => {}
                 _ = self.is_stopping.wait_for(|is_stopping| *is_stopping) => {}
             }
-            self.remove(&hold, Done(None));
+            self.entry.remove(&hold, Done(None));
         }));
         // Report the release now, so that the caller does not wait for the end of the period.
         drop(done);
@@ -112,7 +111,7 @@ impl Contender for DelayedEntry {
 
     #[cfg(feature = "postgres")]
     fn forbid_handover(&mut self) {
-        if let StoreEntry::Contender(contender) = &mut self.entry {
+        if let Some(contender) = self.entry.contender() {
             contender.forbid_handover();
         }
     }
@@ -123,12 +122,12 @@ impl Contender for DelayedEntry {
 
     fn detach_on_release(&mut self, detach: bool) {
         self.is_detached = detach;
-        if let StoreEntry::Contender(contender) = &mut self.entry {
+        if let Some(contender) = self.entry.contender() {
             contender.detach_on_release(detach);
         }
     }
 
-    fn downgrade(&mut self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+    fn downgrade(&mut self) -> BoxFuture<'static, Result<(), Error>> {
         self.entry.downgrade(self.hold.clone())
     }
 }
@@ -137,13 +136,6 @@ impl DelayedEntry {
     fn has_period_ended(&self, hold: &Hold) -> bool {
         let is_lost = matches!(hold.state(), State::Ended(reason) if ends_period(reason));
         is_lost || self.is_detached || *self.is_stopping.borrow() || hold.clock().now() >= self.until
-    }
-
-    fn remove(self, hold: &Hold, done: Done) {
-        match self.entry {
-            StoreEntry::Contender(contender) => contender.release(done),
-            StoreEntry::Registered(register) => register.take_out(hold),
-        }
     }
 }
 

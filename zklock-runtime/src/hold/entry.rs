@@ -1,15 +1,15 @@
 //! Connects a granted lock (a `Hold`) to the row or node that represents it in the store, and
 //! removes that row or node on release.
 
-use std::{
-    pin::Pin,
-    sync::{Arc, Weak},
-};
+use std::sync::{Arc, Weak};
 
 use uuid::Uuid;
 
 use super::{Hold, Overseer, Slot, life::Life};
-use crate::error::{Error, LostReason};
+use crate::{
+    boxed::BoxFuture,
+    error::{Error, LostReason},
+};
 
 /// The row or node that represents a granted lock on a server. Each store with a server implements
 /// this trait. So does `GrantedLock` for a transaction lock, which has no row of its own.
@@ -43,7 +43,7 @@ pub(crate) trait Contender: Send {
     ///
     /// The caller has the mutex of the `Hold` locked, so this method must do all its work in the
     /// returned future. `release` may be called while that future is still running.
-    fn downgrade(&mut self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+    fn downgrade(&mut self) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async { Err(Error::config("only a write lock can be downgraded")) })
     }
 }
@@ -73,11 +73,20 @@ impl StoreEntry {
         }
     }
 
+    pub(super) fn contender(&mut self) -> Option<&mut (dyn Contender + 'static)> {
+        if let Self::Contender(contender) = self { Some(&mut **contender) } else { None }
+    }
+
+    /// Starts to remove this entry of `hold` from its store, and drops `done` once the entry is gone.
+    pub(super) fn remove(self, hold: &Hold, done: Done) {
+        match self {
+            Self::Contender(contender) => contender.release(done),
+            Self::Registered(register) => register.take_out(hold),
+        }
+    }
+
     /// Returns a future that turns the writer `hold`, which owns this entry, into a reader.
-    pub(super) fn downgrade(
-        &mut self,
-        hold: Weak<Hold>,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+    pub(super) fn downgrade(&mut self, hold: Weak<Hold>) -> BoxFuture<'static, Result<(), Error>> {
         match self {
             Self::Contender(contender) => contender.downgrade(),
             Self::Registered(register) => {

@@ -143,9 +143,7 @@ impl Hold {
     /// removes the lock from the server on release.
     #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn new(grant: Grant, contender: Box<dyn Contender>) -> Arc<Self> {
-        let Grant { path, options, token, attempt, lease } = grant;
-        let grant = Grant { path, options, token, attempt, lease: Some(lease) };
-        Arc::new(Self::granted(Tick::now(), grant, StoreEntry::Contender(contender)))
+        Self::granted(Tick::now(), grant, StoreEntry::Contender(contender))
     }
 
     /// Creates the hold for a grant from the memory store, which has already read the clock
@@ -155,22 +153,22 @@ impl Hold {
         grant: Grant<Option<Arc<Lease>>>,
         register: Arc<dyn Register>,
     ) -> Arc<Self> {
-        Arc::new(Self::granted(now, grant, StoreEntry::Registered(register)))
+        Self::granted(now, grant, StoreEntry::Registered(register))
     }
 
-    fn granted(now: Tick, grant: Grant<Option<Arc<Lease>>>, entry: StoreEntry) -> Self {
-        let deadline = grant.options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
+    fn granted(now: Tick, grant: Grant<impl Into<Option<Arc<Lease>>>>, entry: StoreEntry) -> Arc<Self> {
         let slot = Slot { entry: Some(entry), overseer: None, work: None };
         let Grant { path, options, token, attempt, lease } = grant;
-        let grant = Grant { path, options, token, attempt, lease: Parents::None(lease) };
-        Self::build(grant, now, deadline, slot)
+        let grant = Grant { path, options, token, attempt, lease: Parents::None(lease.into()) };
+        Self::build(grant, now, slot)
     }
 
-    fn build(grant: Grant<Parents>, since: Tick, deadline: Tick, slot: Slot) -> Self {
+    fn build(grant: Grant<Parents>, since: Tick, slot: Slot) -> Arc<Self> {
         // The counter is process-wide, because nested calls compare the ids of holds from different `Locks`.
         static IDS: AtomicU64 = AtomicU64::new(1);
         let Grant { path, options, token, attempt, lease: parents } = grant;
-        Self {
+        let deadline = options.timeout.map_or(Tick::NEVER, |timeout| since + timeout);
+        Arc::new(Self {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             path,
             kind: AtomicU32::new(options.kind.pack()),
@@ -185,7 +183,7 @@ impl Hold {
             changed: OnceLock::new(),
             slot: Mutex::new(slot),
             parents,
-        }
+        })
     }
 
     pub(crate) fn oversee(&self, overseer: Arc<dyn Overseer>) {
@@ -336,17 +334,14 @@ const NOT_WATCHED: Tick = Tick::from_nanos(0);
 /// Releases a grant that was never claimed, because its caller was cancelled before it arrived.
 impl Drop for Hold {
     fn drop(&mut self) {
-        let slot = self.slot.get_mut();
-        let taken = slot.take();
+        let taken = self.slot.get_mut().take();
         if taken.entry.is_some()
             && let Some(overseer) = taken.overseer()
         {
             overseer.leave_queue(self);
         }
-        match taken.entry {
-            Some(StoreEntry::Contender(contender)) => contender.release(Done(None)),
-            Some(StoreEntry::Registered(register)) => register.take_out(self),
-            None => {}
+        if let Some(entry) = taken.entry {
+            entry.remove(self, Done(None));
         }
     }
 }
@@ -363,11 +358,7 @@ impl Slot {
     }
 
     fn contender(&mut self) -> Option<&mut (dyn Contender + 'static)> {
-        if let Some(StoreEntry::Contender(contender)) = &mut self.entry {
-            Some(&mut **contender)
-        } else {
-            None
-        }
+        self.entry.as_mut()?.contender()
     }
 
     fn work(&mut self) -> &mut Work {

@@ -1,11 +1,8 @@
 //! Keeps a lock until all transactions that depend on it have ended (G4).
 
-use std::{
-    pin::Pin,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicU64, Ordering},
 };
 
 use tokio::sync::Notify;
@@ -13,6 +10,7 @@ use tokio::sync::Notify;
 use super::{Hold, kept::InnerLoss};
 use crate::{
     background::clock::Tick,
+    boxed::BoxFuture,
     error::{Cause, Error},
     observe::WeakSpan,
 };
@@ -21,14 +19,14 @@ use crate::{
 pub(crate) trait Stop: Send + Sync {
     /// Starts to abort the transaction immediately. The future resolves when the database has
     /// confirmed the end. Calling this twice, or after the transaction has ended, is harmless.
-    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Cause>> + Send>>;
+    fn stop(&self) -> BoxFuture<'static, Result<(), Cause>>;
 }
 
 /// A `Stop` that does nothing, for work that keeps a lock but cannot be aborted from outside.
 pub(crate) struct Unstoppable;
 
 impl Stop for Unstoppable {
-    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Cause>> + Send>> {
+    fn stop(&self) -> BoxFuture<'static, Result<(), Cause>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }
@@ -167,7 +165,7 @@ impl Drop for Attached {
 struct StopAll(Vec<Arc<dyn Stop>>);
 
 impl Stop for StopAll {
-    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Cause>> + Send>> {
+    fn stop(&self) -> BoxFuture<'static, Result<(), Cause>> {
         // Start all aborts before awaiting the first one.
         let stops: Vec<_> = self.0.iter().map(|each| each.stop()).collect();
         Box::pin(async move {

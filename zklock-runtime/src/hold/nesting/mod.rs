@@ -10,7 +10,7 @@ mod shortcut;
 use std::{slice, sync::Arc, time::Duration};
 
 use self::shortcut::DeepLink;
-use super::{Hold, Lease, Slot, State};
+use super::{Hold, Lease, Overseer, Slot, State};
 use crate::{background::clock::Tick, error::LostReason, hold::Grant, options::LockOptions};
 
 /// The granted locks that a `Hold` depends on. The `Hold` ends as soon as any of them ends.
@@ -50,21 +50,23 @@ impl Hold {
             let parts: Vec<_> = parts.iter().map(|part| Self::nested(part, options)).collect();
             return Self::several(&parts);
         }
-        let now = outer.clock().now();
-        let own = options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
         let parents = match outer.parents().first() {
             Some(grandparent) => Parents::Deep(Box::new(DeepLink::new(outer, grandparent))),
             None => Parents::Reentered(outer.clone()),
         };
-        let grant = Grant {
-            path: outer.path.clone(),
-            options,
-            token: outer.token,
-            attempt: outer.attempt,
-            lease: parents,
-        };
-        let slot = Slot { entry: None, overseer: outer.overseer(), work: None };
-        Arc::new(Self::build(grant, now, own, slot))
+        outer.dependent(options, parents, outer.overseer())
+    }
+
+    /// Creates a hold that has the path and the token of this one, but no queue entry.
+    fn dependent(
+        &self,
+        options: LockOptions,
+        parents: Parents,
+        overseer: Option<Arc<dyn Overseer>>,
+    ) -> Arc<Self> {
+        let Self { token, attempt, .. } = *self;
+        let grant = Grant { path: self.path.clone(), options, token, attempt, lease: parents };
+        Self::build(grant, self.clock().now(), Slot { entry: None, overseer, work: None })
     }
 
     pub(crate) fn is_nested(&self) -> bool {
@@ -121,15 +123,7 @@ impl Hold {
             return first.clone();
         }
         let options = LockOptions { kind: first.kind(), timeout: None, wait: None, function: first.function };
-        let grant = Grant {
-            path: first.path.clone(),
-            options,
-            token: first.token,
-            attempt: first.attempt,
-            lease: Parents::Several(Box::new(Parts(parts.to_vec()))),
-        };
-        let slot = Slot { entry: None, overseer: None, work: None };
-        Arc::new(Self::build(grant, first.clock().now(), Tick::NEVER, slot))
+        first.dependent(options, Parents::Several(Box::new(Parts(parts.to_vec()))), None)
     }
 
     /// Returns one `Hold` for each path that this call locked. For a single path, the slice
