@@ -81,7 +81,7 @@ impl Lock {
     }
 
     fn lock_and_run_blocking<T>(self, body: impl FnOnce(&Guard) -> T) -> Result<T, Error> {
-        if self.timeout_is_default {
+        if self.written.timeout_is_default {
             return Err(Error::config(format!(
                 "`run_blocking` needs a `timeout` for lock \"{}\", because zklock cannot stop a thread, and the \
                  next holder would run beside a slow body; call `.timeout(..)` with ample time, or with `None`",

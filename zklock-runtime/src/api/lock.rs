@@ -43,10 +43,7 @@ pub struct Lock {
     pub(super) paths: Result<Paths, Error>,
     options: LockOptions,
     at_least: Option<Duration>,
-    wait_is_default: bool,
-    pub(super) timeout_is_default: bool,
-    /// `true` for the lock of a leader, to which `max_calls` does not apply.
-    pub(super) skips_max_calls: bool,
+    pub(super) written: Written,
 }
 
 impl Locks {
@@ -147,15 +144,8 @@ impl Lock {
             wait: defaults.wait,
             function: "mutex",
         };
-        Self {
-            locks,
-            paths,
-            options,
-            at_least: None,
-            wait_is_default: true,
-            timeout_is_default: true,
-            skips_max_calls: false,
-        }
+        let written = Written { wait_is_default: true, timeout_is_default: true, ..Written::default() };
+        Self { locks, paths, options, at_least: None, written }
     }
 
     /// Sets whether the lock is granted in the order of the requests across all processes. The
@@ -236,23 +226,17 @@ impl Lock {
     }
 
     fn request(self) -> Result<LockRequest, Error> {
-        let written = Written {
-            wait_is_default: self.wait_is_default,
-            timeout_is_default: self.timeout_is_default,
-            template: None,
-            skips_max_calls: self.skips_max_calls,
-        };
         let paths = self.paths?;
 
         let has_period = self.at_least.is_some_and(|period| !period.is_zero());
-        if has_period && self.wait_is_default && self.options.wait != Some(Duration::ZERO) {
+        if has_period && self.written.wait_is_default && self.options.wait != Some(Duration::ZERO) {
             return Err(Error::config(format!(
                 "lock \"{paths}\" has `at_least` but no `wait`, and a call that waits repeats the work after the \
                  period; use `try_acquire` or a `wait` of zero to run a job once, or set a longer `wait` if the \
                  callers should take turns"
             )));
         }
-        Ok(LockRequest { locks: self.locks, paths, options: self.options, written })
+        Ok(LockRequest { locks: self.locks, paths, options: self.options, written: self.written })
     }
 
     fn refuse(&mut self, reason: String) {
@@ -268,7 +252,7 @@ impl Lock {
     /// `Locks` (5 seconds unless changed).
     pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.options.timeout = timeout.into();
-        self.timeout_is_default = false;
+        self.written.timeout_is_default = false;
         self
     }
 
@@ -281,7 +265,7 @@ impl Lock {
     /// time is left, so that the caller can still roll back and release the outer lock.
     pub fn wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
         self.options.wait = wait.into();
-        self.wait_is_default = false;
+        self.written.wait_is_default = false;
         self
     }
 
@@ -368,7 +352,7 @@ impl Lock {
     /// # Ok::<_, zklock::Error>(()) }).unwrap();
     /// ```
     pub async fn acquire(mut self) -> Result<Guard, Error> {
-        if self.timeout_is_default {
+        if self.written.timeout_is_default {
             // zklock cannot stop the code that owns a guard, so only `Guard::run` applies the default.
             self.options.timeout = None;
         }

@@ -99,14 +99,14 @@ pub(crate) struct Inner {
 }
 
 /// The `timeout` and `wait` for calls that do not specify their own.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Defaults {
     pub(crate) timeout: Option<Duration>,
     pub(crate) wait: Option<Duration>,
 }
 
 /// What happens when the task of a leader is no longer polled.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderStall {
     /// The time after which the stall is logged.
     pub(crate) log_after: Duration,
@@ -115,6 +115,7 @@ pub(crate) struct LeaderStall {
 }
 
 /// The builder's options that do not concern the store.
+#[derive(Default)]
 pub(crate) struct Parts {
     pub(crate) is_in_memory: bool,
     pub(crate) defaults: Defaults,

@@ -22,7 +22,7 @@ use crate::{
     background::thread::Background,
     boxed::BoxFuture,
     error::Error,
-    handle::locks::{LeaderStall, Locks, Parts},
+    handle::locks::{Locks, Parts},
     store::{
         Store,
         lazy::{Lazy, LazySettings},
@@ -57,10 +57,7 @@ impl LocksBuilder {
     ///
     /// This method is cancel safe. Dropping the future leaves no session or thread behind.
     pub async fn connect(mut self) -> Result<Locks, Error> {
-        self.check_max_calls()?;
-        #[cfg(feature = "sqlite")]
-        address::check_trailing_blanks(&self.url)?;
-        self.url = self.normalized_url();
+        self.prepare()?;
         if self.url == "memory:" {
             return self.open_memory();
         }
@@ -105,10 +102,7 @@ impl LocksBuilder {
     ///
     /// Returns [`Error::Config`] if the URL or an option is invalid.
     pub fn connect_lazy(mut self) -> Result<Locks, Error> {
-        self.check_max_calls()?;
-        #[cfg(feature = "sqlite")]
-        address::check_trailing_blanks(&self.url)?;
-        self.url = self.normalized_url();
+        self.prepare()?;
         if self.url == "memory:" {
             return self.open_memory();
         }
@@ -159,18 +153,23 @@ impl LocksBuilder {
             return Err(only_in_memory("test_clock"));
         }
         #[cfg(feature = "sqlx")]
-        if self.databases.has_test_transaction() {
+        if self.parts.databases.has_test_transaction() {
             return Err(only_in_memory("test_transaction"));
         }
         Ok(())
     }
 
-    fn check_max_calls(&self) -> Result<(), Error> {
-        if self.max_calls == Some(0) {
+    /// Makes the checks that apply to every store, and normalizes the URL.
+    fn prepare(&mut self) -> Result<(), Error> {
+        if self.parts.max_calls == Some(0) {
             return Err(Error::config(
                 "a `max_calls` of zero would refuse every call; use `None` for no limit",
             ));
         }
+
+        #[cfg(feature = "sqlite")]
+        address::check_trailing_blanks(&self.url)?;
+        self.url = self.normalized_url();
         Ok(())
     }
 
@@ -311,22 +310,14 @@ impl LocksBuilder {
         self.queue_target(store)
     }
 
+    /// Moves the options of the `Locks` out of the builder, which `connect_lazy` keeps for its attempts.
     fn take_parts(&mut self) -> Parts {
         // A stalled leader is logged after one session timeout. Use at least one second, because
         // the memory store accepts any session timeout, including zero.
-        let log_after = self.server.session_timeout.max(Duration::from_secs(1));
+        self.parts.leader_stall.log_after = self.server.session_timeout.max(Duration::from_secs(1));
         #[cfg(feature = "postgres")]
-        self.databases.set_process(&self.identity, &self.url);
-        Parts {
-            is_in_memory: false,
-            defaults: self.defaults,
-            max_calls: self.max_calls,
-            grace: self.grace,
-            leader_stall: LeaderStall { log_after, limit: self.leader_stall_limit },
-            observer: self.observer.take(),
-            #[cfg(feature = "sqlx")]
-            databases: std::mem::take(&mut self.databases),
-        }
+        self.parts.databases.set_process(&self.identity, &self.url);
+        std::mem::take(&mut self.parts)
     }
 }
 

@@ -25,7 +25,7 @@ use crate::store::zookeeper::Acl;
 use crate::{
     background::clock::TestClock,
     error::Error,
-    handle::locks::{Defaults, Locks},
+    handle::locks::{Defaults, Locks, Parts},
     observe::Observer,
     store::last_cause::LastCause,
     typed::without_secrets,
@@ -65,17 +65,11 @@ pub struct LocksBuilder {
     /// Whether `Locks::database` was given an SQLite pool.
     has_sqlite_pool: bool,
     identity: String,
-    defaults: Defaults,
-    max_calls: Option<usize>,
-    grace: Duration,
-    leader_stall_limit: Option<Duration>,
-    observer: Option<Arc<dyn Observer>>,
+    parts: Parts,
     clock: Option<TestClock>,
     server: ServerOptions,
     #[cfg(feature = "sqlx")]
     migrate: bool,
-    #[cfg(feature = "sqlx")]
-    databases: crate::transaction::Databases,
 }
 
 impl Locks {
@@ -148,17 +142,18 @@ impl Locks {
             database: None,
             has_sqlite_pool: false,
             identity: default_identity(),
-            defaults: Defaults { timeout: Some(Duration::from_secs(5)), wait: Some(Duration::from_secs(30)) },
-            max_calls: None,
-            grace: Duration::from_secs(1),
-            leader_stall_limit: None,
-            observer: None,
+            parts: Parts {
+                defaults: Defaults {
+                    timeout: Some(Duration::from_secs(5)),
+                    wait: Some(Duration::from_secs(30)),
+                },
+                grace: Duration::from_secs(1),
+                ..Parts::default()
+            },
             clock: None,
             server: ServerOptions::default(),
             #[cfg(feature = "sqlx")]
             migrate: true,
-            #[cfg(feature = "sqlx")]
-            databases: crate::transaction::Databases::default(),
         }
     }
 
@@ -199,16 +194,16 @@ impl LocksBuilder {
     /// A [`Guard`](crate::Guard) gets this limit only for each [`run`](crate::Guard::run), because zklock cannot
     /// stop other code.
     pub fn default_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
-        self.defaults.timeout = timeout.into();
+        self.parts.defaults.timeout = timeout.into();
         #[cfg(feature = "sqlx")]
-        self.databases.caveats().settle(crate::transaction::pool::caveats::Caveat::DefaultTimeout);
+        self.parts.databases.caveats().settle(crate::transaction::pool::caveats::Caveat::DefaultTimeout);
         self
     }
 
     /// Sets how long a call waits for a lock if it specifies no `wait`. `None` means no limit. The
     /// default is 30 seconds.
     pub fn default_wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
-        self.defaults.wait = wait.into();
+        self.parts.defaults.wait = wait.into();
         self
     }
 
@@ -249,7 +244,7 @@ impl LocksBuilder {
     /// # Ok::<_, zklock::Error>(()) }).unwrap();
     /// ```
     pub fn max_calls(mut self, limit: impl Into<Option<usize>>) -> Self {
-        self.max_calls = limit.into();
+        self.parts.max_calls = limit.into();
         self
     }
 
@@ -257,7 +252,7 @@ impl LocksBuilder {
     /// zklock aborts the body's transaction from outside and releases the lock anyway. The default
     /// is 1 second.
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.grace = grace;
+        self.parts.grace = grace;
         self
     }
 
@@ -273,14 +268,14 @@ impl LocksBuilder {
     ///
     /// The limit does not apply to work that is idle at an await point.
     pub fn leader_stall_limit(mut self, limit: impl Into<Option<Duration>>) -> Self {
-        self.leader_stall_limit = limit.into().map(|limit| limit.max(Duration::from_millis(100)));
+        self.parts.leader_stall.limit = limit.into().map(|limit| limit.max(Duration::from_millis(100)));
         self
     }
 
     /// Sets the [`Observer`] that receives the events of the `Locks`. It replaces an observer that
     /// was set earlier.
     pub fn observer(mut self, observer: impl Observer) -> Self {
-        self.observer = Some(Arc::new(observer));
+        self.parts.observer = Some(Arc::new(observer));
         self
     }
 
@@ -316,7 +311,7 @@ impl LocksBuilder {
         if (&pool as &dyn std::any::Any).is::<sqlx::PgPool>() {
             warnings::environment::check_postgres(None);
         }
-        self.databases.add(pool);
+        self.parts.databases.add(pool);
         self
     }
 
@@ -330,7 +325,7 @@ impl LocksBuilder {
         mut self,
         transaction: &crate::transaction::TestTransaction<DB>,
     ) -> Self {
-        self.databases.add_test_transaction(transaction.lend());
+        self.parts.databases.add_test_transaction(transaction.lend());
         self
     }
 
@@ -341,7 +336,7 @@ impl LocksBuilder {
     /// missing `zklock_fence` table. This method needs the feature `postgres`, `mysql` or `sqlite`.
     #[cfg(feature = "sqlx")]
     pub fn migrate(mut self, migrate: bool) -> Self {
-        self.databases.migrate(migrate);
+        self.parts.databases.migrate(migrate);
         self.migrate = migrate;
         self
     }
@@ -355,7 +350,7 @@ impl LocksBuilder {
     /// connection, but passing a lock between processes takes several times as long.
     #[cfg(feature = "sqlx")]
     pub fn wait_in_database(mut self, waits: bool) -> Self {
-        self.databases.wait_in_database(waits);
+        self.parts.databases.wait_in_database(waits);
         self
     }
 
@@ -367,7 +362,7 @@ impl LocksBuilder {
     /// outlasts a broken connection, which matters if the body also acts outside the database.
     #[cfg(feature = "sqlx")]
     pub fn transaction_locks(mut self, are_allowed: bool) -> Self {
-        self.databases.transaction_locks(are_allowed);
+        self.parts.databases.transaction_locks(are_allowed);
         self
     }
 

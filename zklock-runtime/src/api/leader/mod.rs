@@ -291,7 +291,7 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
     let mut logged = None;
     loop {
         let mut lock = locks.mutex(path).function(OPTIONS.function).timeout(None).wait(None);
-        lock.skips_max_calls = true;
+        lock.written.skips_max_calls = true;
         let error = match lock.acquire().await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,
