@@ -1,19 +1,13 @@
 //! Delays the report that a `once` call was refused its lock, because the call may still return a
 //! stored result.
 
-use std::{
-    cell::Cell,
-    pin::Pin,
-    task::{Context, Poll},
-};
-
-use pin_project_lite::pin_project;
+use std::{cell::Cell, future::poll_fn};
 
 use super::{CallSpan, outcome};
-use crate::error::Error;
+use crate::{boxed::BoxFuture, error::Error};
 
 tokio::task_local! {
-    /// Receives the span of a refused request while a `Deferred` future polls that request.
+    /// Receives the span of a refused request while [`Refusal::defer`] polls that request.
     static REFUSED: Cell<Option<CallSpan>>;
 }
 
@@ -24,8 +18,14 @@ pub struct Refusal(Option<CallSpan>);
 impl Refusal {
     /// Wraps `request`, a future that acquires a lock. If the request fails, its span stays open in
     /// `self`.
-    pub fn defer<F: Future>(&mut self, request: F) -> impl Future<Output = F::Output> {
-        Deferred { request, refusal: self }
+    pub fn defer<T>(&mut self, mut request: BoxFuture<'_, T>) -> impl Future<Output = T> {
+        poll_fn(move |context| {
+            REFUSED.sync_scope(Cell::new(None), || {
+                let polled = request.as_mut().poll(context);
+                self.0 = REFUSED.with(Cell::take);
+                polled
+            })
+        })
     }
 
     /// Reports `replay`, the result of looking for a stored result, as the outcome of the call.
@@ -44,24 +44,3 @@ impl Refusal {
 }
 
 impl_debug!(Refusal);
-
-pin_project! {
-    struct Deferred<'a, F> {
-        #[pin]
-        request: F,
-        refusal: &'a mut Refusal,
-    }
-}
-
-impl<F: Future> Future for Deferred<'_, F> {
-    type Output = F::Output;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let this = self.project();
-        REFUSED.sync_scope(Cell::new(None), || {
-            let polled = this.request.poll(context);
-            this.refusal.0 = REFUSED.with(Cell::take);
-            polled
-        })
-    }
-}

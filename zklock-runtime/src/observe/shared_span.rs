@@ -5,10 +5,9 @@
 //! the `Hold`, stores a [`WeakSpan`].
 
 use std::{
-    pin::Pin,
+    future::poll_fn,
     ptr,
     sync::{Arc, Weak},
-    task::{Context, Poll},
 };
 
 use tracing::{Dispatch, Span, dispatcher};
@@ -66,7 +65,16 @@ impl SharedSpan {
 
     /// Returns a future that polls `future` inside the span.
     pub(crate) fn instrument<'a, T: 'a>(self, future: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
-        if self.is_empty() { future } else { Box::pin(Instrumented { future, span: self }) }
+        if self.is_empty() {
+            return future;
+        }
+
+        // The tuple drops the future first, so that its destructors can still upgrade a `WeakSpan`.
+        let mut instrumented = (future, self);
+        Box::pin(poll_fn(move |context| {
+            let (future, span) = &mut instrumented;
+            span.in_scope(|| future.as_mut().poll(context))
+        }))
     }
 
     /// Starts a child span for `after_commit` work. Entering the parent instead would add the work to the
@@ -158,20 +166,5 @@ impl WeakSpan {
     /// Returns an empty handle if the call and its tasks have ended.
     pub(crate) fn upgrade(&self) -> SharedSpan {
         SharedSpan(self.0.upgrade())
-    }
-}
-
-struct Instrumented<'a, T> {
-    /// This field is dropped first, so that its destructors can still upgrade a [`WeakSpan`].
-    future: BoxFuture<'a, T>,
-    span: SharedSpan,
-}
-
-impl<T> Future for Instrumented<'_, T> {
-    type Output = T;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let Self { future, span } = self.get_mut();
-        span.in_scope(|| future.as_mut().poll(context))
     }
 }
