@@ -20,6 +20,7 @@ use crate::{
     observe::{Health, HeldLock, Observer, Snapshot, Throttle, WaitingLock},
     path::{LockPath, jobs::JobPaths},
     store::{QueueEntry, Store, lazy::Lazy},
+    sync::wait_until,
 };
 #[cfg(feature = "sqlx")]
 use crate::{handle::mixed_use::MixedUse, transaction::own::commit_work::WorkLedger};
@@ -98,14 +99,14 @@ pub(crate) struct Inner {
 }
 
 /// The `timeout` and `wait` for calls that do not specify their own.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Defaults {
     pub(crate) timeout: Option<Duration>,
     pub(crate) wait: Option<Duration>,
 }
 
 /// What happens when the task of a leader is no longer polled.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderStall {
     /// The time after which the stall is logged.
     pub(crate) log_after: Duration,
@@ -114,6 +115,7 @@ pub(crate) struct LeaderStall {
 }
 
 /// The builder's options that do not concern the store.
+#[derive(Default)]
 pub(crate) struct Parts {
     pub(crate) is_in_memory: bool,
     pub(crate) defaults: Defaults,
@@ -321,12 +323,7 @@ impl Locks {
 
     /// Waits until `shutdown` or `close` has been called. This future is cancel safe.
     pub(crate) async fn stopping(&self) {
-        // Create the `Notified` before checking the flag. It receives `notify_waiters` from the
-        // moment it is created, so a shutdown that begins right after the check is not missed.
-        let stopping = self.0.stopping.notified();
-        if !self.is_stopping() {
-            stopping.await;
-        }
+        wait_until(&self.0.stopping, || self.is_stopping()).await;
     }
 
     pub(crate) fn call_limit(&self) -> Option<&Arc<CallLimit>> {
