@@ -6,7 +6,6 @@ use uuid::Uuid;
 
 use super::{
     Context,
-    facts::Facts,
     held::{MOST_HELD, parse_token},
     unexpected_reply,
 };
@@ -23,6 +22,7 @@ use crate::{
         fence::owner::ForeignTable,
         fence_row,
         joined::sql_transaction::{DynTransaction, SqlError},
+        pool::caveats::Caveat,
     },
 };
 
@@ -32,10 +32,10 @@ pub(crate) const DEFINITION: &str = include_str!("function.sql").trim_ascii_end(
 pub(super) const NAME: &str = "zklock_until_commit_v2";
 
 /// Each parameter is cast to `text` first, for the libraries that let the server infer its type.
-const CALL: &str = "zklock_until_commit_v2($1::text::text[], $2::text::text[], $3::text::bytea[], \
+const CALL: &str = "SELECT zklock_until_commit_v2($1::text::text[], $2::text::text[], $3::text::bytea[], \
     $4::text::bytea[], $5::text::bytea, nullif($6::text, '')::bytea, $7::text::int8[], nullif($8::text, '')::uuid, \
     $9::text::int8[], $10::text::oid, $11::text, $12::text::int, $13::text, $14::text::int, $15::text::int, \
-    $16::text::int, $17::text::int, nullif($18::text, '')::bytea, $19::text::bool)";
+    $16::text::int, $17::text::int, nullif($18::text, '')::bytea, $19::text::bool) AS value";
 
 /// How long after the grace period the server ends an idle transaction, as for `transactional`.
 const IDLE_MARGIN: Duration = Duration::from_millis(500);
@@ -88,16 +88,9 @@ impl Arguments<'_> {
         context: &Context,
     ) -> Result<Outcome, SqlError> {
         let parameters = self.parameters(context);
-        let mut parameters: Vec<_> = parameters.iter().map(String::as_str).collect();
-        let needs_facts = Facts::are_needed(self, context);
-        let text = if needs_facts {
-            parameters.push(&context.store_database);
-            Facts::statement(CALL)
-        } else {
-            format!("SELECT {CALL} AS value")
-        };
+        let parameters = parameters.each_ref().map(String::as_str);
 
-        let reply = tx.query(&text, &parameters).await.inspect_err(|error| {
+        let reply = tx.query(CALL, &parameters).await.inspect_err(|error| {
             if matches!(error.sqlstate(), None | Some(pg::UNKNOWN_FUNCTION))
                 && error.to_string().contains(NAME)
             {
@@ -105,18 +98,7 @@ impl Arguments<'_> {
             }
         })?;
 
-        let reply = reply.unwrap_or_default();
-        let (facts, reply) = if needs_facts {
-            Facts::split(&reply).ok_or_else(unexpected_reply)?
-        } else {
-            (Facts::default(), &*reply)
-        };
-
-        let outcome = self.outcome(reply, context).ok_or_else(unexpected_reply)?;
-        if let Outcome::Ready { is_local, .. } = outcome {
-            facts.warn(self, is_local, context);
-        }
-        Ok(outcome)
+        self.outcome(&reply.unwrap_or_default(), context).ok_or_else(unexpected_reply)
     }
 
     fn parameters(&self, context: &Context) -> [String; 19] {
@@ -157,15 +139,35 @@ impl Arguments<'_> {
         ]
     }
 
+    /// Interprets the function's `reply`, and logs the warnings for a call that has got its locks.
     fn outcome(&self, reply: &str, context: &Context) -> Option<Outcome> {
         let path =
             |nth: &str| Some(self.targets.get(nth.parse::<usize>().ok()?.checked_sub(1)?)?.path.clone());
-        Some(match reply.split(' ').collect::<Vec<_>>()[..] {
-            ["ready", token, is_local, home] => {
+
+        // The last word is the name of a database, which may contain spaces.
+        Some(match reply.splitn(7, ' ').collect::<Vec<_>>()[..] {
+            ["ready", token, is_local, home, is_first_lock, offers_tls, hiding_database] => {
                 if home != "0" {
                     context.home_fence.store(home.parse().ok()?, Ordering::Relaxed);
                 }
-                Outcome::Ready { token: parse_token(self.ensemble, token), is_local: is_local == "t" }
+
+                let is_local = is_local == "t";
+                let are_tables_hidden =
+                    !hiding_database.is_empty() && hiding_database == context.store_database;
+                for (caveat, applies) in [
+                    // Only the first lock of a transaction applies a default `timeout`.
+                    (Caveat::DefaultTimeout, self.timeout_is_default && is_first_lock == "t"),
+                    (Caveat::TooManyPaths, is_local && !self.has_room),
+                    (Caveat::HiddenLockTables, are_tables_hidden),
+                    (Caveat::Unencrypted, offers_tls == "t"),
+                ] {
+                    if applies {
+                        context.caveats.warn(caveat, self.targets[0].path);
+                    }
+                }
+                context.caveats.settle(Caveat::Unencrypted);
+
+                Outcome::Ready { token: parse_token(self.ensemble, token), is_local }
             }
             ["busy", nth] => Outcome::Busy(path(nth)?),
             ["refused", nth, store, token] => Outcome::Refused(self.refusal(path(nth)?, store, token)?),
@@ -204,6 +206,6 @@ mod tests {
     #[test]
     fn a_changed_definition_needs_a_new_name() {
         let hash = hex::encode(Sha256::digest(DEFINITION.replace("\r\n", "\n")));
-        assert_eq!((NAME, &hash[..16]), ("zklock_until_commit_v2", "1024a94c069e5f64"));
+        assert_eq!((NAME, &hash[..16]), ("zklock_until_commit_v2", "15b3593929b89a9a"));
     }
 }

@@ -37,8 +37,11 @@ CREATE OR REPLACE FUNCTION zklock_until_commit_v2(
 )
 -- The result consists of words. Unless the first is `ready`, the function has changed nothing.
 --
---   ready TOKEN LOCAL HOME   The transaction has the paths. LOCAL says whether this database stores the
---                            locks, and HOME is the next `home_fence`.
+--   ready TOKEN LOCAL HOME FIRST TLS HIDING
+--                            The transaction has the paths. LOCAL says whether this database stores the
+--                            locks, and HOME is the next `home_fence`. The rest serves warnings. FIRST says
+--                            that the transaction had no lock yet, and TLS that the server offers TLS.
+--                            HIDING is the database's name if it has lock tables that were not found.
 --   busy N                   Path number N has a holder or a queue entry.
 --   refused N STORE TOKEN    The fence row of path number N or the floor row, which has these values,
 --                            rejects the caller's token.
@@ -68,6 +71,7 @@ DECLARE
     floor_key text;
     floor_token bytea;
     longest_wait integer;
+    hiding_database text;
     outcome text;
     ignored text;
 BEGIN
@@ -107,6 +111,9 @@ BEGIN
         EXCEPTION WHEN no_data_found OR undefined_table OR insufficient_privilege THEN
             NULL;
         END;
+        IF NOT is_local THEN
+            SELECT current_database() INTO hiding_database FROM pg_class WHERE relname = 'zklock_server' LIMIT 1;
+        END IF;
     END IF;
 
     IF is_local AND has_room THEN
@@ -258,7 +265,8 @@ BEGIN
 
     -- Other transactions must not rely on a function that this one has created and not committed.
     RETURN concat('ready ', encode(direct_token, 'hex'), ' ', is_local, ' ',
-        CASE WHEN is_local AND current_setting('zklock.created', true) IS DISTINCT FROM 'yes' THEN fence_oid ELSE 0 END);
+        CASE WHEN is_local AND current_setting('zklock.created', true) IS DISTINCT FROM 'yes' THEN fence_oid ELSE 0 END,
+        ' ', is_first_lock, ' ', current_setting('ssl', true) = 'on', ' ', hiding_database);
 -- An exception undoes the locks, rows and settings above, and writes nothing to the log.
 EXCEPTION
     WHEN lock_not_available OR deadlock_detected THEN

@@ -1,16 +1,15 @@
 //! The statements of `until_commit` on PostgreSQL, which run on a connection of any library.
 //!
-//! `function` takes the locks and advances the fence rows (G2). The function lists the paths in a
-//! setting of the transaction (`held`). `install` creates the function and the tables.
+//! `function` takes the locks, advances the fence rows (G2), and warns about the set-up. The function lists the
+//! paths in a setting of the transaction (`held`). `install` creates the function and the tables.
 //! `owner` checks that the lock store may write to the fence table.
 //! The work that should not be part of the caller's transaction uses
 //! `outside`. `watch` makes a waiter wait at its fence rows, so that the server can detect a
-//! deadlock, and `facts` decides which warnings to log.
+//! deadlock.
 //!
 //! A statement of synchronous diesel cannot be interrupted. If the locks are in another store, such a waiter that has
 //! other locks can delay a transaction that locks its own path again by 3 s.
 
-mod facts;
 pub(crate) mod function;
 pub(crate) mod held;
 pub(crate) mod install;
