@@ -78,7 +78,7 @@ impl Call {
     )]
     pub(super) async fn read_or_kill<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         #[cfg(feature = "mysql")]
-        if let Some(kill_switch) = self.frame.kill_switch() {
+        if let Some(kill_switch) = self.frame.kill_switch::<sqlx::MySql>() {
             return Box::pin(kill_switch.read_or_kill(step)).await;
         }
         None

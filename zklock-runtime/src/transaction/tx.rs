@@ -11,14 +11,11 @@ use sqlx::Transaction;
 use super::{
     driver::{Database, EarlyEnd, GUARD, connection_id},
     errors::{Impossible, failed, interrupted},
-    joined::{Joined, OuterOwner, conflict::Stage, kill_switch::KillSwitch},
+    joined::{Joined, conflict::Stage, kill_switch::KillSwitch},
     limits,
     once::Claim,
-    once_key::Once,
     own::{commit, commit_work::TrackedWork, rollback, running::Running, transaction::OwnTransaction},
     patience::Patience,
-    pool::{state::PoolStates, test_transaction::OuterConnection},
-    spec::TxSpec,
 };
 use crate::{
     boxed::{BoxFuture, boxed},
@@ -49,24 +46,6 @@ impl<'a, DB: Database> Tx<'a, DB> {
             }
         };
         Self { inner: ManuallyDrop::new(inner), drop }
-    }
-
-    /// Joins the caller's transaction by setting a savepoint in it.
-    pub(crate) fn join<'f>(
-        connection: OuterConnection<'a, DB>,
-        hold: &'f Arc<Hold>,
-        spec: TxSpec,
-        states: &'f PoolStates,
-        outer_owner: OuterOwner<DB>,
-        once: Option<Arc<Once>>,
-    ) -> BoxFuture<'f, Result<Self, Error>>
-    where
-        'a: 'f,
-    {
-        Box::pin(async move {
-            let joined = Joined::begin(connection, hold, spec, states, outer_owner, once).await;
-            joined.map(Self::joined)
-        })
     }
 
     /// Commits, and returns `Ok` only if the commit is known to have succeeded. Dropping the future
@@ -174,7 +153,6 @@ impl<'a, DB: Database> Tx<'a, DB> {
     }
 
     /// Returns the means to end the application's connection, if this is a savepoint that has them.
-    #[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL drops statements"))]
     pub(crate) fn kill_switch(&self) -> Option<Arc<KillSwitch<DB>>> {
         let Inner::Joined(joined) = &*self.inner else { return None };
         joined.kill_switch.clone()

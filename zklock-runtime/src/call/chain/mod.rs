@@ -55,8 +55,8 @@ pub(crate) use self::{inner_failure::InnerFailure, kept_locks::BegunBy, rollback
 use self::{inner_failure::InnerFailureCell, rollback::RollbackCell, work_list::WorkList};
 #[cfg(feature = "sqlx")]
 use super::transaction_turn::TransactionTurn;
-#[cfg(feature = "mysql")]
-use crate::transaction::joined::kill_switch::KillSwitch;
+#[cfg(feature = "sqlx")]
+use crate::transaction::{Database, joined::kill_switch::KillSwitch};
 use crate::{error::Error, handle::locks::Locks, hold::Hold, sync::Mutex};
 
 /// One element of a call chain: a locked call or a `Locks::scope`, with a link to the enclosing
@@ -123,8 +123,7 @@ struct Extras {
     /// The flag that this call shares with the errors of its inner calls. The first such error creates it.
     has_failed_after_commit: Option<Arc<AtomicBool>>,
     /// Lets a call with `until_commit` end a connection of the application that would hang.
-    #[cfg(feature = "mysql")]
-    kill_switch: Option<Arc<KillSwitch<sqlx::MySql>>>,
+    kill_switch: Option<Arc<dyn std::any::Any + Send + Sync>>,
 }
 
 /// The reference that a locked call keeps to its own `Frame`. Nested calls that joined the call's
@@ -247,17 +246,17 @@ impl Frame {
     }
 
     /// Keeps the kill switch of the savepoint in which an `until_commit` call has taken its lock.
-    #[cfg(feature = "mysql")]
-    pub(super) fn set_kill_switch(&self, kill_switch: Arc<KillSwitch<sqlx::MySql>>) {
+    #[cfg(feature = "sqlx")]
+    pub(super) fn set_kill_switch<DB: Database>(&self, kill_switch: Arc<KillSwitch<DB>>) {
         if let Some(body) = self.as_body() {
             body.extras.lock().get_or_insert_default().kill_switch = Some(kill_switch);
         }
     }
 
     /// Returns the value of [`set_kill_switch`](Self::set_kill_switch).
-    #[cfg(feature = "mysql")]
-    pub(super) fn kill_switch(&self) -> Option<Arc<KillSwitch<sqlx::MySql>>> {
-        self.as_body()?.extras.lock().as_ref()?.kill_switch.clone()
+    #[cfg(feature = "sqlx")]
+    pub(super) fn kill_switch<DB: Database>(&self) -> Option<Arc<KillSwitch<DB>>> {
+        self.as_body()?.extras.lock().as_ref()?.kill_switch.clone()?.downcast().ok()
     }
 
     /// Counts this call and the enclosing ones.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     errors::{before_joined_body, before_the_body},
-    nesting::{UNSEEN, check_joining},
+    nesting::{UNSEEN, check_joining, refusal},
     once::note_repeat,
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
         granted::Call,
         route,
     },
-    error::{Error, Outcome},
+    error::Error,
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
@@ -45,22 +45,19 @@ pub(super) async fn join<'a, DB: Database>(
         states.of(pool).ensure_fence_table(pool).await;
     }
 
-    let own_transaction = call.frame.transaction_on::<DB>(transaction::connection_id::<DB>(outer));
+    let connection = transaction::connection_id::<DB>(outer);
+    let own_transaction = call.frame.transaction_on::<DB>(connection);
     // On SQLite, zklock's own transactions have the write lock from the start.
     let waits_for_rows = !spec.unfenced || own_transaction.is_some();
     let is_manual = matches!(owner, OuterOwner::Manual(_));
     let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || is_manual);
 
-    let connection = transaction::connection_id::<DB>(outer);
     let after_conflict = if is_manual { after_conflict } else { AfterConflict::End };
     let outer = OuterConnection::Given(outer);
     let start = JoinStart::new(outer, call.guard.hold(), spec, states, owner, once, after_conflict);
     let mut start = start.await.map_err(before_joined_body)?;
     if is_manual {
-        let is_inner_call = chain::current().is_some_and(|frame| frame.is_in_transaction());
-        if let Err(error) = start.add_kill_switch(is_inner_call).await {
-            return Err(before_joined_body(start.give_up(error).await));
-        }
+        start.add_kill_switch(chain::current().is_some_and(|frame| frame.is_in_transaction()));
     }
     if !spec.unfenced {
         // InnoDB keeps the rows locked even if this call fails.
@@ -191,18 +188,13 @@ pub(super) async fn begin_in_test<'a, DB: Database>(
         } else {
             UNSEEN
         };
-        return Err(Error::NestedTransaction {
-            path: hold.path().clone(),
-            outer,
-            reason,
-            outcome: Outcome::PLAIN,
-        });
+        return Err(refusal(call, outer, reason));
     }
 
     let outer = test_transaction.borrow(hold).await.map_err(before_the_body)?;
     let connection = transaction::connection_id::<DB>(&outer);
-    let tx =
-        Tx::join(outer, hold, UNFENCED, states, OuterOwner::Test, once).await.map_err(before_the_body)?;
+    let start = JoinStart::new(outer, hold, UNFENCED, states, OuterOwner::Test, once, AfterConflict::End);
+    let joined = start.await.map_err(before_the_body)?.finish().await.map_err(before_the_body)?;
     call.frame.set_transaction(test_transaction, connection);
-    Ok(tx)
+    Ok(Tx::joined(joined))
 }

@@ -12,7 +12,6 @@ use crate::{
 /// allows it. The second transaction would not see the first one's writes, and could deadlock with
 /// it.
 pub(super) fn check_nesting<DB: Database>(call: &Call, spec: TxSpec, pool: &Pool<DB>) -> Result<(), Error> {
-    let hold = call.guard.hold();
     let options = pool.connect_options();
 
     let refused = call.frame.find_transaction(|outer, open| {
@@ -25,20 +24,20 @@ pub(super) fn check_nesting<DB: Database>(call: &Call, spec: TxSpec, pool: &Pool
             UNSEEN
         } else if DB::ONE_WRITER {
             "SQLite allows one writer at a time, so the new transaction would wait for the outer one"
-        } else if outer.shares_path_with(hold) && !spec.unfenced {
+        } else if outer.shares_path_with(call.guard.hold()) && !spec.unfenced {
             "both lock the same path, so the new transaction would wait for the outer one to unlock the \
              path's row in `zklock_fence`"
         } else {
             return None;
         };
-        Some(Error::NestedTransaction {
-            path: hold.path().clone(),
-            outer: open.function,
-            reason,
-            outcome: Outcome::PLAIN,
-        })
+        Some(refusal(call, open.function, reason))
     });
     refused.map_or(Ok(()), Err)
+}
+
+/// Returns the error for a `call` that must not begin a transaction inside that of the function `outer`.
+pub(super) fn refusal(call: &Call, outer: &'static str, reason: &'static str) -> Error {
+    Error::NestedTransaction { path: call.guard.path().clone(), outer, reason, outcome: Outcome::PLAIN }
 }
 
 pub(super) const UNSEEN: &str = "the new transaction would not see the outer one's writes (if that is intended, write \
@@ -55,12 +54,7 @@ pub(super) fn nesting_error<DB: Database>(call: &Call, spec: TxSpec, tx: &Tx<'_,
     call.frame.find_transaction(|_, open| {
         let around = open.running.downcast_ref::<Running<DB>>()?;
         let database = DB::facts(&around.identity).database?;
-        (DB::facts(&running.identity).database? == database).then(|| Error::NestedTransaction {
-            path: call.guard.path().clone(),
-            outer: open.function,
-            reason: UNSEEN,
-            outcome: Outcome::PLAIN,
-        })
+        (DB::facts(&running.identity).database? == database).then(|| refusal(call, open.function, UNSEEN))
     })
 }
 

@@ -14,9 +14,7 @@ use crate::{
     error::Error,
     transaction::{
         AfterConflict, Backend, BoxFuture, Claim, Database, DynTransaction, Needs, Once, Origin, Scope, Tx,
-        TxSpec, connection_id,
-        joined::{claim::InSavepoint, kill_switch::KillSwitch},
-        no_transaction,
+        TxSpec, connection_id, joined::claim::InSavepoint, no_transaction,
     },
 };
 
@@ -90,10 +88,7 @@ async fn lock<DB: Database>(request: LockRequest, connection: &mut DB::Connectio
 /// Advances the fence rows of an exclusive lock, and reads those of a shared one.
 async fn check_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connection) -> Result<(), Error> {
     let tx = join::<DB>(call, connection).await?;
-    #[cfg(feature = "mysql")]
-    if let Some(kill_switch) = tx.kill_switch()
-        && let Ok(kill_switch) = (kill_switch as Arc<dyn std::any::Any + Send + Sync>).downcast()
-    {
+    if let Some(kill_switch) = tx.kill_switch() {
         call.frame.set_kill_switch(kill_switch);
     }
     tx.commit().await
@@ -110,7 +105,7 @@ async fn claim<DB: Database>(
     let state = call.guard.locks().databases().pool_states().of_joined(owner.pool());
     let names = owner.locate_tables(connection, &state, hold, Needs { fence: false, once: true }).await?;
 
-    let kill_switch = kill_switch_of::<DB>(call);
+    let kill_switch = call.frame.kill_switch();
     let mut savepoint = InSavepoint::<DB> {
         connection,
         savepoint: savepoint.to_owned(),
@@ -128,15 +123,6 @@ async fn claim<DB: Database>(
             return Ok(claim);
         }
     }
-}
-
-#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only MySQL drops statements"))]
-fn kill_switch_of<DB: Database>(call: &Call) -> Option<Arc<KillSwitch<DB>>> {
-    #[cfg(feature = "mysql")]
-    if let Some(kill_switch) = call.frame.kill_switch() {
-        return (kill_switch as Arc<dyn std::any::Any + Send + Sync>).downcast().ok();
-    }
-    None
 }
 
 /// Joins the transaction on `connection`. The box hides the future's lifetimes, which would keep the

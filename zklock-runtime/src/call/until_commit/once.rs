@@ -302,7 +302,7 @@ impl ClaimedKey {
             Backend::MySql(connection) => {
                 let store = Box::pin(release_and_store(connection, &savepoint.name, once, answer));
                 let Some(stored) = until_after(call.guard.hold(), RESTORE_TIMEOUT, store).await else {
-                    if let Some(kill_switch) = call.frame.kill_switch() {
+                    if let Some(kill_switch) = call.frame.kill_switch::<sqlx::MySql>() {
                         Box::pin(kill_switch.kill_if_stuck(connection)).await;
                     }
                     return Err(not_committed(Cause::new("the database did not answer in time")));

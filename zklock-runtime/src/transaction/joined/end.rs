@@ -139,7 +139,7 @@ impl<DB: Database> Joined<'_, DB> {
     /// Acts on a probe that has just found this call's savepoint gone, as the tables in `conflict` describe.
     async fn after_lost_savepoint(&mut self, stage: Stage, reported: Option<Conflict>) -> (Fate, EarlyEnd) {
         let savepoint = self.savepoint();
-        let fence = self.fence_table.clone().map(|table| (&self.hold, table));
+        let fence = self.is_fenced.then(|| (&self.hold, self.names.fence.clone()));
         let call = FailedCall { stage, fence, savepoint: Some(&savepoint) };
 
         let recover = boxed(async {

@@ -31,7 +31,7 @@ const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct KillSwitch<DB: Database> {
     /// The pool that probably leads to the same server. The dialect kills nothing on another server.
     pool: Pool<DB>,
-    /// The call's first message for its fence rows fills this in. An unfenced call sends a query of its own.
+    /// The call's first message for its fence rows fills this in.
     pub(super) identity: DB::Identity,
     patience: Patience,
 }

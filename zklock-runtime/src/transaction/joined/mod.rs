@@ -1,7 +1,7 @@
 //! Runs a call in a savepoint of the caller's transaction.
 //!
 //! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
-//! `unfenced` only reads them. `owner` first checks that the lock store may write to the table.
+//! `unfenced` only reads them. `start` has the order of those steps.
 //! `claim` claims the `once` key. `end` releases the savepoint or rolls back to it, and `kill_switch` ends a
 //! connection that would hang.
 //! `recovery` finds out whether the outer transaction has survived a failure, and `conflict` decides what follows.
@@ -13,7 +13,6 @@ pub(crate) mod conflict;
 mod end;
 pub(crate) mod kill_switch;
 pub(super) mod look_up;
-mod owner;
 pub(crate) mod recovery;
 pub(super) mod sql_transaction;
 mod start;
@@ -30,20 +29,22 @@ use self::{claim::InSavepoint, kill_switch::KillSwitch};
 use super::{
     driver::{Database, row_locks::Visibility},
     errors::{failed, outdated_snapshot},
-    fence::{self, CreateIn},
+    fence::{
+        self, CreateIn,
+        owner::{Claimant, claim_for_joined},
+    },
     fence_row::{Row, Stored},
     limits::while_held,
     once::Claim,
-    once_key::Once,
     own::begin::{not_ready, refused},
     patience::Patience,
     pool::{
         create_table::{NotReady, Table},
-        state::{PoolState, PoolStates},
+        owners::OWN_TABLE,
+        state::PoolState,
         tables::{Names, Needs},
         test_transaction::OuterConnection,
     },
-    spec::TxSpec,
 };
 use crate::{
     boxed::boxed,
@@ -68,8 +69,10 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// The claim on the `once` key, if the call has one. Its record commits with the outer
     /// transaction.
     pub(crate) claim: Option<Claim>,
-    /// The name of the fence table, once a fenced call is ready to run its body.
-    fence_table: Option<Arc<str>>,
+    /// The names of zklock's tables in the outer transaction.
+    names: Names,
+    /// Whether the call has advanced its fence rows, and is ready to run its body.
+    is_fenced: bool,
     pub(super) patience: Patience,
     /// Set if the application has begun the transaction, and its connection could hang.
     pub(super) kill_switch: Option<Arc<KillSwitch<DB>>>,
@@ -78,8 +81,6 @@ pub(crate) struct Joined<'a, DB: Database> {
     owner: OuterOwner<DB>,
     /// The state of the owner's pool.
     state: Arc<PoolState>,
-    /// `false` if the role is known to lack the INSERT privilege on the fence table.
-    may_insert: bool,
     after_conflict: conflict::AfterConflict,
 }
 
@@ -124,22 +125,6 @@ impl<DB: Database> OuterOwner<DB> {
 }
 
 impl<'a, DB: Database> Joined<'a, DB> {
-    /// Joins without a limit on the wait for the fence rows, other than the lock's `timeout`.
-    pub(crate) async fn begin(
-        connection: OuterConnection<'a, DB>,
-        hold: &Arc<Hold>,
-        spec: TxSpec,
-        states: &PoolStates,
-        outer_owner: OuterOwner<DB>,
-        once: Option<Arc<Once>>,
-    ) -> Result<Self, Error> {
-        let after_conflict = conflict::AfterConflict::End;
-        JoinStart::new(connection, hold, spec, states, outer_owner, once, after_conflict)
-            .await?
-            .finish()
-            .await
-    }
-
     /// Returns the nesting depth of the transaction to join, and fails if there is none.
     async fn outer_depth(connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<usize, Error> {
         if DB::IN_PROCESS {
@@ -177,58 +162,81 @@ impl<'a, DB: Database> Joined<'a, DB> {
         self.in_savepoint().return_to_savepoint().await
     }
 
+    /// Returns the fence row of `part`, which is one path of the call.
+    fn row(&self, part: &Hold) -> Row {
+        Row {
+            server_table: self.server_table.clone(),
+            ..Row::new(part, Uuid::new_v4(), self.names.fence.clone())
+        }
+    }
+
+    /// Returns the fence rows of all paths of the call.
+    fn rows(&self) -> Vec<Row> {
+        self.hold.parts().iter().map(|part| self.row(part)).collect()
+    }
+
+    /// Fails unless the call's lock store may write to the fence table, as `fence::owner` explains. A missing table is
+    /// created, if the database allows that in a transaction.
+    async fn claim_table(&mut self) -> Result<(), Error> {
+        let table = self.names.fence.clone();
+        let location = if matches!(self.owner, OuterOwner::Ours(_)) { OWN_TABLE } else { &table };
+        let Some(first) = self.hold.parts().first() else { return Ok(()) };
+        if self.state.owners.has_accepted(location, self.hold.token().ensemble().to_bytes()) {
+            return Ok(());
+        }
+
+        let claimant = Claimant { may_write: self.names.may_insert, ..Claimant::of(&self.row(first)) };
+        let mut tries = 0;
+        let verdict = loop {
+            let Self { connection, owner, hold, .. } = self;
+            match boxed(claim_for_joined::<DB>(connection, owner.pool(), &claimant, hold.remaining())).await {
+                Ok(verdict) => break verdict,
+                Err(error) => boxed(self.create_fence_table(error, tries)).await?,
+            }
+            tries += 1;
+        };
+
+        let recorded = self.state.record_verdict(location, &claimant, verdict, self.owner.pool());
+        recorded.map_err(|foreign| foreign.to_error(self.hold.path()))
+    }
+
     /// Advances the fence row of every path that the call has locked.
-    async fn advance(&mut self, table: Arc<str>) -> Result<(), Error> {
+    async fn advance(&mut self) -> Result<(), Error> {
         let hold = self.hold.clone();
         let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
 
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
-        boxed(self.advance_one(first, table.clone())).await?;
+        boxed(self.advance_one(first)).await?;
 
-        let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
-        let rows: Vec<_> = rows.iter().collect();
-        let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;
+        let rows: Vec<_> = others.iter().map(|part| Row { server_table: None, ..self.row(part) }).collect();
+        let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &Vec::from_iter(&rows)).await;
         for index in remaining.map_err(|error| self.to_error(error))? {
-            boxed(self.advance_one(&others[index], table.clone())).await?;
+            boxed(self.advance_one(&others[index])).await?;
         }
         Ok(())
     }
 
     /// Advances the fence row of one path. Fails if the transaction's snapshot is older than
     /// the commit of that path's previous holder.
-    async fn advance_one(&mut self, hold: &Arc<Hold>, table: Arc<str>) -> Result<(), Error> {
-        let mut row =
-            Row { server_table: self.server_table.clone(), ..Row::new(hold, Uuid::new_v4(), table) };
+    async fn advance_one(&mut self, hold: &Arc<Hold>) -> Result<(), Error> {
+        let mut row = self.row(hold);
 
         // Update the fence row before running any SELECT. A SELECT could make the transaction take
         // its snapshot now. The user's function would then not see what the previous holder commits
         // while this update waits for the row lock.
         for tries in 0.. {
-            let pool = self.owner.pool();
-            match DB::advance_joined(
-                &mut self.connection,
-                &row,
-                hold.remaining(),
-                pool,
-                &self.state,
-                self.may_insert,
-            )
-            .await
-            {
+            let Self { connection, owner, state, names, .. } = self;
+            let advance =
+                DB::advance_joined(connection, &row, hold.remaining(), owner.pool(), state, names.may_insert);
+            match advance.await {
                 Ok(Some(Visibility::Current)) => return Ok(()),
                 Ok(Some(Visibility::Outdated)) => return Err(outdated_snapshot(hold)),
                 Ok(None) => {}
-                Err(error)
-                    if DB::TRANSACTIONAL_DDL
-                        && self.state.common.migrates
-                        && tries < 3
-                        && symptoms::is_missing_table(&error) =>
-                {
-                    self.create_fence_table(&row.table).await?;
+                Err(error) => {
+                    self.create_fence_table(error, tries).await?;
                     continue;
                 }
-                Err(error) => return Err(self.to_error(error)),
             }
 
             let stored = fence::unused::read_or_delete::<DB>(&mut self.connection, &row).await;
@@ -262,10 +270,18 @@ impl<'a, DB: Database> Joined<'a, DB> {
         }
     }
 
-    /// Creates the fence table after a statement has missed it, which may have aborted the transaction.
-    async fn create_fence_table(&mut self, name: &str) -> Result<(), Error> {
+    /// Creates the fence table if a statement has failed with `error` because that table is missing, and returns the
+    /// error otherwise. `tries` counts the earlier attempts of that statement.
+    async fn create_fence_table(&mut self, error: sqlx::Error, tries: u32) -> Result<(), Error> {
+        let may_create = DB::TRANSACTIONAL_DDL && self.state.common.migrates && tries < 3;
+        if !may_create || !symptoms::is_missing_table(&error) {
+            return Err(self.to_error(error));
+        }
+
+        // The error may have aborted the transaction.
         self.return_to_savepoint().await?;
-        self.in_savepoint().create_table(Table::Fence, name).await.map(drop)
+        let name = self.names.fence.clone();
+        self.in_savepoint().create_table(Table::Fence, &name).await.map(drop)
     }
 
     fn to_error(&self, error: sqlx::Error) -> Error {

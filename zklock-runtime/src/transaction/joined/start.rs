@@ -2,14 +2,12 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
-use sqlx::Pool;
-use uuid::Uuid;
-
 use super::{
     Joined, OuterOwner,
     conflict::{AfterConflict, Stage},
     kill_switch::KillSwitch,
     recovery::{self, FailedCall, may_have_ended_transaction},
+    to_error,
     unfenced::UnfencedRows,
 };
 use crate::{
@@ -20,7 +18,6 @@ use crate::{
     transaction::{
         driver::{
             Database,
-            entry::Entry,
             records::Scope,
             row_locks::{Creation, are_free},
             symptoms,
@@ -37,7 +34,7 @@ use crate::{
         own::{inner_locks::InnerLocks, running::Running, savepoint::SavepointState},
         patience::Patience,
         pool::{
-            state::{PoolState, PoolStates},
+            state::PoolStates,
             tables::{Names, Needs},
             test_transaction::OuterConnection,
         },
@@ -51,7 +48,6 @@ pub(crate) struct JoinStart<'a, DB: Database> {
     joined: Joined<'a, DB>,
     spec: TxSpec,
     once: Option<Arc<Once>>,
-    names: Names,
     /// Whether `are_rows_free` has already advanced the call's only fence row.
     is_advanced: bool,
     /// How many of the call's fence rows `are_rows_free` has found free under the current grant.
@@ -87,36 +83,27 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             outer_depth,
             open: true,
             claim: None,
-            fence_table: None,
+            names: Names::default(),
+            is_fenced: false,
             patience,
             kill_switch: None,
             server_table: None,
-            may_insert: true,
             after_conflict,
             state: states.of_joined(outer_owner.pool()),
             owner: outer_owner,
         };
 
         let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
-        let names = joined.owner.locate_tables(&mut joined.connection, &joined.state, hold, needs).await?;
+        joined.names = joined.owner.locate_tables(&mut joined.connection, &joined.state, hold, needs).await?;
 
-        joined.may_insert = names.may_insert;
         // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
         // transaction that the application began may be on a different database.
         if let OuterOwner::Ours(_) = &joined.owner {
             joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
         }
 
-        let mut start = Self {
-            joined,
-            spec,
-            once,
-            names,
-            is_advanced: false,
-            checked: 0,
-            has_rows: false,
-            unfenced_rows: None,
-        };
+        let mut start =
+            Self { joined, spec, once, is_advanced: false, checked: 0, has_rows: false, unfenced_rows: None };
 
         if DB::LOCKS_GAPS && !spec.unfenced {
             match while_held(hold, start.create_rows()).await? {
@@ -131,43 +118,46 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     ///
     /// `is_inner_call` says that an enclosing call uses a transaction too. If that call has joined this one, it
     /// ends the connection itself.
-    pub(crate) async fn add_kill_switch(&mut self, is_inner_call: bool) -> Result<(), Error> {
-        let joined = &mut self.joined;
-        let is_covered = is_inner_call && joined.outer_depth > 1;
-        if !DB::DROPS_STATEMENTS || is_covered {
-            return Ok(());
+    pub(crate) fn add_kill_switch(&mut self, is_inner_call: bool) {
+        let Joined { kill_switch, owner, outer_depth, state, patience, .. } = &mut self.joined;
+        let is_covered = is_inner_call && *outer_depth > 1;
+        if DB::DROPS_STATEMENTS && !is_covered {
+            *kill_switch = owner.pool().map(|pool| KillSwitch::new(pool.clone(), state, *patience));
         }
-        let Some(pool) = joined.owner.pool().cloned() else { return Ok(()) };
-
-        let kill_switch = joined.kill_switch.insert(KillSwitch::new(pool, &joined.state, joined.patience));
-        if !self.spec.unfenced {
-            return Ok(());
-        }
-
-        let identified = DB::enter(&mut joined.connection, &kill_switch.identity, Entry::default());
-        while_held(&joined.hold, identified).await?.map(drop).map_err(|error| failed(&joined.hold, error))
     }
 
     /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
     pub(crate) fn read_rows(&mut self, outer: Arc<Running<DB>>) {
-        self.unfenced_rows = Some(UnfencedRows::new(outer, self.names.fence.clone()));
+        self.unfenced_rows = Some(UnfencedRows::new(outer));
     }
 
-    /// Returns whether all of the call's fence rows are expected to exist now.
+    /// Creates those of the call's fence rows that this process has not seen yet, outside the joined transaction.
+    /// Returns whether all rows are expected to exist now.
     async fn create_rows(&mut self) -> Result<bool, Error> {
-        self.joined.claim_table(&self.names.fence).await?;
+        self.joined.claim_table().await?;
 
-        let Some(pool) = self.joined.owner.pool().cloned() else { return Ok(false) };
-        let rows = self.all_rows();
-        let Joined { connection, state, hold, .. } = &mut self.joined;
-        let has_rows = create_ahead(&mut **connection, &pool, state, rows, hold.remaining()).await;
-        has_rows.map_err(|error| self.joined.to_error(error))
+        let mut rows = self.joined.rows();
+        let Joined { connection, owner, state, hold, .. } = &mut self.joined;
+        let Some(pool) = owner.pool() else { return Ok(false) };
+        rows.retain(|row| !state.knows_row(row));
+        let Some(first) = rows.first() else { return Ok(true) };
+
+        let creation = DB::create_ahead(connection, pool, state, rows.clone(), hold.remaining()).await;
+        let creation = creation.map_err(|error| to_error::<DB>(hold, error))?;
+        // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
+        if creation != Creation::Failed {
+            state.remember_floor(first);
+            for row in &rows {
+                state.remember_row(row);
+            }
+        }
+        Ok(creation == Creation::Done)
     }
 
     /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
     pub(crate) async fn are_rows_free(&mut self, wait: RowWait) -> Result<bool, Error> {
         let hold = self.joined.hold.clone();
-        let rows = self.rows();
+        let rows = self.rows_to_check();
         let time_left = TimeLeft::now(&hold);
 
         let check = async {
@@ -176,7 +166,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             }
 
             if let [row] = &rows[..]
-                && self.names.may_insert
+                && self.joined.names.may_insert
             {
                 match DB::advance_if_free(&mut self.joined.connection, row).await {
                     Ok(is_advanced) => self.is_advanced = is_advanced,
@@ -202,7 +192,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         limit: Duration,
     ) -> Result<bool, Error> {
         let hold = self.joined.hold.clone();
-        let rows = self.all_rows();
+        let rows = self.joined.rows();
 
         let check = async {
             if !self.lock_rows(&rows, limit).await? {
@@ -225,7 +215,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// they are free.
     pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<bool, Error> {
         let hold = self.joined.hold.clone();
-        let rows = self.rows();
+        let rows = self.rows_to_check();
         in_time(&hold, limit, self.check(&rows, limit)).await
     }
 
@@ -262,7 +252,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Does the same as [`row_check::last_writer_beside`], but on the call's own connection if possible.
     pub(crate) async fn last_writer(&mut self, may_connect: bool) -> Result<Option<Vec<u8>>, Error> {
         let hold = self.joined.hold.clone();
-        let rows = self.all_rows();
+        let rows = self.joined.rows();
 
         // On InnoDB, a read in the transaction would take its snapshot too early.
         if DB::CHECK_KEEPS_LOCKS {
@@ -281,20 +271,12 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
     /// Returns the fence rows to check. On MySQL, that is only the first row of a long list whose rows may
     /// be missing, because the locks on the gaps of many rows would cause deadlocks.
-    fn rows(&self) -> Vec<Row> {
-        let mut rows = self.all_rows();
+    fn rows_to_check(&self) -> Vec<Row> {
+        let mut rows = self.joined.rows();
         if DB::CHECK_KEEPS_LOCKS && !self.has_rows && rows.len() > 1 + SHORT_LIST {
             rows.truncate(1);
         }
         rows
-    }
-
-    fn all_rows(&self) -> Vec<Row> {
-        let row = |part: &Arc<Hold>| Row {
-            server_table: self.joined.server_table.clone(),
-            ..Row::new(part, Uuid::new_v4(), self.names.fence.clone())
-        };
-        self.joined.hold.parts().iter().map(row).collect()
     }
 
     /// Waits for `rows` under the call's grant, which allows it to create them.
@@ -392,7 +374,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Advances the fence rows, and claims the `once` key.
     pub(crate) async fn finish(mut self) -> Result<Joined<'a, DB>, Error> {
         let Err(error) = self.advance_and_claim().await else {
-            self.joined.fence_table = (!self.spec.unfenced).then_some(self.names.fence);
+            self.joined.is_fenced = !self.spec.unfenced;
             return Ok(self.joined);
         };
         Err(self.give_up(error).await)
@@ -402,13 +384,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         let hold = &self.joined.hold.clone();
         // Where gaps are locked, `create_rows` has already claimed the table.
         if !DB::LOCKS_GAPS && !self.spec.unfenced {
-            while_held(hold, self.joined.claim_table(&self.names.fence)).await??;
+            while_held(hold, self.joined.claim_table()).await??;
         }
 
         if DB::LOCKS_GAPS && !self.spec.unfenced && self.checked < hold.parts().len() {
             // Create the missing rows first, because the search for a missing row would lock a gap
             // and block other paths.
-            let rows = self.all_rows();
+            let rows = self.joined.rows();
             let unchecked = Vec::from_iter(&rows[self.checked..]);
             let identity = self.joined.kill_switch.as_ref().map(|switch| &switch.identity);
             let locked = DB::lock_or_create(&mut self.joined.connection, identity, &unchecked, None);
@@ -419,14 +401,14 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             while_held(hold, boxed(unfenced_rows.finish(&mut self.joined))).await??;
         }
 
-        let Self { joined, spec, once, names, is_advanced, .. } = self;
-        let Names { fence: table, once: records, .. } = names;
+        let Self { joined, spec, once, is_advanced, .. } = self;
+        let Names { fence: table, once: records, .. } = &joined.names.clone();
         let mut may_create = true;
 
         loop {
             // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
             if !spec.unfenced && !mem::take(is_advanced) {
-                while_held(hold, joined.advance(table.clone())).await??;
+                while_held(hold, joined.advance()).await??;
             }
 
             let Some(once) = &once else { return Ok(()) };
@@ -482,29 +464,6 @@ async fn explain_failed_savepoint<DB: Database>(
     let follows_conflict = DB::ENDS_ON_CONFLICT && recovery::record_earlier_conflict::<DB>(connection).await;
     let error = Error::database(path, source).after_end();
     if follows_conflict { error.after_conflict() } else { error }
-}
-
-/// Creates those of `rows` that this process has not seen yet, outside the transaction on `connection`. The rows
-/// belong to one lock store. Returns whether all of them are expected to exist now.
-async fn create_ahead<DB: Database>(
-    connection: &mut DB::Connection,
-    pool: &Pool<DB>,
-    state: &PoolState,
-    mut rows: Vec<Row>,
-    remaining: Option<Duration>,
-) -> sqlx::Result<bool> {
-    rows.retain(|row| !state.knows_row(row));
-    let Some(first) = rows.first() else { return Ok(true) };
-
-    let creation = DB::create_ahead(connection, pool, state, rows.clone(), remaining).await?;
-    // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
-    if creation != Creation::Failed {
-        state.remember_floor(first);
-        for row in &rows {
-            state.remember_row(row);
-        }
-    }
-    Ok(creation == Creation::Done)
 }
 
 /// Awaits `statements`, which may wait for `limit` in the server. The call need not hold its lock.

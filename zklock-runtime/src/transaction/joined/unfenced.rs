@@ -5,12 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use uuid::Uuid;
-
-use super::Joined;
+use super::{Joined, to_error};
 use crate::{
     error::Error,
-    hold::Hold,
     transaction::{
         driver::{
             Database,
@@ -26,14 +23,13 @@ use crate::{
 pub(super) struct UnfencedRows<DB: Database> {
     /// The transaction that the call joins.
     outer: Arc<Running<DB>>,
-    table: Arc<str>,
     /// The rows that may exist, once the call has waited for their writers.
     existing: Option<Vec<Row>>,
 }
 
 impl<DB: Database> UnfencedRows<DB> {
-    pub(super) fn new(outer: Arc<Running<DB>>, table: Arc<str>) -> Self {
-        Self { outer, table, existing: None }
+    pub(super) fn new(outer: Arc<Running<DB>>) -> Self {
+        Self { outer, existing: None }
     }
 
     /// Returns `false` if a transaction that has written one of the rows is still open after `limit`.
@@ -47,30 +43,21 @@ impl<DB: Database> UnfencedRows<DB> {
             return Ok(true);
         }
 
-        let rows = parts.iter().map(|part| self.row(part)).collect();
-        match self.ask_server(joined, rows, limit).await.map_err(|error| joined.to_error(error))? {
+        let rows = parts.iter().map(|part| joined.row(part)).collect();
+        let Joined { connection, state, hold, .. } = joined;
+        let is_first_check = self.existing.as_ref().is_none_or(Vec::is_empty);
+        let identity = &self.outer.identity;
+        let pool = self.outer.pool();
+        let failed = |error| to_error::<DB>(hold, error);
+
+        let rows =
+            DB::rows_to_check(connection, identity, pool, state, rows, hold.remaining(), is_first_check);
+        let rows = Vec::from_iter(&*self.existing.insert(rows.await.map_err(failed)?));
+        match DB::await_writers(connection, &rows, limit, Waiter::Reader).await.map_err(failed)? {
             Writers::Ended => Ok(true),
             Writers::Open => Ok(false),
-            Writers::Hidden => Err(no_fence_access(&joined.hold)),
+            Writers::Hidden => Err(no_fence_access(hold)),
         }
-    }
-
-    async fn ask_server(
-        &mut self,
-        joined: &mut Joined<'_, DB>,
-        rows: Vec<Row>,
-        limit: Duration,
-    ) -> sqlx::Result<Writers> {
-        let Joined { connection, state, hold, .. } = joined;
-        let pool = self.outer.pool();
-        let identity = &self.outer.identity;
-
-        let is_first_check = self.existing.as_ref().is_none_or(Vec::is_empty);
-        let rows =
-            DB::rows_to_check(connection, identity, pool, state, rows, hold.remaining(), is_first_check)
-                .await?;
-        DB::await_writers(connection, &Vec::from_iter(&*self.existing.insert(rows)), limit, Waiter::Reader)
-            .await
     }
 
     /// Fails if the snapshot lacks the latest commit to one of the rows. Otherwise records that the lock has passed
@@ -90,14 +77,10 @@ impl<DB: Database> UnfencedRows<DB> {
             let last_writer = if has_snapshot || !part.granted_kind().admits_one_holder() {
                 None
             } else {
-                Some(LastWriter::of(joined.read_row(&self.row(&part)).await?))
+                Some(LastWriter::of(joined.read_row(&joined.row(&part)).await?))
             };
             inner_locks.note_checked(&part, last_writer);
         }
         Ok(())
-    }
-
-    fn row(&self, part: &Hold) -> Row {
-        Row::new(part, Uuid::nil(), self.table.clone())
     }
 }

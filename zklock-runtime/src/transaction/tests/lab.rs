@@ -27,7 +27,7 @@ use crate::{
     transaction::{
         body::source::Origin,
         driver::Options,
-        joined::OuterOwner,
+        joined::{JoinStart, OuterOwner, conflict::AfterConflict},
         own::begin::{Begin, Connected, NotBegun},
         pool::{state::PoolStates, test_transaction::OuterConnection},
         spec::TxSpec,
@@ -257,9 +257,19 @@ impl<'a, DB: crate::transaction::driver::Database> Tx<'a, DB> {
         'a: 'f,
     {
         match origin {
-            Origin::Outer(outer) => {
-                Self::join(OuterConnection::Given(outer), hold, spec, states, OuterOwner::Manual(None), None)
-            }
+            Origin::Outer(outer) => Box::pin(async move {
+                let outer = OuterConnection::Given(outer);
+                let start = JoinStart::new(
+                    outer,
+                    hold,
+                    spec,
+                    states,
+                    OuterOwner::Manual(None),
+                    None,
+                    AfterConflict::End,
+                );
+                start.await?.finish().await.map(Tx::joined)
+            }),
             Origin::Pool(pool) => Box::pin(async move {
                 let state = states.of(&pool);
                 let connected = Connected::to(&pool, hold, &state).await?;
