@@ -74,15 +74,13 @@ async fn create_all<DB: Database>(
 }
 
 async fn create_in_bulk<DB: Database>(connection: &mut DB::Connection, rows: &[&Row]) -> sqlx::Result<()> {
-    let mut rest = rows;
-    while let Some(first) = rest.first() {
-        // All rows in one statement must belong to the same lock store, which their `floor` key
-        // identifies. The keys differ only if the store was replaced while the paths were being
-        // locked.
-        let alike = rest.iter().take(ROWS_PER_MESSAGE).take_while(|row| row.floor == first.floor).count();
-        let (message, later) = rest.split_at(alike);
-        DB::create_rows(connection, message, false).await?;
-        rest = later;
+    // All rows in one statement must belong to the same lock store, which their `floor` key
+    // identifies. The keys differ only if the store was replaced while the paths were being
+    // locked.
+    for alike in rows.chunk_by(|one, next| one.floor == next.floor) {
+        for message in alike.chunks(ROWS_PER_MESSAGE) {
+            DB::create_rows(connection, message, false).await?;
+        }
     }
     Ok(())
 }

@@ -57,13 +57,10 @@ impl PoolState {
         connection: &mut DB::Connection,
         row: &Row,
     ) -> Result<(), NotReady> {
-        let hash = self.row_hash(&row.key);
-        if self.common.rows.lock().contains(hash) {
-            return Ok(());
+        if !self.knows_row(row) {
+            create::<DB>(connection, self, &self.with_server_table(row), CreateIn::NoTransaction).await?;
+            self.remember_row(row);
         }
-        let row = self.with_server_table(row);
-        create::<DB>(connection, self, &row, CreateIn::NoTransaction).await?;
-        self.common.rows.lock().insert(hash);
         Ok(())
     }
 
@@ -225,12 +222,7 @@ async fn attempt<DB: Database>(
         return Ok(true);
     }
 
-    if let Some(table) = server_table
-        && !DB::has_ensemble(connection, table, &row.ensemble).await?
-    {
-        let why = "the lock tables were emptied or replaced after the lock was granted";
-        return Err(sqlx::Error::Io(std::io::Error::other(why)));
-    }
+    check_store::<DB>(connection, server_table, &row.ensemble).await?;
 
     // The insert may have done nothing because the floor row, which supplies the initial token, is
     // missing. Create only the floor row now, and let the caller retry. A concurrent cleanup of old
@@ -241,6 +233,21 @@ async fn attempt<DB: Database>(
     // If the floor row was there, report success. The reads above can miss an existing row when a
     // proxy sends them to a replica. If the row is really missing, the later UPDATE fails.
     Ok(!is_new)
+}
+
+/// Fails if `server_table` is given, and no longer contains the lock store `ensemble`. See [`Row::server_table`].
+pub(crate) async fn check_store<DB: Database>(
+    connection: &mut DB::Connection,
+    server_table: Option<&str>,
+    ensemble: &[u8],
+) -> sqlx::Result<()> {
+    match server_table {
+        Some(table) if !DB::has_ensemble(connection, table, ensemble).await? => {
+            let why = "the lock tables were emptied or replaced after the lock was granted";
+            Err(sqlx::Error::Io(std::io::Error::other(why)))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The number of old fence rows that are deleted at a time. While a batch is being deleted, a call

@@ -12,20 +12,18 @@
 //! own second connection. That connection therefore waits only briefly, and after one failure the transaction
 //! inserts all its further rows itself.
 
-use std::{collections::HashSet, fmt::Write, sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 
 use super::{
-    Hex, LOCATION,
-    fence::is_store_gone,
-    has_no_table,
+    Hex, LOCATION, has_no_table,
     message::{MARKER, NO_SNAPSHOT_CHECK, no_snapshot_check_within, replies, reply},
     settings::locks_gaps,
 };
 use crate::transaction::{
     driver::{fence_table::FenceTable, row_locks::Creation},
-    fence::{list::ROWS_PER_MESSAGE, owner::claim_for_floor, unused},
+    fence::{check_store, list::ROWS_PER_MESSAGE, owner::claim_for_floor, unused},
     fence_row::{CLOSED, Row},
     limits::ROW_CHECK_WAIT,
     pool::{
@@ -156,9 +154,7 @@ async fn commit_missing(
             continue;
         }
 
-        if is_store_gone(connection, server_table.as_deref(), ensemble).await? {
-            return Err(store_is_gone());
-        }
+        check_store::<MySql>(connection, server_table.as_deref(), ensemble).await?;
         if !found.contains(floor.as_bytes()) {
             claim_for_floor::<MySql>(connection, &rows[0]).await?;
             MySql::create_floor(connection, table, floor, ensemble).await?;
@@ -253,16 +249,11 @@ pub(super) const IS_PLACEHOLDER: &str = "attempt = X'' AND writer = 'new'";
 pub(super) async fn start_at_floor(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
     for rows in rows.chunk_by(|one, next| one.floor == next.floor) {
         let token = lock_floor(connection, rows[0]).await?;
-        let mut text = String::from("DO 0");
-        for row in rows {
-            // Writing to a `String` cannot fail.
-            let _ = write!(
-                text,
-                "; UPDATE zklock_fence SET token = {}, writer = X'' WHERE path = {}",
-                Hex(&token),
-                Hex(row.key.as_bytes())
-            );
-        }
+        let update = |row: &&Row| {
+            let key = Hex(row.key.as_bytes());
+            format!("UPDATE zklock_fence SET token = {}, writer = X'' WHERE path = {key}", Hex(&token))
+        };
+        let text = rows.iter().map(update).collect::<Vec<_>>().join("; ");
         raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
     }
     Ok(())
@@ -277,18 +268,10 @@ async fn lock_floor(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result
     );
     let mut found = reply(connection, read.clone()).await?.rows;
     if found.is_empty() {
-        if is_store_gone(connection, server_table.as_deref(), ensemble).await? {
-            return Err(store_is_gone());
-        }
+        check_store::<MySql>(connection, server_table.as_deref(), ensemble).await?;
         claim_for_floor::<MySql>(connection, row).await?;
         MySql::create_floor(connection, table, floor, ensemble).await?;
         found = reply(connection, read).await?.rows;
     }
     found.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
-}
-
-fn store_is_gone() -> sqlx::Error {
-    sqlx::Error::Io(std::io::Error::other(
-        "the lock tables were emptied or replaced after the lock was granted",
-    ))
 }

@@ -19,7 +19,10 @@ use super::{
     schemas::{IS_SPLIT, lock_key},
 };
 use crate::transaction::{
-    driver::fence_table::FenceTable, fence::owner::claim_for_floor, fence_row::Row, pool::second_connection,
+    driver::fence_table::FenceTable,
+    fence::{check_store, owner::claim_for_floor},
+    fence_row::Row,
+    pool::second_connection,
 };
 
 /// Writes the holder's token to its fence row. Returns `false` if the row is missing or rejects the
@@ -126,12 +129,7 @@ async fn locate_floor(
 async fn search_for_floor(connection: &mut PgConnection, row: &Row, hints: &Hints) -> sqlx::Result<bool> {
     let Row { table, key, floor, ensemble, server_table, .. } = row;
     if Postgres::create_floor(connection, table, floor, ensemble).await? {
-        if let Some(server_table) = server_table
-            && !Postgres::has_ensemble(connection, server_table, ensemble).await?
-        {
-            let why = "the lock tables were emptied or replaced after the lock was granted";
-            return Err(sqlx::Error::Io(std::io::Error::other(why)));
-        }
+        check_store::<Postgres>(connection, server_table.as_deref(), ensemble).await?;
         claim_for_floor::<Postgres>(connection, row).await?;
     }
 
