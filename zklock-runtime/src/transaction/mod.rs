@@ -41,6 +41,8 @@ mod spec;
 mod tests;
 mod tx;
 
+#[cfg(feature = "sqlite")]
+pub(crate) use self::driver::records::Records;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own::transaction_lock::TransactionLockRequest;
 pub(crate) use self::{

@@ -29,7 +29,6 @@ pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: 
     if let crate::transaction::Backend::MySql(connection) = tx.connection() {
         use crate::transaction::{
             joined::recovery::pass_to_next_statement,
-            limits::{RESTORE_TIMEOUT, until_after},
             pool::idle_limit::{IdleLimit as _, UNLIMITED},
         };
 
@@ -39,14 +38,10 @@ pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: 
             Ok(Ok(limit)) if limit < UNLIMITED => _ = caveats.settle(Caveat::TimeoutCannotFree),
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
-                let mut pass_on = Box::pin(pass_to_next_statement::<sqlx::MySql>(connection, &error));
-                if until_after(call.guard.hold(), RESTORE_TIMEOUT, &mut pass_on).await.is_some() {
-                    return Ok(());
-                }
-
-                // The caller's next statement may now miss the error, so the call must not succeed.
-                call.read_or_kill(pass_on).await;
-                return call.guard.check();
+                let pass_on = pass_to_next_statement::<sqlx::MySql>(connection, &error);
+                // Without a reply, the caller's next statement may miss the error, so the call must not succeed.
+                let is_passed_on = super::innodb::finish_or_kill(call, pass_on).await.is_some();
+                return if is_passed_on { Ok(()) } else { call.guard.check() };
             }
             Err(_) => return Ok(()),
         }

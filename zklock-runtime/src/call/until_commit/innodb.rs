@@ -90,7 +90,7 @@ pub(super) fn ask_server<'a>(
 }
 
 /// Awaits `step` until a while after the call's lock has ended, and then kills the connection if it is stuck.
-async fn finish_or_kill<T>(call: &Call, step: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn finish_or_kill<T>(call: &Call, step: impl Future<Output = T>) -> Option<T> {
     let mut step = Box::pin(step);
     match until_after(call.guard.hold(), RESTORE_TIMEOUT, &mut step).await {
         Some(value) => Some(value),

@@ -16,12 +16,10 @@ use super::{
     savepoint::{Savepoint, Undone},
     wait_for_turn,
 };
+#[cfg(feature = "sqlite")]
+use crate::transaction::Records as _;
 #[cfg(feature = "mysql")]
-use crate::transaction::{
-    joined::recovery::may_have_ended_transaction,
-    limits::{RESTORE_TIMEOUT, until_after},
-    release_and_store,
-};
+use crate::transaction::{joined::recovery::may_have_ended_transaction, release_and_store};
 #[cfg(feature = "postgres")]
 use crate::transaction::{look_up, store_in};
 use crate::{
@@ -300,18 +298,15 @@ impl ClaimedKey {
         match tx.connection() {
             #[cfg(feature = "mysql")]
             Backend::MySql(connection) => {
-                let store = Box::pin(release_and_store(connection, &savepoint.name, once, answer));
-                let Some(stored) = until_after(call.guard.hold(), RESTORE_TIMEOUT, store).await else {
-                    if let Some(kill_switch) = call.frame.kill_switch::<sqlx::MySql>() {
-                        Box::pin(kill_switch.kill_if_stuck(connection)).await;
-                    }
+                let store = release_and_store(connection, &savepoint.name, once, answer);
+                let Some(stored) = innodb::finish_or_kill(call, store).await else {
                     return Err(not_committed(Cause::new("the database did not answer in time")));
                 };
                 return stored.map_err(on_sqlx);
             }
             #[cfg(feature = "sqlite")]
             Backend::Sqlite(connection) => {
-                store::<sqlx::Sqlite>(connection, &self.table, once, answer).await.map_err(on_sqlx)?;
+                sqlx::Sqlite::store_result(connection, &self.table, once, answer).await.map_err(on_sqlx)?;
             }
             #[cfg(feature = "postgres")]
             Backend::Postgres(_) | Backend::OtherLibrary => {
@@ -322,14 +317,4 @@ impl ClaimedKey {
 
         savepoint.release(tx).await.map_err(failed)
     }
-}
-
-#[cfg(feature = "sqlite")]
-async fn store<DB: crate::transaction::Database>(
-    connection: &mut DB::Connection,
-    table: &str,
-    once: &Once,
-    answer: &str,
-) -> sqlx::Result<()> {
-    DB::store_result(connection, table, once, answer).await
 }

@@ -43,7 +43,7 @@ impl<DB: Database> KillSwitch<DB> {
     }
 
     /// Kills `connection` if it waits for a reply although its server is idle. A slow statement is left alone.
-    pub(crate) async fn kill_if_stuck(&self, connection: &mut DB::Connection) {
+    pub(super) async fn kill_if_stuck(&self, connection: &mut DB::Connection) {
         self.read_or_kill(drain_and_replace::<DB>(connection)).await;
     }
 
