@@ -332,7 +332,7 @@ mod mariadb {
         })
         .await?;
         assert_eq!(locations, 0, "the call has prepared to use a second connection");
-        assert!(fence >= 2 && everything - fence <= 3, "{everything} requests, {fence} on the fence table");
+        assert!(fence == 1 && everything - fence <= 3, "{everything} requests, {fence} on the fence table");
         Ok(())
     }
 

@@ -27,7 +27,6 @@ const FAIL: &str = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1105";
 #[tokio::test]
 async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
     let cases = [
-        (Form::Joined, "UPDATE zklock_fence SET token", Then::Succeed),
         (Form::Joined, "RELEASE SAVEPOINT", Then::Succeed),
         (Form::Joined, "GET DIAGNOSTICS", Then::Decline),
         (Form::JoinedOnce, "RELEASE SAVEPOINT _sqlx_savepoint_2", Then::Succeed),
@@ -66,6 +65,23 @@ async fn g05_a_connection_without_its_reply_is_ended() -> Outcome {
     };
 
     try_join_all(shops.iter().zip(cases).map(check)).await.map(drop)
+}
+
+/// The message that writes the fence row also identifies the connection, so only a part of its reply is withheld.
+#[tokio::test]
+async fn g05_a_connection_is_ended_if_the_write_to_its_fence_row_is_cut_off() -> Outcome {
+    let check = async |statements: usize| {
+        let shop = Shop::with_timeout(SHORT).await?;
+        let mut outer = shop.pool.begin().await?;
+        let write = shop.proxy.truncate("UPDATE zklock_fence SET token", 1, statements);
+
+        let result = soon("the call", shop.call(Form::Joined, &mut outer, 1, Then::Succeed)).await;
+        assert!(write.has_fired() && result.is_err(), "{statements}: {result:?}");
+        assert!(soon("COMMIT", outer.commit()).await.is_err(), "{statements}");
+        Outcome::Ok(())
+    };
+
+    try_join_all([1, 3, 5].map(check)).await.map(drop)
 }
 
 /// After a failed statement, a call asks whether its transaction has survived. The server can drop a part of that

@@ -73,25 +73,19 @@ pub trait RowLocks: Driver {
         async { Ok(Creation::Impossible) }
     }
 
-    /// Does the same as [`are_free`] in a joined transaction, but may insert missing rows
-    /// to avoid locking their gaps. The caller must hold the lock. If the server drops statements, the
-    /// same message fills in `identity`.
-    fn lock_or_create(
+    /// Does the same as [`are_free`] in a joined transaction, but may insert missing rows to avoid locking their gaps.
+    /// The caller must hold the lock, and a `limit` of `Duration::MAX` means no limit. If the server drops statements,
+    /// the same message fills in `identity`.
+    ///
+    /// `may_advance` says that the call has only one row, which a dialect advances if that needs no further message.
+    fn lock_rows(
         connection: &mut Self::Connection,
         _identity: Option<&Self::Identity>,
         rows: &[&Row],
-        limit: Option<Duration>,
-    ) -> impl SqlFuture<bool> {
-        async move {
-            let Some(limit) = limit else { return Ok(true) };
-            are_free::<Self>(connection, rows, limit).await
-        }
-    }
-
-    /// Advances `row` in a joined transaction if that needs no wait, which saves the call of `are_free`.
-    /// Returns `false` if the row was not advanced, for any reason.
-    fn advance_if_free(_connection: &mut Self::Connection, _row: &Row) -> impl SqlFuture<bool> {
-        async { Ok(false) }
+        limit: Duration,
+        _may_advance: bool,
+    ) -> impl SqlFuture<Locked> {
+        async move { are_free::<Self>(connection, rows, limit).await.map(Locked::from_reply) }
     }
 
     /// Returns the limit that an operator has set for each wait at a row, or `Duration::MAX` if there is none.
@@ -127,6 +121,27 @@ pub enum Visibility {
     Outdated,
 }
 
+/// The result of [`RowLocks::lock_rows`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(
+    not(any(feature = "postgres", feature = "mysql")),
+    allow(dead_code, reason = "SQLite needs no message")
+)]
+pub enum Locked {
+    /// Another transaction still has one of the rows.
+    Blocked,
+    /// The rows are free, and have not been advanced.
+    Free,
+    /// The only row has been advanced. After `Outdated`, the caller must undo that write.
+    Advanced(Visibility),
+}
+
+impl Locked {
+    pub(crate) fn from_reply(are_free: bool) -> Self {
+        if are_free { Self::Free } else { Self::Blocked }
+    }
+}
+
 /// The result of [`RowLocks::await_writers`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writers {
@@ -134,13 +149,6 @@ pub enum Writers {
     Open,
     /// The connection lacks the right to check the rows.
     Hidden,
-}
-
-#[cfg(feature = "mysql")]
-impl Writers {
-    pub(crate) fn from_reply(are_free: bool) -> Self {
-        if are_free { Self::Ended } else { Self::Open }
-    }
 }
 
 /// The result of [`RowLocks::create_ahead`].

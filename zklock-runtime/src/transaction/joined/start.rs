@@ -19,10 +19,10 @@ use crate::{
         driver::{
             Database,
             records::Scope,
-            row_locks::{Creation, are_free},
+            row_locks::{Creation, Locked, Visibility, are_free},
             symptoms,
         },
-        errors::failed,
+        errors::{failed, outdated_snapshot},
         fence::{
             list::SHORT_LIST,
             row_check,
@@ -162,19 +162,10 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
         let check = async {
             if self.spec.unfenced {
-                return self.check(&rows, wait.limit).await;
+                self.check(&rows, wait.limit).await
+            } else {
+                self.lock_rows(&rows, wait.limit, self.joined.names.may_insert).await
             }
-
-            if let [row] = &rows[..]
-                && self.joined.names.may_insert
-            {
-                match DB::advance_if_free(&mut self.joined.connection, row).await {
-                    Ok(is_advanced) => self.is_advanced = is_advanced,
-                    Err(error) if is_interruption(&error) => self.recover(error).await?,
-                    Err(error) => return self.recover(error).await.map(|()| true),
-                }
-            }
-            Ok(self.is_advanced || self.lock_rows(&rows, wait.limit).await?)
         };
 
         let are_free = while_held(&hold, check).await??;
@@ -195,7 +186,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         let rows = self.joined.rows();
 
         let check = async {
-            if !self.lock_rows(&rows, limit).await? {
+            if !self.lock_rows(&rows, limit, false).await? {
                 return Ok(false);
             }
             for (part, row) in hold.parts().iter().zip(&rows) {
@@ -279,17 +270,24 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         rows
     }
 
-    /// Waits for `rows` under the call's grant, which allows it to create them.
-    async fn lock_rows(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
+    /// Waits for `rows` under the call's grant, which allows it to create them. With `may_advance`, the same step can
+    /// advance the call's only row.
+    async fn lock_rows(&mut self, rows: &[Row], limit: Duration, may_advance: bool) -> Result<bool, Error> {
+        // `rows` can be the first row of a long list.
+        let may_advance = may_advance && self.joined.hold.parts().len() == 1;
         let rows = Vec::from_iter(rows);
         let mut repeats = 0..2;
 
         loop {
             let identity = self.joined.kill_switch.as_ref().map(|switch| &switch.identity);
-            match DB::lock_or_create(&mut self.joined.connection, identity, &rows, Some(limit)).await {
-                Ok(are_free) => {
-                    self.checked = if are_free { rows.len() } else { 0 };
-                    return Ok(are_free);
+            match DB::lock_rows(&mut self.joined.connection, identity, &rows, limit, may_advance).await {
+                Ok(Locked::Advanced(Visibility::Outdated)) => {
+                    return Err(outdated_snapshot(&self.joined.hold));
+                }
+                Ok(locked) => {
+                    self.is_advanced = locked == Locked::Advanced(Visibility::Current);
+                    self.checked = if locked == Locked::Blocked { 0 } else { rows.len() };
+                    return Ok(locked != Locked::Blocked);
                 }
                 Err(error) if !is_interruption(&error) => return self.recover(error).await.map(|()| true),
                 // An interruption says nothing about the rows, and `finish` would wait for them beyond `wait`.
@@ -393,7 +391,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             let rows = self.joined.rows();
             let unchecked = Vec::from_iter(&rows[self.checked..]);
             let identity = self.joined.kill_switch.as_ref().map(|switch| &switch.identity);
-            let locked = DB::lock_or_create(&mut self.joined.connection, identity, &unchecked, None);
+            let locked =
+                DB::lock_rows(&mut self.joined.connection, identity, &unchecked, Duration::MAX, false);
             while_held(hold, locked).await?.map_err(|error| self.joined.to_error(error))?;
         }
 

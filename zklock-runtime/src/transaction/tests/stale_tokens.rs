@@ -15,6 +15,7 @@ use crate::{
         driver::{
             entry::{Entered, Entry},
             records::Claimed,
+            row_locks::Locked,
         },
         fence::clean_up,
         fence_row::{Row, Stored},
@@ -87,7 +88,7 @@ enum Statement {
 impl Statement {
     fn all_of<DB: TestDatabase>() -> Vec<Self> {
         let mut all = vec![Self::Single, Self::Joined, Self::List, Self::JoinedList];
-        all.extend(DB::HAS_FUNCTION.then_some(Self::IfFree));
+        all.extend((!DB::IN_PROCESS).then_some(Self::IfFree));
         all
     }
 
@@ -105,7 +106,10 @@ impl Statement {
                 DB::advance_rows(tx, Some(&identity), &[row]).await.unwrap() == [true]
             }
             Self::JoinedList => DB::advance_rows(tx, None, &[row]).await.unwrap() == [true],
-            Self::IfFree => DB::advance_if_free(tx, row).await.unwrap(),
+            Self::IfFree => {
+                let locked = DB::lock_rows(tx, None, &[row], Duration::from_mins(1), true).await.unwrap();
+                matches!(locked, Locked::Advanced(_))
+            }
         }
     }
 }

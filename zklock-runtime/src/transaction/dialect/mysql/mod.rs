@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 pub(crate) use self::once::release_and_store;
 use self::{
-    message::{NO_SNAPSHOT_CHECK, UNLIMITED_SEARCH},
+    message::UNLIMITED_SEARCH,
     settings::{RESTORE, RESTORE_AUTOCOMMIT, SUSPEND_AUTOCOMMIT},
 };
 use crate::{
@@ -214,7 +214,7 @@ impl Driver for MySql {
         _: &PoolState,
         _: bool,
     ) -> sqlx::Result<Option<Visibility>> {
-        snapshot::advance(connection, row, &format!("{NO_SNAPSHOT_CHECK}{}", update(row))).await
+        snapshot::advanced(&message::replies(connection, snapshot::advance(row)).await?)
     }
 
     async fn release_guard(

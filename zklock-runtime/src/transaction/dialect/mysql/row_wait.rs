@@ -17,7 +17,7 @@ use super::{
 use crate::transaction::{
     driver::{
         Driver as _,
-        row_locks::{Creation, RowLocks, Visibility, Waiter, Writers},
+        row_locks::{Creation, Locked, RowLocks, Visibility, Waiter, Writers},
         symptoms,
     },
     fence::list::ROWS_PER_MESSAGE,
@@ -39,18 +39,21 @@ impl RowLocks for MySql {
         limit: Duration,
         waiter: Waiter,
     ) -> sqlx::Result<Writers> {
-        if waiter == Waiter::Writer {
-            return lock_all(connection, None, rows, Some(limit), Mode::Exclusive)
-                .await
-                .map(Writers::from_reply);
-        }
+        let is_reader = waiter == Waiter::Reader;
+        let mode = if !is_reader {
+            Mode::Exclusive
+        } else if connection.is_in_transaction() && !rows.is_empty() && is_mariadb(connection).await? {
+            Mode::QuietlyShared
+        } else {
+            Mode::Shared
+        };
 
-        let is_quiet = connection.is_in_transaction() && !rows.is_empty() && is_mariadb(connection).await?;
-        let mode = if is_quiet { Mode::QuietlyShared } else { Mode::Shared };
         match lock_all(connection, None, rows, Some(limit), mode).await {
-            Err(error) if symptoms::is_missing_table(&error) => Ok(Writers::Ended),
-            Err(error) if symptoms::is_forbidden(&error) => Ok(Writers::Hidden),
-            are_free => are_free.map(Writers::from_reply),
+            Ok(Locked::Blocked) => Ok(Writers::Open),
+            Ok(_) => Ok(Writers::Ended),
+            Err(error) if is_reader && symptoms::is_missing_table(&error) => Ok(Writers::Ended),
+            Err(error) if is_reader && symptoms::is_forbidden(&error) => Ok(Writers::Hidden),
+            Err(error) => Err(error),
         }
     }
 
@@ -102,13 +105,15 @@ impl RowLocks for MySql {
         new_rows::create_ahead(connection, pool, state, rows, remaining).await
     }
 
-    async fn lock_or_create(
+    async fn lock_rows(
         connection: &mut MySqlConnection,
         identity: Option<&Identity>,
         rows: &[&Row],
-        limit: Option<Duration>,
-    ) -> sqlx::Result<bool> {
-        lock_all(connection, identity, rows, limit, Mode::Insert).await
+        limit: Duration,
+        may_advance: bool,
+    ) -> sqlx::Result<Locked> {
+        let mode = if may_advance { Mode::Advance } else { Mode::Insert };
+        lock_all(connection, identity, rows, (limit != Duration::MAX).then_some(limit), mode).await
     }
 
     async fn lock_timeout(connection: &mut MySqlConnection) -> sqlx::Result<Duration> {
@@ -156,19 +161,22 @@ enum Mode {
     Exclusive,
     /// The same as `Exclusive`, but a missing row is inserted.
     Insert,
+    /// The same as `Insert` for a single row, which the same message then advances. The server skips that part if the
+    /// wait has exceeded its limit, and a placeholder rejects the token.
+    Advance,
 }
 
 /// The longest wait of the second attempt at a row.
 const CONFIRMATION: Duration = Duration::from_millis(20);
 
-/// Locks `rows` in their order. Returns `false` if another transaction keeps one locked beyond `limit`.
+/// Locks `rows` in their order. Returns `Blocked` if another transaction keeps one locked beyond `limit`.
 async fn lock_all(
     connection: &mut MySqlConnection,
     identity: Option<&Identity>,
     mut rows: &[&Row],
     limit: Option<Duration>,
     mode: Mode,
-) -> sqlx::Result<bool> {
+) -> sqlx::Result<Locked> {
     // A slow disk can also exceed the limit, so a shorter second attempt must confirm that a row is locked.
     let mut is_confirming = false;
     while !rows.is_empty() {
@@ -178,25 +186,29 @@ async fn lock_all(
             (rows.len().min(ROWS_PER_MESSAGE), limit)
         };
 
-        let locked = lock_some(connection, identity, &rows[..count], limit, mode).await?;
+        let (locked, advanced) = lock_some(connection, identity, &rows[..count], limit, mode).await?;
+        if let Some(visibility) = advanced {
+            return Ok(Locked::Advanced(visibility));
+        }
         if is_confirming && locked == 0 {
-            return Ok(false);
+            return Ok(Locked::Blocked);
         }
 
         is_confirming = locked < count;
         rows = &rows[locked..];
     }
-    Ok(true)
+    Ok(Locked::Free)
 }
 
-/// Sends one message, and returns how many of `rows` it has locked before a wait exceeded `limit`.
+/// Sends one message, and returns how many of `rows` it has locked before a wait exceeded `limit`. If the message has
+/// advanced its row, this also returns the comparison with the snapshot.
 async fn lock_some(
     connection: &mut MySqlConnection,
     identity: Option<&Identity>,
     rows: &[&Row],
     limit: Option<Duration>,
     mode: Mode,
-) -> sqlx::Result<usize> {
+) -> sqlx::Result<(usize, Option<Visibility>)> {
     let limit = limit.map(|limit| limit.max(SHORTEST_LIMIT));
     let prefix = limit.map_or(NO_SNAPSHOT_CHECK.to_owned(), no_snapshot_check_within);
 
@@ -205,15 +217,17 @@ async fn lock_some(
             match share_quietly(connection, &prefix, row).await {
                 Ok(true) => {}
                 Err(error) if !symptoms::is_wait_over(&error) => return Err(error),
-                Ok(false) | Err(_) => return Ok(locked),
+                Ok(false) | Err(_) => return Ok((locked, None)),
             }
         }
-        return Ok(rows.len());
+        return Ok((rows.len(), None));
     }
 
+    let inserts = matches!(mode, Mode::Insert | Mode::Advance);
     let statements = rows.iter().flat_map(|row| {
-        let insert = (mode == Mode::Insert).then(|| insert(&prefix, row, limit));
-        insert.into_iter().chain([lock(&prefix, row, limit, mode, IS_PLACEHOLDER)])
+        let insert = inserts.then(|| insert(&prefix, row, limit));
+        let advance = (mode == Mode::Advance).then(|| snapshot::advance(row));
+        insert.into_iter().chain([lock(&prefix, row, limit, mode, IS_PLACEHOLDER)]).chain(advance)
     });
     let text = statements.collect::<Vec<_>>().join("; ");
 
@@ -223,19 +237,20 @@ async fn lock_some(
         sent => sent?,
     }
 
-    if mode != Mode::Insert {
-        return Ok(replies.len());
+    if !inserts {
+        return Ok((replies.len(), None));
     }
 
     // Each row has two replies, one for its INSERT and one for its locking read.
+    let (locks, rest) = replies.split_at(replies.len().min(2 * rows.len()));
     let mut placeholders = Vec::new();
-    for (&row, [_insert, read]) in rows.iter().zip(replies.as_chunks().0) {
+    for (&row, [_insert, read]) in rows.iter().zip(locks.as_chunks().0) {
         if read.rows.first().map_or(Ok(false), |found| found.try_get_unchecked(0))? {
             placeholders.push(row);
         }
     }
     new_rows::start_at_floor(connection, &placeholders).await?;
-    Ok(replies.len() / 2)
+    Ok((locks.len() / 2, snapshot::advanced(rest)?))
 }
 
 async fn is_mariadb(connection: &mut MySqlConnection) -> sqlx::Result<bool> {

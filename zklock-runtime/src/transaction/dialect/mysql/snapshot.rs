@@ -11,6 +11,7 @@ use sqlx::{MySqlConnection, Row as _};
 use super::{
     Hex,
     message::{MARKER, NO_SNAPSHOT_CHECK, Reply, replies},
+    update,
 };
 use crate::transaction::{
     driver::{row_locks::Visibility, symptoms},
@@ -36,18 +37,17 @@ pub(super) async fn compare(connection: &mut MySqlConnection, rows: &[&Row]) -> 
     Ok(Visibility::Current)
 }
 
-/// Runs the statement `update`, which writes this holder's token to the fence row. Returns `None` if the row is
-/// missing or rejects the token.
+/// Returns the statements that write this holder's token to the fence row. [`advanced`] reads their results.
+pub(super) fn advance(row: &Row) -> String {
+    // The update comes last, so that neither read sees this transaction's own write.
+    format!("{}; {NO_SNAPSHOT_CHECK}{}", read_twice(row, "FOR UPDATE"), update(row))
+}
+
+/// Returns `None` unless the `replies` to [`advance`] show that the row has accepted the token.
 ///
 /// After [`Visibility::Outdated`], the caller must undo the update, which would hide that fact from a later call.
-pub(super) async fn advance(
-    connection: &mut MySqlConnection,
-    row: &Row,
-    update: &str,
-) -> sqlx::Result<Option<Visibility>> {
-    // The update comes last, so that neither read sees this transaction's own write.
-    let replies = replies(connection, format!("{}; {update}", read_twice(row, "FOR UPDATE"))).await?;
-    let [committed, shown, Reply { matched: 1, .. }] = &replies[..] else { return Ok(None) };
+pub(super) fn advanced(replies: &[Reply]) -> sqlx::Result<Option<Visibility>> {
+    let [committed, shown, Reply { matched: 1, .. }] = replies else { return Ok(None) };
     visibility(committed, shown).map(Some)
 }
 

@@ -12,7 +12,7 @@ use crate::transaction::{
     driver::{
         Driver as _,
         fence_table::FenceTable as _,
-        row_locks::{RowLocks, Visibility, Waiter, Writers},
+        row_locks::{Locked, RowLocks, Visibility, Waiter, Writers, are_free},
     },
     fence_row::Row,
     limits::ROW_CHECK_WAIT,
@@ -80,8 +80,17 @@ impl RowLocks for Postgres {
         replies.last().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
     }
 
-    async fn advance_if_free(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
-        join::advance_if_free(connection, row).await
+    async fn lock_rows(
+        connection: &mut PgConnection,
+        _: Option<&Identity>,
+        rows: &[&Row],
+        limit: Duration,
+        may_advance: bool,
+    ) -> sqlx::Result<Locked> {
+        if may_advance && join::advance_if_free(connection, rows[0]).await? {
+            return Ok(Locked::Advanced(Visibility::Current));
+        }
+        are_free::<Self>(connection, rows, limit).await.map(Locked::from_reply)
     }
 
     async fn lock_timeout(connection: &mut PgConnection) -> sqlx::Result<Duration> {
