@@ -57,7 +57,7 @@ async fn an_uncontended_call_has_a_fixed_number_of_round_trips_and_statements() 
 type Sent = Arc<Mutex<(usize, usize)>>;
 
 /// Returns a URL that leads to `url`, and the round trips and statements that have been sent to it.
-async fn tap(url: &str) -> Outcome<(String, Sent)> {
+pub(super) async fn tap(url: &str) -> Outcome<(String, Sent)> {
     let server = url.split(['@', '/']).nth(3).ok_or("the URL has a user and a server")?.to_owned();
     let (listener, sent) = (TcpListener::bind("127.0.0.1:0").await?, Sent::default());
     let (tapped, counts) = (url.replace(&server, &listener.local_addr()?.to_string()), sent.clone());

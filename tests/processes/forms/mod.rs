@@ -39,6 +39,7 @@ mod postgres {
     pub(super) mod counter;
     mod counting;
     mod dying;
+    mod inner_costs;
     mod lists;
     mod overload;
     mod restarting;
@@ -91,6 +92,7 @@ mod mariadb {
     pub(super) mod counter;
     mod counting;
     mod dying;
+    mod inner_costs;
     mod lists;
     mod overload;
     mod restarting;
