@@ -11,6 +11,7 @@ use zklock_testkit::{Direction, MariaDb as Server, Request};
 use self::shop::{LONG, Shop, Then, number, run, write};
 
 mod abandoned;
+mod blocked_claims;
 mod blocked_repeats;
 mod checked_pool;
 mod conflicts;

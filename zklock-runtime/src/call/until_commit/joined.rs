@@ -117,9 +117,8 @@ async fn claim<DB: Database>(
 
     let mut may_create = true;
     loop {
-        if let Some(claim) =
-            savepoint.claim(Scope::UntilCommit, &names.once, once, None, &mut may_create).await?
-        {
+        let scope = Scope::UntilCommit { time_left: hold.remaining() };
+        if let Some(claim) = savepoint.claim(scope, &names.once, once, None, &mut may_create).await? {
             return Ok(claim);
         }
     }

@@ -91,7 +91,11 @@ pub(crate) async fn claim<R>(
         Err(error) => error,
     };
 
-    let Undone { fate, failure, .. } = savepoint.undo(call, tx, Stage::Start, Some(&error)).await;
+    let Undone { is_confirmed, fate, failure } = savepoint.undo(call, tx, Stage::Start, Some(&error)).await;
+    if !is_confirmed && failure.is_none() && !fate.refuses_writes() {
+        // The insert may still succeed, and the caller's COMMIT would then store an unfinished record.
+        return Err(Error::not_committed(once.first_path.clone(), Cause::new(error)).with_possible_commits());
+    }
     Err(if failure.is_some() && error.has_unknown_outcome() { error } else { fate.explain(error) })
 }
 

@@ -110,7 +110,8 @@ pub(super) async fn claim(
 
     // The server limits this wait. If the lock has ended, the call reports that instead of running its body.
     let time_left = TimeLeft::now(call.guard.hold());
-    let claim = transaction::claim::<sqlx::Postgres, _>(tx, Scope::UntilCommit, &table, once).await;
+    let scope = Scope::UntilCommit { time_left: None };
+    let claim = transaction::claim::<sqlx::Postgres, _>(tx, scope, &table, once).await;
     claim.inspect(|_| drop(time_left.restore(call.guard.hold()))).map_err(|error| match error {
         sqlx::Error::Configuration(reason) => {
             Error::config(format!("the database refused `until_commit` for lock \"{path}\": {reason}"))

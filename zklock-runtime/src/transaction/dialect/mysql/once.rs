@@ -7,7 +7,7 @@
 //! In sqlx-core 0.9.1, `QueryLogger::finish` logs the text, but no parameters. `tests/once/cases/logs.rs`
 //! searches the log for the values.
 
-use std::{fmt::Write, future::poll_fn};
+use std::{fmt::Write, future::poll_fn, time::Duration};
 
 use sqlx::{
     AssertSqlSafe, Executor as _, MySql, MySqlConnection, Row as _, SqlSafeStr as _,
@@ -17,7 +17,7 @@ use sqlx_core::transaction::TransactionManager;
 
 use super::{
     Hex, Identity, echo, identify,
-    message::{MARKER, NO_SNAPSHOT_CHECK, reply},
+    message::{MARKER, NO_SNAPSHOT_CHECK, no_snapshot_check_within, reply},
 };
 use crate::{
     error::code::my,
@@ -134,13 +134,17 @@ impl Claims<MySqlConnection> for MySql {
     ) -> sqlx::Result<Claimed> {
         bind(connection, once, "").await?;
 
-        // `store_result` uses this savepoint to check that the transaction has not ended. The other scopes
-        // already have a savepoint for that purpose.
-        let first = match scope {
-            Scope::Joined => format!("SAVEPOINT {}; ", savepoint(connection)),
-            Scope::Own | Scope::UntilCommit => String::new(),
+        let prefix = match scope {
+            // `store_result` uses this savepoint to check that the transaction has not ended. The other scopes
+            // already have a savepoint for that purpose.
+            Scope::Joined => format!("SAVEPOINT {}; {NO_SNAPSHOT_CHECK}", savepoint(connection)),
+            // Only MariaDB obeys this limit, which must be between 1 ms and a year.
+            Scope::UntilCommit { time_left: Some(limit) } => no_snapshot_check_within(
+                limit.clamp(Duration::from_millis(1), Duration::from_hours(365 * 24)),
+            ),
+            Scope::Own | Scope::UntilCommit { time_left: None } => NO_SNAPSHOT_CHECK.to_owned(),
         };
-        claimed(reply(connection, format!("{first}{NO_SNAPSHOT_CHECK}{}", insert(once, false))).await)
+        claimed(reply(connection, format!("{prefix}{}", insert(once, false))).await)
     }
 
     async fn read_record(
