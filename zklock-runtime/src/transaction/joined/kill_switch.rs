@@ -31,7 +31,7 @@ const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct KillSwitch<DB: Database> {
     /// The pool that probably leads to the same server. The dialect kills nothing on another server.
     pool: Pool<DB>,
-    /// The call's first message for its fence rows fills this in. An unfenced call sends a query of its own.
+    /// The call's first message for its fence rows fills this in.
     pub(super) identity: DB::Identity,
     patience: Patience,
 }
@@ -43,7 +43,7 @@ impl<DB: Database> KillSwitch<DB> {
     }
 
     /// Kills `connection` if it waits for a reply although its server is idle. A slow statement is left alone.
-    pub(crate) async fn kill_if_stuck(&self, connection: &mut DB::Connection) {
+    pub(super) async fn kill_if_stuck(&self, connection: &mut DB::Connection) {
         self.read_or_kill(drain_and_replace::<DB>(connection)).await;
     }
 
