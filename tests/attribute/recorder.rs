@@ -74,7 +74,6 @@ pub struct Pool {
 }
 
 pub mod __private {
-    use futures_util::TryFutureExt as _;
     pub use zklock::__private::*;
     use zklock::Error;
 
@@ -109,7 +108,8 @@ pub mod __private {
     }
 
     pub fn enter(request: Request, keeping: Keeping) -> impl Future<Output = Result<Call, Error>> + Send {
-        zklock::__private::enter(request, keeping).map_ok(|call| Call(Some(call)))
+        let entered = zklock::__private::enter(request, keeping);
+        async { entered.await.map(|call| Call(Some(call))) }
     }
 
     pub fn via<T, S>(_: Kind, _: Option<&Locks>, _: &TxSpec, _: &S, _: Option<&Once>) -> Via {

@@ -155,7 +155,9 @@ async fn a_call_that_loses_its_lock_at_any_request_leaves_no_setting() -> Result
         while session.break_at(outer, inner, nth).await? {
             nth += 1;
         }
-        assert!(nth > 5, "{inner:?} has ended after {nth} requests");
+        // The application's transaction sends BEGIN, its read, the savepoint and the message for the fence row.
+        let fewest = if outer == Outer::Application { 4 } else { 5 };
+        assert!(nth > fewest, "{inner:?} has ended after {nth} requests");
     }
     Ok(())
 }

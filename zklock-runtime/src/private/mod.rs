@@ -17,6 +17,7 @@ use std::{
 
 use futures_util::TryFutureExt as _;
 
+pub mod blocking;
 mod command;
 #[cfg(feature = "sqlx")]
 mod inner_lock;
@@ -307,22 +308,5 @@ impl Limit {
             Self::None => None,
             Self::Some(limit) => Some(limit),
         }
-    }
-}
-
-/// The steps of a `blocking` function.
-pub mod blocking {
-    use super::{Call, Error, Keeping, Request};
-    pub use crate::{
-        api::blocking::wait,
-        call::{
-            blocking::{BlockingCall, run},
-            chain::Reentry,
-        },
-    };
-
-    /// Delays [`super::enter`] until the first poll, at which [`BlockingCall`] has applied its rule for re-entry.
-    pub async fn enter(request: Request, keeping: Keeping) -> Result<Call, Error> {
-        super::enter(request, keeping).await
     }
 }
