@@ -3,6 +3,7 @@
 
 mod conflicts;
 mod deadlocks;
+mod dropped;
 mod holders;
 mod interrupted;
 mod location;
@@ -13,7 +14,6 @@ mod restore;
 mod results;
 mod second_connection;
 mod settings;
-mod shortcut;
 #[cfg(unix)]
 mod stuck;
 mod waiters;

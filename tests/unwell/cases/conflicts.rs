@@ -469,13 +469,13 @@ async fn a_transaction_that_survives_error_1205_goes_on() -> Result<()> {
         insert(&mut tx, id).await?;
 
         let replaced = bank.proxy.replace_request(request, 1, &timeout);
-        if request == "UPDATE zklock_fence" {
-            // The first write shares its message with the wait for the row, after whose failure the call goes on.
-            bank.proxy.replace_request(request, 2, &timeout);
-        }
+        // The first write shares its message with the wait for the row, after whose failure the call writes again.
+        let repeat =
+            (request == "UPDATE zklock_fence").then(|| bank.proxy.replace_request(request, 2, &timeout));
         let order = Order { statement: Some(BODY), ..Order::new(&bank.locks, "free", id) };
         let Err(error) = inner.call(order, &mut tx).await else { panic!("{inner:?} has passed {request}") };
         assert!(replaced.has_fired() && !may_have_committed(&*error), "{inner:?}, {request}: {error}");
+        assert!(repeat.is_none_or(|repeat| repeat.has_fired()), "{inner:?}");
 
         insert(&mut tx, -id).await?;
         tx.commit().await?;

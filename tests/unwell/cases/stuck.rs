@@ -73,10 +73,16 @@ async fn g05_a_connection_is_ended_if_the_write_to_its_fence_row_is_cut_off() ->
     let check = async |statements: usize| {
         let shop = Shop::with_timeout(SHORT).await?;
         let mut outer = shop.pool.begin().await?;
+        let id = number(&mut outer, "SELECT CONNECTION_ID()").await?;
         let write = shop.proxy.truncate("UPDATE zklock_fence SET token", 1, statements);
 
         let result = soon("the call", shop.call(Form::Joined, &mut outer, 1, Then::Succeed)).await;
         assert!(write.has_fired() && result.is_err(), "{statements}: {result:?}");
+
+        let listed = format!("SELECT count(*) FROM information_schema.PROCESSLIST WHERE ID = {id}");
+        let mut observer = shop.direct.acquire().await?;
+        until("the kill", async || number(&mut observer, &listed).await.is_ok_and(|count| count == 0))
+            .await?;
         assert!(soon("COMMIT", outer.commit()).await.is_err(), "{statements}");
         Outcome::Ok(())
     };

@@ -62,12 +62,11 @@ impl OuterLocks {
             return until;
         }
         let longest = until.since(asked).min(self.end.since(asked) / 4 * 3);
-        asked
-            + if self.is_out_of_order {
-                longest.mul_f64(0.75) + jitter(longest.mul_f64(0.15))
-            } else {
-                longest
-            }
+        if self.is_out_of_order {
+            asked + longest.mul_f64(0.75) + jitter(longest.mul_f64(0.15))
+        } else {
+            asked + longest
+        }
     }
 }
 

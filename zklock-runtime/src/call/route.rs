@@ -15,8 +15,9 @@
 //! It also cannot roll back when its call is dropped, so it ends through `until_commit::savepoint` instead of
 //! `transaction::joined`.
 //!
-//! All spellings wait for their fence rows in `admission`, claim their key in `transaction::once`, and replay a result
-//! in `transactional::once`. In a caller's transaction, `transaction::joined::conflict` decides whether InnoDB has ended it.
+//! Every call from the queue waits for its fence rows in `admission`. All spellings settle their claim in
+//! `transaction::once`, and replay a result in `transactional::once`. In a caller's transaction,
+//! `transaction::joined::conflict` decides whether InnoDB has ended it.
 //!
 //! # The choices
 //!

@@ -5,14 +5,12 @@
 //! looks up its outcome from a second connection (G6, G12), `fence.rs` maintains the fence table
 //! (G2), `once.rs` stores idempotency keys (G14), and `row_wait.rs` limits the wait for a locked
 //! fence row. PostgreSQL and MySQL also have `transaction_lock.rs`, and `replicas.rs` for the proof that a
-//! commit has been replicated. Their `begin.rs` sends BEGIN, if possible through the `shortcut`.
+//! commit has been replicated.
 
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) mod shortcut;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
 #[cfg(any(feature = "postgres", feature = "mysql"))]

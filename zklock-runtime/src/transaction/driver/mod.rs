@@ -204,13 +204,12 @@ pub trait Driver: sqlx::Database {
     ///
     /// With `limits.calls_function`, the later call of zklock's SQL function sets the savepoint instead.
     ///
-    /// If `early` is given, a dialect may advance its first row in the same message, and `enter` then reports the
-    /// outcome.
+    /// If `row` is given, a dialect may advance that row in the same message, and `enter` then reports the outcome.
     fn begin(
         connection: &mut Self::Connection,
         identity: &Self::Identity,
         limits: Limits,
-        early: Option<Entry<'_>>,
+        row: Option<&Row>,
     ) -> impl SqlFuture<()>;
 
     /// Runs the first statements of a call's own transaction. They record in `identity` how another connection can

@@ -75,7 +75,10 @@ pub enum Scope {
     Joined,
     /// A savepoint that stays if the call is dropped, so the caller can commit the record of an unfinished body.
     /// The call stops waiting for its claim after `time_left`, and cannot undo an insert that is still blocked then.
-    UntilCommit { time_left: Option<Duration> },
+    UntilCommit {
+        #[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only MariaDB needs this limit"))]
+        time_left: Option<Duration>,
+    },
 }
 
 /// The outcome of trying to claim an idempotency key.

@@ -209,7 +209,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
         boxed(self.advance_one(first)).await?;
 
-        let rows: Vec<_> = others.iter().map(|part| Row { server_table: None, ..self.row(part) }).collect();
+        let table = &self.names.fence;
+        let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
         let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &Vec::from_iter(&rows)).await;
         for index in remaining.map_err(|error| self.to_error(error))? {
             boxed(self.advance_one(&others[index])).await?;

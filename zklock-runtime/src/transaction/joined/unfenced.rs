@@ -52,7 +52,9 @@ impl<DB: Database> UnfencedRows<DB> {
 
         let rows =
             DB::rows_to_check(connection, identity, pool, state, rows, hold.remaining(), is_first_check);
-        let rows = Vec::from_iter(&*self.existing.insert(rows.await.map_err(failed)?));
+        let existing = self.existing.insert(rows.await.map_err(failed)?);
+
+        let rows: Vec<_> = existing.iter().collect();
         match DB::await_writers(connection, &rows, limit, Waiter::Reader).await.map_err(failed)? {
             Writers::Ended => Ok(true),
             Writers::Open => Ok(false),

@@ -53,8 +53,6 @@ pub struct PoolState {
     /// Whether the server is a node of Galera, once a transaction has asked.
     #[cfg(feature = "mysql")]
     pub(crate) is_galera: OnceLock<bool>,
-    #[cfg(feature = "mysql")]
-    pub(crate) mysql_shortcut: crate::transaction::dialect::mysql::Shortcut,
     pub(crate) next_fence_sweep: Mutex<Option<Tick>>,
     pub(crate) last_once_sweep: Mutex<Option<Tick>>,
     pub(crate) shortage: Shortage,

@@ -5,15 +5,15 @@
 //! writes to non-transactional tables survive a rollback; both cases are detected and reported
 //! (G12). `snapshot` finds an outdated snapshot in a joined transaction, and `message` keeps MariaDB from ending
 //! such a transaction because of zklock's own rows. `echo` detects a connection that misreads its replies.
-//! `cluster` turns `autocommit` off on a node of Galera. `begin` has the statements that precede a body.
+//! `cluster` turns `autocommit` off on a node of Galera.
 //!
 //! The statements run in the application's `sql_mode`. They write an empty value as `X''`, because MariaDB's
 //! mode `EMPTY_STRING_IS_NULL` turns `''` into NULL.
 
-use std::{future::poll_fn, sync::Arc, time::Duration};
+use std::{fmt::Write, future::poll_fn, sync::Arc, time::Duration};
 
 use sqlx::{
-    AssertSqlSafe, Connection as _, Either, MySql, MySqlConnection, Row as _,
+    AssertSqlSafe, Connection as _, Either, MySql, MySqlConnection, Row as _, SqlSafeStr,
     mysql::{MySqlConnectOptions, MySqlRow, MySqlTransactionManager},
     raw_sql,
 };
@@ -22,7 +22,6 @@ use uuid::Uuid;
 
 pub(crate) use self::once::release_and_store;
 use self::{
-    begin::FirstStep,
     message::UNLIMITED_SEARCH,
     settings::{RESTORE, RESTORE_AUTOCOMMIT, SUSPEND_AUTOCOMMIT},
 };
@@ -35,7 +34,7 @@ use crate::{
         driver::{
             Address, Conflict, DialectName, Driver, GUARD, Limits, MayRun,
             entry::{Entered, Entry, Facts},
-            records::PendingResult,
+            records::{Claimed, PendingResult},
             roll_back_all,
             row_locks::Visibility,
             statements::Statement,
@@ -47,7 +46,6 @@ use crate::{
 };
 
 mod abort;
-mod begin;
 mod cluster;
 mod conflict;
 mod echo;
@@ -67,15 +65,12 @@ mod transaction_lock;
 pub struct Identity {
     state: Arc<PoolState>,
     origin: Mutex<Option<ServerInfo>>,
-    /// The quoted name of the lock that the connection holds after the shortcut in `begin`.
-    name: String,
-    first_step: Mutex<FirstStep>,
     /// Taking a transaction lock inserts a temporary row for each path, which names the holder. These are
     /// the statements that delete those rows before COMMIT.
     delete_labels: Mutex<Vec<String>>,
-    /// The assignments that release the transaction's `GET_LOCK` locks, to be appended to `RESTORE`. Those
-    /// are either the gates of `transaction_lock` or the lock called `name`.
-    release_named_locks: Mutex<String>,
+    /// The assignments that release the `GET_LOCK` locks on which other calls wait for this
+    /// transaction's paths, to be appended to `RESTORE`. See `transaction_lock`.
+    release_gates: Mutex<String>,
     /// Whether zklock may have turned `autocommit` off.
     has_suspended_autocommit: Mutex<bool>,
     /// The value of [`Limits::row_wait`].
@@ -84,14 +79,9 @@ pub struct Identity {
     needs_replica: Mutex<bool>,
 }
 
-/// What a pool expects of the server and the isolation level of its next transaction.
-pub(crate) type Shortcut = super::shortcut::Shortcut<ServerInfo>;
-
-/// Where a transaction runs.
 #[derive(Clone, Debug)]
-pub(crate) struct ServerInfo {
-    /// The connection id, which the shortcut in `begin` does not read.
-    connection: Option<u64>,
+struct ServerInfo {
+    connection: u64,
     /// The server's host name, port and server id. MariaDB has no globally unique id, so this is
     /// the best available.
     server: String,
@@ -108,8 +98,6 @@ pub(crate) struct ServerInfo {
     is_read_only: bool,
     /// Whether the transaction runs above READ COMMITTED.
     has_snapshot: bool,
-    /// Whether the server is MariaDB. Only a fenced transaction asks for this.
-    is_mariadb: bool,
 }
 
 impl Driver for MySql {
@@ -156,14 +144,12 @@ impl Driver for MySql {
         rows.first().map(|row| row.try_get_unchecked(0)).transpose()
     }
 
-    fn identity(writer: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {
+    fn identity(_: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {
         Identity {
             state: state.clone(),
             origin: Mutex::new(None),
-            name: format!("'zklock:{writer}'"),
-            first_step: Mutex::default(),
             delete_labels: Mutex::default(),
-            release_named_locks: Mutex::default(),
+            release_gates: Mutex::default(),
             has_suspended_autocommit: Mutex::default(),
             row_wait: Mutex::new(None),
             needs_replica: Mutex::default(),
@@ -174,9 +160,26 @@ impl Driver for MySql {
         connection: &mut MySqlConnection,
         identity: &Identity,
         limits: Limits,
-        early: Option<Entry<'_>>,
+        _: Option<&Row>,
     ) -> sqlx::Result<()> {
-        begin::run(connection, identity, limits, early).await
+        *identity.origin.lock() = None;
+        identity.delete_labels.lock().clear();
+        *identity.row_wait.lock() = limits.row_wait;
+        if limits.fenced {
+            identity.warn_about_cluster(connection).await;
+        }
+        let mut text = identity.settings(connection, limits).await?;
+        if let Some(isolation) = limits.isolation {
+            // With `autocommit = 0`, an earlier statement on a transactional table, such as the insert of
+            // the fence row, may have begun a transaction, inside which `SET TRANSACTION` is refused.
+            // COMMIT ends that transaction.
+            // See `check_tx_isolation` in MariaDB 10.11.
+            // `g04_a_transaction_begins_on_a_connection_without_autocommit` in
+            // `tests/timeouts_and_rollbacks/mysql.rs` tests this.
+            let _ = write!(text, "; COMMIT; SET TRANSACTION ISOLATION LEVEL {}", isolation.sql());
+        }
+        let _ = write!(text, "; START TRANSACTION; SAVEPOINT {GUARD}");
+        MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
     }
 
     async fn enter(
@@ -184,7 +187,25 @@ impl Driver for MySql {
         identity: &Identity,
         entry: Entry<'_>,
     ) -> sqlx::Result<Entered> {
-        begin::enter(connection, identity, entry).await.map(Entered::Ran)
+        // These statements cannot go with BEGIN, because sqlx's `begin` discards the connection id. A named lock is no
+        // substitute for that id, as `tests/databases/mysql/dropped.rs` shows.
+        // The connection id comes first, so that the transaction can be killed while a later statement waits.
+        let mut text = IDENTIFY.to_owned();
+        let row = entry.rows.first();
+        if let Some(row) = row {
+            let _ = write!(text, "; {}{}", row_wait::before_update(identity, row), update(row));
+        }
+
+        let claimed = if let Some((_, once)) = entry.once {
+            once::claim_after(connection, identity, text, row.is_some(), once).await?
+        } else if row.is_some() {
+            Claimed::without_key(identify(connection, identity, text).await? == 1)
+        } else {
+            // The comparison of texts works whether `read_only` is a number or a word.
+            text.push_str(", CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only AS is_read_only");
+            identify(connection, identity, text).await.map(|_| Claimed::First)?
+        };
+        Ok(Entered::Ran(claimed))
     }
 
     async fn advance_joined(
@@ -304,7 +325,7 @@ impl Driver for MySql {
 
     async fn restore(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
         let autocommit = if *identity.has_suspended_autocommit.lock() { RESTORE_AUTOCOMMIT } else { "" };
-        let text = format!("{RESTORE}{autocommit}{}", identity.release_named_locks.lock());
+        let text = format!("{RESTORE}{autocommit}{}", identity.release_gates.lock());
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
@@ -312,7 +333,8 @@ impl Driver for MySql {
         let origin = identity.origin.lock();
         let origin = origin.as_ref();
         Facts {
-            database: origin.map(ServerInfo::location),
+            database: origin
+                .map(|origin| format!("{} {} {:?}", origin.server, origin.started(), origin.database)),
             has_snapshot: origin.is_none_or(|origin| origin.has_snapshot),
             is_read_only: origin.is_some_and(|origin| origin.is_read_only),
             is_on_cluster: identity.is_on_galera(),
@@ -390,21 +412,14 @@ impl ServerInfo {
     /// Decodes a row with the columns of [`IDENTIFY`].
     fn read(row: &MySqlRow, since: Tick) -> sqlx::Result<Self> {
         Ok(Self {
-            connection: Some(row.try_get(0)?),
+            connection: row.try_get(0)?,
             database: row.try_get(1)?,
             server: row.try_get(2)?,
             short_id: row.try_get(3)?,
             has_snapshot: row.try_get_unchecked(4)?,
             since,
             is_read_only: row.try_get("is_read_only").unwrap_or(false),
-            is_mariadb: row.try_column("is_mariadb").is_ok(),
         })
-    }
-
-    /// Returns the value that [`LOCATION`] had in this transaction.
-    fn location(&self) -> String {
-        let database = self.database.as_deref().map(hex::encode_upper).unwrap_or_default();
-        format!("{} {} {database}", self.server, self.started())
     }
 
     /// Returns the upper bits of the `UUID_SHORT()` value, which encode the server's id and its

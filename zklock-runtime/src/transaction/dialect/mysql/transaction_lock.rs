@@ -18,9 +18,14 @@
 //! The transaction also inserts a [`Label`] row, which tells other processes who holds the lock.
 
 use sha2::{Digest, Sha256};
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
+use sqlx::{
+    AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr,
+    mysql::{MySqlRow, MySqlTransactionManager},
+    raw_sql,
+};
+use sqlx_core::transaction::TransactionManager;
 
-use super::{Hex, IDENTIFY, ServerInfo, begin, fence::insert_row, once, update};
+use super::{Hex, IDENTIFY, ServerInfo, fence::insert_row, once, update};
 use crate::{
     background::clock::Tick,
     error::code::my,
@@ -109,7 +114,7 @@ fn enter_gates(attempt: &Attempt<'_, MySql>) -> String {
     let names: Vec<_> = attempt.targets.iter().map(name).collect();
 
     let release: Vec<_> = names.iter().map(|name| format!("RELEASE_LOCK({name})")).collect();
-    *attempt.identity.release_named_locks.lock() =
+    *attempt.identity.release_gates.lock() =
         format!(", @zklock_gate = CONCAT_WS(',', {})", release.join(", "));
 
     // MySQL rounds the time limit of `GET_LOCK` to seconds, so a hint limits the whole statement there.
@@ -140,11 +145,11 @@ async fn write(
 ) -> sqlx::Result<bool> {
     let &Attempt { targets, identity, once, process, function, .. } = attempt;
     let since = status.try_get_unchecked("now")?;
-    let id = status.try_get(0)?;
     let label = |target: &Target<'_>| {
         let identity = process.to_owned();
         let function = function.to_owned();
-        let label = Label { connection: id, since, identity, function, ..Label::of(target.path) };
+        let label =
+            Label { connection: origin.connection, since, identity, function, ..Label::of(target.path) };
         Hex(label.key().as_bytes()).to_string()
     };
     let labels: Vec<_> = targets.iter().map(label).collect();
@@ -160,8 +165,7 @@ async fn write(
         "REPLACE INTO zklock_path (path) VALUES ({}); SAVEPOINT {GUARD}{updates}{claim}",
         labels.join("), (")
     );
-    // The transaction is already open on the server, and this makes sqlx aware of it.
-    let begun = begin::send(connection, text).await;
+    let begun = begin(connection, text).await;
     *identity.delete_labels.lock() = delete_labels(&labels, origin.database.as_deref());
 
     match begun {
@@ -169,7 +173,7 @@ async fn write(
         // open, but sqlx does not know that, because its `begin` failed. Call `begin` again with a
         // statement that does nothing.
         Err(error) if my::number(&error) == Some(my::DUPLICATE_KEY) => {
-            begin::send(connection, "DO 0".to_owned()).await.map(|()| false)
+            begin(connection, "DO 0".to_owned()).await.map(|()| false)
         }
         begun => begun.map(|()| once.is_some()),
     }
@@ -284,6 +288,17 @@ fn release_deciding(targets: &[Target<'_>]) -> String {
         format!("RELEASE_LOCK({})", deciding(&Hex(&row.ensemble), &Hex(path.as_str().as_bytes())))
     };
     format!("DO {}", targets.iter().map(release).collect::<Vec<_>>().join(", "))
+}
+
+/// Runs `text` through sqlx's `begin`, in place of a BEGIN statement. The transaction is already
+/// open on the server, and this makes sqlx aware of it.
+///
+/// In sqlx-mysql 0.9.1, `MySqlTransactionManager::begin` accepts any text, and counts a transaction
+/// if the text succeeds and the server then reports one.
+/// `g14_a_transaction_lock_claims_a_key_and_replays_it` in `transaction/tests/transaction_lock.rs` tests
+/// this.
+async fn begin(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
+    MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
 }
 
 #[cfg(test)]

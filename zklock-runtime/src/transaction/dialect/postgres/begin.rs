@@ -5,10 +5,10 @@ use std::{fmt::Write, sync::atomic::Ordering};
 use sqlx::{AssertSqlSafe, PgConnection, SqlSafeStr as _, postgres::PgTransactionManager};
 use sqlx_core::transaction::TransactionManager as _;
 
-use super::{Identity, function, guard, limits::PendingLimits, schemas};
+use super::{Identity, function, guard, limits::PendingLimits, schemas, shortcut};
 use crate::{
     error::code::{is_dead_connection, pg},
-    transaction::{dialect::shortcut, driver::Limits, fence_row::Row, spec::Isolation},
+    transaction::{driver::Limits, fence_row::Row, spec::Isolation},
 };
 
 /// Makes the server end a running statement soon after its client has gone.
@@ -46,10 +46,8 @@ pub(super) async fn run(
     *identity.limits.lock() = PendingLimits::new(limits, connection);
 
     // If the locks are in this database, most calls take them in the function, and must read their token.
-    // A wait inside BEGIN must be short, because only closing the connection could end it.
     let row = row.filter(|row| {
         limits.calls_function
-            && limits.row_wait.is_some()
             && limits.isolation.is_none()
             && identity.pool_state.lock_tables.server_table(row.ensemble).is_none()
     });

@@ -22,8 +22,7 @@ use sqlx::{
 };
 
 use super::{
-    Identity, ServerInfo, begin::FirstStep, fence::Text, guard, limits::PendingLimits, row_wait, shortcut,
-    start_time,
+    Identity, ServerInfo, begin::FirstStep, fence::Text, guard, limits::PendingLimits, row_wait, start_time,
 };
 use crate::{
     background::clock::Tick,
@@ -179,7 +178,7 @@ pub(super) async fn call(
         role: (role != "none").then(|| role.to_owned()),
     };
     if is_instructive {
-        shortcut::learn(&identity.pool_state.postgres.shortcut, &values, &origin);
+        identity.pool_state.postgres.shortcut.learn(&values, &origin);
     }
     *identity.origin.lock() = Some(origin);
 

@@ -3,8 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use super::shortcut::Usual;
-use crate::{sync::Mutex, transaction::dialect::shortcut::Shortcut};
+use super::shortcut::Shortcut;
+use crate::sync::Mutex;
 
 #[derive(Default)]
 pub(crate) struct Hints {
@@ -16,7 +16,7 @@ pub(crate) struct Hints {
     pub(super) refuses_client_check: AtomicBool,
     /// The physical address (`ctid`) at which a joined transaction has last seen the floor row.
     pub(super) floor_address: Mutex<Option<String>>,
-    pub(super) shortcut: Shortcut<Usual>,
+    pub(super) shortcut: Shortcut,
 }
 
 const UNKNOWN: u8 = 0;

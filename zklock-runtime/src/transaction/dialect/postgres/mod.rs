@@ -207,9 +207,9 @@ impl Driver for Postgres {
         connection: &mut PgConnection,
         identity: &Identity,
         limits: Limits,
-        early: Option<Entry<'_>>,
+        row: Option<&Row>,
     ) -> sqlx::Result<()> {
-        begin::run(connection, identity, limits, early.and_then(|entry| entry.rows.first().copied())).await
+        begin::run(connection, identity, limits, row).await
     }
 
     async fn enter(

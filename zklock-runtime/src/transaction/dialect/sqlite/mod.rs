@@ -95,7 +95,7 @@ impl Driver for Sqlite {
         connection: &mut SqliteConnection,
         identity: &Identity,
         limits: Limits,
-        _: Option<Entry<'_>>,
+        _: Option<&Row>,
     ) -> sqlx::Result<()> {
         reset_ignored_rollback(connection);
         let own: i64 = query_scalar("PRAGMA busy_timeout").fetch_one(&mut *connection).await?;

@@ -17,11 +17,7 @@ use crate::{
     hold::Hold,
     observe::log,
     transaction::{
-        driver::{
-            Database, Limits,
-            entry::{Entered, Entry},
-            symptoms,
-        },
+        driver::{Database, Limits, entry::Entered, symptoms},
         errors::failed,
         fence::{
             row_wait::{RowWait, TimeLeft},
@@ -68,16 +64,12 @@ impl<DB: Database> Begin<DB> {
                 self.prepare(transaction, &running, retries.may_call_function(), &mut row_wait).await?;
             time_left.restore(&self.hold)?;
 
-            let rows: Vec<_> = running.rows().collect();
-            let once = self.once.as_deref().map(|once| (&**records, once));
-            let entry = Entry { rows: &rows, once, calls_function };
-
             let limits_set = Tick::now();
             let limits = self.limits(calls_function, row_wait, &time_left);
-            // The row must show the outcome after a broken connection, which it cannot if an earlier transaction had
-            // the same token.
-            let early = (!self.hold.is_nested()).then_some(entry);
-            let began = DB::begin(transaction.connection()?, &running.identity, limits, early).await;
+            // A wait inside BEGIN must be short, because only closing the connection could end it. The row must also
+            // show the outcome after a broken connection, which it cannot if an earlier transaction had the same token.
+            let early_row = running.rows().next().filter(|_| row_wait.is_some() && !self.hold.is_nested());
+            let began = DB::begin(transaction.connection()?, &running.identity, limits, early_row).await;
             if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(symptoms::is_wait_over) {
                 return Err(NotBegun::Blocked);
             }
@@ -88,7 +80,7 @@ impl<DB: Database> Begin<DB> {
 
             let (connection, claim) = transaction.connection_and_claim()?;
             let statements =
-                Box::pin(self.first_statements(connection, claim, &running.identity, records, entry));
+                Box::pin(self.first_statements(connection, claim, &running, records, calls_function));
             let started = self.allow_for_key(statements).await;
             if let Ok(Started::Again(entered)) = started {
                 self.state.record_entry(entered);

@@ -94,19 +94,22 @@ impl<DB: Database> Begin<DB> {
         &'r self,
         connection: &mut DB::Connection,
         claim: &mut Option<Claim>,
-        identity: &DB::Identity,
+        running: &'r Running<DB>,
         records: &Arc<str>,
-        entry: Entry<'r>,
+        calls_function: bool,
     ) -> sqlx::Result<Started<'r>> {
+        let identity = &running.identity;
         let holds = self.hold.parts();
-        let rows = entry.rows;
+        let rows: Vec<_> = running.rows().collect();
+        let once = self.once.as_deref().map(|once| (&**records, once));
 
-        let claimed = match DB::enter(connection, identity, entry).await? {
-            Entered::Ran(claimed) => claimed,
-            // The row was prepared before BEGIN, so it has rejected the token or was deleted since.
-            Entered::HasSnapshot if self.state.has_snapshot(self.spec.isolation) => Claimed::Refused,
-            entered => return Ok(Started::Again(entered)),
-        };
+        let claimed =
+            match DB::enter(connection, identity, Entry { rows: &rows, once, calls_function }).await? {
+                Entered::Ran(claimed) => claimed,
+                // The row was prepared before BEGIN, so it has rejected the token or was deleted since.
+                Entered::HasSnapshot if self.state.has_snapshot(self.spec.isolation) => Claimed::Refused,
+                entered => return Ok(Started::Again(entered)),
+            };
         if let Some(once) = &self.once {
             *claim = once::finish_claim::<DB, _>(connection, claimed, Scope::Own, records, once).await?;
         }

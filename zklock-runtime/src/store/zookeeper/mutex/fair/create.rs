@@ -215,8 +215,8 @@ fn send_create(
 
     let asking = session.clone();
     let path = directory.clone();
-    let find = move |session, directory, slot| find(session, directory, uuid, slot);
-    let answered = move |answer| settle(&asking, &path, answer, find, then);
+    let search = move |session, directory, slot| find(session, directory, uuid, slot);
+    let answered = move |answer| settle(&asking, &path, answer, search, then);
 
     if way == Way::Bare {
         let creating = session.clone();

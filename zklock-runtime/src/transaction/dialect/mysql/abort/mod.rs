@@ -31,9 +31,11 @@ impl Abort for MySql {
         let mut connection = connect(options).await?;
 
         let mut is_busy = false;
-        if let Reach::Connection(id) = identity.reach(&mut connection, &origin).await? {
-            raw_sql(AssertSqlSafe(format!("KILL QUERY {id}"))).execute(&mut connection).await?;
-            is_busy = read_activity(&mut connection, id).await? == Activity::Busy;
+        if reach(&mut connection, &origin).await? == Reach::Connection {
+            raw_sql(AssertSqlSafe(format!("KILL QUERY {}", origin.connection)))
+                .execute(&mut connection)
+                .await?;
+            is_busy = read_activity(&mut connection, origin.connection).await? == Activity::Busy;
         }
 
         let _ = connection.close().await;
@@ -44,10 +46,8 @@ impl Abort for MySql {
         let Some(origin) = identity.origin.lock().clone() else { return Ok(false) };
         let mut connection = connect(options).await?;
 
-        let is_idle = match identity.reach(&mut connection, &origin).await? {
-            Reach::Connection(id) => read_activity(&mut connection, id).await? == Activity::Idle,
-            Reach::Rows | Reach::Nothing => false,
-        };
+        let is_idle = reach(&mut connection, &origin).await? == Reach::Connection
+            && read_activity(&mut connection, origin.connection).await? == Activity::Idle;
 
         let _ = connection.close().await;
         Ok(is_idle)
@@ -60,10 +60,10 @@ impl Abort for MySql {
         let mut confirmed = false;
         let mut reached = Reach::Rows;
         if let Some(origin) = &origin {
-            reached = identity.reach(&mut connection, origin).await?;
-            if let Reach::Connection(id) = reached {
+            reached = reach(&mut connection, origin).await?;
+            if reached == Reach::Connection {
                 // MaxScale renumbers connections, so behind it this KILL may hit another connection of the same user.
-                let killed = raw_sql(AssertSqlSafe(format!("KILL {id}")));
+                let killed = raw_sql(AssertSqlSafe(format!("KILL {}", origin.connection)));
                 match killed.execute(&mut connection).await {
                     Err(error) if my::number(&error) != Some(my::UNKNOWN_CONNECTION) => return Err(error),
                     _ => {}
@@ -76,7 +76,7 @@ impl Abort for MySql {
                 // list. `the_lock_is_held_until_a_long_rollback_ends_on_mariadb` in
                 // `transaction/tests/cancelled.rs` tests this.
                 confirmed = loop {
-                    match read_kill_status(&mut connection, id).await? {
+                    match read_kill_status(&mut connection, origin.connection).await? {
                         KillStatus::Pending => tokio::time::sleep(Duration::from_millis(2)).await,
                         KillStatus::Ended => break true,
                         KillStatus::Unknown => break false,
@@ -87,7 +87,7 @@ impl Abort for MySql {
 
         if let Some(row) = row
             && !confirmed
-            && reached != Reach::Nothing
+            && matches!(reached, Reach::Connection | Reach::Rows)
         {
             // KILL could not confirm that the transaction has ended, so wait for its fence row instead.
             // The transaction keeps that row locked until it ends, so getting the row lock proves that
@@ -117,7 +117,7 @@ impl Abort for MySql {
         let mut connection = connect(options).await?;
 
         let stored = locked(&mut connection, row, origin.database.as_deref()).await?;
-        let reached = identity.reach(&mut connection, &origin).await?;
+        let reached = reach(&mut connection, &origin).await?;
 
         // If the fence row was not found, for example because this is another database, the locking
         // read did not wait for the transaction. The outcome then stays unknown.
@@ -127,11 +127,12 @@ impl Abort for MySql {
             // In MariaDB 10.11, `ha_commit_trans` calls `wait_after_commit` only after the engine has
             // committed. `g12_a_visible_commit_counts_only_when_its_statement_has_ended` in
             // `tests/faults/outcomes/mariadb.rs` reproduces this with a missing replica.
-            let committing = |id| {
-                format!("SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {id} AND INFO = 'COMMIT'")
-            };
-            while let Reach::Connection(id) = reached
-                && !raw_sql(AssertSqlSafe(committing(id))).fetch_all(&mut connection).await?.is_empty()
+            let committing = format!(
+                "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {} AND INFO = 'COMMIT'",
+                origin.connection
+            );
+            while reached == Reach::Connection
+                && !raw_sql(AssertSqlSafe(committing.clone())).fetch_all(&mut connection).await?.is_empty()
             {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
@@ -230,34 +231,14 @@ async fn connect(options: &MySqlConnectOptions) -> sqlx::Result<MySqlConnection>
 /// How much of a transaction a separate connection can observe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
-    /// The transaction's connection has this id here, so `KILL` reaches the right connection.
-    Connection(u64),
-    /// Only the transaction's row locks and writes are visible. Its connection id is unknown, or could name
+    /// The transaction's connection id is valid here, so `KILL` reaches the right connection.
+    Connection,
+    /// Only the transaction's row locks and writes are visible. Its connection id could name
     /// another client, because the server has restarted or a proxy applies `KILL` to its own ids.
     Rows,
     /// The transaction ran on another server, for example another node of a cluster. Its row locks
     /// are not visible here, and its commit may be replicated here later.
     Nothing,
-}
-
-impl Identity {
-    /// Does the same as [`reach`], but first looks for the connection id if the transaction has not read it.
-    ///
-    /// A connection keeps its named lock until it is restored or has ended. If the body has released that lock, the
-    /// id stays unknown, as it does behind a proxy.
-    async fn reach(&self, connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::Result<Reach> {
-        if origin.connection.is_some() {
-            return reach(connection, origin).await;
-        }
-
-        let find = format!("SELECT CAST(IS_USED_LOCK({}) AS UNSIGNED)", self.name);
-        let id = raw_sql(AssertSqlSafe(find)).fetch_one(&mut *connection).await?.try_get_unchecked(0)?;
-        // A later abort needs the id too, in order to see that the killed connection has ended.
-        if let Some(origin) = &mut *self.origin.lock() {
-            origin.connection = origin.connection.or(id);
-        }
-        reach(connection, &ServerInfo { connection: id, ..origin.clone() }).await
-    }
 }
 
 async fn reach(connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::Result<Reach> {
@@ -266,17 +247,15 @@ async fn reach(connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::R
         return Ok(Reach::Nothing);
     }
 
-    let Some(id) = origin.connection else { return Ok(Reach::Rows) };
-
     // Check for a proxy that has its own connection ids. Such a proxy answers a plain `SELECT
     // CONNECTION_ID()` itself, but forwards the longer query above to the server, so the two ids
     // differ.
     let told = raw_sql("SELECT CONNECTION_ID()").fetch_one(&mut *connection).await?;
-    if Some(told.try_get(0)?) != own.connection {
+    if told.try_get::<u64, _>(0)? != own.connection {
         return Ok(Reach::Rows);
     }
 
-    Ok(if may_have_restarted(connection, origin, &own).await? { Reach::Rows } else { Reach::Connection(id) })
+    Ok(if may_have_restarted(connection, origin, &own).await? { Reach::Rows } else { Reach::Connection })
 }
 
 /// Compares what the server has said to the transaction (`origin`) and to `connection` (`own`).
@@ -450,7 +429,7 @@ mod tests {
             options.connect().await.unwrap().close().await.unwrap();
         }
         let (_, identity) = identified(&options).await;
-        let number = identity.origin.lock().as_ref().unwrap().connection.unwrap();
+        let number = identity.origin.lock().as_ref().unwrap().connection;
         server.restart().await.unwrap();
         let mut stranger = loop {
             let mut next = options.connect().await.unwrap();

@@ -95,8 +95,8 @@ async fn identify(connection: &mut MySqlConnection) -> sqlx::Result<ServerInfo> 
 /// Ends the connection that `origin` describes, unless its id could name another client.
 async fn kill(options: &Options<MySql>, origin: &ServerInfo) -> sqlx::Result<()> {
     let mut connection = connect(options).await?;
-    if let Reach::Connection(id) = reach(&mut connection, origin).await? {
-        raw_sql(AssertSqlSafe(format!("KILL {id}"))).execute(&mut connection).await?;
+    if reach(&mut connection, origin).await? == Reach::Connection {
+        raw_sql(AssertSqlSafe(format!("KILL {}", origin.connection))).execute(&mut connection).await?;
     }
     connection.close().await
 }
