@@ -124,7 +124,7 @@ impl<DB: Database> OuterOwner<DB> {
     }
 }
 
-impl<'a, DB: Database> Joined<'a, DB> {
+impl<DB: Database> Joined<'_, DB> {
     /// Returns the nesting depth of the transaction to join, and fails if there is none.
     async fn outer_depth(connection: &mut DB::Connection, hold: &Arc<Hold>) -> Result<usize, Error> {
         if DB::IN_PROCESS {
