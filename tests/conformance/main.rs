@@ -195,6 +195,8 @@ macro_rules! cases {
                 a_list_acquires_all_paths_or_none
                 g06_the_limit_of_a_list_runs_from_the_last_grant
                 g10_overlapping_lists_never_deadlock
+                g10_a_waiting_list_holds_no_later_path
+                g10_overlapping_long_lists_never_deadlock
                 g10_a_deadlock_between_a_list_and_single_locks_is_detected
                 g10_a_deadlock_with_a_long_list_is_detected
                 g10_the_paths_of_a_list_can_be_reentered

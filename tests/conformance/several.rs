@@ -119,6 +119,54 @@ pub(crate) async fn g10_overlapping_lists_never_deadlock(world: World) -> Outcom
     Ok(())
 }
 
+/// The list tries `/57` in one group with the paths around it.
+pub(crate) async fn g10_a_waiting_list_holds_no_later_path(world: World) -> Outcome {
+    let (locks, others) = (world.locks().await?, world.locks().await?);
+    let paths = Vec::from_iter((50..70).map(|number| format!("/{number}")));
+    let held = others.mutex("/57").timeout(None).acquire().await?;
+    let list = tokio::spawn(locks.all(&paths).timeout(None).wait(None).acquire());
+
+    let holds_earlier_paths = async || locks.snapshot().held.iter().any(|held| held.path.as_str() == "/56");
+    until("the paths before the busy one", holds_earlier_paths).await?;
+    let later = soon("the later paths", others.all(&paths[8..]).timeout(None).acquire()).await?;
+    assert!(others.mutex("/56").try_until_answered().await?.is_none());
+
+    held.release().await?;
+    later.release().await?;
+    let guard = soon("the list", list).await??;
+    assert!(guard.tokens().map(|(path, _)| path.as_str()).eq(&paths));
+    Ok(guard.release().await?)
+}
+
+pub(crate) async fn g10_overlapping_long_lists_never_deadlock(world: World) -> Outcome {
+    let occupied: Arc<[AtomicBool; 30]> = Arc::default();
+    let handles = [world.locks().await?, world.locks().await?];
+    let (mut tasks, rounds) = (JoinSet::new(), world.rounds(3, 12));
+    for (task, locks) in handles.iter().cycle().take(6).enumerate() {
+        let (locks, occupied) = (locks.clone(), occupied.clone());
+        tasks.spawn(async move {
+            for round in 0..rounds {
+                // Each task starts at another path, so the lists meet in the middle of their groups.
+                let all = Vec::from_iter((task..occupied.len()).step_by(2 + (task + round) % 3));
+                let lock = locks.all(all.iter().map(|path| format!("/{path:02}")));
+                let guard = soon("all paths", lock.timeout(None).wait(None).acquire()).await?;
+                assert!(all.iter().all(|&path| !occupied[path].swap(true, SeqCst)), "two holders at a time");
+                yield_now().await;
+                assert!(guard.is_held());
+                for &path in &all {
+                    occupied[path].store(false, SeqCst);
+                }
+                guard.release().await?;
+            }
+            Outcome::Ok(())
+        });
+    }
+    while let Some(done) = tasks.join_next().await {
+        done??;
+    }
+    Ok(())
+}
+
 /// One caller locks the paths one by one in the opposite order, while another locks them with
 /// `all`.
 pub(crate) async fn g10_a_deadlock_between_a_list_and_single_locks_is_detected(world: World) -> Outcome {
@@ -149,7 +197,7 @@ pub(crate) async fn g10_a_deadlock_between_a_list_and_single_locks_is_detected(w
     Ok(())
 }
 
-/// A long list tells the deadlock detector about its locks only after it has waited for a moment.
+/// The deadlock detector must also know the locks that a list has acquired in groups.
 pub(crate) async fn g10_a_deadlock_with_a_long_list_is_detected(world: World) -> Outcome {
     let locks = world.locks().await?;
     let holder = locks.mutex("/99").acquire().await?;

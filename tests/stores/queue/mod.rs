@@ -7,6 +7,7 @@ mod grants;
 mod holding_back;
 mod idle;
 mod isolation;
+mod lists;
 mod outage;
 mod positions;
 mod redis;

@@ -108,9 +108,10 @@ impl Locks {
     /// Creates a request for exclusive locks on several paths. The call gets all of the locks or
     /// none of them.
     ///
-    /// Every process acquires the paths in the same order, sorted as strings, so two such requests
+    /// Every process waits for the paths in the same order, sorted as strings, so two such requests
     /// cannot deadlock with each other. Duplicate paths count once. The first paths are held, and
-    /// block other callers, while the request waits for the remaining ones.
+    /// block other callers, while the request waits for the remaining ones. Free paths are acquired
+    /// in groups, so the request can briefly hold a path that follows a busy one.
     ///
     /// [`wait`](Lock::wait) applies to all paths together. If it elapses, the paths acquired so far
     /// are released. [`timeout`](Lock::timeout) starts when the last path is granted.
