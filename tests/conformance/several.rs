@@ -119,17 +119,17 @@ pub(crate) async fn g10_overlapping_lists_never_deadlock(world: World) -> Outcom
     Ok(())
 }
 
-/// The list tries `/57` in one group with the paths around it.
+/// The list tries `/60` in one group with the paths around it.
 pub(crate) async fn g10_a_waiting_list_holds_no_later_path(world: World) -> Outcome {
     let (locks, others) = (world.locks().await?, world.locks().await?);
     let paths = Vec::from_iter((50..70).map(|number| format!("/{number}")));
-    let held = others.mutex("/57").timeout(None).acquire().await?;
+    let held = others.mutex("/60").timeout(None).acquire().await?;
     let list = tokio::spawn(locks.all(&paths).timeout(None).wait(None).acquire());
 
-    let holds_earlier_paths = async || locks.snapshot().held.iter().any(|held| held.path.as_str() == "/56");
+    let holds_earlier_paths = async || locks.snapshot().held.iter().any(|held| held.path.as_str() == "/59");
     until("the paths before the busy one", holds_earlier_paths).await?;
-    let later = soon("the later paths", others.all(&paths[8..]).timeout(None).acquire()).await?;
-    assert!(others.mutex("/56").try_until_answered().await?.is_none());
+    let later = soon("the later paths", others.all(&paths[11..]).timeout(None).acquire()).await?;
+    assert!(others.mutex("/59").try_until_answered().await?.is_none());
 
     held.release().await?;
     later.release().await?;
@@ -139,15 +139,16 @@ pub(crate) async fn g10_a_waiting_list_holds_no_later_path(world: World) -> Outc
 }
 
 pub(crate) async fn g10_overlapping_long_lists_never_deadlock(world: World) -> Outcome {
-    let occupied: Arc<[AtomicBool; 30]> = Arc::default();
+    let occupied = Arc::new([const { AtomicBool::new(false) }; 90]);
     let handles = [world.locks().await?, world.locks().await?];
     let (mut tasks, rounds) = (JoinSet::new(), world.rounds(3, 12));
     for (task, locks) in handles.iter().cycle().take(6).enumerate() {
         let (locks, occupied) = (locks.clone(), occupied.clone());
         tasks.spawn(async move {
             for round in 0..rounds {
-                // Each task starts at another path, so the lists meet in the middle of their groups.
-                let all = Vec::from_iter((task..occupied.len()).step_by(2 + (task + round) % 3));
+                // Each list starts with ten paths of its own, so the lists meet in the middle of their groups.
+                let shared = (60 + task..occupied.len()).step_by(2 + (task + round) % 3);
+                let all = Vec::from_iter((task * 10..task * 10 + 10).chain(shared));
                 let lock = locks.all(all.iter().map(|path| format!("/{path:02}")));
                 let guard = soon("all paths", lock.timeout(None).wait(None).acquire()).await?;
                 assert!(all.iter().all(|&path| !occupied[path].swap(true, SeqCst)), "two holders at a time");
@@ -197,7 +198,7 @@ pub(crate) async fn g10_a_deadlock_between_a_list_and_single_locks_is_detected(w
     Ok(())
 }
 
-/// The deadlock detector must also know the locks that a list has acquired in groups.
+/// A long list tells the deadlock detector about its locks only after it has waited for a moment.
 pub(crate) async fn g10_a_deadlock_with_a_long_list_is_detected(world: World) -> Outcome {
     let locks = world.locks().await?;
     let holder = locks.mutex("/99").acquire().await?;

@@ -110,8 +110,9 @@ impl Locks {
     ///
     /// Every process waits for the paths in the same order, sorted as strings, so two such requests
     /// cannot deadlock with each other. Duplicate paths count once. The first paths are held, and
-    /// block other callers, while the request waits for the remaining ones. Free paths are acquired
-    /// in groups, so the request can briefly hold a path that follows a busy one.
+    /// block other callers, while the request waits for the remaining ones. A list of ten or more
+    /// paths is acquired in groups. It can therefore briefly hold a path that follows a busy one, and
+    /// a caller with a zero `wait` then finds that path busy.
     ///
     /// [`wait`](Lock::wait) applies to all paths together. If it elapses, the paths acquired so far
     /// are released. [`timeout`](Lock::timeout) starts when the last path is granted.

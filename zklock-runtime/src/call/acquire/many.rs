@@ -1,16 +1,16 @@
-//! Acquires several paths for one call. The call waits for a holder only while it holds exactly the paths that
-//! sort before the busy one, so two such calls cannot deadlock with each other.
+//! Acquires several paths for one call. The paths are locked in sorted order, so two such calls
+//! cannot deadlock with each other.
 //!
-//! One round trip for each path would make a long list slow. The call therefore tries a group of paths at once,
-//! which never waits for a holder. It keeps the grants up to the first failure, and releases the later ones.
+//! A long list tries several paths at once, as `groups` decides. It keeps the grants up to the first failure,
+//! and releases the later ones before it waits for the path that has failed.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{mem, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesOrdered};
 
-use super::{Attempt, Via, check_timeout, first_attempt, wait};
+use super::{Attempt, Via, check_timeout, first_attempt, groups::Groups, wait};
 use crate::{
-    background::clock::Tick,
+    background::clock::{Clock, Tick},
     call::{
         chain::{self, Frame},
         nested_wait::{self, Wait},
@@ -23,12 +23,11 @@ use crate::{
     store::{Granting, Request},
 };
 
-/// The number of paths that a call tries at once, at first and after a failure. The number doubles with each
-/// success, so a list of busy paths wastes few requests.
-const FIRST_GROUP: usize = 4;
+/// The number of locks up to which a call watches all of them as soon as it asks for the next path.
+const SHORT_LIST: usize = 32;
 
-/// The largest group. Even a slow server must answer all of its requests within the time limit of one try.
-const LARGEST_GROUP: usize = 64;
+/// How long a call with more locks waits for the next path before it watches them.
+const WATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// Acquires the locks on all `paths`. If one of them fails, the others are released.
 pub(crate) async fn acquire_all(
@@ -98,12 +97,12 @@ async fn acquire_in_order(
     until: Tick,
 ) -> Result<Result<Arc<Hold>, LostEarly>, Error> {
     let sorted = Vec::from_iter(paths.iter());
-    let options_for = |is_last| LockOptions {
+    let options_for = |index: usize| LockOptions {
         // The locks acquired first stay held while the call waits for the others. Give each lock a
         // timeout of the remaining wait plus the caller's `timeout`. Without a timeout, a future that
         // is no longer polled would keep those locks forever. The last lock is followed by no wait.
         timeout: match options.timeout {
-            timeout if is_last => timeout,
+            timeout if index + 1 == sorted.len() => timeout,
             _ if until == Tick::NEVER => None,
             timeout => timeout.map(|timeout| until.since(locks.clock().now()).saturating_add(timeout)),
         },
@@ -112,37 +111,32 @@ async fn acquire_in_order(
     };
 
     let ask = |request| via.ask(locks, request, Some((paths, options)));
-    let first = acquire_one(locks, paths.first().clone(), options_for(sorted.len() == 1), ask, asked).await?;
+    let first = acquire_one(locks, paths.first().clone(), options_for(0), ask, asked).await?;
     if first.parts().len() > 1 {
         // The call's transaction has locked all paths at once.
         return Ok(Ok(first));
     }
 
     let mut acquired = Acquired { locks, holds: vec![first] };
-    let mut group_size = FIRST_GROUP;
-    while let rest @ [_, ..] = &sorted[acquired.holds.len()..] {
-        if rest.len() > 1 {
-            // A call that cannot wait goes path by path. Otherwise two such calls could each take a path of the
-            // other's group, and both fail.
-            let may_wait = locks.clock().now() < until;
-            let (size, deadline) = if may_wait { (group_size, until) } else { (1, Tick::NEVER) };
-            let group = &rest[..size.min(rest.len())];
-
-            match acquired.try_group(group, options_for(false), asked, deadline).await {
-                Ok(()) => {
-                    group_size = LARGEST_GROUP.min(2 * group_size);
-                    continue;
-                }
-                Err(error) if locks.clock().now() >= until => return Err(error),
-                // The request below waits for the holder or the server, and meets any other error again.
-                Err(_) => group_size = FIRST_GROUP,
+    let mut groups = Groups::default();
+    while let Some(&path) = sorted.get(acquired.holds.len()) {
+        let index = acquired.holds.len();
+        if let Some(size) = groups.size(index, sorted.len(), until.since(locks.clock().now())) {
+            // The error is not final. An ordinary request for that path follows, and waits for its holder or server.
+            if let Err(error) = acquired.try_group(&sorted[index..][..size], options_for(index), asked).await
+            {
+                groups.on_failure(acquired.holds.len(), &error);
             }
+            continue;
         }
 
-        let index = acquired.holds.len();
         let ask = |request| locks.store().acquire(request);
-        let next =
-            acquire_one(locks, sorted[index].clone(), options_for(index + 1 == sorted.len()), ask, asked);
+        let mut next = pin!(acquire_one(locks, path.clone(), options_for(index), ask, asked));
+        if let Some(hold) = acquired.granted_soon(next.as_mut()).await {
+            acquired.holds.push(hold?);
+            continue;
+        }
+
         let all = Hold::several(&acquired.holds);
 
         // Run the next request as if it were nested inside the locks acquired so far. Deadlock
@@ -180,17 +174,14 @@ pub(crate) struct Acquired<'a> {
 }
 
 impl Acquired<'_> {
-    /// Tries all paths of `group` at once, and adds their locks up to the first path that fails or is still
-    /// unanswered at `deadline`.
+    /// Tries all paths of `group` at once, and adds their locks up to the first path that fails.
     ///
-    /// This does not watch the earlier locks for a loss or a deadlock, which would cost time for each of them. A try
-    /// cannot be part of a deadlock, and `combine` finds a lock that was lost meanwhile.
+    /// A try ends by itself, so it cannot be part of a deadlock. `combine` finds a lock that was lost meanwhile.
     async fn try_group(
         &mut self,
         group: &[&LockPath],
         options: LockOptions,
         asked: Tick,
-        deadline: Tick,
     ) -> Result<(), Error> {
         let locks = self.locks;
         let options = LockOptions { wait: Some(Duration::ZERO), ..options };
@@ -206,21 +197,32 @@ impl Acquired<'_> {
 
         // The frame marks the requests as part of a running call, which a shutdown must not refuse.
         let frame = Frame::body(locks.clone(), self.holds[0].clone());
-        let count_before = self.holds.len();
-        let collect = frame.run(async {
+        let collect = async {
             while let Some(granted) = tries.next().await {
                 self.holds.append(&mut granted?.holds);
             }
             Ok(())
-        });
+        };
+        frame.run(collect).await
+    }
+
+    /// Returns the result of the request `next` of a long list, if it arrives within [`WATCH_DELAY`].
+    ///
+    /// Watching the earlier locks for a loss or a deadlock costs time for each of them, so doing that for every
+    /// path would be quadratic. A free path needs neither check, and `combine` finds a lock that was lost meanwhile.
+    async fn granted_soon<F: Future>(&self, next: F) -> Option<F::Output> {
+        let latest = self.holds.last().filter(|_| self.holds.len() > SHORT_LIST)?;
+        let clock = self.locks.clock();
+        // A `TestClock` may never advance. It belongs to the memory store, which grants a free path at once.
+        let delay = if matches!(clock, Clock::System) { WATCH_DELAY } else { Duration::ZERO };
+
+        // The frame marks the request as part of a running call, which a shutdown must not refuse.
+        let next = Frame::body(self.locks.clone(), latest.clone()).run(next);
         tokio::select! {
             biased;
-            collected = collect => return collected,
-            () = locks.background().sleep_until(deadline) => {}
+            output = next => Some(output),
+            () = self.locks.background().sleep_until(clock.now() + delay) => None,
         }
-
-        let unanswered = group[self.holds.len() - count_before];
-        Err(Error::busy(unanswered.clone(), locks.clock().elapsed(asked), None))
     }
 
     /// Combines the locks on the individual paths into one `Hold`, and restarts the `timeout` from
