@@ -122,7 +122,7 @@ pub(crate) async fn g10_overlapping_lists_never_deadlock(world: World) -> Outcom
 /// The list tries `/60` in one group with the paths around it.
 pub(crate) async fn g10_a_waiting_list_holds_no_later_path(world: World) -> Outcome {
     let (locks, others) = (world.locks().await?, world.locks().await?);
-    let paths = Vec::from_iter((50..70).map(|number| format!("/{number}")));
+    let paths: Vec<_> = (50..70).map(|number| format!("/{number}")).collect();
     let held = others.mutex("/60").timeout(None).acquire().await?;
     let list = tokio::spawn(locks.all(&paths).timeout(None).wait(None).acquire());
 
@@ -148,7 +148,7 @@ pub(crate) async fn g10_overlapping_long_lists_never_deadlock(world: World) -> O
             for round in 0..rounds {
                 // Each list starts with ten paths of its own, so the lists meet in the middle of their groups.
                 let shared = (60 + task..occupied.len()).step_by(2 + (task + round) % 3);
-                let all = Vec::from_iter((task * 10..task * 10 + 10).chain(shared));
+                let all: Vec<_> = (task * 10..task * 10 + 10).chain(shared).collect();
                 let lock = locks.all(all.iter().map(|path| format!("/{path:02}")));
                 let guard = soon("all paths", lock.timeout(None).wait(None).acquire()).await?;
                 assert!(all.iter().all(|&path| !occupied[path].swap(true, SeqCst)), "two holders at a time");

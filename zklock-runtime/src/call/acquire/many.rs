@@ -96,7 +96,7 @@ async fn acquire_in_order(
     asked: Tick,
     until: Tick,
 ) -> Result<Result<Arc<Hold>, LostEarly>, Error> {
-    let sorted = Vec::from_iter(paths.iter());
+    let sorted: Vec<_> = paths.iter().collect();
     let options_for = |index: usize| LockOptions {
         // The locks acquired first stay held while the call waits for the others. Give each lock a
         // timeout of the remaining wait plus the caller's `timeout`. Without a timeout, a future that
