@@ -91,17 +91,38 @@ pub(crate) async fn g06_the_limit_of_a_list_runs_from_the_last_grant(world: Worl
 }
 
 pub(crate) async fn g10_overlapping_lists_never_deadlock(world: World) -> Outcome {
-    let occupied: Arc<[AtomicBool; 4]> = Arc::default();
+    let pair = |task, round| vec![(task + round) % 4, (task * 3 + 1) % 4];
+    lock_side_by_side(&world, 12, world.rounds(4, 8), pair).await
+}
+
+/// Each list starts with ten paths of its own, so the lists meet in the middle of their groups.
+pub(crate) async fn g10_overlapping_long_lists_never_deadlock(world: World) -> Outcome {
+    let list = |task: usize, round: usize| {
+        let shared = (60 + task..90).step_by(2 + (task + round) % 3);
+        (task * 10..task * 10 + 10).chain(shared).collect()
+    };
+    lock_side_by_side(&world, 6, world.rounds(3, 12), list).await
+}
+
+/// Lets tasks on two handles lock the paths `list(task, round)`, and fails if a path has two holders.
+async fn lock_side_by_side(
+    world: &World,
+    task_count: usize,
+    rounds: usize,
+    list: fn(usize, usize) -> Vec<usize>,
+) -> Outcome {
+    let occupied = Arc::new([const { AtomicBool::new(false) }; 100]);
     let handles = [world.locks().await?, world.locks().await?];
-    let (mut tasks, rounds) = (JoinSet::new(), world.rounds(4, 8));
-    for (task, locks) in handles.iter().cycle().take(12).enumerate() {
+    let mut tasks = JoinSet::new();
+    for (task, locks) in handles.iter().cycle().take(task_count).enumerate() {
         let (locks, occupied) = (locks.clone(), occupied.clone());
         tasks.spawn(async move {
             for round in 0..rounds {
-                let (from, to) = ((task + round) % 4, (task * 3 + 1) % 4);
-                let lock = locks.all([format!("/{from}"), format!("/{to}")]);
-                let guard = soon("both paths", lock.timeout(None).wait(None).acquire()).await?;
-                let all = if from == to { vec![from] } else { vec![from, to] };
+                let mut all = list(task, round);
+                let lock = locks.all(all.iter().map(|path| format!("/{path:02}")));
+                let guard = soon("all paths", lock.timeout(None).wait(None).acquire()).await?;
+
+                all.dedup();
                 assert!(all.iter().all(|&path| !occupied[path].swap(true, SeqCst)), "two holders at a time");
                 yield_now().await;
                 assert!(guard.is_held());
@@ -136,36 +157,6 @@ pub(crate) async fn g10_a_waiting_list_holds_no_later_path(world: World) -> Outc
     let guard = soon("the list", list).await??;
     assert!(guard.tokens().map(|(path, _)| path.as_str()).eq(&paths));
     Ok(guard.release().await?)
-}
-
-pub(crate) async fn g10_overlapping_long_lists_never_deadlock(world: World) -> Outcome {
-    let occupied = Arc::new([const { AtomicBool::new(false) }; 90]);
-    let handles = [world.locks().await?, world.locks().await?];
-    let (mut tasks, rounds) = (JoinSet::new(), world.rounds(3, 12));
-    for (task, locks) in handles.iter().cycle().take(6).enumerate() {
-        let (locks, occupied) = (locks.clone(), occupied.clone());
-        tasks.spawn(async move {
-            for round in 0..rounds {
-                // Each list starts with ten paths of its own, so the lists meet in the middle of their groups.
-                let shared = (60 + task..occupied.len()).step_by(2 + (task + round) % 3);
-                let all: Vec<_> = (task * 10..task * 10 + 10).chain(shared).collect();
-                let lock = locks.all(all.iter().map(|path| format!("/{path:02}")));
-                let guard = soon("all paths", lock.timeout(None).wait(None).acquire()).await?;
-                assert!(all.iter().all(|&path| !occupied[path].swap(true, SeqCst)), "two holders at a time");
-                yield_now().await;
-                assert!(guard.is_held());
-                for &path in &all {
-                    occupied[path].store(false, SeqCst);
-                }
-                guard.release().await?;
-            }
-            Outcome::Ok(())
-        });
-    }
-    while let Some(done) = tasks.join_next().await {
-        done??;
-    }
-    Ok(())
 }
 
 /// One caller locks the paths one by one in the opposite order, while another locks them with
