@@ -10,7 +10,8 @@ use crate::error::Error;
 /// The number of paths that a call requests one by one, at its start and after a busy path.
 const SMALLEST_GROUP: usize = 8;
 
-/// Even a slow server must answer all requests of a group within the time limit of one try.
+/// The most paths in a group. A server should answer all of them within the time limit of one try. If it does not,
+/// the call requests its remaining paths one by one.
 const LARGEST_GROUP: usize = 64;
 
 /// A try ignores the call's `wait`, and can take up to 2 s (G13). The request that follows it needs another second
@@ -36,6 +37,7 @@ impl Groups {
         (may_try && size > 1).then_some(size)
     }
 
+    /// Records that a group has failed at the path with this `index`.
     pub(super) fn on_failure(&mut self, index: usize, error: &Error) {
         self.last_failure = index;
         self.has_given_up = !matches!(error, Error::Busy { .. });
