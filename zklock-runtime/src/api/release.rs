@@ -39,7 +39,8 @@ impl Guard {
     ///   respond within the session timeout. zklock keeps trying in the background, but if the
     ///   process exits first, the lock stays taken until its TTL expires.
     /// - [`Error::Refused`] or [`Error::Backend`] if the store refused to remove the lock, and
-    ///   [`Error::Unavailable`] if its removal keeps timing out. zklock keeps trying in the background.
+    ///   [`Error::Unavailable`] if its removal keeps timing out, or another transaction has locked its row.
+    ///   zklock keeps trying in the background.
     ///
     /// # Cancel safety
     ///

@@ -191,7 +191,8 @@ impl LockConnection for Connection {
                 if unlocked.len() == batch.leaves.len() {
                     return Err(error);
                 }
-                run_and_release(&mut self.inner, ask(&unlocked), &release).await?
+                let text = ask(&unlocked) + &statements::skipped(session, &batch.leaves);
+                run_and_release(&mut self.inner, text, &release).await?
             }
             rows => rows?,
         };
@@ -206,6 +207,7 @@ impl LockConnection for Connection {
         for row in &rows {
             match row.try_get::<i64, _>(0)? {
                 statements::ALIVE => reply.is_expired = false,
+                statements::SKIPPED => _ = reply.skipped.insert(row.try_get(1)?),
                 statements::RUN => (tokens.run, tokens.started) = (row.try_get(1)?, Some(row.try_get(2)?)),
                 statements::STATUS => reply.statuses.push(status(row, batch, &taken, &mut tokens)?),
                 statements::AHEAD => reply.ahead.entry(row.try_get(2)?).or_default().push(entry_ahead(row)?),

@@ -43,6 +43,7 @@ pub(super) const PATH: i64 = 6;
 pub(super) const FREE_PATH: i64 = 7;
 pub(super) const AHEAD: i64 = 8;
 pub(super) const BUDGET: i64 = 9;
+pub(super) const SKIPPED: i64 = 10;
 pub(super) const CLOCK: i64 = 20;
 pub(super) const UNFINISHED: i64 = 21;
 
@@ -246,6 +247,13 @@ pub(super) fn unlocked(session: Uuid, entries: &[i64]) -> String {
     format!(
         "SELECT {ENTRY}, place FROM {ENTRIES} WHERE session = {id} AND place IN ({entries}) FOR UPDATE SKIP LOCKED; "
     )
+}
+
+/// Selects those of `entries` that are still in their queues.
+pub(super) fn skipped(session: Uuid, entries: &[i64]) -> String {
+    let id = Hex(session.as_bytes());
+    let entries = numbers(entries);
+    format!("SELECT {SKIPPED}, place FROM {ENTRIES} WHERE session = {id} AND place IN ({entries}); ")
 }
 
 /// Writes the SQL that adds new lock requests to their queues.

@@ -14,7 +14,8 @@ use super::{
     holder::HOLDERS,
     prepared::Statement,
     statements::{
-        AHEAD, ALIVE, ENTRY, HEARTBEAT, NOTHING, Quoted, REMOVED, STATUS, UNDELETABLE, current_run, wake_next,
+        AHEAD, ALIVE, ENTRY, HEARTBEAT, NOTHING, Quoted, REMOVED, SKIPPED, STATUS, UNDELETABLE, current_run,
+        wake_next,
     },
 };
 use crate::{
@@ -63,6 +64,12 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
             wake_next(&gone, Some("$1"), connection.inventory.may_notify),
             array(leaves.iter().copied()),
         ));
+
+        let text = format!(
+            "SELECT {SKIPPED}, v.place FROM unnest($2::int8[]) v(place) \
+             WHERE (SELECT true FROM zklock_line WHERE session = $1 AND place = v.place)"
+        );
+        all.push(with("skipped", text, array(leaves.iter().copied())));
     }
 
     if !joins.is_empty() {

@@ -257,6 +257,7 @@ impl LockConnection for Connection {
         for row in rows {
             match row.try_get::<i32, _>(0)? {
                 statements::ALIVE => reply.is_expired = false,
+                statements::SKIPPED => _ = reply.skipped.insert(row.try_get(1)?),
                 statements::STATUS => reply.statuses.push(status(&row, batch, &mut has_run)?),
                 statements::REMOVED => {
                     // This semaphore request was deleted, because it declares a different number of

@@ -26,6 +26,7 @@ pub(super) const HEARTBEAT: i32 = 4;
 pub(super) const REMOVED: i32 = 5;
 pub(super) const UNDELETABLE: i32 = 6;
 pub(super) const AHEAD: i32 = 7;
+pub(super) const SKIPPED: i32 = 8;
 pub(super) const CLOCK: i32 = 20;
 pub(super) const UNFINISHED: i32 = 21;
 

@@ -24,6 +24,7 @@ use crate::{
     error::{Cause, Error, LostReason},
     hold::{Done, Hold, Lease},
     kind::other_permits,
+    observe::log,
     path::LockPath,
     store::{
         QueueEntry,
@@ -258,8 +259,9 @@ impl Shared {
         drop(state);
 
         // Dropping an untaken hold locks the state mutex, so it must follow the unlock above.
-        let state::Outcome { left, refused, lost, has_turn } = outcome;
+        let state::Outcome { left, stuck, refused, lost, has_turn } = outcome;
         drop((left, untaken));
+        self.fail_releases(stuck);
         for (Waiter { request, turn }, refusal) in refused {
             let error = match refusal {
                 Refusal::Busy(holder) => Error::busy(request.path.clone(), Duration::ZERO, Some(holder)),
@@ -270,6 +272,21 @@ impl Shared {
 
         end_holds(&lost, LostReason::NodeGone);
         has_turn
+    }
+
+    /// Ends the wait for the releases whose entries the server keeps skipping.
+    fn fail_releases(&self, releases: Vec<Done>) {
+        if releases.is_empty() {
+            return;
+        }
+
+        log!(warn: locks = releases.len(), "released locks are still taken, because another transaction has \
+            locked their rows in zklock_line; end that transaction, and zklock will remove the rows");
+        for release in releases {
+            let why =
+                "the lock is still taken, because another transaction has locked its row in zklock_line";
+            release.failed(Error::unavailable(self.server.clone(), Duration::ZERO, Cause::answered(why)));
+        }
     }
 
     /// Records that the batch in flight got no reply, so that its outcome is unknown.

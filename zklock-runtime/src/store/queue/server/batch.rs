@@ -1,6 +1,9 @@
 //! The batch that a process sends to its server, and the server's reply.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
 
 use uuid::Uuid;
 
@@ -28,9 +31,8 @@ pub(crate) struct Batch {
     /// expired.
     pub(crate) acknowledged: i64,
     /// The ids of the lock requests to remove from their queues. Some of them may already be gone.
-    /// The server may skip a request whose row is locked, because this process regularly looks for
-    /// leftover rows. If the server supports notifications, it notifies the next waiter in each
-    /// queue.
+    /// The server may skip a request whose row is locked, and must then list it in [`Reply::skipped`].
+    /// If the server supports notifications, it notifies the next waiter in each queue.
     pub(crate) leaves: Vec<i64>,
     /// The lock requests to add to their queues, in order. Each gets a ticket, the number that
     /// orders the queue, higher than all earlier tickets of its path.
@@ -120,6 +122,8 @@ pub(crate) struct EntryAhead {
 pub(crate) struct Reply {
     /// Whether the server ignored the batch because the session no longer exists.
     pub(crate) is_expired: bool,
+    /// The ids from [`Batch::leaves`] whose entries are still in their queues.
+    pub(crate) skipped: BTreeSet<i64>,
     /// The statuses of the entries that the batch added or checked. If such an entry is missing
     /// from this list, it is not in the queue.
     pub(crate) statuses: Vec<Status>,

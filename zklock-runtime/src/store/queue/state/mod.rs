@@ -3,13 +3,14 @@
 //!
 //! This file has the state and its queries. `batch` builds batches and applies replies, `handover`
 //! passes locks between local tasks in FIFO order (G9), and `positions` tracks how far the waiters are
-//! from their turns. `checks` and `wakeups` spare the server most polls. Nothing here does I/O or reads a
-//! clock, so the tests can run it against a simulated server.
+//! from their turns. `removals` tracks the entries that leave. `checks` and `wakeups` spare the server most
+//! polls. Nothing here does I/O or reads a clock, so the tests can run it against a simulated server.
 
 mod batch;
 mod checks;
 mod handover;
 mod positions;
+mod removals;
 #[cfg(test)]
 mod tests;
 mod wakeups;
@@ -21,6 +22,7 @@ use std::{
 };
 
 pub(super) use self::batch::{Outcome, Refusal};
+use self::removals::Leaving;
 use super::{
     limits::{Limits, Part},
     position::Position,
@@ -129,14 +131,6 @@ enum Stage<H> {
     },
     /// One of the entry's waiters holds the lock.
     Held { ticket: i64, grant: Granted, first: Tick, hold: H },
-}
-
-#[derive(Debug)]
-struct Leaving<D> {
-    /// The entry's path. It is `None` for an entry that this process had lost track of and found
-    /// again on the server.
-    path: Option<LockPath>,
-    done: Option<D>,
 }
 
 /// A granted lock: its queue entry and the two parts of its fencing token. `token` comes from the
@@ -253,14 +247,11 @@ impl<W, H, D> QueueState<W, H, D> {
         }
     }
 
-    /// Returns whether there is anything to send to the server, apart from paused work.
+    /// Returns whether there is anything to send to the server, apart from paused or postponed work.
     pub(super) fn has_pending_work(&self, limits: &Limits) -> bool {
         let mut new = self.new.iter().filter_map(|entry_id| self.entries.get(entry_id));
         new.any(|entry| limits.paused(Part::Joins, Some(&entry.path)).is_none())
-            || self
-                .leaving
-                .values()
-                .any(|leaving| limits.paused(Part::Removals, leaving.path.as_ref()).is_none())
+            || self.leaving.values().any(|leaving| leaving.is_pending(limits))
             || self.to_check > 0
             || !self.admitting.is_empty()
     }
@@ -408,7 +399,7 @@ impl<W, H, D> QueueState<W, H, D> {
         if let Some(entry) = self.remove(entry_id)
             && !is_new
         {
-            self.leaving.insert(entry_id, Leaving { path: Some(entry.path), done: None });
+            self.leaving.insert(entry_id, Leaving::new(Some(entry.path), None));
         }
     }
 

@@ -397,3 +397,28 @@ fn g07_a_reconciliation_is_split_into_pages_and_misses_no_entry() {
     assert_eq!(lost, deleted);
     assert!(!one.queues.is_reconciling());
 }
+
+#[test]
+fn g08_a_skipped_removal_waits_for_a_heartbeat_and_is_retried_after_its_release_has_failed() {
+    let (mut server, mut process, limits) = (FakeServer::default(), Process::new(1), Limits::new());
+    process.wait(1, true);
+    process.batch(&mut server);
+    assert_eq!(process.release(), None);
+
+    let mut skip = || {
+        let batch = process.queues.next_batch(&limits, false, false);
+        assert_eq!(batch.leaves.len(), 1);
+        let reply = Reply { skipped: batch.leaves.iter().copied().collect(), ..Reply::default() };
+        let outcome = process.on_reply(&batch, reply);
+        assert!(outcome.left.is_empty());
+
+        assert!(!process.queues.has_pending_work(&limits));
+        assert!(process.queues.next_batch(&limits, true, true).leaves.is_empty());
+        process.queues.resume_removals();
+        outcome.stuck.len()
+    };
+    assert_eq!([skip(), skip(), skip(), skip(), skip()], [0, 0, 0, 1, 0]);
+
+    process.batch(&mut server);
+    assert!(server.rows.is_empty() && process.queues.is_empty());
+}
