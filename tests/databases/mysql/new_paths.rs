@@ -70,8 +70,8 @@ mod mariadb {
         let network = Proxy::start(&url).await?;
         let pool = pool_with(&network.url(&url), "DO 0").await?;
         let locks = patient(Locks::builder(&url)).pool(pool.clone()).await?;
-        // The first call creates the fence table, and its floor row.
-        pay(&locks, 0).await?;
+        // The first transaction lock also prepares the floor row. A call on a busy machine may use the queue.
+        eventually(async || Ok(pay(&locks, 0).await?.then_some(()))).await?;
         let mut id = 0;
         let [new, known] = eventually(async || {
             id += 1;
