@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use tokio::task::JoinHandle;
 use zklock::{
-    Error, FencingToken, Guard, Locks, LostReason,
+    FencingToken, Guard, Locks, LostReason,
     sqlx::{self, AssertSqlSafe, Connection, pool::PoolOptions},
     zk_lock,
 };
@@ -142,47 +141,6 @@ async fn g07_a_locked_queue_row_blocks_only_its_own_path() -> Outcome {
     operator.close().await?;
     soon("the lock", other.mutex("/stuck").acquire()).await?.release().await?;
     assert!(kept.is_held());
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn g08_a_release_fails_if_its_queue_row_stays_locked() -> Outcome {
-    let url = database().await?;
-    let [locks, other] = [patient(&url).connect().await?, patient(&url).connect().await?];
-    let [stuck, free] = [locks.mutex("/stuck").acquire().await?, locks.mutex("/free").acquire().await?];
-    let mut operator = DbConnection::connect(&url).await?;
-    sqlx::raw_sql(LOCK_STUCK_ROW).execute(&mut operator).await?;
-
-    let (stuck, free) = soon("the releases", async { tokio::join!(stuck.release(), free.release()) }).await;
-    free?;
-    let error = stuck.unwrap_err();
-    assert!(matches!(error, Error::Unavailable { .. }), "{error}");
-    assert!(error.to_string().contains("has locked its row"), "{error}");
-    assert_eq!(other.inspect("/stuck").await?.len(), 1);
-
-    operator.close().await?;
-    queued(&other, "/stuck", 0).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn g08_a_release_waits_for_a_queue_row_that_is_locked_briefly() -> Outcome {
-    let url = database().await?;
-    // The long session keeps the release from giving up while the test is still busy.
-    let locks = patient(&url).session_timeout(SOON * 2).connect().await?;
-    let [stuck, free] = [locks.mutex("/stuck").acquire().await?, locks.mutex("/free").acquire().await?];
-    let mut operator = DbConnection::connect(&url).await?;
-    sqlx::raw_sql(LOCK_STUCK_ROW).execute(&mut operator).await?;
-
-    // The server has skipped the first removal by the time that it confirms the second one.
-    let mut release = Box::pin(stuck.release());
-    assert!((&mut release).now_or_never().is_none());
-    soon("the release of a free row", free.release()).await?;
-    locks.inspect("/free").await?;
-    assert!((&mut release).now_or_never().is_none(), "the release has ended, but the row is still there");
-
-    operator.close().await?;
-    soon("the release", release).await?;
-    assert_eq!(count(&url, "SELECT COUNT(*) FROM zklock_line").await?, 0);
     Ok(())
 }
 

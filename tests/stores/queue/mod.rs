@@ -8,6 +8,7 @@ mod holding_back;
 mod idle;
 mod isolation;
 mod lists;
+mod locked_rows;
 mod outage;
 mod positions;
 mod redis;

@@ -38,9 +38,10 @@ impl Guard {
     /// - [`Error::Unavailable`] if the lock has a [`ttl`](crate::Lock::ttl) and ZooKeeper did not
     ///   respond within the session timeout. zklock keeps trying in the background, but if the
     ///   process exits first, the lock stays taken until its TTL expires.
-    /// - [`Error::Refused`] or [`Error::Backend`] if the store refused to remove the lock, and
-    ///   [`Error::Unavailable`] if its removal keeps timing out, or another transaction has locked its row.
-    ///   zklock keeps trying in the background.
+    /// - [`Error::Refused`] or [`Error::Backend`] if the store refused to remove the lock, or another
+    ///   transaction keeps its row locked.
+    /// - [`Error::Unavailable`] if the removal keeps timing out. In this case and the previous one, zklock
+    ///   keeps trying in the background.
     ///
     /// # Cancel safety
     ///

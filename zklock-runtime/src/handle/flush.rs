@@ -41,11 +41,12 @@ impl Locks {
     ///
     /// The store counts only the pending removals of all calls together, and in a busy process that count may
     /// never reach zero. The wait therefore also ends when the count rises. The call that has raised the count
-    /// waits in turn, if it is a blocking one.
+    /// waits in turn, if it is a blocking one. Stuck removals do not count, because they can last for any time.
     pub(crate) async fn wait_for_withdrawal(&self, limit: Duration) {
         let mut earlier = None;
         let is_draining = || {
-            let pending = self.store().deletes().pending;
+            let deletes = self.store().deletes();
+            let pending = deletes.pending - deletes.stuck;
             pending > 0 && earlier.replace(pending).is_none_or(|earlier| pending <= earlier)
         };
         self.poll_while(limit, is_draining).await;
@@ -68,5 +69,28 @@ impl Locks {
     fn has_pending_release(&self) -> bool {
         self.reaper().holds().iter().any(|hold| hold.state() != State::Held)
             || self.store().deletes().pending > 0
+    }
+}
+
+#[cfg(all(test, feature = "postgres"))]
+mod tests {
+    use sqlx::{Connection, PgConnection};
+
+    use super::*;
+
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn a_failed_request_does_not_wait_for_a_stuck_removal() {
+        let server = zklock_testkit::Postgres::shared().await.unwrap();
+        let url = server.create_database("withdrawal").await.unwrap();
+        let locks = Locks::builder(&url).await.unwrap();
+        let guard = locks.mutex("/stuck").acquire().await.unwrap();
+
+        let mut operator = PgConnection::connect(&url).await.unwrap();
+        sqlx::raw_sql("BEGIN; SELECT FROM zklock_line FOR UPDATE").execute(&mut operator).await.unwrap();
+        guard.release().await.unwrap_err();
+
+        let withdrawal = locks.wait_for_withdrawal(Duration::from_hours(1));
+        tokio::time::timeout(Duration::from_secs(30), withdrawal).await.unwrap();
     }
 }

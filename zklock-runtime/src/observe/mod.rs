@@ -144,6 +144,8 @@ pub struct Deletes {
     pub retried: u64,
     /// The number of deletes that the store refused for lack of permission since the session began.
     pub refused: u64,
+    /// How many of the `pending` entries cannot be deleted until another transaction has unlocked their rows.
+    pub(crate) stuck: usize,
 }
 
 /// One holder or waiter in the queue of a path. Returned by

@@ -308,7 +308,7 @@ impl<S: JobServer> Driver<S> {
 
     fn next_batch(&mut self, now: Tick, checks: bool, heartbeat_due: bool, next_page: Tick) -> Batch {
         if heartbeat_due {
-            self.shared.lock().queues.resume_removals();
+            self.shared.on_heartbeat();
         }
 
         let mut batch = self.shared.next_batch(checks, heartbeat_due || now >= next_page);

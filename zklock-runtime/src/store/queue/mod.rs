@@ -300,7 +300,7 @@ impl Store for QueueStore {
     }
 
     fn deletes(&self) -> Deletes {
-        Deletes { pending: self.shared.lock().queues.leaving(), ..Deletes::default() }
+        self.shared.lock().queues.deletes()
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {

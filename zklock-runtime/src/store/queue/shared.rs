@@ -16,7 +16,7 @@ use super::{
     deadlines::Deadlines,
     limits::Limits,
     server::{Amendment, Batch, GrantState, Reply},
-    state::{self, QueueState, Refusal},
+    state::{self, Overdue, QueueState, Refusal, StuckRelease},
     waiters::Waiter,
 };
 use crate::{
@@ -259,9 +259,8 @@ impl Shared {
         drop(state);
 
         // Dropping an untaken hold locks the state mutex, so it must follow the unlock above.
-        let state::Outcome { left, stuck, refused, lost, has_turn } = outcome;
+        let state::Outcome { left, refused, lost, has_turn } = outcome;
         drop((left, untaken));
-        self.fail_releases(stuck);
         for (Waiter { request, turn }, refusal) in refused {
             let error = match refusal {
                 Refusal::Busy(holder) => Error::busy(request.path.clone(), Duration::ZERO, Some(holder)),
@@ -274,19 +273,21 @@ impl Shared {
         has_turn
     }
 
-    /// Ends the wait for the releases whose entries the server keeps skipping.
-    fn fail_releases(&self, releases: Vec<Done>) {
-        if releases.is_empty() {
-            return;
+    /// Retries the removals that the server has skipped, and reports those that have lasted too long.
+    pub(super) fn on_heartbeat(&self) {
+        let Overdue { releases, paths } = self.lock().queues.on_heartbeat();
+        if !paths.is_empty() {
+            log!(warn: entries = paths.len(), path = paths.iter().flatten().next().map(LockPath::as_str),
+                "cannot remove queue entries, because another transaction has locked their rows in \
+                zklock_line; their locks stay taken until that transaction ends");
         }
+        fail_releases(releases);
+    }
 
-        log!(warn: locks = releases.len(), "released locks are still taken, because another transaction has \
-            locked their rows in zklock_line; end that transaction, and zklock will remove the rows");
-        for release in releases {
-            let why =
-                "the lock is still taken, because another transaction has locked its row in zklock_line";
-            release.failed(Error::unavailable(self.server.clone(), Duration::ZERO, Cause::answered(why)));
-        }
+    /// Fails the releases whose removals the server has skipped, because the wait for them is about to end.
+    fn fail_stuck_releases(&self) {
+        let releases = self.lock().queues.take_stuck_releases();
+        fail_releases(releases);
     }
 
     /// Records that the batch in flight got no reply, so that its outcome is unknown.
@@ -312,6 +313,7 @@ impl Shared {
     /// Replaces an expired session with a new one. All locks of this process are marked as lost,
     /// and all waiters join their queues again.
     pub(super) fn start_new_session(&self, session: Uuid, lease: Arc<Lease>, ensemble: Ensemble) {
+        self.fail_stuck_releases();
         let mut state = self.lock();
         state.lease.end();
         state.lease = lease;
@@ -337,6 +339,7 @@ impl Shared {
     /// Completes all pending releases without the server's confirmation. It is called once the
     /// session timeout has passed, because other processes can then remove the entries themselves.
     pub(super) fn end_releases(&self) {
+        self.fail_stuck_releases();
         let done = self.lock().queues.take_done();
         drop(done);
     }
@@ -359,6 +362,7 @@ impl Shared {
     /// Marks the remaining locks as lost and completes all pending releases. Call this after the
     /// background task has stopped talking to the server.
     pub(super) fn end(&self) {
+        self.fail_stuck_releases();
         let mut state = self.lock();
         state.lease.end();
         let (holds, left) = state.queues.start_new_session();
@@ -377,6 +381,15 @@ impl Shared {
 fn end_holds(holds: &[Holder], reason: LostReason) {
     for hold in holds.iter().filter_map(|holder| holder.hold.upgrade()) {
         hold.end(reason);
+    }
+}
+
+/// Gives each of `releases` an error. The state mutex must not be locked.
+fn fail_releases(releases: Vec<StuckRelease<Done>>) {
+    for StuckRelease { path, done } in releases {
+        let why =
+            "the lock may still be taken, because another transaction has locked its row in zklock_line";
+        done.failed(Error::backend(path, why));
     }
 }
 

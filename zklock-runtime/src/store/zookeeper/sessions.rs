@@ -211,6 +211,7 @@ impl Store for Sessions {
             pending: all.pending + one.pending,
             retried: all.retried + one.retried,
             refused: all.refused + one.refused,
+            ..all
         })
     }
 

@@ -30,8 +30,6 @@ pub(crate) struct Outcome<W, H, D> {
     /// One value for each release that the server has confirmed. Dropping the value tells the
     /// releasing task that its lock is free.
     pub(crate) left: Vec<D>,
-    /// One value for each release that has failed, because the server keeps skipping its entry.
-    pub(crate) stuck: Vec<D>,
     pub(crate) refused: Vec<(W, Refusal)>,
     /// The locks that are lost, because their queue entries have disappeared from the server.
     pub(crate) lost: Vec<H>,
@@ -105,13 +103,14 @@ impl<W, H, D> QueueState<W, H, D> {
 
     /// Selects the queue entries that a batch removes, if it is to add the entries `new`.
     ///
-    /// A new request must not be sent before the removals on its path, unless those are paused or
-    /// postponed. Otherwise a caller that does not wait would find the lock taken by an entry that this
-    /// process has already released. If these removals do not fit into one batch, `new` is emptied.
+    /// A new request must not be sent before the removals on its path, unless those are paused.
+    /// Otherwise a caller that does not wait would find the lock taken by an entry that this process
+    /// has already released. If these removals do not fit into one batch, `new` is emptied.
     fn leaves(&self, limits: &Limits, new: &mut Vec<i64>) -> Vec<i64> {
         let size = limits.size(Part::Removals);
         let largest = Part::Removals.largest();
-        let allowed = self.leaving.iter().filter(|(_, leaving)| leaving.is_allowed(limits));
+        let allowed =
+            self.leaving.iter().filter(|(_, leaving)| limits.allows(Part::Removals, leaving.path.as_ref()));
         if self.leaving.len() <= size || new.is_empty() {
             return allowed.map(|(entry_id, _)| *entry_id).take(size).collect();
         }
@@ -185,7 +184,7 @@ impl<W, H, D> QueueState<W, H, D> {
         let mut again = mem::take(&mut self.asked);
         for entry_id in &again {
             if let Some(entry) = self.entries.get(entry_id) {
-                self.leaving.insert(*entry_id, Leaving::new(Some(entry.path.clone()), None));
+                self.leaving.insert(*entry_id, Leaving::unawaited(Some(entry.path.clone())));
             }
         }
         again.append(&mut self.new);
@@ -200,8 +199,8 @@ impl<W, H, D> QueueState<W, H, D> {
         reply: Reply,
         mut grant: impl GrantFn<W, H>,
     ) -> Outcome<W, H, D> {
-        let (left, stuck) = self.apply_removals(&batch.leaves, &reply.skipped);
-        let mut outcome = Outcome { left, stuck, refused: Vec::new(), lost: Vec::new(), has_turn: false };
+        let left = self.apply_removals(&batch.leaves, &reply.skipped);
+        let mut outcome = Outcome { left, refused: Vec::new(), lost: Vec::new(), has_turn: false };
 
         let mut missing = mem::take(&mut self.asked);
         missing.extend(batch.checks.iter().map(|check| check.entry));
@@ -299,8 +298,10 @@ impl<W, H, D> QueueState<W, H, D> {
     /// scheduled for removal, and entries that the server lacks are added to `missing`.
     fn compare(&mut self, page: &Reconcile, there: &HashSet<i64>, missing: &mut BTreeSet<i64>) {
         self.needs_reconciliation = false;
-        for unknown in there.iter().filter(|entry_id| !self.entries.contains_key(entry_id)) {
-            self.leaving.entry(*unknown).or_insert(Leaving::new(None, None));
+        let is_unknown =
+            |entry_id: &&i64| !self.entries.contains_key(entry_id) && !self.skipped.contains_key(entry_id);
+        for unknown in there.iter().filter(is_unknown) {
+            self.leaving.entry(*unknown).or_insert(Leaving::unawaited(None));
         }
         missing.extend(page.expected.iter().filter(|entry_id| !there.contains(entry_id)));
         if self.next_page.is_none() {

@@ -60,7 +60,7 @@ impl<W, H, D> QueueState<W, H, D> {
 
         let is_passed = may_pass && self.pass_on(&path, ticket, next, now, &mut grant);
         let (done, gone) = if is_passed { (None, Some(done)) } else { (Some(done), None) };
-        self.leaving.insert(entry_id, Leaving::new(Some(path), done));
+        self.leaving.insert(entry_id, Leaving { path: Some(path), done, is_handed_over: is_passed });
         gone
     }
 

@@ -21,8 +21,11 @@ use std::{
     time::Duration,
 };
 
-pub(super) use self::batch::{Outcome, Refusal};
-use self::removals::Leaving;
+use self::removals::{Leaving, Skipped};
+pub(super) use self::{
+    batch::{Outcome, Refusal},
+    removals::{Overdue, StuckRelease},
+};
 use super::{
     limits::{Limits, Part},
     position::Position,
@@ -76,6 +79,10 @@ pub(super) struct QueueState<W, H, D> {
     next_page: Option<i64>,
     /// The entries that still have to be removed from the server.
     leaving: BTreeMap<i64, Leaving<D>>,
+    /// The entries whose removal the server has skipped.
+    skipped: BTreeMap<i64, Skipped<D>>,
+    /// The id of the skipped entry that was retried last.
+    last_retried: i64,
 }
 
 /// The ids of this process's queue entries on one path. An entry with a lower id is always further
@@ -169,6 +176,8 @@ impl<W, H, D> QueueState<W, H, D> {
             oldest: 0,
             next_page: None,
             leaving: BTreeMap::new(),
+            skipped: BTreeMap::new(),
+            last_retried: 0,
         }
     }
 
@@ -247,11 +256,14 @@ impl<W, H, D> QueueState<W, H, D> {
         }
     }
 
-    /// Returns whether there is anything to send to the server, apart from paused or postponed work.
+    /// Returns whether there is anything to send to the server, apart from paused work.
     pub(super) fn has_pending_work(&self, limits: &Limits) -> bool {
         let mut new = self.new.iter().filter_map(|entry_id| self.entries.get(entry_id));
         new.any(|entry| limits.paused(Part::Joins, Some(&entry.path)).is_none())
-            || self.leaving.values().any(|leaving| leaving.is_pending(limits))
+            || self
+                .leaving
+                .values()
+                .any(|leaving| limits.paused(Part::Removals, leaving.path.as_ref()).is_none())
             || self.to_check > 0
             || !self.admitting.is_empty()
     }
@@ -290,21 +302,17 @@ impl<W, H, D> QueueState<W, H, D> {
     /// Returns whether this process has no entries, not even ones that are still being added or
     /// removed.
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.leaving.is_empty()
-    }
-
-    /// Returns the number of entries that still have to be removed from the server.
-    pub(super) fn leaving(&self) -> usize {
-        self.leaving.len()
+        self.entries.is_empty() && self.leaving.is_empty() && self.skipped.is_empty()
     }
 
     /// Discards all queue entries because their session has ended, and creates new entries for the
     /// tasks that still wait. Returns the locks that are lost, and the values whose drop completes
-    /// the pending releases.
+    /// the pending releases. Call [`take_stuck_releases`](Self::take_stuck_releases) first.
     #[must_use = "drop the values only after unlocking the state mutex"]
     pub(super) fn start_new_session(&mut self) -> (Vec<H>, Vec<D>) {
         self.asked.clear();
         self.new.clear();
+        self.skipped.clear();
         self.next_page = None;
         let left = mem::take(&mut self.leaving).into_values().filter_map(|leaving| leaving.done).collect();
         let all = self.entries.keys().copied().collect();
@@ -316,12 +324,6 @@ impl<W, H, D> QueueState<W, H, D> {
     #[must_use = "drop the values only after unlocking the state mutex"]
     pub(super) fn take_done(&mut self) -> Vec<D> {
         self.leaving.values_mut().filter_map(|leaving| leaving.done.take()).collect()
-    }
-
-    /// Like [`take_done`](Self::take_done), for the releases of `entries` only.
-    #[must_use = "drop the values only after unlocking the state mutex"]
-    pub(super) fn take_done_of(&mut self, entries: &[i64]) -> Vec<D> {
-        entries.iter().filter_map(|entry_id| self.leaving.get_mut(entry_id)?.done.take()).collect()
     }
 
     /// Returns all locks that this process holds through the queues.
@@ -399,7 +401,7 @@ impl<W, H, D> QueueState<W, H, D> {
         if let Some(entry) = self.remove(entry_id)
             && !is_new
         {
-            self.leaving.insert(entry_id, Leaving::new(Some(entry.path), None));
+            self.leaving.insert(entry_id, Leaving::unawaited(Some(entry.path)));
         }
     }
 

@@ -399,26 +399,55 @@ fn g07_a_reconciliation_is_split_into_pages_and_misses_no_entry() {
 }
 
 #[test]
-fn g08_a_skipped_removal_waits_for_a_heartbeat_and_is_retried_after_its_release_has_failed() {
-    let (mut server, mut process, limits) = (FakeServer::default(), Process::new(1), Limits::new());
-    process.wait(1, true);
-    process.batch(&mut server);
-    assert_eq!(process.release(), None);
+fn g08_skipped_removals_take_turns_and_leave_room_for_other_releases() {
+    let (mut server, mut process) = (FakeServer::default(), Process::new(1));
+    let per_batch = Part::Removals.largest();
+    let locked_rows = per_batch * 5;
+    for number in 0..=locked_rows {
+        let path = LockPath::new(&format!("/{number}")).unwrap();
+        process.queues.wait(&path, Kind::Fair, false, "test", 1);
+        process.batch(&mut server);
+    }
 
-    let mut skip = || {
-        let batch = process.queues.next_batch(&limits, false, false);
-        assert_eq!(batch.leaves.len(), 1);
-        let reply = Reply { skipped: batch.leaves.iter().copied().collect(), ..Reply::default() };
-        let outcome = process.on_reply(&batch, reply);
-        assert!(outcome.left.is_empty());
-
-        assert!(!process.queues.has_pending_work(&limits));
-        assert!(process.queues.next_batch(&limits, true, true).leaves.is_empty());
-        process.queues.resume_removals();
-        outcome.stuck.len()
+    let entries: Vec<_> = process.holds.iter().map(|(_, granted)| granted.entry).collect();
+    let (&free, locked) = entries.split_last().unwrap();
+    let release = |process: &mut Process, entry| {
+        assert_eq!(process.queues.released(now(), entry, "done", false, |_, _, _: u32| None), None);
     };
-    assert_eq!([skip(), skip(), skip(), skip(), skip()], [0, 0, 0, 1, 0]);
+    // Sends batches until no work is left. Returns the attempted removals, and the number of confirmed ones.
+    let mut drain = |process: &mut Process, locked: &[i64]| {
+        let (mut attempted, mut confirmed) = (Vec::new(), 0);
+        while process.queues.has_pending_work(&Limits::new()) {
+            assert!(attempted.len() < entries.len() * 2, "the removals are retried in a busy loop");
+            let batch = process.queues.next_batch(&Limits::new(), false, true);
+            let (skipped, leaves): (Vec<_>, _) =
+                batch.leaves.iter().partition(|entry| locked.contains(entry));
+            let reply = server.reply(process.session, &Batch { leaves, ..batch.clone() });
+            let reply = Reply { skipped: skipped.into_iter().collect(), ..reply };
+            confirmed += process.on_reply(&batch, reply).left.len();
+            attempted.extend(batch.leaves);
+        }
+        (attempted, confirmed)
+    };
 
-    process.batch(&mut server);
+    for &entry in locked {
+        release(&mut process, entry);
+    }
+    assert_eq!(drain(&mut process, locked), (locked.to_vec(), 0));
+
+    let mut failures = Vec::new();
+    for turn in locked.chunks(per_batch) {
+        let overdue = process.queues.on_heartbeat();
+        failures.push((overdue.releases.len(), overdue.paths.len()));
+        assert_eq!(drain(&mut process, locked), (turn.to_vec(), 0));
+    }
+    assert_eq!(failures, [(0, 0), (0, 0), (0, 0), (locked_rows, locked_rows), (0, 0)]);
+
+    release(&mut process, free);
+    assert_eq!(drain(&mut process, locked), (vec![free], 1));
+    assert_eq!(process.queues.deletes().pending, locked_rows);
+
+    assert!(process.queues.on_heartbeat().releases.is_empty());
+    drain(&mut process, &[]);
     assert!(server.rows.is_empty() && process.queues.is_empty());
 }

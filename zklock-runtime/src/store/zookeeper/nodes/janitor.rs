@@ -45,6 +45,7 @@ impl Janitor {
             pending: self.pending.load(Ordering::Acquire),
             retried: self.retries.load(Ordering::Relaxed),
             refused: self.refusals.load(Ordering::Relaxed),
+            ..Deletes::default()
         }
     }
 }
