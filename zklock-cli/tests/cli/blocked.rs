@@ -107,9 +107,14 @@ async fn the_commands_and_the_runbook_lead_to_the_transaction() {
         }),
         block::<sqlx::Sqlite>(&sqlite, DEADLINE, async |_| {
             doctor(&sqlite).await;
-            let mut shell = sqlite.command("sh");
-            shell.args(["-c", from_runbook("# SQLite")]);
-            assert!(finish(shell).await.stdout.contains(&std::process::id().to_string()));
+
+            // `lslocks` can miss a lock while other locks change, or while its process closes files.
+            let names_this_process = async || {
+                let mut shell = sqlite.command("sh");
+                shell.args(["-c", from_runbook("# SQLite")]);
+                finish(shell).await.stdout.contains(&std::process::id().to_string())
+            };
+            wait_until(DEADLINE / 4, "`lslocks` to name this process", names_this_process).await.unwrap();
         }),
     );
 }
