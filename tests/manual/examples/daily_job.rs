@@ -55,6 +55,8 @@ async fn runs(schedule: &Schedule, start: &str) -> Outcome<Vec<String>> {
     let mut runs = Vec::new();
     for ((now, label), locks) in times.iter().zip(instances.iter().cycle()) {
         bill(locks, &schedule.latest_due_date(&pool, now).await?).await?;
+        // The job does not wait for its lock, so the release must arrive before the other instance calls it.
+        assert!(locks.flush(PATIENCE).await);
         runs.extend(take_billed(&pool).await.iter().map(|day| format!("{day} at {label}")));
     }
     Ok(runs)
