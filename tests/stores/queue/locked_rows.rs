@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use zklock::{
     Error, Guard, Locks,
-    sqlx::{self, Connection, MySqlConnection, PgConnection},
+    sqlx::{self, AssertSqlSafe, Connection, MySqlConnection, PgConnection},
 };
-use zklock_fixtures::{Outcome, SOON, queued, soon};
-use zklock_testkit::MySql;
+use zklock_fixtures::{Outcome, SOON, log, queued, soon, until};
+use zklock_testkit::{MySql, Proxy};
 
 use super::store::{Store, at, on};
 
@@ -19,21 +19,19 @@ async fn the_same_holds_on_mysql() -> Outcome {
     Ok(MySql::repeat("locked_rows::", &["on_mysql", "postgres"]).await?)
 }
 
-/// Returns an open transaction that has locked the queue rows of `/stuck`. Dropping the value ends it.
-async fn lock_rows(store: &Store) -> Outcome<Box<dyn Send>> {
+/// Returns an open transaction that has locked the queue rows of `path`. Dropping the value ends it.
+async fn lock_rows(store: &Store, path: &str) -> Outcome<Box<dyn Send>> {
+    let select = format!("SELECT 1 FROM zklock_line WHERE path = '{path}' FOR UPDATE");
     if store.url.starts_with("postgres") {
         let mut operator = PgConnection::connect(&store.url).await?;
-        sqlx::raw_sql("BEGIN; SELECT FROM zklock_line WHERE path = '/stuck' FOR UPDATE")
-            .execute(&mut operator)
-            .await?;
+        sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {select}"))).execute(&mut operator).await?;
         return Ok(Box::new(operator));
     }
 
     // Stricter levels would also lock the gaps next to the row.
-    let text = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
-                SELECT 1 FROM zklock_line WHERE path = '/stuck' FOR UPDATE";
+    let text = format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; {select}");
     let mut operator = MySqlConnection::connect(&store.url).await?;
-    sqlx::raw_sql(text).execute(&mut operator).await?;
+    sqlx::raw_sql(AssertSqlSafe(text)).execute(&mut operator).await?;
     Ok(Box::new(operator))
 }
 
@@ -66,7 +64,7 @@ on!(g08_a_release_fails_if_its_row_stays_locked: postgres, mariadb);
 async fn g08_a_release_fails_if_its_row_stays_locked(store: Store) -> Outcome {
     let (locks, other) = (at(&store.url).await?, at(&store.url).await?);
     let (stuck, free) = (locks.mutex("/stuck").acquire().await?, locks.mutex("/free").acquire().await?);
-    let operator = lock_rows(&store).await?;
+    let operator = lock_rows(&store, "/stuck").await?;
 
     let (stuck, free) = soon("the releases", async { tokio::join!(stuck.release(), free.release()) }).await;
     free?;
@@ -83,7 +81,7 @@ on!(g08_a_release_waits_for_a_row_that_is_locked_briefly: postgres, mariadb);
 async fn g08_a_release_waits_for_a_row_that_is_locked_briefly(store: Store) -> Outcome {
     let locks = patient(&store).await?;
     let stuck = locks.mutex("/stuck").acquire().await?;
-    let operator = lock_rows(&store).await?;
+    let operator = lock_rows(&store, "/stuck").await?;
     let release = skipped_release(&locks, stuck).await?;
 
     drop(operator);
@@ -96,7 +94,7 @@ on!(g08_a_release_fails_if_the_row_of_the_previous_local_holder_stays_locked: po
 async fn g08_a_release_fails_if_the_row_of_the_previous_local_holder_stays_locked(store: Store) -> Outcome {
     let locks = at(&store.url).await?;
     let first = locks.mutex("/stuck").acquire().await?;
-    let operator = lock_rows(&store).await?;
+    let operator = lock_rows(&store, "/stuck").await?;
     let second = tokio::spawn(locks.mutex("/stuck").wait(None).acquire());
     queued(&locks, "/stuck", 2).await?;
 
@@ -112,10 +110,65 @@ on!(g08_closing_does_not_confirm_a_skipped_removal: postgres, mariadb);
 async fn g08_closing_does_not_confirm_a_skipped_removal(store: Store) -> Outcome {
     let locks = patient(&store).await?;
     let stuck = locks.mutex("/stuck").acquire().await?;
-    let _operator = lock_rows(&store).await?;
+    let _operator = lock_rows(&store, "/stuck").await?;
     let release = skipped_release(&locks, stuck).await?;
 
     soon("the end of the store", locks.close()).await;
     assert_is_stuck(soon("the release", release).await);
     Ok(())
+}
+
+on!(g08_closing_does_not_confirm_a_release_that_has_not_reached_the_server: postgres, mariadb);
+async fn g08_closing_does_not_confirm_a_release_that_has_not_reached_the_server(store: Store) -> Outcome {
+    let proxy = Proxy::start(&store.url).await?;
+    let locks = at(&proxy.url(&store.url)).session_timeout(SOON * 2).await?;
+    let guard = locks.mutex("/orders").acquire().await?;
+    proxy.refuse();
+    proxy.cut();
+
+    let (released, ()) =
+        soon("the release", async { tokio::join!(biased; guard.release(), locks.close()) }).await;
+    assert!(matches!(released, Err(Error::Unavailable { .. })), "{released:?}");
+    assert_eq!(store.sql("SELECT COUNT(*) FROM zklock_line").await?, "1");
+    Ok(())
+}
+
+on!(g08_an_expired_session_does_not_confirm_a_skipped_removal: postgres, mariadb);
+async fn g08_an_expired_session_does_not_confirm_a_skipped_removal(store: Store) -> Outcome {
+    let locks = patient(&store).await?;
+    let stuck = locks.mutex("/stuck").acquire().await?;
+    let _operator = lock_rows(&store, "/stuck").await?;
+    let release = skipped_release(&locks, stuck).await?;
+
+    // A heartbeat that has gone back ends the session. Deleting the session would wait for the locked row.
+    store.sql("UPDATE zklock_session SET beat = -1").await?;
+    assert_is_stuck(soon("the release", release).await);
+    Ok(())
+}
+
+on!(g08_an_outage_does_not_confirm_a_skipped_removal: postgres);
+async fn g08_an_outage_does_not_confirm_a_skipped_removal(store: Store) -> Outcome {
+    let proxy = Proxy::start(&store.url).await?;
+    // The release waits for one session timeout, which must end before `soon` gives up.
+    let locks = at(&proxy.url(&store.url)).session_timeout(SOON * 2 / 3).await?;
+    let stuck = locks.mutex("/stuck").acquire().await?;
+    let _operator = lock_rows(&store, "/stuck").await?;
+    let release = skipped_release(&locks, stuck).await?;
+
+    proxy.refuse();
+    proxy.cut();
+    assert_is_stuck(soon("the release", release).await);
+    Ok(())
+}
+
+on!(a_warning_names_the_path_of_a_dropped_guard_whose_row_stays_locked: postgres);
+async fn a_warning_names_the_path_of_a_dropped_guard_whose_row_stays_locked(store: Store) -> Outcome {
+    log::start();
+    let locks = at(&store.url).await?;
+    let guard = locks.mutex("/stuck-and-dropped").acquire().await?;
+    let _operator = lock_rows(&store, "/stuck-and-dropped").await?;
+
+    drop(guard);
+    until("the warning", async || log::count(&["cannot remove queue entries", "/stuck-and-dropped"]) == 1)
+        .await
 }

@@ -41,7 +41,8 @@ impl Locks {
     ///
     /// The store counts only the pending removals of all calls together, and in a busy process that count may
     /// never reach zero. The wait therefore also ends when the count rises. The call that has raised the count
-    /// waits in turn, if it is a blocking one. Stuck removals do not count, because they can last for any time.
+    /// waits in turn, if it is a blocking one. An entry with a locked row does not count, because that row
+    /// can stay locked for any time.
     pub(crate) async fn wait_for_withdrawal(&self, limit: Duration) {
         let mut earlier = None;
         let is_draining = || {

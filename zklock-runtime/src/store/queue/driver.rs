@@ -124,6 +124,7 @@ impl<S: JobServer> Driver<S> {
         let shared = self.shared.clone();
         let session_timeout = self.session_timeout;
 
+        let mut is_removed = false;
         let drive = async {
             let mut current = Some(connection);
             while let Some(connection) = &mut current {
@@ -154,12 +155,13 @@ impl<S: JobServer> Driver<S> {
                 if let Some(mut connection) = current
                     && self.close(&mut connection, session.id).await.is_ok()
                 {
+                    is_removed = true;
                     return Some(connection);
                 }
 
                 let attempt = connect(&*self.server, connecting(Purpose::Background, session_timeout));
                 let (mut connection, _) = attempt.await.ok()?;
-                let _ = self.close(&mut connection, session.id).await;
+                is_removed = self.close(&mut connection, session.id).await.is_ok();
                 Some(connection)
             };
             timeout(CLOSE_TIMEOUT, close).await.ok().flatten()
@@ -171,6 +173,9 @@ impl<S: JobServer> Driver<S> {
             connection = drive => connection,
         };
 
+        if !is_removed {
+            shared.fail_pending_releases();
+        }
         shared.end();
         if let Some(connection) = last_connection {
             connection.disconnect().await;

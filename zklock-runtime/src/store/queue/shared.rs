@@ -278,8 +278,8 @@ impl Shared {
         let Overdue { releases, paths } = self.lock().queues.on_heartbeat();
         if !paths.is_empty() {
             log!(warn: entries = paths.len(), path = paths.iter().flatten().next().map(LockPath::as_str),
-                "cannot remove queue entries, because another transaction has locked their rows in \
-                zklock_line; their locks stay taken until that transaction ends");
+                "cannot remove queue entries, probably because another transaction has locked their rows \
+                in zklock_line; their locks stay taken until that transaction ends");
         }
         fail_releases(releases);
     }
@@ -359,10 +359,18 @@ impl Shared {
         self.lock().is_closed
     }
 
+    /// Fails all pending releases, because the store is closing and could not remove its session.
+    pub(super) fn fail_pending_releases(&self) {
+        self.fail_stuck_releases();
+        let releases = self.lock().queues.take_done();
+        for release in releases {
+            release.failed(self.unavailable(Duration::ZERO));
+        }
+    }
+
     /// Marks the remaining locks as lost and completes all pending releases. Call this after the
     /// background task has stopped talking to the server.
     pub(super) fn end(&self) {
-        self.fail_stuck_releases();
         let mut state = self.lock();
         state.lease.end();
         let (holds, left) = state.queues.start_new_session();
@@ -387,8 +395,7 @@ fn end_holds(holds: &[Holder], reason: LostReason) {
 /// Gives each of `releases` an error. The state mutex must not be locked.
 fn fail_releases(releases: Vec<StuckRelease<Done>>) {
     for StuckRelease { path, done } in releases {
-        let why =
-            "the lock may still be taken, because another transaction has locked its row in zklock_line";
+        let why = "the lock may still be taken, probably because another transaction has locked its row in zklock_line";
         done.failed(Error::backend(path, why));
     }
 }

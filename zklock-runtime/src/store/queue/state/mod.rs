@@ -307,7 +307,8 @@ impl<W, H, D> QueueState<W, H, D> {
 
     /// Discards all queue entries because their session has ended, and creates new entries for the
     /// tasks that still wait. Returns the locks that are lost, and the values whose drop completes
-    /// the pending releases. Call [`take_stuck_releases`](Self::take_stuck_releases) first.
+    /// the pending releases. If the entries may remain on the server, call
+    /// [`take_stuck_releases`](Self::take_stuck_releases) first.
     #[must_use = "drop the values only after unlocking the state mutex"]
     pub(super) fn start_new_session(&mut self) -> (Vec<H>, Vec<D>) {
         self.asked.clear();

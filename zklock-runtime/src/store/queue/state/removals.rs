@@ -12,8 +12,8 @@ use std::{
 use super::QueueState;
 use crate::{observe::Deletes, path::LockPath, store::queue::limits::Part};
 
-/// A release fails at this heartbeat after its entry was first skipped. That normally takes up to a
-/// third of the session timeout.
+/// The number of heartbeats for which a release waits after the server has first skipped its entry. They
+/// normally take up to a third of the session timeout.
 const MAX_HEARTBEATS: u32 = 4;
 
 /// An entry that still has to be removed from the server.

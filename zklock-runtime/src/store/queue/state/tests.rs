@@ -451,3 +451,21 @@ fn g08_skipped_removals_take_turns_and_leave_room_for_other_releases() {
     drain(&mut process, &[]);
     assert!(server.rows.is_empty() && process.queues.is_empty());
 }
+
+#[test]
+fn g08_a_failing_retry_of_a_skipped_removal_can_end_its_release() {
+    let (mut server, mut process) = (FakeServer::default(), Process::new(1));
+    process.wait(1, true);
+    process.batch(&mut server);
+    assert_eq!(process.release(), None);
+
+    let batch = process.queues.next_batch(&Limits::new(), false, false);
+    process.on_reply(&batch, Reply { skipped: batch.leaves.iter().copied().collect(), ..Reply::default() });
+
+    // The driver reports a retry that gets no reply, so the heartbeats must not blame a locked row.
+    for _ in 0..10 {
+        assert!(process.queues.on_heartbeat().releases.is_empty());
+    }
+    let retry = process.queues.next_batch(&Limits::new(), false, false);
+    assert_eq!(process.queues.take_done_of(&retry.leaves), ["done"]);
+}
