@@ -44,7 +44,7 @@ async fn g12_a_commit_is_true_after_a_repeat() -> Outcome {
 
 #[tokio::test]
 async fn g12_a_commit_is_true_after_a_busy_lock() -> Outcome {
-    interrupt_each_statement(&[Form::JoinedOnce, Form::UntilCommitOnce], Course::BusyInStore).await
+    interrupt_each_statement(&FORMS, Course::BusyInStore).await
 }
 
 #[tokio::test]
@@ -53,34 +53,50 @@ async fn g12_a_commit_is_true_after_a_locked_row() -> Outcome {
 }
 
 async fn interrupt_each_statement(forms: &[Form], course: Course) -> Outcome {
-    let mut commits = 0;
+    let mut with_locks_in_memory = 0;
+    let mut with_locks_in_database = 0;
     for &form in forms {
-        let shop = Shop::open().await?;
-        let mut first = shop.direct.begin().await?;
-        shop.call(form, &mut first, 0, Then::Succeed).await?;
-        first.commit().await?;
-
-        let mut holder = shop.direct.begin().await?;
-        if course == Course::BusyAtRow {
-            shop.call(form, &mut holder, 1, Then::Succeed).await?;
-        }
-        let guard = shop.locks.mutex("/account").timeout(None).acquire().await?;
-        let _guard = (course == Course::BusyInStore).then_some(guard);
-
-        let mut position = STATEMENTS;
-        loop {
-            match soon("a request", Box::pin(check_request(&shop, form, course, position))).await? {
-                Ending::Committed => commits += 1,
-                Ending::RolledBack => {}
-                Ending::Uninterrupted => break,
-            }
-            position += 1;
-        }
-        assert!(position > STATEMENTS, "{form:?} has sent no message");
+        with_locks_in_memory += count_commits(&Shop::open().await?, form, course).await?;
+        with_locks_in_database += count_commits(&Shop::with_locks_in_database().await?, form, course).await?;
     }
 
-    assert!(commits > 0, "no transaction has committed after an interruption");
+    assert!(
+        with_locks_in_memory > 0 && with_locks_in_database > 0,
+        "no transaction has committed after an interruption"
+    );
     Ok(())
+}
+
+/// Makes one request for each position of an interruption, and returns how many of them have committed.
+async fn count_commits(shop: &Shop, form: Form, course: Course) -> Outcome<usize> {
+    let mut first = shop.direct.begin().await?;
+    shop.call(form, &mut first, 0, Then::Succeed).await?;
+    first.commit().await?;
+
+    let mut holder = shop.direct.begin().await?;
+    if course == Course::BusyAtRow {
+        shop.call(form, &mut holder, 1, Then::Succeed).await?;
+    }
+    let _guard = match course {
+        Course::BusyInStore => Some(shop.locks.mutex("/account").timeout(None).acquire().await?),
+        _ => None,
+    };
+
+    let mut commits = 0;
+    let mut position = STATEMENTS;
+    loop {
+        match soon("a request", Box::pin(check_request(shop, form, course, position))).await? {
+            Ending::Committed => commits += 1,
+            Ending::RolledBack => {}
+            Ending::Uninterrupted => break,
+        }
+        position += 1;
+    }
+
+    // A joined call without a key may send nothing before it has its lock.
+    let may_be_silent = form == Form::Joined && course == Course::BusyInStore;
+    assert!(position > STATEMENTS || may_be_silent, "{form:?} has sent no message");
+    Ok(commits)
 }
 
 /// Makes one request with an interruption at `position`.

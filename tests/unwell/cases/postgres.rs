@@ -94,14 +94,50 @@ async fn g14_a_repeat_that_cannot_release_its_savepoint_does_not_deny_the_first_
 
 #[tokio::test]
 async fn g12_a_later_call_does_not_hide_an_interrupted_cleanup_from_commit() -> Outcome {
-    let shop = Shop::open().await?;
-    let mut outer = shop.pool.begin().await?;
-    let cleanup = shop.proxy.interrupt("RELEASE SAVEPOINT _sqlx", 1, 0);
+    for shop in [Shop::open().await?, Shop::with_locks_in_database().await?] {
+        let mut outer = shop.pool.begin().await?;
+        let cleanup = shop.proxy.interrupt("RELEASE SAVEPOINT _sqlx", 1, 0);
 
-    for then in [Then::Decline, Then::Succeed] {
-        assert!(shop.call(Form::Joined, &mut outer, 1, then).await.is_err());
+        for then in [Then::Decline, Then::Succeed] {
+            assert!(shop.call(Form::Joined, &mut outer, 1, then).await.is_err());
+        }
+        assert!(cleanup.has_fired() && outer.commit().await.is_err());
     }
-    assert!(cleanup.has_fired() && outer.commit().await.is_err());
+    Ok(())
+}
+
+/// `Busy` would tell the application that it may commit. PostgreSQL would answer that COMMIT with a rollback, which
+/// sqlx reports as a success.
+#[tokio::test]
+async fn g12_an_interrupted_search_for_held_paths_is_not_reported_as_busy() -> Outcome {
+    let shop = Shop::with_locks_in_database().await?;
+    let _guard = shop.locks.mutex("/account").acquire().await?;
+
+    for statement in ["SHOW application_name", "zklock.held"] {
+        let mut outer = shop.pool.begin().await?;
+        shop.locks.mutex("/other").until_commit(&mut outer).await?;
+        let search = shop.proxy.interrupt(statement, 1, 0);
+
+        let result = shop.call(Form::Joined, &mut outer, 1, Then::Succeed).await;
+        assert!(search.has_fired(), "{statement}");
+        let Err(Problem::Lock(error @ Error::Database { .. })) = result else { panic!("{result:?}") };
+        assert!(error.to_string().contains("canceling statement"), "{error}");
+        outer.rollback().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g13_a_search_for_held_paths_without_a_reply_ends_at_the_timeout() -> Outcome {
+    let shop = Shop { timeout: Duration::from_secs(1), ..Shop::with_locks_in_database().await? };
+    let _guard = shop.locks.mutex("/account").acquire().await?;
+    let mut outer = shop.pool.begin().await?;
+    let search = shop.proxy.hold_reply("SHOW application_name", 1);
+
+    let result = soon("the call", shop.call(Form::Joined, &mut outer, 1, Then::Succeed)).await;
+    search.fired().await?;
+    let Err(Problem::Lock(error @ Error::Database { .. })) = result else { panic!("{result:?}") };
+    assert!(error.to_string().contains("no reply"), "{error}");
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Pool, Row as _, Transaction, pool::PoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem};
+use zklock_fixtures::{Outcome, Problem, with_long_limits};
 use zklock_testkit::Proxy;
 
 use super::{Connection, Database, Server};
@@ -45,6 +45,20 @@ pub(super) const FORMS: [Form; 3] = [Form::Joined, Form::JoinedOnce, Form::Until
 impl Shop {
     pub(super) async fn open() -> Outcome<Self> {
         Self::at(&Server::shared().await?.create_database("unwell").await?).await
+    }
+
+    /// Opens a shop whose database also stores the locks, which the shop reaches without the proxy.
+    pub(super) async fn with_locks_in_database() -> Outcome<Self> {
+        let url = Server::shared().await?.create_database("unwell").await?;
+        let shop = Self::at(&url).await?;
+        let locks = with_long_limits(&url).grace(LONG).pool(shop.direct.clone()).await?;
+        let shop = Self { locks, ..shop };
+
+        // On PostgreSQL, joined calls take a further step once their `Locks` has served `until_commit`.
+        let mut first = shop.direct.begin().await?;
+        shop.locks.mutex("/other").until_commit(&mut first).await?;
+        first.commit().await?;
+        Ok(shop)
     }
 
     /// Opens a shop whose calls have a short `timeout`, which need not cover the setup of a first call.

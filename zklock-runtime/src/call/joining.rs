@@ -33,20 +33,23 @@ pub(crate) fn acquire_in_any(
     #[cfg(feature = "postgres")]
     if let Some(outer) = outer.and_then(<dyn Any>::downcast_mut) {
         use super::{
+            acquire::Trace,
             route::reenters_until_commit,
             until_commit::{Purpose, lock},
         };
 
         return Box::pin(async move {
-            if reenters_until_commit(outer, &request).await {
-                // A joined call must not change the time limits of its caller's transaction. After
-                // that transaction's first lock, `lock` changes those limits only for a `timeout`
-                // that the caller chose, so mark this one as the default.
-                let mut request = request;
-                request.written.timeout_is_default = true;
-                lock(request, outer, Purpose::Body).await
-            } else {
-                acquire(request, via).await
+            match reenters_until_commit(outer, &request).await {
+                Ok(false) => acquire(request, via).await,
+                Ok(true) => {
+                    // A joined call must not change the time limits of its caller's transaction. After
+                    // that transaction's first lock, `lock` changes those limits only for a `timeout`
+                    // that the caller chose, so mark this one as the default.
+                    let mut request = request;
+                    request.written.timeout_is_default = true;
+                    lock(request, outer, Purpose::Body).await
+                }
+                Err(error) => Err(Trace::start(&request, None).fail(&request.locks, error)),
             }
         });
     }

@@ -38,6 +38,13 @@
 
 use std::sync::Arc;
 
+#[cfg(feature = "postgres")]
+use crate::{
+    call::acquire::check_timeout,
+    error::{Cause, Error},
+    path::{LockPath, list::Paths},
+    transaction::until_commit::held::{self, HeldPaths, MOST_HELD},
+};
 use crate::{
     call::{
         acquire::{LockRequest, Via},
@@ -50,11 +57,6 @@ use crate::{
     transaction::{
         Database, Isolation, Once, OuterOwner, Source, TxSpec, WeakTestTransaction, connection_id,
     },
-};
-#[cfg(feature = "postgres")]
-use crate::{
-    path::{LockPath, list::Paths},
-    transaction::until_commit::held::{self, HeldPaths, MOST_HELD},
 };
 
 /// Chooses how a call acquires its lock. The call can still use `source` afterwards.
@@ -103,32 +105,39 @@ pub(crate) fn unless_overtaking(via: Via, request: &LockRequest) -> Via {
 }
 
 /// Returns `true` if the transaction on `connection` has a transaction lock on a path of `request`, which
-/// no enclosing call holds. If the connection fails, the later steps of the call report that.
+/// no enclosing call holds.
 ///
 /// Such a joined call must take the steps of `until_commit` (G10), because the queue would grant the path only after
 /// the commit.
+///
+/// A failed read has aborted the transaction, whose COMMIT would roll back and report success. The call must then
+/// fail, because the queue could answer `Busy`, after which the application may commit (G12).
 #[cfg(feature = "postgres")]
 pub(crate) async fn reenters_until_commit(
     connection: &mut sqlx::PgConnection,
     request: &LockRequest,
-) -> bool {
+) -> Result<bool, Error> {
     let LockRequest { locks, paths, options, .. } = request;
     if !locks.databases().until_commit().is_used()
         || is_enclosing(connection_id::<sqlx::Postgres>(connection))
     {
-        return false;
+        return Ok(false);
     }
-    let Some(session) = locks.store().expected(paths) else { return false };
-    let read = tokio::time::timeout(
-        options.timeout.unwrap_or(std::time::Duration::MAX),
-        HeldPaths::read(connection),
-    );
-    let Ok(Ok(HeldPaths(held))) = read.await else { return false };
-    paths
+    let Some(session) = locks.store().expected(paths) else { return Ok(false) };
+    check_timeout(paths.first(), *options)?;
+
+    let failed = |source| Error::database(paths.first().clone(), source);
+    let time_limit = options.timeout.unwrap_or(std::time::Duration::MAX);
+    let HeldPaths(held) = tokio::time::timeout(time_limit, HeldPaths::read(connection))
+        .await
+        .map_err(|_| failed(Cause::new("the caller's connection got no reply within the lock's `timeout`")))?
+        .map_err(|error| failed(Cause::new(error)))?;
+
+    Ok(paths
         .iter()
         .filter(|path| !is_held_around(locks, path))
         .filter_map(|path| held.get(&held::id(&session.ensemble.to_bytes(), path)))
-        .any(|entry| entry.is_transaction_lock)
+        .any(|entry| entry.is_transaction_lock))
 }
 
 /// Returns who has begun the transaction on `connection`, which `call` is about to use.

@@ -23,6 +23,6 @@ impl LockRequest {
             log!(warn: function = self.options.function, %error,
                 "`max_calls` is refusing calls; this is logged at most once a minute");
         }
-        drop(Trace::start(self, None).finish(self.locks.clone(), Err(error.clone())));
+        Trace::start(self, None).fail(&self.locks, error.clone());
     }
 }

@@ -36,26 +36,30 @@ impl Trace {
     }
 
     pub(crate) fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
-        let Self { span, asked, is_try, timeout_is_default } = self;
         match hold {
             Ok(hold) => {
-                if !timeout_is_default {
+                if !self.timeout_is_default {
                     hold.mark_timeout_as_written();
                 }
-                Ok(Guard::granted(hold, locks, span))
+                Ok(Guard::granted(hold, locks, self.span))
             }
-            Err(mut error) => {
-                // The deadline counts from `asked`. A store starts to measure later, so it can report
-                // less than `wait` for a call that has waited in full.
-                if !is_try && let Error::Busy { waited, .. } = &mut error {
-                    *waited = locks.clock().elapsed(asked);
-                }
-
-                span.refused(&error);
-                #[cfg(feature = "sqlx")]
-                crate::observe::Refusal::keep(span);
-                Err(error)
-            }
+            Err(error) => Err(self.fail(&locks, error)),
         }
+    }
+
+    /// Reports that the request has failed, and returns the error for the caller.
+    pub(crate) fn fail(self, locks: &Locks, mut error: Error) -> Error {
+        // The deadline counts from `asked`. A store starts to measure later, so it can report
+        // less than `wait` for a call that has waited in full.
+        if !self.is_try
+            && let Error::Busy { waited, .. } = &mut error
+        {
+            *waited = locks.clock().elapsed(self.asked);
+        }
+
+        self.span.refused(&error);
+        #[cfg(feature = "sqlx")]
+        crate::observe::Refusal::keep(self.span);
+        error
     }
 }

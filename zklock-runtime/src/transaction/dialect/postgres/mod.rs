@@ -286,13 +286,7 @@ impl Driver for Postgres {
     }
 
     async fn savepoint(connection: &mut PgConnection) -> sqlx::Result<()> {
-        // An error that an earlier call has left for COMMIT must still reach that statement.
-        if let Err(error) = connection.flush().await {
-            if pg::is(&error, &[pg::QUERY_CANCELED, pg::IN_FAILED_TRANSACTION]) {
-                Self::fail_next_statement(connection, false).await?;
-            }
-            return Err(error);
-        }
+        read_pending_replies(connection).await?;
 
         // Run a harmless query first, which fails if the caller's transaction is already aborted.
         // If the SAVEPOINT failed instead, `PgTransactionManager::begin` in sqlx-postgres 0.9.1
@@ -388,6 +382,16 @@ impl Identity {
         let was_expected = self.by_index.load(Ordering::Relaxed);
         self.pool_state.postgres.record_isolation(was_expected, isolation == "serializable");
     }
+}
+
+/// Reads the replies that are pending in the caller's transaction, before the first statement of a joined call.
+/// An error that an earlier call has left for COMMIT is returned, and still reaches that statement.
+async fn read_pending_replies(connection: &mut PgConnection) -> sqlx::Result<()> {
+    let Err(error) = connection.flush().await else { return Ok(()) };
+    if pg::is(&error, &[pg::QUERY_CANCELED, pg::IN_FAILED_TRANSACTION]) {
+        Postgres::fail_next_statement(connection, false).await?;
+    }
+    Err(error)
 }
 
 /// Awaits `future`, which begins a nested `sqlx::Transaction`. If the caller is cancelled, `future`

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use sqlx::{PgConnection, Row as _, raw_sql};
 use uuid::Uuid;
 
+use super::super::read_pending_replies;
 use crate::{
     path::LockPath,
     token::{Ensemble, FencingToken},
@@ -38,6 +39,8 @@ impl HeldPaths {
     /// Reads the list, or returns an empty one if `application_name` lacks the `zk:` label that every
     /// transaction lock sets.
     pub(crate) async fn read(connection: &mut PgConnection) -> sqlx::Result<Self> {
+        read_pending_replies(connection).await?;
+
         // Unlike SHOW, a SELECT could fix the transaction's snapshot before the call has its lock.
         let label: String = raw_sql("SHOW application_name").fetch_one(&mut *connection).await?.try_get(0)?;
         if !label.starts_with("zk:") {
