@@ -42,7 +42,7 @@ impl Guard {
     ///   transaction keeps its row locked.
     /// - [`Error::Unavailable`] if the removal keeps timing out. In this case and the previous one, zklock
     ///   keeps trying in the background.
-    /// - [`Error::Unavailable`] if the `Locks` closes meanwhile, and cannot reach its database or Redis server.
+    /// - [`Error::Unavailable`] if the `Locks` closes meanwhile, and cannot reach its lock store.
     ///
     /// # Cancel safety
     ///

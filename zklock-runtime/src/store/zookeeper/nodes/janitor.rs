@@ -220,6 +220,10 @@ impl Job {
         if let Some(done) = self.done.take() {
             done.failed(undeletable(&self.node.path(), reason));
         }
+        self.notify_local_waiters();
+    }
+
+    fn notify_local_waiters(&mut self) {
         if let Removal::Unfair { going } = &mut self.removal {
             *going = None;
         }
@@ -260,5 +264,11 @@ impl Drop for Job {
     fn drop(&mut self) {
         self.session.janitor.pending.fetch_sub(1, Ordering::AcqRel);
         self.session.release_weight(&self.node);
+
+        // Once `release` has returned, the caller's next request must not find this delete in flight.
+        self.notify_local_waiters();
+        if let Some(done) = self.done.take() {
+            self.session.complete_release(done);
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! [`deadlines`] compute how long the servers are certain to keep the session. Holds end before
 //! that time, which keeps G1 (one holder) and G7 (loss). When a [`connection`] breaks,
 //! [`reconnect`] moves the session to another. [`ensemble_check`] proves that all servers share one
-//! [`ensemble`] id.
+//! [`ensemble`] id. [`closing`] completes the releases that are pending at `close`.
 //!
 //! All requests run on the [`io`] thread. [`read_limiter`], [`watch_budget`] and [`weight`] keep a
 //! session within the limits of the server and the client library (G13).
@@ -12,6 +12,7 @@
 //! [`connect`] opens every connection, with TLS and SASL if the address asks for them. The [`resolver`]
 //! lists the servers, and a [`race`] chooses one. If all fail, [`probe`] looks for the cause.
 
+mod closing;
 pub(super) mod connect;
 pub(super) mod connection;
 pub(super) mod deadlines;
@@ -44,6 +45,7 @@ use tokio::sync::{Notify, watch};
 use zookeeper_client as zk;
 
 use self::{
+    closing::Closing,
     connection::{Connection, ConnectionHandle},
     deadlines::Deadlines,
     heartbeats::{Heartbeats, without_slack},
@@ -100,6 +102,7 @@ pub(crate) struct Session {
     /// Batches this session's writes.
     pub(crate) batcher: Batcher,
     pub(crate) janitor: Janitor,
+    closing: Closing,
     /// The id and the password with which a new connection resumes this session.
     credentials: zk::SessionInfo,
     /// The client library's settings, with the latest TLS files that could be read.
@@ -175,6 +178,7 @@ impl Session {
             weight: Weight::default(),
             batcher: Batcher::default(),
             janitor: Janitor::default(),
+            closing: Closing::default(),
             credentials: client.session().clone(),
             connector: Mutex::new(connector),
             handle: Mutex::new(client.handle.clone()),

@@ -185,8 +185,10 @@ impl Drop for Own {
                 }
             }
 
-            if let (Ok(Err(error)), Some(done)) = (deleted, done) {
-                done.failed(undeletable(&pair.lock, error));
+            match (deleted, done) {
+                (Ok(Err(error)), Some(done)) => done.failed(undeletable(&pair.lock, error)),
+                (_, Some(done)) => session.complete_release(done),
+                (_, None) => {}
             }
             drop(pending);
         });

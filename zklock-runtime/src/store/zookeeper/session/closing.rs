@@ -1,0 +1,72 @@
+//! Makes the releases that are pending at `close` depend on the end of the session (G8).
+//!
+//! Closing ends every delete request at once, because the server removes the nodes together with the session. If the
+//! server does not confirm that, the nodes can remain until the session times out, so their releases must fail.
+
+use std::mem;
+
+use super::Session;
+use crate::{hold::Done, sync::Mutex};
+
+/// How far the closing of a session has come.
+#[derive(Default)]
+pub(super) struct Closing(Mutex<State>);
+
+#[derive(Default)]
+enum State {
+    /// The session is not being closed, or the server has confirmed its end.
+    #[default]
+    Settled,
+    /// These releases wait for the server's confirmation.
+    Waiting(Vec<Done>),
+    Unconfirmed,
+}
+
+impl Session {
+    /// Completes a release whose delete request has succeeded, or has ended with the session.
+    pub(crate) fn complete_release(&self, done: Done) {
+        // Completing a release wakes its caller, so the mutex is unlocked first.
+        let mut state = self.closing.0.lock();
+        match &mut *state {
+            State::Waiting(releases) => releases.push(done),
+            State::Settled => {
+                drop(state);
+                drop(done);
+            }
+            State::Unconfirmed => {
+                drop(state);
+                done.failed(self.config.unavailable(None));
+            }
+        }
+    }
+}
+
+/// Keeps releases waiting while the session closes. They fail if this value is dropped without a confirmation.
+pub(super) struct PendingClose<'a> {
+    session: &'a Session,
+    is_confirmed: bool,
+}
+
+impl<'a> PendingClose<'a> {
+    pub(super) fn start(session: &'a Session) -> Self {
+        *session.closing.0.lock() = State::Waiting(Vec::new());
+        Self { session, is_confirmed: false }
+    }
+
+    pub(super) fn confirm(mut self) {
+        self.is_confirmed = true;
+    }
+}
+
+impl Drop for PendingClose<'_> {
+    fn drop(&mut self) {
+        let outcome = if self.is_confirmed { State::Settled } else { State::Unconfirmed };
+        let previous = mem::replace(&mut *self.session.closing.0.lock(), outcome);
+
+        if let State::Waiting(releases) = previous {
+            for done in releases {
+                self.session.complete_release(done);
+            }
+        }
+    }
+}
