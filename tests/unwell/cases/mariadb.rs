@@ -28,6 +28,7 @@ mod inner_deadlocks;
 mod inner_failures;
 mod interrupted;
 mod joined_endings;
+mod lost_savepoints;
 mod open_writers;
 mod repeats;
 mod session_settings;

@@ -15,6 +15,7 @@ mod inner_failures;
 mod interrupted;
 mod joined_endings;
 mod late_breaks;
+mod lost_savepoints;
 mod open_writers;
 mod repeats;
 mod shop;

@@ -5,13 +5,15 @@ use diesel::result::{DatabaseErrorInformation, DatabaseErrorKind, Error};
 use super::code::pg;
 
 /// The beginnings of PostgreSQL's English messages, for the codes that zklock acts on.
-const MESSAGES: [(&str, &str); 9] = [
+const MESSAGES: [(&str, &str); 11] = [
     ("deadlock detected", pg::DEADLOCK),
     ("could not obtain lock on", pg::LOCK_NOT_AVAILABLE),
     ("canceling statement due to lock timeout", pg::LOCK_NOT_AVAILABLE),
     ("canceling statement due to user request", pg::QUERY_CANCELED),
     ("canceling statement due to statement timeout", pg::QUERY_CANCELED),
     ("LOCK TABLE can only be used in transaction blocks", pg::NO_ACTIVE_TRANSACTION),
+    ("ROLLBACK TO SAVEPOINT can only be used in transaction blocks", pg::NO_ACTIVE_TRANSACTION),
+    ("savepoint \"zklock_", pg::UNKNOWN_SAVEPOINT),
     ("permission denied for", pg::INSUFFICIENT_PRIVILEGE),
     ("invalid byte sequence for encoding", pg::UNENCODABLE[0]),
     ("character with byte sequence", pg::UNENCODABLE[1]),

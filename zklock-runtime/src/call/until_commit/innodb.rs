@@ -5,15 +5,15 @@
 
 use std::error::Error as StdError;
 
-use sqlx::{MySql, MySqlConnection};
+use sqlx::{Connection as _, MySql, MySqlConnection};
 
 use super::savepoint::{ROLLBACK_TIME, Undone, within};
 use crate::{
     boxed::BoxFuture,
-    call::granted::Call,
+    call::{granted::Call, route},
     error::Error,
     transaction::{
-        SqlError, TABLE,
+        SqlError, TABLE, connection_id,
         joined::{
             conflict::{Fate, Stage},
             recovery::{
@@ -36,6 +36,12 @@ pub(super) async fn probe(
     stage: Stage,
     cause: Option<&Error>,
 ) -> Option<Undone> {
+    // In sqlx 0.9.1, a nested `begin` that fails rolls back the whole transaction. The application's `commit` then sends
+    // nothing, so a replacement would stay open in the pool. `tests/unwell/cases/lost_savepoints.rs` reproduces this.
+    if !connection.is_in_transaction() && !route::is_enclosing(connection_id::<MySql>(connection)) {
+        return None;
+    }
+
     // Any error of a body can hide a conflict.
     let may_have_ended = cause.is_none_or(|cause| may_have_ended_transaction::<MySql>(cause));
     if stage == Stage::Start && !may_have_ended {

@@ -220,6 +220,13 @@ fn may_have_aborted(error: &SqlError) -> bool {
     error.sqlstate().is_some_and(|code| INTERRUPTIONS.contains(&code) || code == pg::IN_FAILED_TRANSACTION)
 }
 
+/// Returns whether a rollback has failed with `error` because its savepoint is gone. Earlier writes of the caller's
+/// transaction may be gone too. SQLite has only its generic code for this.
+fn has_lost_savepoint(error: &SqlError) -> bool {
+    matches!(error.sqlstate(), Some(pg::UNKNOWN_SAVEPOINT | pg::NO_ACTIVE_TRANSACTION | "1"))
+        || my::number_in(error) == Some(my::DOES_NOT_EXIST)
+}
+
 /// Makes a conflict give `TransactionEnded` even if it is not safe to retry, which callers of this form expect.
 fn as_conflict(error: Error) -> Error {
     let is_conflict = my::is_conflict_in(&error);
@@ -264,7 +271,9 @@ impl ClaimedKey {
     ) -> Result<&'static str, Error> {
         let Undone { is_confirmed, fate, failure } = self.savepoint.undo(call, tx, Stage::Body, None).await;
         match failure {
-            Some(failure) if fate.refuses_writes() || may_have_aborted(&failure) => {
+            Some(failure)
+                if fate.refuses_writes() || may_have_aborted(&failure) || has_lost_savepoint(&failure) =>
+            {
                 Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), failure)))
             }
             None if is_confirmed => Ok("rolled back"),

@@ -35,7 +35,8 @@
 //! | `ProbablyRolledBack` | `TransactionEnded`, retryable | fail with error 1792 | fails with error 1305 | stops |
 //! | `Lost` | `TransactionEnded`, final | fail with error 1792 | fails with error 1305 | stops |
 //!
-//! - If the body has failed, the caller gets the body's own error with every fate.
+//! - If the body has failed, the caller gets the body's own error with every fate. A call with `until_commit` and
+//!   `once` replaces that error if its rollback meets a failure that the body has not seen.
 //! - With `Lost`, a call with `once` can give a final `NotCommitted` instead.
 //! - After `RolledBack`, the next statement fails with a retryable error if a joined call runs in a transaction that
 //!   the application began. Otherwise that statement reaches the server. [`AfterConflict`] explains why.
