@@ -13,13 +13,13 @@ use super::{
 
 /// The step of the body that is interrupted.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+pub(super) enum Step {
     Savepoint,
     JoinedCall,
 }
 
 #[zk_lock(path = "/order", once(name = "order", skip(step)), timeout = LONG, locks = shop.locks, until_commit = tx)]
-async fn order(shop: &Shop, tx: &mut Connection, step: Step) -> Result<(), Problem> {
+pub(super) async fn order(shop: &Shop, tx: &mut Connection, step: Step) -> Result<(), Problem> {
     let rule = match step {
         Step::Savepoint => {
             let rule = shop.proxy.interrupt("SAVEPOINT _sqlx_savepoint_1", 1, 0);
@@ -52,7 +52,7 @@ async fn check(step: Step) -> Outcome {
     }
 
     write(&mut *shop.pool.acquire().await?, 3, Then::Succeed).await?;
-    assert!(shop.has(3).await?, "the connection has returned to its pool without a transaction");
+    assert!(shop.has(3).await?, "the connection has returned to its pool with an open transaction");
     Ok(())
 }
 

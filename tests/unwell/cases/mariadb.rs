@@ -8,7 +8,10 @@ use zklock::{
 use zklock_fixtures::{Outcome, Problem, empty::mariadb as empty_database, patient, soon, until};
 use zklock_testkit::{Direction, MariaDb as Server, Request};
 
-use self::shop::{LONG, Shop, Then, number, run, write};
+use self::{
+    lost_savepoints::Step,
+    shop::{LONG, Shop, Then, number, run, write},
+};
 
 mod abandoned;
 mod blocked_claims;
@@ -188,5 +191,23 @@ async fn an_interrupted_call_with_retry_leaves_autocommit_on() -> Outcome {
 
     run(&mut *shop.pool.acquire().await?, "INSERT INTO entries VALUES (1)").await?;
     assert!(shop.has(1).await?, "the write was not committed");
+    Ok(())
+}
+
+/// Ignores the errors of an inner call whose failed `begin` has ended the transaction, and of a later write.
+#[zk_lock(path = "/checkout", timeout = LONG, locks = shop.locks, transactional(pool = shop.pool))]
+async fn write_after_failed_order(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    assert!(Box::pin(lost_savepoints::order(shop, tx, Step::Savepoint)).await.is_err());
+    for _ in 0..4 {
+        drop(write(tx, 1, Then::Succeed).await);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_an_enclosing_call_cannot_write_after_a_rollback_by_the_driver() -> Outcome {
+    let shop = Shop::open().await?;
+    let result = soon("the call", Box::pin(write_after_failed_order(&shop))).await;
+    assert!(result.is_err() && !shop.has(1).await?, "{result:?}");
     Ok(())
 }

@@ -142,6 +142,17 @@ async fn g13_a_search_for_held_paths_without_a_reply_ends_at_the_timeout() -> Ou
     Ok(())
 }
 
+#[tokio::test]
+async fn a_search_for_held_paths_does_not_hide_a_timeout_of_zero() -> Outcome {
+    let shop = Shop { timeout: Duration::ZERO, ..Shop::with_locks_in_database().await? };
+    let mut outer = shop.pool.begin().await?;
+    let _search = shop.proxy.hold_reply("SHOW application_name", 1);
+
+    let result = soon("the call", shop.call(Form::Joined, &mut outer, 1, Then::Succeed)).await;
+    assert!(matches!(result, Err(Problem::Lock(Error::Config { .. }))), "{result:?}");
+    Ok(())
+}
+
 /// A pooler gives its server connection to another client as soon as that connection has no transaction.
 #[tokio::test]
 async fn g05_a_call_that_begins_again_has_no_session_lock_outside_a_transaction() -> Outcome {

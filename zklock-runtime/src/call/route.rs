@@ -110,8 +110,8 @@ pub(crate) fn unless_overtaking(via: Via, request: &LockRequest) -> Via {
 /// Such a joined call must take the steps of `until_commit` (G10), because the queue would grant the path only after
 /// the commit.
 ///
-/// A failed read has aborted the transaction, whose COMMIT would roll back and report success. The call must then
-/// fail, because the queue could answer `Busy`, after which the application may commit (G12).
+/// If the read fails, the call must fail too (G12). The error aborts the transaction, whose COMMIT would then roll back
+/// and report success. A call that went on could get `Busy`, after which the application may commit.
 #[cfg(feature = "postgres")]
 pub(crate) async fn reenters_until_commit(
     connection: &mut sqlx::PgConnection,

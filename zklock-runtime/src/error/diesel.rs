@@ -59,3 +59,31 @@ fn infer(kind: DatabaseErrorKind, message: &str) -> Option<&'static str> {
         _ => MESSAGES.iter().find(|(start, _)| message.starts_with(start)).map(|(_, code)| *code),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use sqlx::{Connection as _, PgConnection, raw_sql};
+
+    use super::*;
+
+    #[tokio::test]
+    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
+    async fn the_message_of_a_lost_savepoint_gives_the_servers_code() {
+        let server = zklock_testkit::Postgres::shared().await.unwrap();
+        let url = server.create_database("messages").await.unwrap();
+        let mut connection = PgConnection::connect(&url).await.unwrap();
+
+        for text in [
+            "ROLLBACK TO SAVEPOINT zklock_until_commit_1",
+            "BEGIN; ROLLBACK TO SAVEPOINT zklock_until_commit_1",
+        ] {
+            let error = raw_sql(text).execute(&mut connection).await.unwrap_err();
+            let reply = error.as_database_error().unwrap();
+            assert_eq!(
+                infer(DatabaseErrorKind::Unknown, reply.message()),
+                reply.code().as_deref(),
+                "{error}"
+            );
+        }
+    }
+}

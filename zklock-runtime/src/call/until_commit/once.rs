@@ -221,7 +221,10 @@ fn may_have_aborted(error: &SqlError) -> bool {
 }
 
 /// Returns whether a rollback has failed with `error` because its savepoint is gone. Earlier writes of the caller's
-/// transaction may be gone too. SQLite has only its generic code for this.
+/// transaction may be gone too.
+///
+/// Unlike `symptoms::is_no_savepoint`, this function also reads the errors of other libraries. SQLite reports a
+/// missing savepoint with its generic code 1.
 fn has_lost_savepoint(error: &SqlError) -> bool {
     matches!(error.sqlstate(), Some(pg::UNKNOWN_SAVEPOINT | pg::NO_ACTIVE_TRANSACTION | "1"))
         || my::number_in(error) == Some(my::DOES_NOT_EXIST)
