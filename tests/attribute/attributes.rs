@@ -4,13 +4,13 @@ use zklock::{Error, Guard, Locks, zk_lock};
 
 use crate::recorder::{Connection, Database, Transaction};
 
-struct Shop {
+struct RegionalShop {
     region: String,
     locks: Locks,
 }
 
-fn shop() -> Shop {
-    Shop { region: "eu".to_owned(), locks: Locks::memory() }
+fn shop() -> RegionalShop {
+    RegionalShop { region: "eu".to_owned(), locks: Locks::memory() }
 }
 
 #[async_trait]
@@ -35,7 +35,7 @@ trait Boxed {
 }
 
 #[async_trait]
-impl Boxed for Shop {
+impl Boxed for RegionalShop {
     #[zk_lock(path = "/boxed/{self.region}/{id}/{name}", locks = self.locks)]
     async fn pay(
         &self,
@@ -135,7 +135,7 @@ mod instrumented {
     }
 
     #[async_trait]
-    impl Traced for Shop {
+    impl Traced for RegionalShop {
         #[instrument(skip(self), err)]
         #[zk_lock(path = "/traced/{self.region}/{id}", locks = self.locks)]
         async fn above(&self, id: u64, #[guard] guard: &Guard) -> Result<u64, Error> {

@@ -33,7 +33,7 @@ const HOUR: Duration = Duration::from_hours(1);
 
 /// A service whose bodies fail twice with a retryable error, and then succeed.
 #[derive(Clone, Debug)]
-struct Shop {
+struct FlakyShop {
     locks: Locks,
     pool: SqlitePool,
     clock: TestClock,
@@ -42,7 +42,7 @@ struct Shop {
     _owner: Arc<empty::Owner>,
 }
 
-impl Shop {
+impl FlakyShop {
     async fn open() -> Outcome<Self> {
         let ((url, owner), clock) = (empty::sqlite().await?, TestClock::new());
         let pool = SqlitePool::connect(&url).await?;
@@ -78,7 +78,7 @@ impl Shop {
 
         write!(note, "{}", Mark('!')).unwrap();
         self.notes.push(note);
-        self::Shop::work(self)
+        self::FlakyShop::work(self)
     }
 
     #[zk_lock(path = "/a", locks = self.locks, retry = 2, transactional)]
@@ -100,7 +100,7 @@ trait Ledger {
 }
 
 #[async_trait]
-impl Ledger for Shop {
+impl Ledger for FlakyShop {
     #[zk_lock(
         path = "/a/{note}",
         locks = self.locks,
@@ -122,7 +122,7 @@ impl Ledger for Shop {
 
 #[tokio::test]
 async fn a_method_can_take_self_in_any_way() -> Outcome {
-    let mut shop = Shop::open().await?;
+    let mut shop = FlakyShop::open().await?;
     // Spawning proves that the futures are `Send`.
     let calls = tokio::spawn(async move {
         shop.by_reference("a".into()).await?;
@@ -140,7 +140,7 @@ struct Login;
 
 #[zk_lock(path = [path for path in paths], locks = shop.locks, retry = shop.runs() + 2, transactional)]
 async fn with_arguments<'a>(
-    shop: &Shop,
+    shop: &FlakyShop,
     paths: Vec<LockPath>,
     _login: Login,
     (label, borrowed): (impl Display + Clone, &'a str),
@@ -158,7 +158,7 @@ async fn with_arguments<'a>(
 
 #[tokio::test]
 async fn values_are_cloned_and_references_are_shared() -> Outcome {
-    let (shop, mut attempts, paths) = (Shop::open().await?, (0, 0), vec![LockPath::new("/a")?]);
+    let (shop, mut attempts, paths) = (FlakyShop::open().await?, (0, 0), vec![LockPath::new("/a")?]);
     let call = with_arguments(&shop, paths, Login, (String::from("a"), "b"), &mut attempts, Cell::new(0));
     assert_eq!(call.boxed().await.map(|(label, borrowed)| format!("{label}{borrowed}"))?, "ab");
     assert_eq!(attempts.0, 3);
@@ -195,7 +195,7 @@ impl IntoResponse for Rejection {
 #[zk_lock(path = "/a/{id}", locks = shop.locks, retry = 2, retry_if = Rejection::is_conflict, transactional)]
 #[axum::debug_handler]
 async fn handler(
-    State(shop): State<Shop>,
+    State(shop): State<FlakyShop>,
     Path(id): Path<u32>,
     Json(note): Json<String>,
     #[tx] _tx: &mut SqliteConnection,
@@ -223,17 +223,17 @@ impl Commits for Answer {
 }
 
 #[zk_lock(path = "/a", retry = 2, retry_if = Answer::is_conflict, on_error = Answer::Failed, transactional)]
-async fn answer(shop: &Shop, #[tx] _tx: &mut SqliteConnection) -> Answer {
+async fn answer(shop: &FlakyShop, #[tx] _tx: &mut SqliteConnection) -> Answer {
     shop.work().map_or_else(Answer::Failed, |()| Answer::Done)
 }
 
 #[tokio::test]
 async fn the_usual_error_types_are_judged() -> Outcome {
-    let shop = Shop::open().await?;
+    let shop = FlakyShop::open().await?;
     macro_rules! succeeds {
         ($($error:ty),*) => {$({
             #[zk_lock(path = "/a", locks = shop.locks, retry = 2, transactional)]
-            async fn pay(shop: &Shop, #[tx] _tx: &mut SqliteConnection) -> Result<(), $error> {
+            async fn pay(shop: &FlakyShop, #[tx] _tx: &mut SqliteConnection) -> Result<(), $error> {
                 Ok(shop.work()?)
             }
             pay(&shop).await.unwrap();
@@ -241,7 +241,7 @@ async fn the_usual_error_types_are_judged() -> Outcome {
     }
     succeeds!(AppError, anyhow::Error, Box<dyn std::error::Error>, Failure, Box<Error>);
     assert!(shop.locks.scope(answer(&shop)).await.commits());
-    drop(Router::<Shop>::new().route("/a/{id}", post(handler)));
+    drop(Router::<FlakyShop>::new().route("/a/{id}", post(handler)));
     assert!(handler(State(shop.clone()), Path(1), Json("a".into())).await.is_ok_and(|note| note == "a"));
     assert_eq!(shop.runs(), 21);
     Ok(())
@@ -251,7 +251,7 @@ fn never(_: &Error) -> bool {
     false
 }
 
-impl Shop {
+impl FlakyShop {
     #[zk_lock(path = "/a", locks = self.locks, retry = 2, retry_if = never, transactional)]
     async fn give_up(&self, #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
         self.work()
@@ -275,14 +275,14 @@ impl Shop {
 
 #[tokio::test]
 async fn a_predicate_replaces_the_default() -> Outcome {
-    let shop = Shop::open().await?;
+    let shop = FlakyShop::open().await?;
     assert_eq!((shop.give_up().await.unwrap_err().kind(), shop.runs()), ("fenced", 1));
     Ok(())
 }
 
 #[tokio::test]
 async fn each_attempt_has_its_own_timeout_and_an_overrun_is_final() -> Outcome {
-    let shop = Shop::open().await?;
+    let shop = FlakyShop::open().await?;
     shop.take("1", 4 * HOUR, 0).await?;
     assert_eq!((shop.take("1", 6 * HOUR, 0).await.unwrap_err().kind(), shop.runs()), ("overrun", 4));
     assert_eq!((shop.take("", HOUR, 0).await.unwrap_err().kind(), shop.runs()), ("invalid path", 4));
@@ -291,7 +291,7 @@ async fn each_attempt_has_its_own_timeout_and_an_overrun_is_final() -> Outcome {
 
 #[tokio::test]
 async fn g13_the_attempts_share_one_wait_which_counts_only_waiting() -> Outcome {
-    let shop = Shop::open().await?;
+    let shop = FlakyShop::open().await?;
     let first = shop.locks.mutex("/a/1").acquire().await?;
     let mut call = pin!(shop.take("1", 4 * HOUR, 1));
     let rivals = async {
@@ -313,13 +313,13 @@ async fn g13_the_attempts_share_one_wait_which_counts_only_waiting() -> Outcome 
 }
 
 #[zk_lock(path = "/a", locks = shop.locks, retry = 300, transactional)]
-async fn keep_failing(shop: Shop, #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
+async fn keep_failing(shop: FlakyShop, #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
     shop.work().and_then(|()| shop.work())
 }
 
 #[tokio::test]
 async fn the_pauses_follow_a_test_clock_and_a_test_transaction_allows_retries() -> Outcome {
-    let mut shop = Shop::open().await?;
+    let mut shop = FlakyShop::open().await?;
     let test = TestTransaction::begin(&shop.pool).await?;
     shop.locks = patient("memory:").test_transaction(&test).test_clock(&shop.clock).await?;
 
@@ -348,7 +348,7 @@ async fn the_pauses_follow_a_test_clock_and_a_test_transaction_allows_retries() 
 async fn each_repeat_is_logged_with_its_number_and_cause() -> Outcome {
     if alone() {
         log::start_at(Level::INFO);
-        Shop::open().await?.take("1", Duration::ZERO, 0).await?;
+        FlakyShop::open().await?.take("1", Duration::ZERO, 0).await?;
         let cause = "newer holder";
         let count = |number| log::count(&["retrying", "/a/1", "::take", cause, number]);
         assert_eq!(["retry=1", "retry=2", "retry=3"].map(count), [1, 1, 0]);

@@ -4,8 +4,6 @@
 
 #[cfg(feature = "_all-tests")]
 mod fence_rows;
-#[cfg(feature = "_all-tests")]
-mod inner_releases;
 mod processes;
 mod reentry;
 mod roles;

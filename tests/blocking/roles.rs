@@ -39,8 +39,6 @@ fn child() -> Outcome {
         "give up a list" => assert_ne!(run(locks.all(["/a", "/taken"]).wait(briefly)), "ok"),
         #[cfg(target_os = "linux")]
         "crowd" => crowd(&locks)?,
-        #[cfg(all(feature = "_all-tests", feature = "diesel-2"))]
-        "migrate" => crate::with_diesel::migration::migrate(&env::var("DATABASE")?)?,
         other => panic!("{other:?} is not a role"),
     }
     // The test harness would give the background thread time to finish a release.

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use zklock::{Error, Locks};
-use zklock_fixtures::{
-    DropAt, Outcome, Random, SOON, TryUntilAnswered, World, hold_many, poll_times, queued, soon, until,
-};
+use zklock_fixtures::{Outcome, SOON, TryUntilAnswered, World, hold_many, queued, soon, until};
 
 zklock_fixtures::on_every_store! {
     a_list_holds_each_path_once_in_sorted_order
@@ -16,8 +14,6 @@ zklock_fixtures::on_every_store! {
     a_list_may_contain_a_path_and_its_child
     a_list_may_contain_hundreds_of_paths
     extending_a_list_extends_all_of_its_paths
-    g08_a_list_dropped_at_any_poll_leaves_nothing
-    closing_ends_holders_and_waiters_of_lists
 }
 
 async fn a_list_holds_each_path_once_in_sorted_order(world: World) -> Outcome {
@@ -169,43 +165,4 @@ async fn extending_a_list_extends_all_of_its_paths(world: World) -> Outcome {
     guard.extend(Duration::from_millis(50))?;
     assert_eq!(soon("the end", guard.lost()).await, zklock::LostReason::Overrun);
     Ok(())
-}
-
-async fn g08_a_list_dropped_at_any_poll_leaves_nothing(world: World) -> Outcome {
-    let (locks, others) = (world.locks().await?, world.locks().await?);
-    let mut random = Random::new();
-    for drop_at in [DropAt::Once, DropAt::Wake] {
-        for polls in 0..12 {
-            let held = if random.below(2) == 0 { Some(others.mutex("/b").acquire().await?) } else { None };
-            let wait = Duration::from_millis(random.below(30));
-            let call = locks.all(["/a", "/b", "/c"]).wait(wait).acquire();
-            if let Some(Ok(guard)) = poll_times(polls, drop_at, call).await {
-                guard.release().await?;
-            }
-            drop(held);
-            wait_until_free(&others).await?;
-        }
-    }
-    until("an empty snapshot", async || locks.snapshot().held.is_empty()).await
-}
-
-async fn wait_until_free(locks: &Locks) -> Outcome {
-    let lock_once = async |path: &str| soon(path, locks.mutex(path).acquire()).await?.release().await;
-    tokio::try_join!(Box::pin(lock_once("/a")), Box::pin(lock_once("/b")), Box::pin(lock_once("/c")))?;
-    Ok(())
-}
-
-async fn closing_ends_holders_and_waiters_of_lists(world: World) -> Outcome {
-    let (locks, others) = (world.locks().await?, world.locks().await?);
-    let guard = locks.all(["/a", "/b"]).timeout(None).acquire().await?;
-    let held = others.mutex("/d").timeout(None).acquire().await?;
-    let waits = tokio::spawn(locks.all(["/c", "/d"]).wait(None).acquire());
-    queued(&others, "/d", 2).await?;
-    let body = guard.run(std::future::pending::<()>());
-    let (ended, ()) =
-        soon("the end", async { tokio::join!(async { body.await.map(drop) }, locks.close()) }).await;
-    assert!(matches!(ended, Err(Error::Lost { .. })), "{ended:?}");
-    assert!(matches!(waits.await?, Err(Error::Closed { .. })));
-    drop(held);
-    if world.is_shared_by_processes() { wait_until_free(&others).await } else { Ok(()) }
 }

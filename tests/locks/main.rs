@@ -11,19 +11,10 @@ mod granting;
 mod inspection;
 mod kinds;
 mod lists;
-#[cfg(feature = "_all-tests")]
-mod load;
 mod order;
 mod overrun;
 mod paths;
-#[cfg(feature = "_all-tests")]
-mod polling;
 mod release;
-#[cfg(feature = "_all-tests")]
-mod scale;
-#[cfg(feature = "_all-tests")]
-#[path = "../common/lock_server.rs"]
-mod server;
 mod tokens;
 
 #[cfg(feature = "_all-tests")]

@@ -4,13 +4,22 @@
 
 mod alerts;
 mod bodies;
+#[cfg(feature = "diesel-2")]
+mod diesel_migration;
 mod examples;
 mod moving;
+mod moving_stores;
 mod old_fence_rows;
+mod pools;
+#[path = "../common/process.rs"]
+mod process;
 mod production;
 mod retry_loop;
+mod roles;
 mod spring;
 mod sqlx_test;
+#[path = "../common/store.rs"]
+mod store;
 mod tenant_jobs;
 mod tenants;
 mod workers;

@@ -7,6 +7,9 @@
 mod mysql;
 #[cfg(feature = "_all-tests")]
 mod postgres;
+#[path = "../common/process.rs"]
+#[cfg(feature = "_all-tests")]
+mod process;
 #[cfg(feature = "_all-tests")]
 mod redis;
 #[cfg(feature = "_all-tests")]

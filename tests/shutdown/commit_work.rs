@@ -22,31 +22,31 @@ const UNKNOWN: &str = "may have been committed, but its `after_commit` work was 
 
 #[test]
 fn reports_work_that_was_never_polled() -> Outcome {
-    let shop = Shop::open("/mail/unpolled")?;
-    worker()?.block_on(shop.order(async |tx| Ok(after_commit(tx, ready(())).await?)))?;
-    shop.assert_loss(COMMITTED);
+    let proxied = ProxiedLocks::open("/mail/unpolled")?;
+    worker()?.block_on(proxied.order(async |tx| Ok(after_commit(tx, ready(())).await?)))?;
+    proxied.assert_loss(COMMITTED);
     Ok(())
 }
 
 #[test]
 fn reports_work_that_was_waiting_for_the_release() -> Outcome {
-    let (shop, worker) = (Shop::open("/mail/unreleased")?, worker()?);
-    worker.block_on(shop.order(async |tx| {
-        shop.store.black_hole(Direction::Both);
+    let (proxied, worker) = (ProxiedLocks::open("/mail/unreleased")?, worker()?);
+    worker.block_on(proxied.order(async |tx| {
+        proxied.store.black_hole(Direction::Both);
         Ok(after_commit(tx, ready(())).await?)
     }))?;
     worker.block_on(tokio::task::yield_now());
     drop(worker);
-    shop.store.let_through();
-    shop.assert_loss(COMMITTED);
+    proxied.store.let_through();
+    proxied.assert_loss(COMMITTED);
     Ok(())
 }
 
 #[test]
 fn reports_work_that_was_in_the_first_of_two_pieces() -> Outcome {
     for (path, runtime) in [("/mail/begun/single", worker()?), ("/mail/begun/threaded", threaded()?)] {
-        let (shop, (start, started)) = (Shop::open(path)?, oneshot::channel());
-        runtime.block_on(shop.order(async |tx| {
+        let (proxied, (start, started)) = (ProxiedLocks::open(path)?, oneshot::channel());
+        runtime.block_on(proxied.order(async |tx| {
             let endless = async move {
                 start.send(()).unwrap();
                 pending::<()>().await;
@@ -56,83 +56,84 @@ fn reports_work_that_was_in_the_first_of_two_pieces() -> Outcome {
         }))?;
         runtime.block_on(in_time(started))?;
         drop(runtime);
-        shop.assert_loss(COMMITTED);
+        proxied.assert_loss(COMMITTED);
     }
     Ok(())
 }
 
 #[test]
 fn reports_work_whose_commit_was_in_flight() -> Outcome {
-    let shop = Shop::open("/mail/in-flight")?;
-    shop.end_worker_at(|database| database.hold_reply(Request::Commit, 1))?;
-    shop.assert_loss(UNKNOWN);
+    let proxied = ProxiedLocks::open("/mail/in-flight")?;
+    proxied.end_worker_at(|database| database.hold_reply(Request::Commit, 1))?;
+    proxied.assert_loss(UNKNOWN);
     Ok(())
 }
 
 #[test]
 fn reports_work_whose_commit_has_an_unknown_outcome() -> Outcome {
-    let (shop, mut fault) = (Shop::open_with_grace("/mail/unknown", Duration::from_secs(1))?, None);
-    let result = shop.main.block_on(shop.order(async |tx| {
-        fault = Some(shop.database.swallow_reply(Request::Commit, 1));
-        shop.database.refuse();
+    let (proxied, mut fault) =
+        (ProxiedLocks::open_with_grace("/mail/unknown", Duration::from_secs(1))?, None);
+    let result = proxied.main.block_on(proxied.order(async |tx| {
+        fault = Some(proxied.database.swallow_reply(Request::Commit, 1));
+        proxied.database.refuse();
         Ok(after_commit(tx, ready(())).await?)
     }));
     assert!(matches!(result.unwrap_err().downcast_ref(), Some(Error::CommitUnknown { .. })));
-    shop.database.heal()?;
-    shop.assert_loss(UNKNOWN);
+    proxied.database.heal()?;
+    proxied.assert_loss(UNKNOWN);
     Ok(())
 }
 
 #[test]
 fn reports_work_that_is_pending_at_the_limit_of_a_shutdown() -> Outcome {
-    let shop = Shop::open("/mail/late")?;
-    shop.main.block_on(shop.order(async |tx| Ok(after_commit(tx, pending::<()>()).await?)))?;
-    assert!(!shop.main.block_on(shop.locks.shutdown(Duration::ZERO)));
-    assert_eq!(log::count(&[shop.path, "closed before all `after_commit` work"]), 1);
+    let proxied = ProxiedLocks::open("/mail/late")?;
+    proxied.main.block_on(proxied.order(async |tx| Ok(after_commit(tx, pending::<()>()).await?)))?;
+    assert!(!proxied.main.block_on(proxied.locks.shutdown(Duration::ZERO)));
+    assert_eq!(log::count(&[proxied.path, "closed before all `after_commit` work"]), 1);
     Ok(())
 }
 
 #[test]
 fn reports_work_that_is_pending_at_close() -> Outcome {
-    let (shop, worker) = (Shop::open("/mail/closed")?, worker()?);
-    worker.block_on(shop.order(async |tx| Ok(after_commit(tx, pending::<()>()).await?)))?;
-    shop.main.block_on(shop.locks.close());
-    assert_eq!(log::count(&[shop.path, "closed before all `after_commit` work"]), 1);
+    let (proxied, worker) = (ProxiedLocks::open("/mail/closed")?, worker()?);
+    worker.block_on(proxied.order(async |tx| Ok(after_commit(tx, pending::<()>()).await?)))?;
+    proxied.main.block_on(proxied.locks.close());
+    assert_eq!(log::count(&[proxied.path, "closed before all `after_commit` work"]), 1);
     drop(worker);
-    shop.assert_loss(COMMITTED);
+    proxied.assert_loss(COMMITTED);
     Ok(())
 }
 
 #[test]
 fn a_runtime_that_ends_just_before_commit_loses_no_work() -> Outcome {
-    let shop = Shop::open("/mail/uncommitted")?;
-    shop.end_worker_at(|database| database.hold_reply("RELEASE", 1))?;
-    shop.assert_no_loss();
+    let proxied = ProxiedLocks::open("/mail/uncommitted")?;
+    proxied.end_worker_at(|database| database.hold_reply("RELEASE", 1))?;
+    proxied.assert_no_loss();
     Ok(())
 }
 
 #[test]
 fn a_failed_body_or_a_refused_commit_loses_no_work() -> Outcome {
-    let shop = Shop::open("/mail/rolled-back")?;
+    let proxied = ProxiedLocks::open("/mail/rolled-back")?;
     let fails_at_commit = "CREATE TABLE t (id int UNIQUE INITIALLY DEFERRED); INSERT INTO t VALUES (1), (1)";
     for statement in ["SELECT 1 / 0", fails_at_commit] {
-        let call = shop.order(async |tx| {
+        let call = proxied.order(async |tx| {
             after_commit(tx, pending::<()>()).await?;
             sqlx::raw_sql(statement).execute(tx).await?;
             Ok(())
         });
-        shop.main.block_on(call).unwrap_err();
+        proxied.main.block_on(call).unwrap_err();
     }
-    shop.assert_no_loss();
+    proxied.assert_no_loss();
     Ok(())
 }
 
 #[test]
 fn work_that_fails_or_finishes_just_before_its_runtime_ends_is_not_lost() -> Outcome {
-    let (shop, (finish, finished)) = (Shop::open("/mail/finished")?, oneshot::channel());
+    let (proxied, (finish, finished)) = (ProxiedLocks::open("/mail/finished")?, oneshot::channel());
     // With this interval, `block_on` returns before the runtime polls another task.
     let worker = tokio::runtime::Builder::new_current_thread().event_interval(1).enable_all().build()?;
-    worker.block_on(shop.order(async |tx| {
+    worker.block_on(proxied.order(async |tx| {
         after_commit(tx, ready(Err::<(), _>("no paper"))).await?;
         after_commit(tx, async { assert_eq!("ink", "no ink") }).await?;
         Ok(after_commit(tx, async move { finish.send(()).unwrap() }).await?)
@@ -140,14 +141,14 @@ fn work_that_fails_or_finishes_just_before_its_runtime_ends_is_not_lost() -> Out
     worker.block_on(in_time(finished))?;
     drop(worker);
     for cause in ["no paper", "no ink"] {
-        assert_eq!(log::count(&[shop.path, "`after_commit` work failed", cause]), 1);
+        assert_eq!(log::count(&[proxied.path, "`after_commit` work failed", cause]), 1);
     }
-    shop.assert_no_loss();
+    proxied.assert_no_loss();
     Ok(())
 }
 
 /// A `Locks` that reaches its store and its database through separate proxies.
-struct Shop {
+struct ProxiedLocks {
     path: &'static str,
     locks: Locks,
     store: Proxy,
@@ -155,7 +156,7 @@ struct Shop {
     main: Runtime,
 }
 
-impl Shop {
+impl ProxiedLocks {
     fn open(path: &'static str) -> Outcome<Self> {
         Self::open_with_grace(path, PATIENCE)
     }

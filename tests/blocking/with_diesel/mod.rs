@@ -1,6 +1,5 @@
 //! `until_commit` and `once` in the transactions of synchronous diesel.
 
-pub(crate) mod migration;
 mod overrun;
 #[path = "../../../examples/recipes/diesel/payment.rs"]
 mod recipe;
@@ -27,7 +26,7 @@ async fn a_task_connects_and_pays_with_a_password() -> Outcome {
     assert!(PgConnection::establish(&url.replace(":example@", ":wrong@")).is_err());
     let pool = wait(zklock::sqlx::PgPool::connect(&url))?;
     let locks = [wait(with_long_limits(&url))?, wait(with_long_limits(&url).pool(pool))?];
-    let bank = Bank { db: create_accounts(&url)?, locks };
+    let bank = DieselBank { db: create_accounts(&url)?, locks };
     assert_eq!([bank.pay(0, 1, "a")?, bank.pay(1, 1, "a")?, bank.pay(1, 1, "b")?], [99, 99, 98]);
     Ok(bank.locks[0].mutex("/accounts/1").timeout(None).run_blocking(|_| ())?)
 }
@@ -90,7 +89,7 @@ fn g04_the_lock_lasts_until_the_transaction_ends() -> Outcome {
 #[test]
 fn g06_a_hung_transaction_cannot_commit() -> Outcome {
     #[zk_lock(path = "/accounts/1", locks = bank.locks[0], until_commit = conn, timeout = "2s", blocking)]
-    fn empty_account(bank: &Bank, conn: &mut PgConnection, then: impl FnOnce()) -> Result<()> {
+    fn empty_account(bank: &DieselBank, conn: &mut PgConnection, then: impl FnOnce()) -> Result<()> {
         set_balance(conn, 1, 0)?;
         then();
         Ok(())
@@ -194,25 +193,25 @@ fn conflicts_are_retryable() -> Outcome {
 }
 
 /// Two instances of a service, whose accounts 1 and 2 each have a balance of 100.
-struct Bank {
+struct DieselBank {
     db: Db,
     locks: [Locks; 2],
 }
 
-impl Bank {
+impl DieselBank {
     fn pay(&self, instance: usize, amount: u32, key: &str) -> Result<i64> {
         wait(self.locks[instance].scope(async { recipe::pay(&self.db, 1, amount, key) }))
     }
 }
 
 /// Runs `case` with the locks in the bank's database, and then with the locks on ZooKeeper.
-fn on_each_store(case: fn(&Bank) -> Result<()>) -> Outcome {
+fn on_each_store(case: fn(&DieselBank) -> Result<()>) -> Outcome {
     let zookeeper = wait(World::zookeeper())?;
     for store in [None, Some(zookeeper.url())] {
         let (url, _) = wait(empty::postgres())?;
         let db = create_accounts(&url)?;
         let connect = || wait(with_long_limits(store.as_ref().unwrap_or(&url)).grace(zklock_fixtures::GRACE));
-        case(&Bank { db, locks: [connect()?, connect()?] })?;
+        case(&DieselBank { db, locks: [connect()?, connect()?] })?;
     }
     Ok(())
 }

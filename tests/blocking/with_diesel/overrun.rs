@@ -5,14 +5,14 @@ use diesel::prelude::*;
 use zklock::{blocking::wait, zk_lock};
 use zklock_fixtures::Outcome;
 
-use super::{Bank, Pooled, kind, on_each_store, set_balance};
+use super::{DieselBank, Pooled, kind, on_each_store, set_balance};
 use crate::on_threads;
 
 #[test]
 fn g06_a_failed_rollback_does_not_hide_an_overrun() -> Outcome {
     #[deny(clippy::shadow_reuse)]
     #[zk_lock(path = "/accounts/1", locks = bank.locks[0], until_commit = conn, timeout = "2s", blocking)]
-    fn hang_until_paid(bank: &Bank, conn: &mut Pooled) -> Result<()> {
+    fn hang_until_paid(bank: &DieselBank, conn: &mut Pooled) -> Result<()> {
         set_balance(conn, 1, 0)?;
         on_threads(1, |_| bank.pay(1, 1, "second").unwrap());
         Ok(())

@@ -3,8 +3,11 @@
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "../../common/lists.rs"]
+mod free_paths;
 #[cfg(feature = "_all-tests")]
 mod idle_runtimes;
+mod lists_of_plain_locks;
 #[cfg(feature = "_all-tests")]
 #[path = "cases/mariadb.rs"]
 mod mariadb;

@@ -9,7 +9,6 @@ mod outcomes;
 #[path = "cases/postgres.rs"]
 mod postgres;
 mod proof;
-mod unread_replies;
 
 /// How long zklock's lookup of a lost COMMIT may take. A call that ends sooner cannot have reported
 /// an unknown outcome only because the machine was slow.

@@ -30,7 +30,6 @@ async fn the_mariadb_tests_pass_on_mysql() -> zklock_fixtures::Outcome {
     // caller's next statement.
     let skipped = [
         "a_dropped_recovery",
-        "galera",
         "inner_deadlocks",
         "error_1020",
         "error_1205",

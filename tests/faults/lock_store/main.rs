@@ -6,10 +6,16 @@
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod blocking_calls;
 mod causes;
 mod edge;
+#[path = "../../common/runtime_end.rs"]
+mod ending;
+mod errors;
 mod health;
 mod jobs;
+#[path = "../../common/long_lists.rs"]
+mod long_lists;
 #[path = "cases/mariadb.rs"]
 mod mariadb;
 mod mysql;
@@ -19,6 +25,7 @@ mod queue;
 mod redis;
 mod refusals;
 mod roles;
+mod runtime_end;
 #[path = "../../common/lock_server.rs"]
 mod server;
 #[cfg(target_os = "linux")]

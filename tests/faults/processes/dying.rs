@@ -5,8 +5,7 @@ use zklock_fixtures::{Outcome, TryUntilAnswered, child::Child, soon};
 use zklock_testkit::Signal;
 
 use crate::{
-    counting::tables,
-    roles::{DATABASE, MODE, SESSION, Shop, URL},
+    process::{DATABASE, MODE, Process, SESSION, URL, tables},
     store::{Storage, Store},
 };
 
@@ -24,15 +23,15 @@ const SLACK: Duration = Duration::from_secs(10);
 
 struct Stage {
     storage: Storage,
-    shop: Shop,
+    process: Process,
 }
 
 impl Stage {
     async fn set(store: Store) -> Outcome<Self> {
         let storage = store.create("dying").await?;
-        let shop = Shop::open(&storage.url, &storage.database, Duration::from_secs(10)).await?;
-        tables(&shop).await?;
-        Ok(Self { storage, shop })
+        let process = Process::open(&storage.url, &storage.database, Duration::from_secs(10)).await?;
+        tables(&process).await?;
+        Ok(Self { storage, process })
     }
 
     fn child(&self, role: &str, mode: &str, session: Duration) -> Outcome<Child> {
@@ -48,7 +47,7 @@ async fn g08_the_lock_of_a_killed_process_is_freed_by_its_session_timeout(store:
         take_over_from_a_killed_process(
             &stage,
             mode,
-            stage.shop.locks.mutex(format!("/held/{mode}")).fair(fair),
+            stage.process.locks.mutex(format!("/held/{mode}")).fair(fair),
         )
         .await?;
     }
@@ -57,7 +56,7 @@ async fn g08_the_lock_of_a_killed_process_is_freed_by_its_session_timeout(store:
 
 async fn g08_the_permit_of_a_killed_process_is_freed_by_its_session_timeout(store: Store) -> Outcome {
     let stage = Stage::set(store).await?;
-    let lock = stage.shop.locks.semaphore("/held/permit", 2).timeout(None);
+    let lock = stage.process.locks.semaphore("/held/permit", 2).timeout(None);
     let living = lock.clone().acquire().await?;
     take_over_from_a_killed_process(&stage, "permit", lock).await?;
     Ok(living.release().await?)
@@ -86,7 +85,7 @@ async fn g08_a_local_process_that_has_exited_loses_its_sqlite_locks_at_once() ->
     // This session timeout is far longer than the test's deadline.
     let holder = stage.child("hold", "fair", Duration::from_mins(10))?;
     holder.says("held")?;
-    let lock = stage.shop.locks.mutex("/held/fair").timeout(None);
+    let lock = stage.process.locks.mutex("/held/fair").timeout(None);
     assert!(lock.clone().try_until_answered().await?.is_none());
     let waiter = tokio::spawn(lock.acquire());
     // Dropping the child kills it and reaps the process.
@@ -100,7 +99,7 @@ async fn closing_hands_over_without_waiting_for_the_session_timeout(store: Store
     // This session timeout is longer than the test's deadline.
     let session = Duration::from_mins(1);
     for (mode, fair) in [("fair", true), ("unfair", false)] {
-        let lock = stage.shop.locks.mutex(format!("/held/{mode}")).fair(fair).timeout(None);
+        let lock = stage.process.locks.mutex(format!("/held/{mode}")).fair(fair).timeout(None);
         let mut holder = stage.child("hold", mode, session)?;
         holder.says("held")?;
         let waiter = tokio::spawn(lock.clone().acquire());
@@ -129,7 +128,7 @@ async fn stopped(store: Store, mode: &str) -> Outcome {
     late.says("written")?;
     late.signal(Signal::Stop)?;
     // The stopped process loses its session, and the database's timeout rolls its transaction back.
-    soon("the next holder's commit", stage.shop.write("the next one")).await?;
+    soon("the next holder's commit", stage.process.write("the next one")).await?;
     // The body returns as soon as the process resumes, before it can have noticed that the lock is
     // gone.
     late.tell("go on")?;
@@ -140,9 +139,9 @@ async fn stopped(store: Store, mode: &str) -> Outcome {
     late.says("wrote later")?;
     late.ends()?;
     let writers: Vec<String> =
-        sqlx::query_scalar("SELECT writer FROM writes").fetch_all(&stage.shop.pool).await?;
+        sqlx::query_scalar("SELECT writer FROM writes").fetch_all(&stage.process.pool).await?;
     assert_eq!(writers, ["the next one", "later"]);
-    let value: i64 = sqlx::query_scalar("SELECT value FROM counter").fetch_one(&stage.shop.pool).await?;
+    let value: i64 = sqlx::query_scalar("SELECT value FROM counter").fetch_one(&stage.process.pool).await?;
     assert_eq!(value, 2);
     Ok(())
 }

@@ -10,7 +10,7 @@ use zklock_fixtures::{
 };
 use zklock_testkit::{Signal, ZooKeeper};
 
-use crate::roles::URL;
+use crate::process::URL;
 
 const HELD: usize = 3_000;
 

@@ -23,7 +23,7 @@ use zklock_fixtures::{
 use zklock_testkit::{Direction, Proxy, Signal, send_signal};
 
 use crate::{
-    roles::{DATABASE, MODE, SESSION, Shop, URL},
+    process::{DATABASE, MODE, Process, SESSION, URL},
     store::{Storage, Store},
 };
 
@@ -49,16 +49,16 @@ const SLACK: Duration = Duration::from_secs(10);
 
 struct Stage {
     storage: Storage,
-    shop: Shop,
+    process: Process,
 }
 
 impl Stage {
     async fn set(store: Store) -> Outcome<Self> {
         let storage = store.create("leading").await?;
-        let shop = Shop::open(&storage.url, &storage.database, Duration::from_secs(10)).await?;
+        let process = Process::open(&storage.url, &storage.database, Duration::from_secs(10)).await?;
         let table = "CREATE TABLE steps (id bigserial PRIMARY KEY, token text NOT NULL)";
-        sqlx::query(table).execute(&shop.pool).await?;
-        Ok(Self { storage, shop })
+        sqlx::query(table).execute(&process.pool).await?;
+        Ok(Self { storage, process })
     }
 
     fn child(&self, url: &str, mode: &str) -> Outcome<Child> {
@@ -78,13 +78,13 @@ impl Stage {
 
     async fn wait_for_queue(&self, position: usize) -> Outcome {
         until("an entry in the queue", async || {
-            self.shop.locks.inspect("/indexer").await.is_ok_and(|queue| queue.len() >= position)
+            self.process.locks.inspect("/indexer").await.is_ok_and(|queue| queue.len() >= position)
         })
         .await
     }
 
     async fn steps(&self) -> Outcome<Vec<String>> {
-        Ok(sqlx::query_scalar("SELECT token FROM steps ORDER BY id").fetch_all(&self.shop.pool).await?)
+        Ok(sqlx::query_scalar("SELECT token FROM steps ORDER BY id").fetch_all(&self.process.pool).await?)
     }
 
     /// Checks that there were `terms` terms, and that no leader wrote after its successor had
@@ -152,7 +152,7 @@ async fn a_disconnected_leader_stops_before_the_next_term_begins(store: Store) -
     stage.had_one_leader_at_a_time(3).await
 }
 
-impl Shop {
+impl Process {
     #[zk_lock(path = "/indexer", timeout = "60s", locks = self.locks, transactional)]
     async fn step(&self, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Result<(), Problem> {
         Ok(insert(tx, guard.fencing_token()).await?)
@@ -184,26 +184,26 @@ const STOPS: &str = "stops";
 
 /// Runs in a child process. While it leads, it writes one step after another.
 pub(crate) async fn child() -> Outcome {
-    let shop = Arc::new(Shop::of_child().await?);
-    let locks = shop.locks.clone();
+    let process = Arc::new(Process::of_child().await?);
+    let locks = process.locks.clone();
     let mode = env::var(MODE)?;
     let (is_fenced, stops) = (mode != BARE, AtomicBool::new(mode == STOPS));
     let leads = locks.lead("/indexer", move |term| {
-        let (shop, stops) = (shop.clone(), stops.swap(false, Ordering::Relaxed));
+        let (process, stops) = (process.clone(), stops.swap(false, Ordering::Relaxed));
         async move {
             say("leads");
             for step in 0.. {
                 if is_fenced {
-                    shop.step().await?;
+                    process.step().await?;
                 } else {
-                    insert(&mut *shop.pool.acquire().await?, term.fencing_token()).await?;
+                    insert(&mut *process.pool.acquire().await?, term.fencing_token()).await?;
                 }
                 if step == 0 {
                     say("works");
                 }
                 if stops {
                     tokio::task::spawn_blocking(hear).await??;
-                    shop.stop_in_a_step().await?;
+                    process.stop_in_a_step().await?;
                 }
                 tokio::time::sleep(Duration::from_millis(25)).await;
             }

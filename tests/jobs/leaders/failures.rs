@@ -1,12 +1,10 @@
-//! A leader's failures reach the log, an outage does not delay the next election, and a leader that
-//! hangs can be replaced.
+//! A leader's failures reach the log, and a leader that hangs can be replaced.
 
 use std::{sync::mpsc, time::Duration};
 
 use anyhow::Context as _;
 use zklock::{Locks, LostReason};
-use zklock_fixtures::{Events, PATIENCE, candidate, expect_that, in_time, log};
-use zklock_testkit::{Postgres, Proxy};
+use zklock_fixtures::{candidate, expect_that, in_time, log};
 
 #[tokio::test]
 async fn the_log_says_why_no_work_is_done() {
@@ -19,25 +17,6 @@ async fn the_log_says_why_no_work_is_done() {
         Ok(())
     }));
     expect_that("the failure", || log::count(&["/mailer", "the context: the root cause"]) > 0).await;
-}
-
-/// With a growing pause, twelve failed attempts would take more than six minutes.
-#[tokio::test]
-async fn an_outage_does_not_lengthen_the_pause_before_the_next_election() {
-    log::start();
-    let url = Postgres::shared().await.unwrap().create_database("lead_outage").await.unwrap();
-    let proxy = Proxy::start(&url).await.unwrap();
-    let events = Events::default();
-    let builder =
-        Locks::builder(&proxy.url(&url)).session_timeout(Duration::from_secs(2)).connect_timeout(PATIENCE);
-    let locks = builder.outage_wait(Duration::from_millis(10)).observer(events.clone()).await.unwrap();
-    proxy.refuse();
-    proxy.cut();
-    let (_task, mut terms) = candidate(&locks, "/after-outage");
-    expect_that("twelve attempts", || events.count("waited and unavailable") >= 12).await;
-    assert_eq!(log::count(&["/after-outage", "could not join"]), 1);
-    proxy.heal().unwrap();
-    in_time(terms.recv()).await.unwrap();
 }
 
 /// Starts a leader that blocks its own runtime until the returned sender is dropped.

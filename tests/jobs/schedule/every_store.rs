@@ -3,9 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use zklock::{Error, Guard, Locks};
-use zklock_fixtures::{Outcome, World, expect_that, jobs::YEAR, on_every_store, until};
+use zklock_fixtures::{Outcome, World, expect_that, jobs::YEAR, jobs::until_listed, on_every_store, until};
 
-use super::{Runs, reset, until_listed};
+use super::{Runs, reset};
 
 on_every_store! {
     a_new_job_waits_for_its_first_time_unless_it_is_reset

@@ -5,8 +5,6 @@ mod every_store;
 mod failures;
 #[cfg(feature = "_all-tests")]
 mod idle;
-#[cfg(feature = "_all-tests")]
-mod outage;
 mod refusals;
 
 use std::{
@@ -15,7 +13,7 @@ use std::{
 };
 
 use zklock::{__private, Guard, LockPath, Locks};
-use zklock_fixtures::{Outcome, until};
+use zklock_fixtures::Outcome;
 
 /// What the runs of a job have noted.
 #[derive(Clone, Default)]
@@ -42,13 +40,4 @@ async fn reset(locks: &Locks, path: &str) -> Outcome {
     let guard = locks.mutex(path).timeout(Duration::from_mins(1)).acquire().await?;
     assert!(__private::reset_job(&guard, stored).await?);
     Ok(guard.release().await?)
-}
-
-/// Waits until `zklock jobs` would list exactly one job below `path`.
-async fn until_listed(locks: &Locks, path: &str) -> Outcome {
-    let is_listed = async || {
-        let list = __private::list_jobs(&locks.admin(), path, drop).await;
-        list.is_ok_and(|list| list.records.keys().eq([path]))
-    };
-    until("the job to be listed", is_listed).await
 }

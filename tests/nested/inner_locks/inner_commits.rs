@@ -123,7 +123,7 @@ enum Plan {
 }
 
 /// A shop whose stock is locked by another holder.
-struct Shop {
+struct BlockedShop {
     locks: Locks,
     pool: PgPool,
     closed_pool: PgPool,
@@ -134,7 +134,7 @@ struct Shop {
     _owners: (Guard, Proxy, empty::Owner),
 }
 
-impl Shop {
+impl BlockedShop {
     async fn open() -> Result<Self> {
         let (url, database) = empty::postgres().await?;
         let pool = PgPool::connect(&url).await?;
@@ -279,7 +279,7 @@ impl Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g12_an_inner_error_invites_no_repeat_of_a_call_that_fails_after_a_commit() -> Result<()> {
-    let shop = Shop::open().await?;
+    let shop = BlockedShop::open().await?;
     for (outer, inner) in OUTER_CALLS.into_iter().flat_map(|outer| INNER_CALLS.map(|inner| (outer, inner))) {
         for plan in [Plan::ChargeFirstAndFail, Plan::ChargeLaterAndFail] {
             let error = Box::pin(shop.check_out(outer, inner, plan)).await?;
@@ -297,7 +297,7 @@ async fn g12_an_inner_error_invites_no_repeat_of_a_call_that_fails_after_a_commi
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inner_error_stays_as_it_is_unless_the_outer_call_fails_after_a_commit() -> Result<()> {
-    let shop = Shop::open().await?;
+    let shop = BlockedShop::open().await?;
     for (outer, inner) in OUTER_CALLS.into_iter().flat_map(|outer| INNER_CALLS.map(|inner| (outer, inner))) {
         for plan in [Plan::FailWithoutCharge, Plan::ChargeLaterAndSucceed] {
             let error = Box::pin(shop.check_out(outer, inner, plan)).await?;

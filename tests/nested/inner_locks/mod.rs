@@ -11,6 +11,7 @@ mod live_guards;
 mod lock_timeout;
 mod lost_transaction;
 mod moved_calls;
+#[path = "../../common/read_committed.rs"]
 mod read_committed;
 mod readers;
 mod refused_calls;

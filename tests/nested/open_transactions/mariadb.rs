@@ -4,6 +4,10 @@ use zklock_fixtures::empty::mariadb as empty_database;
 #[path = "../../common/account.rs"]
 mod account;
 mod early_commit;
+#[path = "../../common/inner.rs"]
+mod inner;
+mod inner_failures;
+mod joined_endings;
 mod open_writers;
 mod sharing;
 #[path = "../../common/stock.rs"]

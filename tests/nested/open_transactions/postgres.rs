@@ -4,7 +4,11 @@ use zklock_fixtures::empty::postgres as empty_database;
 #[path = "../../common/account.rs"]
 mod account;
 mod early_commit;
+#[path = "../../common/inner.rs"]
+mod inner;
 mod inner_arguments;
+mod inner_failures;
+mod joined_endings;
 mod open_writers;
 mod sharing;
 #[path = "../../common/stock.rs"]

@@ -1,7 +1,11 @@
 use zklock::sqlx;
 use zklock_fixtures::empty::sqlite as empty_database;
 
+#[path = "../../common/inner.rs"]
+mod inner;
 mod inner_arguments;
+mod inner_failures;
+mod joined_endings;
 mod sharing;
 #[path = "../../common/stock.rs"]
 mod stock;

@@ -1,6 +1,6 @@
 //! Runs the service of `docs/operating/checklist.md`, with the schema and the grants of that page.
 
-mod bank;
+mod deployment;
 mod recipe;
 
 use futures_util::future::try_join_all;
@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use zklock_fixtures::{Outcome, soon, until};
 use zklock_testkit::Shutdown;
 
-use self::bank::Bank;
+use self::deployment::Deployment;
 
 const PAGE: &str = include_str!("../../../docs/operating/checklist.md");
 
@@ -53,23 +53,23 @@ fn the_tutorial_and_the_example_services_have_the_settings_of_the_page() {
 
 #[tokio::test]
 async fn two_instances_keep_exact_sums_through_bad_requests_a_flood_a_restart_and_a_stop() -> Outcome {
-    let bank = Bank::open().await?;
+    let deployment = Deployment::open().await?;
 
-    declines_bad_requests(&bank).await?;
-    assert_eq!(bank.balances().await?, [990, 10]);
+    declines_bad_requests(&deployment).await?;
+    assert_eq!(deployment.balances().await?, [990, 10]);
 
-    pays_each_request_of_a_flood_once(&bank).await?;
-    assert_eq!(bank.balances().await?, [930, 70]);
+    pays_each_request_of_a_flood_once(&deployment).await?;
+    assert_eq!(deployment.balances().await?, [930, 70]);
 
-    invites_a_repeat_after_a_restart(&bank).await?;
-    assert_eq!(bank.balances().await?, [900, 100]);
+    invites_a_repeat_after_a_restart(&deployment).await?;
+    assert_eq!(deployment.balances().await?, [900, 100]);
 
-    finishes_a_running_request(&bank).await?;
-    assert_eq!(bank.balances().await?, [800, 200]);
+    finishes_a_running_request(&deployment).await?;
+    assert_eq!(deployment.balances().await?, [800, 200]);
     Ok(())
 }
 
-async fn declines_bad_requests(bank: &Bank) -> Outcome {
+async fn declines_bad_requests(deployment: &Deployment) -> Outcome {
     for (request, status, text) in [
         ("/first/1/2/10", 200, "990"),
         ("/first/1/2/11", 422, "key reused"),
@@ -79,17 +79,20 @@ async fn declines_bad_requests(bank: &Bank) -> Outcome {
         ("/no-payer/3/1/5", 422, "no such account"),
         ("/same/1/1/5", 422, "must differ"),
     ] {
-        let response = bank.first.send_until_final(request).await?;
+        let response = deployment.first.send_until_final(request).await?;
         assert!(response.status == status && response.body.contains(text), "{request}: {response:?}");
     }
     Ok(())
 }
 
 /// Sends each instance more requests than `max_calls` admits for one path. Both get the same keys.
-async fn pays_each_request_of_a_flood_once(bank: &Bank) -> Outcome {
+async fn pays_each_request_of_a_flood_once(deployment: &Deployment) -> Outcome {
     let clients = (0..60).map(async |number| {
         let request = format!("/flood-{number}/1/2/1");
-        tokio::try_join!(bank.first.send_until_final(&request), bank.second.send_until_final(&request))
+        tokio::try_join!(
+            deployment.first.send_until_final(&request),
+            deployment.second.send_until_final(&request)
+        )
     });
 
     for (first, second) in try_join_all(clients).await? {
@@ -100,30 +103,30 @@ async fn pays_each_request_of_a_flood_once(bank: &Bank) -> Outcome {
 }
 
 /// Restarts the database between the withdrawal and the deposit of a transfer.
-async fn invites_a_repeat_after_a_restart(bank: &Bank) -> Outcome {
-    let _blocker = bank.block_deposits().await?;
+async fn invites_a_repeat_after_a_restart(deployment: &Deployment) -> Outcome {
+    let _blocker = deployment.block_deposits().await?;
     let restart = async {
-        bank.until_a_deposit_waits().await?;
-        Ok(bank.server.restart_after(Shutdown::Fast).await?)
+        deployment.until_a_deposit_waits().await?;
+        Ok(deployment.server.restart_after(Shutdown::Fast).await?)
     };
 
-    let (response, ()) = tokio::try_join!(bank.first.send_until_final("/restart/1/2/30"), restart)?;
+    let (response, ()) = tokio::try_join!(deployment.first.send_until_final("/restart/1/2/30"), restart)?;
     assert_eq!(response.body, "900");
     Ok(())
 }
 
-async fn finishes_a_running_request(bank: &Bank) -> Outcome {
-    let blocker = bank.block_deposits().await?;
+async fn finishes_a_running_request(deployment: &Deployment) -> Outcome {
+    let blocker = deployment.block_deposits().await?;
     let stop = async {
-        bank.until_a_deposit_waits().await?;
-        bank.second.stop.notify_one();
-        let is_closed = async || TcpStream::connect(bank.second.address).await.is_err();
+        deployment.until_a_deposit_waits().await?;
+        deployment.second.stop.notify_one();
+        let is_closed = async || TcpStream::connect(deployment.second.address).await.is_err();
         until("the listener to close", is_closed).await?;
         Ok(blocker.rollback().await?)
     };
 
-    let (response, ()) = tokio::try_join!(bank.second.send_until_final("/stop/1/2/100"), stop)?;
+    let (response, ()) = tokio::try_join!(deployment.second.send_until_final("/stop/1/2/100"), stop)?;
     assert_eq!(response.body, "800");
-    soon("the pool to close", bank.second.pool.close_event()).await;
+    soon("the pool to close", deployment.second.pool.close_event()).await;
     Ok(())
 }

@@ -18,7 +18,7 @@ const SELL: &str = "UPDATE items SET sold = sold + 1";
 const LOG: &str = "INSERT INTO log VALUES (1)";
 
 #[derive(Clone)]
-struct Shop {
+struct SnapshotShop {
     url: String,
     pool: MySqlPool,
     locks: Locks,
@@ -33,7 +33,7 @@ enum Inner {
     Kept,
 }
 
-impl Shop {
+impl SnapshotShop {
     async fn open(setup: &str) -> Result<Self> {
         let url = database().await?;
         let tables = "CREATE TABLE items (sold int); INSERT INTO items VALUES (0); CREATE TABLE log (n int)";
@@ -133,7 +133,7 @@ impl Shop {
 #[tokio::test]
 async fn newer_fence_rows_and_records_do_not_end_a_transaction() -> Result<()> {
     for setup in ["DO 0", "SET autocommit = 0", "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE"] {
-        let shop = Shop::open(setup).await?;
+        let shop = SnapshotShop::open(setup).await?;
         shop.once(&shop.pool, 0).await?;
         shop.once(&shop.pool, 1).await?;
         let mut tx = shop.pool.begin().await?;
@@ -156,10 +156,10 @@ async fn newer_fence_rows_and_records_do_not_end_a_transaction() -> Result<()> {
 
 #[tokio::test]
 async fn a_sweep_does_not_end_a_transaction_that_inserts_its_own_fence_row() -> Result<()> {
-    let shop = Shop::open("DO 0").await?;
+    let shop = SnapshotShop::open("DO 0").await?;
     shop.with_connection(&shop.pool, 0..1, &[]).await?;
     let without_pool =
-        Shop { locks: Locks::builder(&shop.url).default_timeout(PATIENCE).await?, ..shop.clone() };
+        SnapshotShop { locks: Locks::builder(&shop.url).default_timeout(PATIENCE).await?, ..shop.clone() };
     let mut tx = shop.pool.begin().await?;
     shop.run(&[READ], &mut tx).await?;
     assert_eq!(shop.locks.clean_fence(&shop.pool, Duration::ZERO).await?, 1);
@@ -171,7 +171,7 @@ async fn a_sweep_does_not_end_a_transaction_that_inserts_its_own_fence_row() -> 
 
 #[tokio::test]
 async fn g02_an_outdated_snapshot_is_refused_although_the_written_row_is_new() -> Result<()> {
-    let shop = Shop::open("DO 0").await?;
+    let shop = SnapshotShop::open("DO 0").await?;
     shop.with_connection(&shop.pool, 0..1, &[]).await?;
     for ids in [5..6, 0..12] {
         let mut tx = shop.pool.begin().await?;
@@ -186,7 +186,7 @@ async fn g02_an_outdated_snapshot_is_refused_although_the_written_row_is_new() -
 
 #[tokio::test]
 async fn g12_a_conflict_that_a_body_passes_on_is_retryable_and_raises_no_alarm() -> Result<()> {
-    let (shop, steps) = (&Shop::open("DO 0").await?, &[LOG, READ, SELL]);
+    let (shop, steps) = (&SnapshotShop::open("DO 0").await?, &[LOG, READ, SELL]);
     sql(&shop.url, zklock::once_table_sql::<MySql>()).await?;
     for error in [
         shop.known_failure(async || shop.with_connection(&shop.pool, 0..1, steps).await).await?,
@@ -213,7 +213,7 @@ async fn g12_a_conflict_that_a_body_passes_on_is_retryable_and_raises_no_alarm()
 
 #[tokio::test]
 async fn g12_a_conflict_in_a_nested_call_hides_no_write_that_has_survived() -> Result<()> {
-    let shop = &Shop::open("DO 0").await?;
+    let shop = &SnapshotShop::open("DO 0").await?;
     let cases: [[&[_]; 3]; 5] = [
         [&[LOG, "COMMIT", "BEGIN"], &[SELL], &[]],
         [
@@ -241,7 +241,7 @@ async fn g12_a_conflict_in_a_nested_call_hides_no_write_that_has_survived() -> R
 #[tokio::test]
 async fn after_a_conflict_the_next_statement_fails_and_the_caller_cannot_write() -> Result<()> {
     for setup in ["DO 0", "SET autocommit = 0"] {
-        let shop = Shop::open(setup).await?;
+        let shop = SnapshotShop::open(setup).await?;
         let mut connection = shop.pool.acquire().await?;
         for (inner, goes_on) in
             [(Inner::Connection, false), (Inner::Transaction, false), (Inner::Connection, true)]
@@ -267,7 +267,7 @@ async fn after_a_conflict_the_next_statement_fails_and_the_caller_cannot_write()
 #[tokio::test]
 async fn g12_the_caller_cannot_commit_after_a_body_has_removed_its_savepoint() -> Result<()> {
     for setup in ["DO 0", "SET autocommit = 0"] {
-        let shop = Shop::open(setup).await?;
+        let shop = SnapshotShop::open(setup).await?;
         for step in ["TRUNCATE items", "ROLLBACK", "ROLLBACK TO SAVEPOINT earlier"] {
             let mut tx = shop.pool.begin().await?;
             shop.run(&[LOG, "SAVEPOINT earlier"], &mut tx).await?;
@@ -280,7 +280,7 @@ async fn g12_the_caller_cannot_commit_after_a_body_has_removed_its_savepoint() -
 
 #[tokio::test]
 async fn g12_the_caller_cannot_commit_after_a_conflict_beside_a_committed_write() -> Result<()> {
-    let shop = Shop::open("DO 0").await?;
+    let shop = SnapshotShop::open("DO 0").await?;
     for steps in [&[READ, LOG, "COMMIT", "BEGIN", READ, SELL][..], &[READ, SELL, LOG]] {
         let mut tx = shop.pool.begin().await?;
         shop.fall_behind(1..2, &mut tx).await?;
@@ -294,7 +294,7 @@ async fn g12_the_caller_cannot_commit_after_a_conflict_beside_a_committed_write(
 /// A failed rollback to a savepoint overwrites the connection's last error, so zklock can prove nothing.
 #[tokio::test]
 async fn g12_a_conflict_in_a_savepoint_keeps_the_error_of_the_body_and_allows_no_commit() -> Result<()> {
-    let shop = Shop::open("DO 0").await?;
+    let shop = SnapshotShop::open("DO 0").await?;
     let in_savepoint = &["SAVEPOINT own", READ, SELL, "ROLLBACK TO SAVEPOINT own"][..];
     for (inner, steps) in [(Inner::Connection, in_savepoint), (Inner::Transaction, &[SELL, LOG])] {
         let mut tx = shop.pool.begin().await?;

@@ -5,15 +5,21 @@
 mod account;
 mod backup;
 mod conflicts;
+mod demotions;
 mod empty_strings;
+mod galera;
+mod galera_keys;
 mod groups;
 mod holders;
 mod hosted;
+#[path = "../../common/inner.rs"]
+mod inner;
 mod location;
 mod lock_store;
 mod neighbours;
 mod new_paths;
 mod outage;
+mod prepared_statements;
 mod restore;
 mod results;
 mod second_connection;
@@ -21,6 +27,7 @@ mod second_connection;
 mod server;
 mod settings;
 mod shortcut;
+mod transactions;
 mod waiters;
 mod wakeups;
 

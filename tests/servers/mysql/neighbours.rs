@@ -87,15 +87,15 @@ mod mariadb {
         Spelling::UntilCommitOnce,
     ];
 
-    struct Shop {
+    struct Neighbourhood {
         url: String,
         pool: MySqlPool,
         locks: Locks,
         next_id: AtomicU32,
     }
 
-    impl Shop {
-        /// Opens a shop whose connections run `setup`, and whose `Locks` knows the pool if `has_pool`.
+    impl Neighbourhood {
+        /// Opens a service whose connections run `setup`, and whose `Locks` knows the pool if `has_pool`.
         async fn open(setup: &'static str, has_pool: bool) -> Result<Self> {
             let url = database().await?;
             let pool = pool_of(16, &url, setup).await?;
@@ -149,7 +149,7 @@ mod mariadb {
     #[tokio::test]
     async fn open_transactions_block_no_other_path() -> Result<()> {
         for setup in ["DO 0", "SET autocommit = 0", "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE"] {
-            Shop::open(setup, true).await?.check_that_new_paths_are_free().await.context(setup)?;
+            Neighbourhood::open(setup, true).await?.check_that_new_paths_are_free().await.context(setup)?;
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ mod mariadb {
     #[tokio::test]
     async fn without_a_pool_no_other_path_is_blocked_only_on_mariadb() -> Result<()> {
         for setup in ["DO 0", "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE"] {
-            Shop::open(setup, false).await?.check_that_new_paths_are_free().await.context(setup)?;
+            Neighbourhood::open(setup, false).await?.check_that_new_paths_are_free().await.context(setup)?;
         }
         Ok(())
     }
@@ -165,22 +165,23 @@ mod mariadb {
     /// With this setting, locking a row that is newer than the snapshot ends the transaction.
     #[tokio::test]
     async fn snapshot_isolation_allows_new_paths_only_on_mariadb() -> Result<()> {
-        let shop = Shop::open("/*M!101108 SET innodb_snapshot_isolation = ON */", true).await?;
-        shop.check_that_new_paths_are_free().await?;
-        let mut tx = shop.pool.begin().await?;
+        let neighbourhood =
+            Neighbourhood::open("/*M!101108 SET innodb_snapshot_isolation = ON */", true).await?;
+        neighbourhood.check_that_new_paths_are_free().await?;
+        let mut tx = neighbourhood.pool.begin().await?;
         query("SELECT 1 FROM zklock_once").execute(&mut *tx).await?;
-        place(&shop.locks, &mut *tx, shop.new_ids(1)).await?;
-        assert!(shop.locks.clean_fence(&shop.pool, Duration::ZERO).await? > 0);
+        place(&neighbourhood.locks, &mut *tx, neighbourhood.new_ids(1)).await?;
+        assert!(neighbourhood.locks.clean_fence(&neighbourhood.pool, Duration::ZERO).await? > 0);
         Ok(tx.commit().await?)
     }
 
     #[tokio::test]
     async fn concurrent_calls_on_new_paths_do_not_fail_each_other() -> Result<()> {
-        let shop = &Shop::open("DO 0", true).await?;
+        let neighbourhood = &Neighbourhood::open("DO 0", true).await?;
         for spelling in SPELLINGS {
             let requests = (0..4).map(async |_| {
                 for _ in 0..3 {
-                    shop.lock_new(spelling).await?.commit().await?;
+                    neighbourhood.lock_new(spelling).await?.commit().await?;
                 }
                 anyhow::Ok(())
             });
@@ -191,18 +192,18 @@ mod mariadb {
 
     #[tokio::test]
     async fn a_nested_call_blocks_no_other_path() -> Result<()> {
-        let shop = Shop::open("DO 0", true).await?;
+        let neighbourhood = Neighbourhood::open("DO 0", true).await?;
         let (has_locked, has_checked) = (Barrier::new(2), Barrier::new(2));
-        let outer = shop.locks.mutex("/carts/1").transaction(async |tx: &mut MySqlConnection| {
-            nested(&shop.locks, shop.new_ids(1).start, tx).await?;
-            place(&shop.locks, &mut *tx, shop.new_ids(1)).await?;
+        let outer = neighbourhood.locks.mutex("/carts/1").transaction(async |tx: &mut MySqlConnection| {
+            nested(&neighbourhood.locks, neighbourhood.new_ids(1).start, tx).await?;
+            place(&neighbourhood.locks, &mut *tx, neighbourhood.new_ids(1)).await?;
             has_locked.wait().await;
             has_checked.wait().await;
             anyhow::Ok(())
         });
         let check = async {
             has_locked.wait().await;
-            shop.check_that_new_paths_are_free().await?;
+            neighbourhood.check_that_new_paths_are_free().await?;
             has_checked.wait().await;
             Ok(())
         };
@@ -222,69 +223,72 @@ mod mariadb {
     /// If an insert is rolled back, the transactions that wait for its row inherit a lock on the gap.
     #[tokio::test]
     async fn the_waiter_behind_a_rollback_blocks_no_other_path() -> Result<()> {
-        let shop = Shop::open("DO 0", true).await?;
-        let ids = shop.new_ids(1);
-        let (mut first, mut second) = (shop.pool.begin().await?, shop.pool.begin().await?);
-        place(&shop.locks, &mut *first, ids.clone()).await?;
+        let neighbourhood = Neighbourhood::open("DO 0", true).await?;
+        let ids = neighbourhood.new_ids(1);
+        let (mut first, mut second) = (neighbourhood.pool.begin().await?, neighbourhood.pool.begin().await?);
+        place(&neighbourhood.locks, &mut *first, ids.clone()).await?;
         let roll_back = async {
             let waiting = "SELECT 1 FROM information_schema.PROCESSLIST \
                            WHERE db = DATABASE() AND id <> CONNECTION_ID() AND info LIKE '%max_statement_time%'";
-            eventually(async || Ok(query(waiting).fetch_optional(&shop.pool).await?)).await?;
+            eventually(async || Ok(query(waiting).fetch_optional(&neighbourhood.pool).await?)).await?;
             Ok(first.rollback().await?)
         };
-        tokio::try_join!(Box::pin(place(&shop.locks, &mut *second, ids)), roll_back)?;
-        shop.check_that_new_paths_are_free().await
+        tokio::try_join!(Box::pin(place(&neighbourhood.locks, &mut *second, ids)), roll_back)?;
+        neighbourhood.check_that_new_paths_are_free().await
     }
 
     #[tokio::test]
     async fn a_failed_try_and_a_rolled_back_savepoint_block_no_other_path() -> Result<()> {
-        let shop = Shop::open("DO 0", true).await?;
-        let path = format!("/orders/{}", shop.new_ids(1).start);
-        let (mut holder, mut other) = (shop.pool.begin().await?, shop.pool.begin().await?);
+        let neighbourhood = Neighbourhood::open("DO 0", true).await?;
+        let path = format!("/orders/{}", neighbourhood.new_ids(1).start);
+        let (mut holder, mut other) = (neighbourhood.pool.begin().await?, neighbourhood.pool.begin().await?);
         raw_sql("SAVEPOINT earlier").execute(&mut *holder).await?;
-        shop.locks.mutex(path.as_str()).until_commit(&mut holder).await?;
-        ensure!(shop.locks.mutex(path.as_str()).try_until_commit(&mut other).await?.is_none());
+        neighbourhood.locks.mutex(path.as_str()).until_commit(&mut holder).await?;
+        ensure!(neighbourhood.locks.mutex(path.as_str()).try_until_commit(&mut other).await?.is_none());
         raw_sql("ROLLBACK TO SAVEPOINT earlier").execute(&mut *holder).await?;
-        shop.check_that_new_paths_are_free().await
+        neighbourhood.check_that_new_paths_are_free().await
     }
 
     #[tokio::test]
     async fn a_repeat_blocks_no_other_key() -> Result<()> {
-        let shop = Shop::open("DO 0", true).await?;
+        let neighbourhood = Neighbourhood::open("DO 0", true).await?;
         // The keys of the later calls sort directly before and after this one.
-        let id = shop.next_id.load(Ordering::Relaxed) * 10 + 25;
-        place_once(&shop.locks, &shop.pool, id).await?;
-        let mut tx = shop.pool.begin().await?;
-        assert_eq!(place_once(&shop.locks, &mut *tx, id).await?, id);
-        shop.lock_new(Spelling::JoinedOnce).await?.commit().await?;
-        shop.check_that_new_paths_are_free().await
+        let id = neighbourhood.next_id.load(Ordering::Relaxed) * 10 + 25;
+        place_once(&neighbourhood.locks, &neighbourhood.pool, id).await?;
+        let mut tx = neighbourhood.pool.begin().await?;
+        assert_eq!(place_once(&neighbourhood.locks, &mut *tx, id).await?, id);
+        neighbourhood.lock_new(Spelling::JoinedOnce).await?.commit().await?;
+        neighbourhood.check_that_new_paths_are_free().await
     }
 
     #[tokio::test]
     async fn old_rows_are_deleted_beside_an_open_transaction_on_a_new_path() -> Result<()> {
-        let shop = Shop::open("DO 0", true).await?;
-        let open = shop.lock_new(Spelling::UntilCommit(1)).await?;
-        assert_eq!(shop.locks.clean_fence(&shop.pool, Duration::ZERO).await?, 1);
+        let neighbourhood = Neighbourhood::open("DO 0", true).await?;
+        let open = neighbourhood.lock_new(Spelling::UntilCommit(1)).await?;
+        assert_eq!(neighbourhood.locks.clean_fence(&neighbourhood.pool, Duration::ZERO).await?, 1);
         open.commit().await?;
         // The deleted row must count as new again.
-        sql(&shop.url, "UPDATE zklock_fence SET path = '/a' WHERE path = '/orders/1001'").await?;
-        let mut tx = shop.pool.begin().await?;
-        place(&shop.locks, &mut *tx, 1000..1001).await?;
-        shop.check_that_new_paths_are_free().await
+        sql(&neighbourhood.url, "UPDATE zklock_fence SET path = '/a' WHERE path = '/orders/1001'").await?;
+        let mut tx = neighbourhood.pool.begin().await?;
+        place(&neighbourhood.locks, &mut *tx, 1000..1001).await?;
+        neighbourhood.check_that_new_paths_are_free().await
     }
 
     #[tokio::test]
     async fn g02_a_joined_call_on_a_new_path_starts_at_the_floor() -> Result<()> {
         for has_pool in [true, false] {
-            let shop = Shop::open("DO 0", has_pool).await?;
-            sql(&shop.url, "UPDATE zklock_fence SET token = REPEAT(X'fe', 14) WHERE path LIKE 'floor:%'")
-                .await?;
+            let neighbourhood = Neighbourhood::open("DO 0", has_pool).await?;
+            sql(
+                &neighbourhood.url,
+                "UPDATE zklock_fence SET token = REPEAT(X'fe', 14) WHERE path LIKE 'floor:%'",
+            )
+            .await?;
             for count in [1, 12] {
-                let error = shop.lock_new(Spelling::Joined(count)).await.unwrap_err();
+                let error = neighbourhood.lock_new(Spelling::Joined(count)).await.unwrap_err();
                 assert!(matches!(error.downcast_ref(), Some(Error::Fenced { .. })), "{error}");
             }
             assert_eq!(
-                sql(&shop.url, "SELECT path FROM zklock_fence WHERE path LIKE '/%'").await?,
+                sql(&neighbourhood.url, "SELECT path FROM zklock_fence WHERE path LIKE '/%'").await?,
                 "/orders/1000"
             );
         }
@@ -293,14 +297,17 @@ mod mariadb {
 
     #[tokio::test]
     async fn a_call_creates_no_row_in_the_database_of_another_pool() -> Result<()> {
-        let (shop, other) = (Shop::open("DO 0", true).await?, database().await?);
+        let (neighbourhood, other) = (Neighbourhood::open("DO 0", true).await?, database().await?);
         let pool = MySqlPool::connect(&other).await?;
         raw_sql(AssertSqlSafe(zklock::fence_table_sql::<MySql>())).execute(&pool).await?;
         let mut tx = pool.begin().await?;
-        place(&shop.locks, &mut *tx, 7..8).await?;
+        place(&neighbourhood.locks, &mut *tx, 7..8).await?;
         tx.commit().await?;
         let paths = "SELECT path FROM zklock_fence WHERE path LIKE '/%'";
-        assert_eq!([sql(&shop.url, paths).await?, sql(&other, paths).await?], ["/orders/1000", "/orders/7"]);
+        assert_eq!(
+            [sql(&neighbourhood.url, paths).await?, sql(&other, paths).await?],
+            ["/orders/1000", "/orders/7"]
+        );
         Ok(())
     }
 
@@ -345,13 +352,13 @@ mod mariadb {
 
     #[tokio::test]
     async fn g10_a_deadlock_at_the_fence_rows_is_retryable() -> Result<()> {
-        let shop = Shop::open("DO 0", true).await?;
+        let neighbourhood = Neighbourhood::open("DO 0", true).await?;
         let halfway = Barrier::new(2);
         let transfer = async |from: &str, to: &str| {
-            let mut tx = shop.pool.begin().await?;
-            shop.locks.mutex(from).until_commit(&mut tx).await?;
+            let mut tx = neighbourhood.pool.begin().await?;
+            neighbourhood.locks.mutex(from).until_commit(&mut tx).await?;
             halfway.wait().await;
-            let error = shop.locks.mutex(to).until_commit(&mut tx).await.err();
+            let error = neighbourhood.locks.mutex(to).until_commit(&mut tx).await.err();
             tx.rollback().await?;
             anyhow::Ok(error)
         };

@@ -1,6 +1,7 @@
 //! Tests of locks in PostgreSQL during routine operations: restores, moves, schemas and settings.
 #![allow(clippy::unwrap_used)]
 
+mod failover;
 mod first_records;
 mod function;
 mod holders;
@@ -20,6 +21,9 @@ mod search_paths;
 mod settings;
 mod shortcut;
 mod snapshots;
+mod start_time;
+mod triggers;
+mod unread_replies;
 
 use zklock::{
     Locks,

@@ -13,12 +13,12 @@ use super::{Outcome, database, name_of};
 
 /// A database with a ledger in `public`, and two roles that write it. The search path of `api` starts
 /// with the schema `billing`, and `worker` has the default.
-struct Shop {
+struct SharedLedger {
     server: &'static Postgres,
     url: String,
 }
 
-impl Shop {
+impl SharedLedger {
     /// Creates the database, and then runs `setup`, in which `API` stands for that role.
     async fn create(setup: &str) -> Outcome<Self> {
         let (server, url) = database().await?;
@@ -85,10 +85,10 @@ async fn pay_all(locks: &Locks, count: usize, #[tx] tx: &mut PgConnection) -> Ou
 }
 
 async fn two_sets_of_tables_lose_no_update(setup: &str) -> Outcome {
-    let shop = Shop::create(setup).await?;
-    shop.migrate("billing").await?;
-    shop.migrate("public").await?;
-    let services = [shop.start("api").await?, shop.start("worker").await?];
+    let ledger = SharedLedger::create(setup).await?;
+    ledger.migrate("billing").await?;
+    ledger.migrate("public").await?;
+    let services = [ledger.start("api").await?, ledger.start("worker").await?];
     pay(&services[1], 100).await?;
     let mut calls = JoinSet::new();
     for (key, locks) in services.iter().cycle().take(30).cloned().enumerate() {
@@ -97,7 +97,7 @@ async fn two_sets_of_tables_lose_no_update(setup: &str) -> Outcome {
         });
     }
     calls.join_all().await.into_iter().collect::<Outcome<Vec<_>>>()?;
-    assert_eq!(shop.sql("SELECT count(DISTINCT number) FROM ledger").await?, "31", "{setup}");
+    assert_eq!(ledger.sql("SELECT count(DISTINCT number) FROM ledger").await?, "31", "{setup}");
     Ok(())
 }
 
@@ -125,13 +125,14 @@ async fn g01_two_sets_of_tables_lose_no_update_without_the_function() -> Outcome
 #[tokio::test]
 async fn g14_services_that_share_the_lock_tables_share_their_keys() -> Outcome {
     for setup in ["", "REVOKE CREATE ON SCHEMA public FROM PUBLIC; GRANT CREATE ON SCHEMA public TO WORKER"] {
-        let shop = Shop::create(setup).await?;
-        let worker = shop.start("worker").await?;
-        shop.sql("GRANT ALL ON ALL TABLES IN SCHEMA public TO PUBLIC; GRANT ALL ON zklock_ticket TO PUBLIC")
+        let ledger = SharedLedger::create(setup).await?;
+        let worker = ledger.start("worker").await?;
+        ledger
+            .sql("GRANT ALL ON ALL TABLES IN SCHEMA public TO PUBLIC; GRANT ALL ON zklock_ticket TO PUBLIC")
             .await?;
-        let api = shop.start("api").await?;
+        let api = ledger.start("api").await?;
         assert_eq!([pay(&api, 7).await?, pay(&worker, 7).await?], [1, 1], "{setup}");
-        assert_eq!(shop.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'billing'").await?, "0");
+        assert_eq!(ledger.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'billing'").await?, "0");
     }
     Ok(())
 }
@@ -144,12 +145,12 @@ async fn g14_tables_of_an_earlier_release_take_precedence_and_are_logged() -> Ou
         "ALTER SCHEMA billing RENAME TO SHOP; ALTER ROLE API SET search_path = SHOP, public; \
          SET ROLE API; SET search_path = SHOP; {tables}"
     );
-    let shop = Shop::create(&setup).await?;
-    shop.migrate("public").await?;
-    let (worker, api) = (shop.start("worker").await?, shop.start("api").await?);
+    let ledger = SharedLedger::create(&setup).await?;
+    ledger.migrate("public").await?;
+    let (worker, api) = (ledger.start("worker").await?, ledger.start("api").await?);
     pay(&api, 7).await?;
-    let schema = name_of(&shop.url);
-    assert_eq!(shop.sql(&format!("SELECT count(*) FROM {schema}.zklock_once")).await?, "1");
+    let schema = name_of(&ledger.url);
+    assert_eq!(ledger.sql(&format!("SELECT count(*) FROM {schema}.zklock_once")).await?, "1");
     pay(&worker, 8).await?;
     assert_eq!(log::lines_with(&["do not share `once` keys", schema]).len(), 2);
     Ok(())
@@ -160,8 +161,8 @@ async fn g14_tenants_with_a_schema_each_have_their_own_keys() -> Outcome {
     let setup = "CREATE SCHEMA other AUTHORIZATION WORKER; ALTER ROLE WORKER SET search_path = other; \
                  CREATE TABLE other.ledger (number int); GRANT ALL ON other.ledger TO WORKER; \
                  SET ROLE API; CREATE TABLE billing.ledger AS SELECT 1 AS number";
-    let shop = Shop::create(setup).await?;
-    let (one, other) = (shop.start("api").await?, shop.start("worker").await?);
+    let ledger = SharedLedger::create(setup).await?;
+    let (one, other) = (ledger.start("api").await?, ledger.start("worker").await?);
     assert_eq!([pay(&one, 7).await?, pay(&other, 7).await?], [2, 1]);
     Ok(())
 }
@@ -182,14 +183,14 @@ async fn nightly(locks: Locks, #[tx] tx: &mut PgConnection) -> Outcome {
 
 #[tokio::test]
 async fn tenants_with_a_lock_store_each_do_not_wait_for_each_other() -> Outcome {
-    let shop = Shop::create("").await?;
+    let ledger = SharedLedger::create("").await?;
     let fence = zklock::fence_table_sql::<sqlx::Postgres>();
-    shop.sql(&format!("{fence}; SET search_path = billing; {fence}; GRANT ALL ON zklock_fence, public.zklock_fence TO PUBLIC")).await?;
+    ledger.sql(&format!("{fence}; SET search_path = billing; {fence}; GRANT ALL ON zklock_fence, public.zklock_fence TO PUBLIC")).await?;
     let folder = tempfile::tempdir()?;
     let mut tenants = Vec::new();
     for role in ["api", "worker"] {
         let store = format!("sqlite:{}?mode=rwc", folder.path().join(role).display());
-        let locks = Locks::builder(&store).pool(shop.pool(role).await?).await?;
+        let locks = Locks::builder(&store).pool(ledger.pool(role).await?).await?;
         around(&locks, None).await?;
         tenants.push(locks);
     }

@@ -4,5 +4,6 @@
 mod digests;
 mod grants;
 mod idle;
+mod read_only;
 mod restore;
 mod timeouts;

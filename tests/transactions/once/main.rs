@@ -14,8 +14,6 @@ mod mariadb;
 mod mysql;
 #[path = "cases/postgres.rs"]
 mod postgres;
-mod prepared_statements;
 mod results;
-mod roles;
 #[path = "cases/sqlite.rs"]
 mod sqlite;

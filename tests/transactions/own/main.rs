@@ -12,8 +12,6 @@ mod fence_owners;
 #[cfg(feature = "_all-tests")]
 mod fences;
 #[cfg(feature = "_all-tests")]
-mod holding_back;
-#[cfg(feature = "_all-tests")]
 #[path = "cases/mariadb.rs"]
 mod mariadb;
 #[cfg(feature = "_all-tests")]
@@ -25,13 +23,9 @@ mod pgbouncer;
 #[cfg(feature = "_all-tests")]
 #[path = "cases/postgres.rs"]
 mod postgres;
-#[cfg(feature = "_all-tests")]
-mod route_changes;
 mod shared_holders;
 #[path = "cases/sqlite.rs"]
 mod sqlite;
-#[cfg(feature = "_all-tests")]
-mod start_time;
 #[cfg(feature = "_all-tests")]
 mod statement_limit;
 #[cfg(feature = "_all-tests")]

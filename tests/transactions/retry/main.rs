@@ -3,7 +3,10 @@
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 #![allow(clippy::unwrap_used)]
 
+mod drivers;
 mod learning;
+#[path = "../../common/libraries.rs"]
+mod libraries;
 #[path = "cases/mariadb.rs"]
 mod mariadb;
 mod mysql;

@@ -7,6 +7,7 @@ mod caveats;
 mod concurrent;
 mod hidden_commit;
 mod joined;
+#[path = "../../common/libraries.rs"]
 mod libraries;
 mod limits;
 mod lost_savepoint;
@@ -17,7 +18,6 @@ mod plain_locks;
 mod process;
 mod reentry;
 mod results;
-mod retrying;
 mod setups;
 mod shared_lookup;
 mod suite;

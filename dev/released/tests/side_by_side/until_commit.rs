@@ -1,7 +1,6 @@
 //! `until_commit` on every supported library excludes the `transactional` calls of the previous release.
 
-#[path = "../../../../tests/transactions/until_commit/libraries.rs"]
-#[allow(dead_code, reason = "these tests use only a part of the module")]
+#[path = "../../../../tests/common/libraries.rs"]
 mod libraries;
 
 use tokio::time::timeout;

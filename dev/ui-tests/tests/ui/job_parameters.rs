@@ -2,7 +2,7 @@
 #![allow(unused_variables)]
 use zklock::*;
 
-struct Shop {
+struct Mall {
     name: String,
     locks: Locks,
 }
@@ -13,7 +13,7 @@ async fn not_in_path(country: &str) -> Result<(), Error> {
 }
 
 #[zk_lock(path = "/a/{shop.name}", once_per = "1d", timeout = "1m")]
-async fn field(shop: &Shop) -> Result<(), Error> {
+async fn field(shop: &Mall) -> Result<(), Error> {
     Ok(())
 }
 
@@ -33,12 +33,12 @@ async fn no_job(pool: u32) -> Result<(), Error> {
 }
 
 #[zk_lock(path = "/a", once_per = "1d", timeout = "1m", locks = shop.locks)]
-async fn exempt(shop: &Shop, _: u32, #[guard] guard: &Guard) -> Result<(), Error> {
+async fn exempt(shop: &Mall, _: u32, #[guard] guard: &Guard) -> Result<(), Error> {
     Ok(())
 }
 
 #[zk_lock(path = "/a/{country}/{shop.name}", once_per = "1d", skip(shop), timeout = "1m")]
-async fn declared(country: &str, shop: &Shop) -> Result<(), Error> {
+async fn declared(country: &str, shop: &Mall) -> Result<(), Error> {
     Ok(())
 }
 

@@ -13,7 +13,6 @@ mod keys;
 mod orders;
 mod retries;
 mod standby;
-mod triggers;
 #[path = "../../../common/writers.rs"]
 mod writers;
 

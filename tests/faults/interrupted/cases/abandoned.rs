@@ -261,9 +261,3 @@ async fn the_manuals_pool_frees_the_path_of_a_dropped_transaction() -> Outcome {
     };
     try_join_all(PLACES.map(check)).await.map(drop)
 }
-
-#[test]
-fn the_manual_shows_the_tested_pool() {
-    let recipe = include_str!("checked_pool.rs").replace("pub(super) ", "");
-    assert!(include_str!("../../../../docs/stores/mysql.md").contains(&recipe));
-}

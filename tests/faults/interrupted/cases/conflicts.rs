@@ -82,7 +82,7 @@ struct Transfer {
     fault: Option<(Fault, u64)>,
 }
 
-struct Bank {
+struct ConflictingBank {
     conflict: Conflict,
     locks: Locks,
     /// The pool behind the proxy.
@@ -101,7 +101,7 @@ struct Prepared {
     rival: JoinHandle<Result<()>>,
 }
 
-impl Bank {
+impl ConflictingBank {
     async fn open(url: &str, conflict: Conflict) -> Result<Self> {
         let direct = create_tables(url).await?;
         sqlx::raw_sql(TABLES).execute(&direct).await?;
@@ -284,7 +284,7 @@ fn inner_calls() -> impl Iterator<Item = (Inner, Situation)> {
 }
 
 async fn check(url: &str, conflict: Conflict) -> Result<()> {
-    let bank = Bank::open(url, conflict).await?;
+    let bank = ConflictingBank::open(url, conflict).await?;
     let mut id = 0;
     let mut conflicts = 0;
     let mut wrong = Vec::new();
@@ -318,7 +318,7 @@ async fn check(url: &str, conflict: Conflict) -> Result<()> {
 }
 
 /// Stores the result that `inner` finds in `Situation::Repeat`.
-async fn store_result(bank: &Bank, inner: Inner) -> Result<()> {
+async fn store_result(bank: &ConflictingBank, inner: Inner) -> Result<()> {
     let mut tx = bank.direct.begin().await?;
     sqlx::raw_sql("DELETE FROM zklock_once").execute(&mut *tx).await?;
     inner.call(Order::new(&bank.locks, "free", 0), &mut tx).await?;
@@ -343,7 +343,7 @@ async fn g12_error_1205_at_any_request_commits_all_or_nothing() -> Result<()> {
 }
 
 /// Lets a deadlock meet each request of the inner call of `first`, and checks what each transfer has committed.
-async fn check_each_request(bank: &Bank, first: Transfer) -> Result<()> {
+async fn check_each_request(bank: &ConflictingBank, first: Transfer) -> Result<()> {
     for (id, nth) in (first.id..).zip(1..) {
         let transfer = Transfer { id, nth, ..first };
         let (result, has_conflicted) = bank.transfer(transfer).await?;
@@ -361,7 +361,7 @@ async fn check_each_request(bank: &Bank, first: Transfer) -> Result<()> {
 
 #[tokio::test]
 async fn g12_a_busy_lock_does_not_hide_a_deadlock() -> Result<()> {
-    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
+    let bank = ConflictingBank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
     store_result(&bank, Inner::Joined).await?;
     let mut writer = bank.direct.begin().await?;
     bank.locks.mutex("/inner/free").timeout(None).until_commit(&mut writer).await?;
@@ -377,7 +377,7 @@ async fn g12_a_busy_lock_does_not_hide_a_deadlock() -> Result<()> {
 #[tokio::test]
 async fn g14_a_key_is_not_used_up_by_an_ignored_deadlock() -> Result<()> {
     let (url, _owner) = empty::mariadb().await?;
-    let mut bank = Bank::open(&url, Conflict::Deadlock).await?;
+    let mut bank = ConflictingBank::open(&url, Conflict::Deadlock).await?;
     bank.locks = with_long_limits(&url).pool(bank.pool.clone()).await?;
     let transfer = Transfer {
         id: 1,
@@ -404,7 +404,7 @@ const WITH_KEY: [Inner; 2] = [Inner::JoinedOnce, Inner::UntilCommitOnce];
 
 /// Lets `fault` meet each request that follows a deadlock at each request of the `inners`.
 async fn check_recovery(fault: Fault, outers: &[Outer], inners: [Inner; 2]) -> Result<()> {
-    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
+    let bank = ConflictingBank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
     let mut id = 0;
     let mut wrong = Vec::new();
     for &outer in outers {
@@ -456,7 +456,7 @@ async fn g12_a_dropped_recovery_refuses_all_later_writes() -> Result<()> {
 /// Without `innodb_rollback_on_timeout`, the same error undoes only its statement.
 #[tokio::test]
 async fn a_transaction_that_survives_error_1205_goes_on() -> Result<()> {
-    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Timeout).await?;
+    let bank = ConflictingBank::open(&empty::mariadb().await?.0, Conflict::Timeout).await?;
     let mut holder = bank.direct.begin().await?;
     sqlx::raw_sql(WRITE_SECOND).execute(&mut *holder).await?;
     let timeout = format!("SET STATEMENT innodb_lock_wait_timeout = 0 FOR {WRITE_SECOND}");
@@ -487,7 +487,7 @@ async fn a_transaction_that_survives_error_1205_goes_on() -> Result<()> {
 
 #[tokio::test]
 async fn g12_an_unread_error_after_a_commit_is_not_called_a_rollback() -> Result<()> {
-    let bank = Bank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
+    let bank = ConflictingBank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
 
     for (inner, id) in [(Inner::Joined, 1), (Inner::UntilCommit, 2)] {
         let mut tx = bank.pool.begin().await?;

@@ -21,21 +21,18 @@ mod blocked_claims;
 mod blocked_repeats;
 #[path = "../../../common/charges.rs"]
 mod charges;
+#[path = "../../../common/checked_pool.rs"]
 mod checked_pool;
 mod conflicts;
 mod dead_connections;
-mod demotions;
 mod distant;
 mod ended_transactions;
 mod failed_checks;
-mod galera;
-mod galera_keys;
 mod ignored_deadlock;
+#[path = "../../../common/inner.rs"]
 mod inner;
 mod inner_deadlocks;
-mod inner_failures;
 mod interrupted;
-mod joined_endings;
 mod lost_savepoints;
 mod repeats;
 mod retry_broken;

@@ -14,10 +14,9 @@ mod dead_connections;
 mod distant;
 mod failed_checks;
 mod failed_cleanups;
+#[path = "../../../common/inner.rs"]
 mod inner;
-mod inner_failures;
 mod interrupted;
-mod joined_endings;
 mod late_breaks;
 mod lost_savepoints;
 mod repeats;

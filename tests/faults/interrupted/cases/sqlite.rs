@@ -1,11 +1,6 @@
 use zklock::{Error, Locks, sqlx, zk_lock};
 use zklock_fixtures::{empty::sqlite as empty_database, with_long_limits};
 
-mod inner;
-mod inner_failures;
-mod joined_endings;
-
-type Database = sqlx::Sqlite;
 type Connection = sqlx::SqliteConnection;
 
 #[zk_lock(path = "/order", once(name = "order"), locks = locks, until_commit = tx)]

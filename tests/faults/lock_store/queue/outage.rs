@@ -10,7 +10,7 @@ use zklock_fixtures::{
     store::{Store, at, running_redis},
     until,
 };
-use zklock_testkit::{Direction, MariaDb, Proxy};
+use zklock_testkit::{Direction, Proxy};
 
 /// One request fits into a quarter of the session timeout, but the four or more round trips of a
 /// reconnect do not.
@@ -63,20 +63,6 @@ async fn a_connection_that_fails_at_once_is_replaced_with_backoff() -> Outcome {
     until("eight reconnects", async || connections() > Some(8)).await?;
     assert!(start.elapsed() >= Duration::from_secs(2), "{:?}", start.elapsed());
     Ok(())
-}
-
-#[tokio::test]
-async fn a_call_waits_while_the_database_is_read_only() -> Outcome {
-    let server = MariaDb::start().await?;
-    let root = server.create_database("shop").await?;
-    server.sql(&root, "CREATE USER shop; GRANT ALL ON * TO shop").await?;
-    let locks = at(&root.replace("root@", "shop@")).await?;
-    server.sql(&root, "SET GLOBAL read_only = 1").await?;
-    let patient = tokio::spawn(locks.mutex("/patient").acquire());
-    let error = locks.mutex("/job").wait(Duration::from_secs(2)).acquire().await.unwrap_err();
-    assert!(matches!(error, Error::Unavailable { .. }), "{error}");
-    server.sql(&root, "SET GLOBAL read_only = 0").await?;
-    Ok(soon("the lock", patient).await??.release().await?)
 }
 
 #[tokio::test]

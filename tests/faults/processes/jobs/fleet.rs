@@ -10,7 +10,7 @@ use zklock_fixtures::{Outcome, PATIENCE, child::Child, queued};
 use zklock_testkit::until_answered;
 
 use super::history::{Call, History, Run, millis, now};
-use crate::roles::URL;
+use crate::process::URL;
 
 /// A period that outlasts any test, in milliseconds.
 pub(super) const YEAR: u64 = 366 * 86_400_000;

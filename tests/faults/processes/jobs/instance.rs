@@ -10,7 +10,7 @@ use zklock::{Error, Guard, Locks, OncePerJob};
 use zklock_fixtures::{Outcome, PATIENCE, child::say};
 
 use super::history::now;
-use crate::roles::URL;
+use crate::process::URL;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 

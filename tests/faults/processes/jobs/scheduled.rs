@@ -26,7 +26,7 @@ use zklock_fixtures::{
 use zklock_testkit::{Proxy, Signal};
 
 use super::history::{millis, now};
-use crate::{roles::URL, store::Store};
+use crate::{process::URL, store::Store};
 
 on_every_shared_store!(no_period_runs_twice_and_none_is_missed_without_a_fault);
 

@@ -2,49 +2,37 @@ use std::time::Duration;
 
 use zklock::{
     Error, Locks,
-    sqlx::{self, Pool, mysql::MySqlPoolOptions},
+    sqlx::{self, mysql::MySqlPoolOptions},
     zk_lock,
 };
 use zklock_fixtures::{Outcome, Problem, with_long_limits};
-use zklock_testkit::MariaDb;
 
 use self::payments::{open, open_at, pay};
+use self::server::{create, pool};
 
 mod first_calls;
 mod joined;
 mod keys;
-pub(crate) mod killed;
 mod logs;
 mod nested_keys;
 mod own_commit;
+#[path = "../../../common/payments/mod.rs"]
 mod payments;
 mod records;
 mod repeats;
 mod replays;
 mod routes;
+#[path = "../../../common/payments/mariadb.rs"]
+mod server;
 
 type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;
 type Shop = zklock_fixtures::Shop<Database>;
-
-/// The role that makes a child process run against this database.
-pub(crate) const ROLE: &str = "mariadb";
-/// The name of the 64-bit integer type in a `CAST`.
-const INTEGER: &str = "SIGNED";
 /// Whether a rollback undoes DDL, as it does any other statement.
 const UNDOES_DDL: bool = false;
 /// SQL that expires every record that has an expiry time.
 const AGE: &str =
     "UPDATE zklock_once SET expires_at = UTC_TIMESTAMP() - INTERVAL 1 HOUR WHERE expires_at IS NOT NULL";
-
-/// Creates an empty database and returns its URL.
-pub(crate) async fn create() -> Outcome<String> {
-    Ok(MariaDb::shared().await?.create_database("once").await?)
-}
-
-pub(crate) async fn pool(url: &str, size: u32) -> Outcome<Pool<Database>> {
-    Ok(MySqlPoolOptions::new().max_connections(size).connect(url).await?)
-}
 
 /// zklock stores the result after its last check before COMMIT. A failure at that late point must
 /// still roll everything back.

@@ -3,9 +3,12 @@ use zklock_fixtures::{Outcome, shop};
 
 mod network;
 mod order;
+#[path = "../../../common/orders.rs"]
+mod orders;
 mod overrun;
 mod rollback;
 mod rolled_back;
+mod threads;
 mod writable;
 #[path = "../../../common/writers.rs"]
 mod writers;

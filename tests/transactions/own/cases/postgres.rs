@@ -14,10 +14,13 @@ use self::writers::{hang, open};
 
 mod network;
 mod order;
+#[path = "../../../common/orders.rs"]
+mod orders;
 mod overrun;
 mod rollback;
 mod rolled_back;
 mod server_limits;
+mod threads;
 mod writable;
 #[path = "../../../common/writers.rs"]
 mod writers;

@@ -4,11 +4,12 @@ use zklock_fixtures::{Outcome, Problem, empty::mariadb as empty_database};
 use self::stock::{open_in_memory, paths, settle};
 
 mod after_commit;
-mod early_connection;
 mod forms;
 mod idle_limit;
+mod lists;
 mod long_lists;
-mod round_trips;
+#[path = "../../../common/payer.rs"]
+mod payer;
 mod routes;
 #[path = "../../../common/stock.rs"]
 mod stock;
@@ -16,10 +17,6 @@ mod stock;
 type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;
 type Shop = zklock_fixtures::Shop<Database>;
-
-/// Counts the session's statements that have exceeded their time limit.
-const TIMEOUTS: &str = "SELECT CAST(variable_value AS SIGNED) FROM information_schema.session_status \
-                        WHERE variable_name = 'MAX_STATEMENT_TIME_EXCEEDED'";
 
 const IDLE_FOR_TWO_MINUTES: &str = "SET idle_transaction_timeout = 120";
 

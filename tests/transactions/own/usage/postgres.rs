@@ -3,11 +3,12 @@ use zklock_fixtures::empty::postgres as empty_database;
 use zklock_testkit::{Proxy, Request};
 
 mod after_commit;
-mod early_connection;
 mod forms;
 mod idle_limit;
+mod lists;
 mod long_lists;
-mod round_trips;
+#[path = "../../../common/payer.rs"]
+mod payer;
 mod routes;
 #[path = "../../../common/stock.rs"]
 mod stock;
@@ -15,9 +16,6 @@ mod stock;
 type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;
 type Shop = zklock_fixtures::Shop<Database>;
-
-/// PostgreSQL limits only the wait for a lock, so the check of a free fence row cannot time out.
-const TIMEOUTS: &str = "SELECT 0::int8";
 
 const IDLE_FOR_TWO_MINUTES: &str = "SET idle_in_transaction_session_timeout = '2min'";
 

@@ -10,7 +10,7 @@ use zklock_testkit::Proxy;
 
 use super::{
     Db,
-    bank::{ACCOUNT, Bank, Connection, balance, credit, debit, joined_debit},
+    services::{ACCOUNT, Connection, WebAndWorker, balance, credit, debit, joined_debit},
 };
 
 #[zk_lock(path = "/ledgers/{id}", locks = locks)]
@@ -20,14 +20,14 @@ async fn locked(locks: &Locks, id: u32, work: impl Future<Output = Result<()>>) 
 
 #[tokio::test]
 async fn g02_a_snapshot_from_during_the_work_is_outdated_however_the_work_ends() -> Outcome {
-    let bank = Bank::open().await?;
-    bank.open_debit().await?.commit().await?;
+    let services = WebAndWorker::open().await?;
+    services.open_debit().await?.commit().await?;
 
     for ending in ["return", "error", "panic", "drop"] {
         let mut snapshot = None;
         let (report_snapshot, has_snapshot) = tokio::sync::oneshot::channel();
-        let call = locked(&bank.worker, 1, async {
-            snapshot = Some(bank.snapshot().await?);
+        let call = locked(&services.worker, 1, async {
+            snapshot = Some(services.snapshot().await?);
             match ending {
                 "return" => Ok(()),
                 "error" => bail!("the work has failed"),
@@ -43,30 +43,30 @@ async fn g02_a_snapshot_from_during_the_work_is_outdated_however_the_work_ends()
             Ok(()) = has_snapshot => {}
         }
 
-        assert_outdated(joined_debit(&bank.web, 1, &mut snapshot.unwrap()).await, ending);
+        assert_outdated(joined_debit(&services.web, 1, &mut snapshot.unwrap()).await, ending);
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn g02_a_release_by_force_and_a_downgrade_advance_the_row() -> Outcome {
-    let bank = Bank::open().await?;
-    bank.open_debit().await?.commit().await?;
+    let services = WebAndWorker::open().await?;
+    services.open_debit().await?.commit().await?;
 
-    let hung = bank.worker.mutex(ACCOUNT).acquire().await?;
-    let mut snapshot = bank.snapshot().await?;
+    let hung = services.worker.mutex(ACCOUNT).acquire().await?;
+    let mut snapshot = services.snapshot().await?;
     hung.extend(Duration::from_millis(1))?;
-    assert_outdated(debit(&bank.web, 1, &mut snapshot).await, "force");
+    assert_outdated(debit(&services.web, 1, &mut snapshot).await, "force");
     drop(snapshot);
 
-    let writer = bank.worker.write(ACCOUNT).acquire().await?;
-    let before = bank.writers().await?;
+    let writer = services.worker.write(ACCOUNT).acquire().await?;
+    let before = services.writers().await?;
     let reader = writer.downgrade().await?;
-    let after = bank.writers().await?;
+    let after = services.writers().await?;
     assert_ne!(after, before);
 
     reader.release().await?;
-    assert_eq!(bank.writers().await?, after);
+    assert_eq!(services.writers().await?, after);
     Ok(())
 }
 
@@ -81,9 +81,9 @@ async fn audit(
 
 #[tokio::test]
 async fn g02_a_guard_that_outlives_its_transaction_advances_the_row_again() -> Outcome {
-    let bank = Bank::open().await?;
-    bank.open_debit().await?.commit().await?;
-    let lock = bank.worker.mutex(ACCOUNT);
+    let services = WebAndWorker::open().await?;
+    services.open_debit().await?.commit().await?;
+    let lock = services.worker.mutex(ACCOUNT);
 
     for (reenters, commits) in [(false, true), (true, true), (false, false), (true, false)] {
         let mut guard = None;
@@ -94,17 +94,17 @@ async fn g02_a_guard_that_outlives_its_transaction_advances_the_row_again() -> O
             guard = Some(lock.clone().acquire().await?);
             if commits { Ok(()) } else { bail!("the body has failed") }
         };
-        assert_eq!(audit(&bank.worker, body).await.is_ok(), commits);
+        assert_eq!(audit(&services.worker, body).await.is_ok(), commits);
 
-        let mut snapshot = bank.snapshot().await?;
+        let mut snapshot = services.snapshot().await?;
         guard.unwrap().release().await?;
-        assert_outdated(debit(&bank.web, 1, &mut snapshot).await, &format!("{reenters}, {commits}"));
+        assert_outdated(debit(&services.web, 1, &mut snapshot).await, &format!("{reenters}, {commits}"));
     }
 
     // The commit is enough for a guard that ends with the body.
-    audit(&bank.worker, async { Ok(lock.acquire().await.map(drop)?) }).await?;
-    let mut snapshot = bank.snapshot().await?;
-    Ok(debit(&bank.web, 1, &mut snapshot).await?)
+    audit(&services.worker, async { Ok(lock.acquire().await.map(drop)?) }).await?;
+    let mut snapshot = services.snapshot().await?;
+    Ok(debit(&services.web, 1, &mut snapshot).await?)
 }
 
 #[tokio::test]
@@ -127,36 +127,36 @@ async fn g02_an_inner_lock_advances_the_row_although_its_transaction_rolls_back(
         bail!("the order was declined")
     }
 
-    let bank = Bank::open().await?;
-    bank.open_debit().await?.commit().await?;
+    let services = WebAndWorker::open().await?;
+    services.open_debit().await?.commit().await?;
 
     for reenters in [false, true] {
-        let mut snapshot = bank.snapshot().await?;
-        let error = decline(&bank.worker, &bank.pool, reenters).await.unwrap_err();
+        let mut snapshot = services.snapshot().await?;
+        let error = decline(&services.worker, &services.pool, reenters).await.unwrap_err();
         assert_eq!(error.to_string(), "the order was declined");
-        assert_outdated(debit(&bank.web, 1, &mut snapshot).await, &format!("{reenters}"));
+        assert_outdated(debit(&services.web, 1, &mut snapshot).await, &format!("{reenters}"));
     }
-    assert_eq!(bank.balance().await?, 80);
+    assert_eq!(services.balance().await?, 80);
     Ok(())
 }
 
 #[tokio::test]
 async fn only_the_declared_paths_of_an_exclusive_lock_advance() -> Outcome {
-    let bank = Bank::open().await?;
-    let locks = &bank.worker;
+    let services = WebAndWorker::open().await?;
+    let locks = &services.worker;
     let paths = (1..=30).map(|id| format!("/ledgers/{id}")).chain(["/ledgers/1/statement".to_owned()]);
     locks.all(paths).acquire().await?.release().await?;
-    let writers = bank.writers().await?;
+    let writers = services.writers().await?;
     assert_eq!(writers.len(), 30);
 
     for lock in [locks.read(ACCOUNT), locks.semaphore(ACCOUNT, 2), locks.mutex(ACCOUNT).ignore_transactions()]
     {
         lock.acquire().await?.release().await?;
     }
-    assert_eq!(bank.writers().await?, writers);
+    assert_eq!(services.writers().await?, writers);
 
     locks.semaphore(ACCOUNT, 1).acquire().await?.release().await?;
-    assert_ne!(bank.writers().await?, writers);
+    assert_ne!(services.writers().await?, writers);
     Ok(())
 }
 
@@ -168,13 +168,13 @@ async fn a_task_does_not_conflict_with_its_own_advance() -> Outcome {
         joined_debit(locks, 1, tx).await
     }
 
-    let bank = Bank::open().await?;
-    let locks = Locks::builder("memory:").default_timeout(PATIENCE).pool(bank.pool.clone()).await?;
+    let services = WebAndWorker::open().await?;
+    let locks = Locks::builder("memory:").default_timeout(PATIENCE).pool(services.pool.clone()).await?;
     for _ in 0..10 {
-        credit(&locks, 1, &bank.pool).await?;
+        credit(&locks, 1, &services.pool).await?;
         refund(&locks).await?;
 
-        credit(&locks, 1, &bank.pool).await?;
+        credit(&locks, 1, &services.pool).await?;
         drop(locks.mutex(ACCOUNT).try_until_answered().await?.expect("the call has returned"));
         locks
             .mutex(ACCOUNT)
@@ -187,24 +187,24 @@ async fn a_task_does_not_conflict_with_its_own_advance() -> Outcome {
 
 #[tokio::test]
 async fn a_function_returns_only_after_its_advance() -> Outcome {
-    let bank = Bank::open().await?;
-    bank.open_debit().await?.commit().await?;
+    let services = WebAndWorker::open().await?;
+    services.open_debit().await?.commit().await?;
 
     for _ in 0..10 {
-        credit(&bank.worker, 1, &bank.pool).await?;
-        let mut snapshot = bank.snapshot().await?;
-        joined_debit(&bank.web, 1, &mut snapshot).await?;
+        credit(&services.worker, 1, &services.pool).await?;
+        let mut snapshot = services.snapshot().await?;
+        joined_debit(&services.web, 1, &mut snapshot).await?;
         snapshot.commit().await?;
     }
-    assert_eq!(bank.balance().await?, 70 - 10 * 25);
+    assert_eq!(services.balance().await?, 70 - 10 * 25);
     Ok(())
 }
 
 #[tokio::test]
 async fn g05_a_failed_advance_releases_the_lock_and_is_no_error() -> Outcome {
-    let bank = Bank::open().await?;
-    let network = Proxy::start(&bank.url).await?;
-    let locks = bank.instance(&Pool::connect(&network.url(&bank.url)).await?).await?;
+    let services = WebAndWorker::open().await?;
+    let network = Proxy::start(&services.url).await?;
+    let locks = services.instance(&Pool::connect(&network.url(&services.url)).await?).await?;
 
     let guard = locks.mutex("/ledgers/2").acquire().await?;
     let outage = async {
@@ -221,41 +221,41 @@ async fn g05_a_failed_advance_releases_the_lock_and_is_no_error() -> Outcome {
 
 #[tokio::test]
 async fn g05_a_transaction_that_outlasts_the_guard_does_not_keep_the_lock() -> Outcome {
-    let bank = Bank::open().await?;
-    let guard = bank.web.mutex(ACCOUNT).acquire().await?;
-    let tx = guard.run(bank.open_debit()).await??;
+    let services = WebAndWorker::open().await?;
+    let guard = services.web.mutex(ACCOUNT).acquire().await?;
+    let tx = guard.run(services.open_debit()).await??;
     guard.release().await?;
 
     tx.commit().await?;
-    credit(&bank.worker, 1, &bank.pool).await?;
-    assert_eq!(bank.balance().await?, 75);
+    credit(&services.worker, 1, &services.pool).await?;
+    assert_eq!(services.balance().await?, 75);
     Ok(())
 }
 
 #[tokio::test]
 async fn g02_the_row_advances_after_the_rollback_of_a_transaction_that_outlasts_the_guard() -> Outcome {
-    let bank = Bank::open().await?;
-    bank.open_debit().await?.commit().await?;
-    let before = bank.writers().await?;
+    let services = WebAndWorker::open().await?;
+    services.open_debit().await?.commit().await?;
+    let before = services.writers().await?;
 
-    let guard = bank.web.all([ACCOUNT, "/ledgers/2"]).acquire().await?;
-    let mut snapshot = bank.snapshot().await?;
-    let tx = guard.run(bank.open_debit()).await??;
+    let guard = services.web.all([ACCOUNT, "/ledgers/2"]).acquire().await?;
+    let mut snapshot = services.snapshot().await?;
+    let tx = guard.run(services.open_debit()).await??;
     guard.release().await?;
-    until("the advance of the free row", async || bank.writers().await.unwrap().len() == 2).await?;
+    until("the advance of the free row", async || services.writers().await.unwrap().len() == 2).await?;
 
     tx.rollback().await?;
-    until("the advance of the locked row", async || !bank.writers().await.unwrap().contains(&before[0]))
+    until("the advance of the locked row", async || !services.writers().await.unwrap().contains(&before[0]))
         .await?;
-    assert_outdated(debit(&bank.worker, 1, &mut snapshot).await, "rollback");
+    assert_outdated(debit(&services.worker, 1, &mut snapshot).await, "rollback");
     Ok(())
 }
 
 #[tokio::test]
 async fn g02_a_late_advance_leaves_the_row_to_the_next_holder() -> Outcome {
-    let bank = Bank::open().await?;
-    let network = Proxy::start(&bank.url).await?;
-    let locks = bank.instance(&Pool::connect(&network.url(&bank.url)).await?).await?;
+    let services = WebAndWorker::open().await?;
+    let network = Proxy::start(&services.url).await?;
+    let locks = services.instance(&Pool::connect(&network.url(&services.url)).await?).await?;
     locks.mutex(ACCOUNT).acquire().await?.release().await?;
 
     let guard = locks.mutex(ACCOUNT).acquire().await?;
@@ -263,14 +263,14 @@ async fn g02_a_late_advance_leaves_the_row_to_the_next_holder() -> Outcome {
     drop(guard);
     advance.fired().await?;
 
-    let admin = bank.web.admin();
+    let admin = services.web.admin();
     assert!(admin.break_lock(&admin.show(ACCOUNT).await?.holders[0]).await?);
-    bank.open_debit().await?.commit().await?;
-    let writers = bank.writers().await?;
+    services.open_debit().await?.commit().await?;
+    let writers = services.writers().await?;
 
     advance.release();
     assert!(locks.flush(PATIENCE).await);
-    assert_eq!(bank.writers().await?, writers);
+    assert_eq!(services.writers().await?, writers);
     Ok(())
 }
 

@@ -1,5 +1,5 @@
 mod advancing;
-mod bank;
+mod services;
 mod waiting;
 mod without_pool;
 

@@ -12,38 +12,42 @@ use zklock_testkit::{Direction, Proxy};
 
 use super::{
     Db,
-    bank::{ACCOUNT, Bank, Connection, credit, debit, joined_debit},
+    services::{ACCOUNT, Connection, WebAndWorker, credit, debit, joined_debit},
 };
 
 /// In each round, the open transaction is the first one in its database, and so finds no fence table.
 #[tokio::test]
 async fn g04_a_worker_waits_for_the_commit_and_lets_the_transaction_reenter() -> Outcome {
     for joins in [false, true] {
-        let bank = Bank::open().await?;
-        let mut tx = bank.pool.begin().await?;
+        let services = WebAndWorker::open().await?;
+        let mut tx = services.pool.begin().await?;
         let mut debit = async || {
-            if joins { joined_debit(&bank.web, 1, &mut tx).await } else { debit(&bank.web, 1, &mut tx).await }
+            if joins {
+                joined_debit(&services.web, 1, &mut tx).await
+            } else {
+                debit(&services.web, 1, &mut tx).await
+            }
         };
         debit().await?;
 
-        let (worker, pool) = (bank.worker.clone(), bank.pool.clone());
+        let (worker, pool) = (services.worker.clone(), services.pool.clone());
         let credited = tokio::spawn(async move { credit(&worker, 1, &pool).await });
         // Only a call that has found the row locked enters the waiting room.
-        queued(&bank.web, &format!("{ACCOUNT} (waiting)"), 1).await?;
+        queued(&services.web, &format!("{ACCOUNT} (waiting)"), 1).await?;
         debit().await?;
         tx.commit().await?;
 
         credited.await??;
-        assert_eq!(bank.balance().await?, 45, "joins: {joins}");
+        assert_eq!(services.balance().await?, 45, "joins: {joins}");
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn g04_every_kind_of_guard_waits_for_the_transaction_of_its_own_task() -> Outcome {
-    let bank = Bank::open().await?;
-    let locks = &bank.web;
-    let tx = bank.open_debit().await?;
+    let services = WebAndWorker::open().await?;
+    let locks = &services.web;
+    let tx = services.open_debit().await?;
     let kinds = [
         locks.mutex(ACCOUNT),
         locks.write(ACCOUNT),
@@ -74,11 +78,11 @@ async fn g04_every_kind_of_guard_waits_for_the_transaction_of_its_own_task() -> 
 
 #[tokio::test]
 async fn g04_a_guard_waits_for_a_call_without_a_template_on_a_declared_path() -> Outcome {
-    let bank = Bank::open().await?;
-    let mut tx = bank.pool.begin().await?;
-    bank.web.all((1..=20).map(|id| format!("/ledgers/{id}"))).until_commit(&mut tx).await?;
+    let services = WebAndWorker::open().await?;
+    let mut tx = services.pool.begin().await?;
+    services.web.all((1..=20).map(|id| format!("/ledgers/{id}"))).until_commit(&mut tx).await?;
 
-    let busy = bank.worker.mutex("/ledgers/20").wait(Duration::from_secs(1)).acquire().await;
+    let busy = services.worker.mutex("/ledgers/20").wait(Duration::from_secs(1)).acquire().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     Ok(())
 }
@@ -95,29 +99,29 @@ async fn g04_a_function_that_may_join_declares_each_template_of_its_list() -> Ou
         Ok(())
     }
 
-    let bank = Bank::open().await?;
-    let mut tx = bank.pool.begin().await?;
-    reserve(&bank.web, 1, &[2, 3], &mut tx).await?;
+    let services = WebAndWorker::open().await?;
+    let mut tx = services.pool.begin().await?;
+    reserve(&services.web, 1, &[2, 3], &mut tx).await?;
 
     for path in ["/carts/1", "/shelves/item-3"] {
-        assert!(bank.worker.mutex(path).try_until_answered().await?.is_none(), "{path}");
+        assert!(services.worker.mutex(path).try_until_answered().await?.is_none(), "{path}");
     }
     tx.commit().await?;
-    Ok(bank.worker.all(["/carts/1", "/shelves/item-3"]).acquire().await?.release().await?)
+    Ok(services.worker.all(["/carts/1", "/shelves/item-3"]).acquire().await?.release().await?)
 }
 
 #[tokio::test]
 async fn a_plain_lock_needs_no_free_connection_in_the_pool() -> Outcome {
-    let bank = Bank::open().await?;
-    let pool = PoolOptions::<Db>::new().max_connections(1).connect(&bank.url).await?;
-    let locks = bank.instance(&pool).await?;
+    let services = WebAndWorker::open().await?;
+    let pool = PoolOptions::<Db>::new().max_connections(1).connect(&services.url).await?;
+    let locks = services.instance(&pool).await?;
     let mut tx = pool.begin().await?;
     debit(&locks, 1, &mut tx).await?;
 
     let busy = locks.mutex(ACCOUNT).wait(Duration::from_secs(1)).acquire().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     locks.mutex("/ledgers/2").acquire().await?.release().await?;
-    assert_eq!(bank.writers().await?.len(), 1);
+    assert_eq!(services.writers().await?.len(), 1);
     Ok(())
 }
 
@@ -132,9 +136,9 @@ async fn only_a_lock_on_a_declared_template_needs_the_database() -> Outcome {
         Ok(())
     }
 
-    let bank = Bank::open().await?;
-    let network = Proxy::start(&bank.url).await?;
-    let locks = bank.instance(&Pool::connect_lazy(&network.url(&bank.url))?).await?;
+    let services = WebAndWorker::open().await?;
+    let network = Proxy::start(&services.url).await?;
+    let locks = services.instance(&Pool::connect_lazy(&network.url(&services.url))?).await?;
     let earlier = network.accepted();
 
     print_statement(&locks, 1).await?;
@@ -163,11 +167,12 @@ async fn only_a_lock_on_a_declared_template_needs_the_database() -> Outcome {
 
 #[tokio::test]
 async fn g13_a_database_that_stops_replying_fails_the_lock_before_its_work() -> Outcome {
-    let bank = Bank::open().await?;
-    let network = Proxy::start(&bank.url).await?;
+    let services = WebAndWorker::open().await?;
+    let network = Proxy::start(&services.url).await?;
     // Without a ping, the silence meets the statement on the fence row.
-    let pool = PoolOptions::<Db>::new().test_before_acquire(false).connect(&network.url(&bank.url)).await?;
-    let locks = bank.instance(&pool).await?;
+    let pool =
+        PoolOptions::<Db>::new().test_before_acquire(false).connect(&network.url(&services.url)).await?;
+    let locks = services.instance(&pool).await?;
     until("an idle connection", async || pool.num_idle() > 0).await?;
 
     network.black_hole(Direction::Both);
@@ -179,12 +184,12 @@ async fn g13_a_database_that_stops_replying_fails_the_lock_before_its_work() -> 
 
 #[tokio::test]
 async fn a_missing_fence_table_has_no_writers() -> Outcome {
-    let bank = Bank::open().await?;
-    bank.worker.read(ACCOUNT).acquire().await?.release().await?;
-    credit(&bank.instance(&bank.pool).migrate(false).await?, 1, &bank.pool).await?;
-    assert!(sqlx::raw_sql("SELECT 1 FROM zklock_fence").execute(&bank.pool).await.is_err());
+    let services = WebAndWorker::open().await?;
+    services.worker.read(ACCOUNT).acquire().await?.release().await?;
+    credit(&services.instance(&services.pool).migrate(false).await?, 1, &services.pool).await?;
+    assert!(sqlx::raw_sql("SELECT 1 FROM zklock_fence").execute(&services.pool).await.is_err());
 
-    bank.worker.mutex(ACCOUNT).acquire().await?.release().await?;
-    assert_eq!(bank.writers().await?.len(), 1);
+    services.worker.mutex(ACCOUNT).acquire().await?.release().await?;
+    assert_eq!(services.writers().await?.len(), 1);
     Ok(())
 }

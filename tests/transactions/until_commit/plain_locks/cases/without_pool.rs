@@ -10,7 +10,7 @@ use zklock_fixtures::{Outcome, with_long_limits};
 
 use super::{
     Db,
-    bank::{ACCOUNT, Bank, Connection, credit, debit, joined_debit},
+    services::{ACCOUNT, Connection, WebAndWorker, credit, debit, joined_debit},
 };
 
 #[zk_lock(path = "/refunds", locks = locks, transactional(pool = pool, isolation = "repeatable read"))]
@@ -25,28 +25,28 @@ async fn without_snapshot(locks: &Locks, pool: &Pool<Db>, #[tx] tx: &mut Connect
 
 #[tokio::test]
 async fn g15_only_a_transaction_with_a_snapshot_is_refused_after_a_plain_writer() -> Outcome {
-    let bank = Bank::open().await?;
-    bank.open_debit().await?.commit().await?;
-    let locks = with_long_limits(&bank.store).await?;
+    let services = WebAndWorker::open().await?;
+    services.open_debit().await?.commit().await?;
+    let locks = with_long_limits(&services.store).await?;
 
     locks.read(ACCOUNT).acquire().await?.release().await?;
     locks.mutex(ACCOUNT).ignore_transactions().acquire().await?.release().await?;
-    with_snapshot(&locks, &bank.pool).await?;
+    with_snapshot(&locks, &services.pool).await?;
 
-    credit(&locks, 1, &bank.pool).await?;
-    assert_refused(with_snapshot(&locks, &bank.pool).await);
-    assert_refused(joined_debit(&locks, 1, &mut *bank.snapshot().await?).await);
-    assert_refused(debit(&locks, 1, &mut *bank.snapshot().await?).await);
-    assert_eq!(bank.balance().await?, 45);
+    credit(&locks, 1, &services.pool).await?;
+    assert_refused(with_snapshot(&locks, &services.pool).await);
+    assert_refused(joined_debit(&locks, 1, &mut *services.snapshot().await?).await);
+    assert_refused(debit(&locks, 1, &mut *services.snapshot().await?).await);
+    assert_eq!(services.balance().await?, 45);
 
-    without_snapshot(&locks, &bank.pool).await?;
-    let mut connection = Connection::connect(&bank.url).await?;
+    without_snapshot(&locks, &services.pool).await?;
+    let mut connection = Connection::connect(&services.url).await?;
     sqlx::raw_sql(super::USE_READ_COMMITTED).execute(&mut connection).await?;
     let mut tx = connection.begin().await?;
     joined_debit(&locks, 1, &mut tx).await?;
     debit(&locks, 1, &mut tx).await?;
     tx.commit().await?;
-    assert_eq!(bank.balance().await?, -45);
+    assert_eq!(services.balance().await?, -45);
     Ok(())
 }
 

@@ -1,0 +1,5 @@
+//! Child processes that compete for the same locks.
+
+mod counting;
+pub(crate) mod crowd;
+pub(crate) mod transfers;

@@ -1,0 +1,98 @@
+//! Contention and cost of the locks in the service's own database, in both forms: transaction locks and
+//! queue entries.
+
+use std::env;
+
+use zklock_fixtures::Outcome;
+
+use crate::process::DATABASE;
+
+pub(crate) async fn child() -> Outcome {
+    let url = env::var(DATABASE)?;
+    match url.split(':').next() {
+        Some("mysql") => mariadb::counter::child(&url).await,
+        Some("sqlite") => sqlite::counter::child(&url).await,
+        _ => postgres::counter::child(&url).await,
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL; run scripts/test --mysql"]
+async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
+    Ok(zklock_testkit::MySql::repeat("transaction_locks::mariadb::", &[]).await?)
+}
+
+#[path = "."]
+mod postgres {
+    use zklock_fixtures::{Outcome, empty::postgres as create};
+    use zklock_testkit::Postgres as Server;
+
+    mod costs;
+    #[path = "../../common/counter.rs"]
+    pub(super) mod counter;
+    mod counting;
+    mod inner_costs;
+    mod overload;
+    #[path = "../../common/payer.rs"]
+    mod payer;
+    mod waiting;
+
+    type Database = sqlx::Postgres;
+
+    /// The round trips and statements of a payment, a transfer and a call with `once`.
+    const COSTS: [(usize, usize); 3] = [(6, 11), (6, 11), (8, 13)];
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn g07_waiters_behind_a_small_pgbouncer_cost_no_lease() -> Outcome {
+        let server = Server::shared().await?;
+        let pooler = zklock_testkit::PgBouncer::start(server, 3).await?;
+        let direct: sqlx::postgres::PgConnectOptions = server.create_database("forms").await?.parse()?;
+        let (port, database) = (pooler.port(), direct.get_database().unwrap_or_default());
+        waiting::keeps_a_guard_beside_contended_paths(&format!(
+            "postgres://postgres@127.0.0.1:{port}/{database}?statement-cache-capacity=0"
+        ))
+        .await
+    }
+}
+
+#[path = "."]
+mod mariadb {
+    use zklock_fixtures::empty::mariadb as create;
+
+    mod costs;
+    #[path = "../../common/counter.rs"]
+    pub(super) mod counter;
+    mod counting;
+    mod inner_costs;
+    mod overload;
+    #[path = "../../common/payer.rs"]
+    mod payer;
+    mod waiting;
+
+    type Database = sqlx::MySql;
+
+    const COSTS: [(usize, usize); 3] = [(7, 19), (7, 22), (9, 23)];
+}
+
+/// SQLite runs only the counting test.
+#[path = "."]
+mod sqlite {
+    use sqlx::Connection as _;
+
+    use super::Outcome;
+
+    #[path = "../../common/counter.rs"]
+    pub(super) mod counter;
+    mod counting;
+
+    type Database = sqlx::Sqlite;
+
+    async fn create() -> Outcome<(String, impl Sized)> {
+        let folder = zklock_testkit::Folder::create("forms")?;
+        let url = format!("sqlite:{}?mode=rwc", folder.path().join("shop.db").display());
+        let mut connection = sqlx::SqliteConnection::connect(&url).await?;
+        sqlx::query("PRAGMA journal_mode = WAL").execute(&mut connection).await?;
+        connection.close().await?;
+        Ok((url, folder))
+    }
+}
