@@ -101,7 +101,7 @@ pub(crate) enum FailedPart {
     /// Galera omits the warning about surviving writes if the conflict answers a prepared statement, such as the one
     /// that binds the result of `once`. In MariaDB 10.11, `do_command` raises that conflict after the statement, in a
     /// new list of conditions. `g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write` in
-    /// `tests/faults/interrupted/cases/galera.rs` tests this.
+    /// `tests/servers/mysql/galera.rs` tests this.
     Finish,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The call sends nothing else, so the connection has no transaction, and occupies no server connection of a pooler.
 //! Waiters cannot fill a pool in this way, because only a pool that is mostly free lends such a connection, and only for
-//! a few round trips. `tests/transactions/own/usage/early_connection.rs` tests this module.
+//! a few round trips. `tests/load/requests/early_connection.rs` tests this module.
 
 use std::{
     any::Any,

@@ -10,7 +10,7 @@
 //!
 //! In sqlx-core 0.9.1, `PoolInner::acquire` has one timeout for the wait, `check_idle_conn` and
 //! `connect`. `calls_keep_committing_while_others_exceed_acquire_timeout` in
-//! `tests/servers/postgres/hosted/overload.rs` creates such an overload.
+//! `tests/load/overloaded_pool.rs` creates such an overload.
 //!
 //! zklock keeps no queue of calls in front of the pool, because the application's own queries would overtake it.
 

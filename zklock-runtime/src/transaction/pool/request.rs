@@ -12,7 +12,7 @@
 //! In sqlx-core 0.9.1, the queue is the semaphore in `PoolInner::acquire_permit`, and
 //! `PoolInner::acquire` owns the connection while it tests it.
 //! `rejected_and_cancelled_calls_leave_no_request_in_the_pool` in
-//! `tests/servers/postgres/hosted/overload.rs` tests this.
+//! `tests/load/overloaded_pool.rs` tests this.
 
 use std::{
     future::ready,

@@ -5,7 +5,7 @@
 //! run the rest of that message without reporting an error. Those statements commit nothing, because `settings` turns
 //! `autocommit` off.
 //!
-//! `tests/faults/interrupted/cases/galera.rs` puts a conflict before each request.
+//! `tests/servers/mysql/galera.rs` puts a conflict before each request.
 
 use std::{any::TypeId, sync::atomic::Ordering};
 

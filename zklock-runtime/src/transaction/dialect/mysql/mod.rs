@@ -173,7 +173,7 @@ impl Driver for MySql {
             // COMMIT ends that transaction.
             // See `check_tx_isolation` in MariaDB 10.11.
             // `g04_a_transaction_begins_on_a_connection_without_autocommit` in
-            // `tests/transactions/own/mysql.rs` tests this.
+            // `tests/servers/mysql/transactions.rs` tests this.
             let _ = write!(text, "; COMMIT; SET TRANSACTION ISOLATION LEVEL {}", isolation.sql());
         }
         let _ = write!(text, "; START TRANSACTION; SAVEPOINT {GUARD}");
@@ -290,7 +290,7 @@ impl Driver for MySql {
         // Warning 1196 means that writes to non-transactional tables were not rolled back.
         // In MariaDB 10.11, `ha_rollback_trans` and `trans_rollback_to_savepoint` add the warning,
         // and still succeed. `g12_reports_writes_that_survive_a_rollback` in
-        // `tests/transactions/own/mysql.rs` tests this.
+        // `tests/servers/mysql/transactions.rs` tests this.
         Ok(!has_warning(connection, my::INCOMPLETE_ROLLBACK).await?)
     }
 

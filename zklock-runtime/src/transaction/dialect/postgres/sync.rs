@@ -6,7 +6,7 @@
 //!
 //! In sqlx-postgres 0.9.1, `PgCopyIn::begin` and `pg_begin_copy_out` do not add their query to
 //! `pending_ready_for_query_count`, so `wait_until_ready` does not skip its reply.
-//! `tests/faults/commit/unread_replies.rs` reproduces this.
+//! `tests/servers/postgres/unread_replies.rs` reproduces this.
 
 use std::{
     fmt::Write,
