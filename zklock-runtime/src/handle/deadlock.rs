@@ -162,6 +162,14 @@ impl WaitGraph {
         crate::sync::wait_until(&self.connection_counted, || !self.graph.lock().connections.is_empty()).await;
     }
 
+    /// Returns the first of the `sorted` paths for which any call waits.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn first_awaited(&self, sorted: &[&LockPath]) -> Option<LockPath> {
+        let graph = self.graph.lock();
+        let awaited = graph.waiting.values().map(|waiting| &waiting.path);
+        awaited.filter(|path| sorted.binary_search(path).is_ok()).min().cloned()
+    }
+
     pub(crate) fn waiting_count(&self) -> usize {
         self.graph.lock().waiting.len()
     }

@@ -75,8 +75,8 @@ impl Generator {
             }
         }
 
-        // A waiter stops its body only if the holder takes longer than 50 ms.
-        let pause = Step::Pause(self.time(150));
+        // A waiter stops its body only if the holder takes longer than 100 ms.
+        let pause = Step::Pause(self.time(200));
         self.insert(&mut call.body, pause);
         self.insert(&mut call.body, Step::Meet);
         self.add_typical_steps(&mut call);

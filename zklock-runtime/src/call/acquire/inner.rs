@@ -3,12 +3,16 @@
 //! Such a call waits on the connection of that body's transaction. If it locks out of order, it may be part of a
 //! deadlock, and if the pool is crowded with waiters, it delays unrelated calls. In both cases it soon *gives way*: it
 //! stops the body, and the next attempt waits for the lock before BEGIN.
+//!
+//! Giving way doubles the work of a call, and so halves the rate of a popular path. A queue that moves is not part of a
+//! deadlock, so a call in such a queue gives way only for the sake of the pool.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, iter, sync::Arc, time::Duration};
 
 use super::{LockRequest, Via, many::acquire_all};
 use crate::{
     background::clock::Tick,
+    boxed::boxed,
     call::{
         chain::{
             self, Frame,
@@ -19,12 +23,20 @@ use crate::{
     error::Error,
     hold::Hold,
     kind::Kind,
-    options::LockOptions,
     path::{LockPath, list::Paths},
 };
 
-/// How long a call waits before it gives way. Most holders finish within this time, which saves a repeat of the body.
-const BRIEF_WAIT: Duration = Duration::from_millis(50);
+/// The pauses before the polls of a queue. Most holders finish within the first one, and later pauses are longer
+/// because each poll is a request to the store.
+const FIRST_PAUSES: [Duration; 2] = [Duration::from_millis(50); 2];
+const LATER_PAUSE: Duration = Duration::from_millis(200);
+
+/// The harm that a call may do by waiting on its connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Risk {
+    FullPool,
+    Deadlock,
+}
 
 /// Acquires the locks of `request`, and reports them to `learner`.
 pub(super) async fn acquire(
@@ -40,10 +52,16 @@ pub(super) async fn acquire(
     request.limit_inner_wait();
     let _wait = request.start_inner_wait();
 
-    let acquired = if is_new && should_give_way(&request, &learner, 0) {
-        acquire_or_give_way(&request, &learner, asked).await
+    let LockRequest { locks, paths, options, written } = &request;
+    let acquiring = acquire_all(locks, paths, *options, written.wait_is_default, via, asked);
+    let acquired = if is_new && risk_of_waiting(&request, &learner, 0).is_some() {
+        tokio::select! {
+            biased;
+            acquired = acquiring => acquired,
+            never = boxed(give_way_if_needed(&request, &learner)) => never,
+        }
     } else {
-        acquire_within(&request, request.options.wait, via, asked).await
+        acquiring.await
     };
 
     if let Err(Error::WrongKind { path, .. }) = &acquired {
@@ -52,35 +70,47 @@ pub(super) async fn acquire(
     acquired
 }
 
-async fn acquire_or_give_way(
-    request: &LockRequest,
-    learner: &Arc<Learner>,
-    asked: Tick,
-) -> Result<Arc<Hold>, Error> {
-    // Only a try tells a taken lock from a slow store, which must not make the body run again.
-    let taken = match acquire_within(request, Some(Duration::ZERO), Via::Queue, asked).await {
-        Ok(hold) => return Ok(hold),
-        Err(Error::Busy { path, .. }) => Some(path),
-        Err(_) => None,
-    };
+/// Polls the queue in which `request` waits, and asks for a stop of the body at most once.
+///
+/// Two polls must find the path taken. A slow store has granted a free lock by then, and must not make the body run again.
+async fn give_way_if_needed(request: &LockRequest, learner: &Arc<Learner>) -> ! {
+    let locks = &request.locks;
+    let mut earlier: Option<Front> = None;
 
-    let give_way = async {
-        let locks = &request.locks;
-        locks.background().sleep_until(locks.clock().now() + BRIEF_WAIT).await;
-        // A concurrent call in the same transaction may have taken the path.
-        if let Some(path) = taken
-            && missing_paths(&request.paths, locks.id()).contains(&&path)
-            && should_give_way(request, learner, 1)
+    for pause in FIRST_PAUSES.into_iter().chain(iter::repeat(LATER_PAUSE)) {
+        locks.background().sleep_until(locks.clock().now() + pause).await;
+        let front = Front::read(request).await;
+
+        if let (Some(front), Some(earlier)) = (&front, &earlier)
+            && front.path == earlier.path
+            && let Some(risk) = risk_of_waiting(request, learner, 1)
+            && (risk == Risk::FullPool || front == earlier)
         {
-            learner.request_stop(Stop::Waiting(path)).await;
+            learner.request_stop(Stop::Waiting(front.path.clone())).await;
+            break;
         }
-        std::future::pending().await
-    };
+        earlier = front;
+    }
+    pending().await
+}
 
-    tokio::select! {
-        biased;
-        acquired = acquire_within(request, request.options.wait, Via::Queue, asked) => acquired,
-        never = give_way => never,
+/// The first entry of a queue.
+#[derive(PartialEq, Eq)]
+struct Front {
+    path: LockPath,
+    name: String,
+    /// All holders of an unfair lock on ZooKeeper have the same `name`.
+    identity: Option<String>,
+}
+
+impl Front {
+    /// Reads the queue in which `request` waits. Returns `None` if that queue is empty, or the store has failed.
+    async fn read(request: &LockRequest) -> Option<Self> {
+        let locks = &request.locks;
+        // A concurrent call in the same transaction may have taken a path since the last poll.
+        let path = locks.wait_graph().first_awaited(&missing_paths(&request.paths, locks.id()))?;
+        let entry = locks.store().inspect_front(&path).await.ok()?.into_iter().next()?;
+        Some(Self { path, name: entry.name, identity: entry.identity })
     }
 }
 
@@ -101,20 +131,10 @@ impl RowWaiter {
 
     /// Gives way if necessary, after an attempt has found a row locked. No statement must be running.
     pub(in crate::call) async fn on_block(&self) {
-        if should_give_way(&self.request, &self.learner, 0) {
+        if risk_of_waiting(&self.request, &self.learner, 0).is_some() {
             self.learner.request_stop(Stop::Waiting(self.request.paths.first().clone())).await;
         }
     }
-}
-
-async fn acquire_within(
-    request: &LockRequest,
-    wait: Option<Duration>,
-    via: Via,
-    asked: Tick,
-) -> Result<Arc<Hold>, Error> {
-    let options = LockOptions { wait, ..request.options };
-    acquire_all(&request.locks, &request.paths, options, request.written.wait_is_default, via, asked).await
 }
 
 /// Returns those of `paths` that the enclosing calls and their transactions do not have.
@@ -126,24 +146,27 @@ fn missing_paths(paths: &Paths, locks: u64) -> Vec<&LockPath> {
     paths.iter().filter(|path| frame.as_ref().is_none_or(|frame| !has(frame, path))).collect()
 }
 
-/// Returns whether `request` should stop the body instead of waiting long. `own_waiters` is 1 if the request is
-/// already registered as a waiter.
-fn should_give_way(request: &LockRequest, learner: &Learner, own_waiters: usize) -> bool {
+/// Returns why `request` should stop the body instead of waiting long, or `None` if it should wait. `own_waiters` is 1
+/// if the request is already registered as a waiter.
+fn risk_of_waiting(request: &LockRequest, learner: &Learner, own_waiters: usize) -> Option<Risk> {
     let LockRequest { locks, paths, options, .. } = request;
-    let Some(frame) = chain::current() else { return false };
+    let frame = chain::current()?;
 
     let now = locks.clock().now();
     let wait = Wait { limit: options.wait, is_default: true };
     let until = nested_wait::wait_until(wait, now, paths.first(), Some(&frame));
     if until <= now || !learner.may_stop_waiter(until.since(now)) {
-        return false;
+        return None;
+    }
+    if learner.is_pool_crowded(own_waiters) {
+        return Some(Risk::FullPool);
     }
 
     let mut is_out_of_order = false;
     if let Some(&first) = missing_paths(paths, locks.id()).first() {
         frame.each_hold(|hold| is_out_of_order |= first < hold.path());
     }
-    is_out_of_order || learner.is_pool_crowded(own_waiters)
+    is_out_of_order.then_some(Risk::Deadlock)
 }
 
 impl LockRequest {

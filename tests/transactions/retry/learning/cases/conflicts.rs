@@ -6,9 +6,9 @@ use std::{
 };
 
 use anyhow::Result;
-use futures_util::future::try_join_all;
+use futures_util::{FutureExt as _, future::try_join_all};
 use tokio::sync::Barrier;
-use zklock::{Error, LockPath, Locks, sqlx, zk_lock};
+use zklock::{Error, LockPath, Locks, TestClock, sqlx, zk_lock};
 use zklock_fixtures::{PATIENCE, SOON, in_time};
 use zklock_testkit::{Direction, Proxy};
 
@@ -116,6 +116,38 @@ async fn g10_calls_in_opposite_orders_both_commit() -> Result<()> {
         }
         assert!(!shop.outcomes_of("unnamed").iter().any(|outcome| outcome.ends_with("busy")), "{store:?}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_body_is_not_stopped_out_of_order_while_its_queue_moves() -> Result<()> {
+    let mut shop = Checkout::open(Store::Memory).await?;
+    let clock = TestClock::new();
+    let builder = Locks::builder("memory:").pool(shop.pool.clone()).test_clock(&clock);
+    shop.locks = builder.default_timeout(PATIENCE).default_wait(PATIENCE).await?;
+    shop.rival = shop.locks.clone();
+
+    let mut holder = shop.take(1).await?;
+    let mut successors: Vec<_> = (0..100).map(|_| Box::pin(shop.take(1))).collect();
+    for successor in &mut successors {
+        assert!(successor.now_or_never().is_none());
+    }
+
+    // Both futures share a task, so the lock changes hands between any two polls of the call.
+    let hand_over = async {
+        shop.until_waiting("reserve", "/items/1", 1).await;
+        for successor in successors {
+            drop(holder);
+            holder = successor.await?;
+            clock.advance(Duration::from_millis(10));
+            tokio::task::yield_now().await;
+        }
+        drop(holder);
+        Ok(())
+    };
+    let body = async |_, tx: &mut Connection| shop.reserve(1, tx).await;
+    tokio::try_join!(biased; hand_over, Box::pin(shop.outer(ORDER, &body)))?;
+    assert_eq!(shop.runs_and_sales().await?, (1, 1));
     Ok(())
 }
 
