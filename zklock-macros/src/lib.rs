@@ -128,8 +128,8 @@ use crate::{
 /// - A call learns the exclusive locks of its own `Locks` that its transaction keeps, unless they have a written `wait`.
 ///   That includes a `Guard` on a mutex.
 /// - Up to ten attempts that change the learned paths use up no retry, so a body runs at most `retry` + 11 times.
-/// - If such a lock is out of order and its queue stands still, or waiters occupy half of the pool, zklock stops the body after
-///   100 ms, rolls back, and repeats the call. The body sees no error.
+/// - If such a lock is taken, and it is out of order or waiters occupy half of the pool, zklock soon stops the body,
+///   rolls back, and repeats the call. The body sees no error.
 /// - In the first attempt, an inner lock has its full `wait`. In later attempts, a lock without a written `wait` gets only
 ///   the rest of the outer call's `wait`. If a learned path stays taken, a last attempt lets the body see `Busy`.
 ///

@@ -162,11 +162,12 @@ impl WaitGraph {
         crate::sync::wait_until(&self.connection_counted, || !self.graph.lock().connections.is_empty()).await;
     }
 
-    /// Returns the first of the `sorted` paths for which any call waits.
+    /// Returns the first of the `sorted` paths for which the call waits that has asked at the time `asked`.
     #[cfg(feature = "sqlx")]
-    pub(crate) fn first_awaited(&self, sorted: &[&LockPath]) -> Option<LockPath> {
+    pub(crate) fn first_awaited(&self, sorted: &[&LockPath], asked: Tick) -> Option<LockPath> {
         let graph = self.graph.lock();
-        let awaited = graph.waiting.values().map(|waiting| &waiting.path);
+        let awaited =
+            graph.waiting.values().filter(|waiting| waiting.since == asked).map(|waiting| &waiting.path);
         awaited.filter(|path| sorted.binary_search(path).is_ok()).min().cloned()
     }
 

@@ -5,7 +5,7 @@
 //! stops the body, and the next attempt waits for the lock before BEGIN.
 //!
 //! Giving way doubles the work of a call, and so halves the rate of a popular path. A queue that moves is not part of a
-//! deadlock, so a call in such a queue gives way only for the sake of the pool.
+//! deadlock, so a call in such a queue gives way later, unless the pool is crowded.
 
 use std::{future::pending, iter, sync::Arc, time::Duration};
 
@@ -30,6 +30,10 @@ use crate::{
 /// because each poll is a request to the store.
 const FIRST_PAUSES: [Duration; 2] = [Duration::from_millis(50); 2];
 const LATER_PAUSE: Duration = Duration::from_millis(200);
+
+/// The longest time that a call stays in a moving queue. It also uses at most a quarter of its wait, because its body
+/// would otherwise see `Busy` where the next attempt has time to wait, or would have too little of its `timeout` left.
+const MAX_STAY: Duration = Duration::from_secs(1);
 
 /// The harm that a call may do by waiting on its connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +62,7 @@ pub(super) async fn acquire(
         tokio::select! {
             biased;
             acquired = acquiring => acquired,
-            never = boxed(give_way_if_needed(&request, &learner)) => never,
+            never = boxed(give_way_if_needed(&request, &learner, asked)) => never,
         }
     } else {
         acquiring.await
@@ -72,19 +76,21 @@ pub(super) async fn acquire(
 
 /// Polls the queue in which `request` waits, and asks for a stop of the body at most once.
 ///
-/// Two polls must find the path taken. A slow store has granted a free lock by then, and must not make the body run again.
-async fn give_way_if_needed(request: &LockRequest, learner: &Arc<Learner>) -> ! {
+/// Two polls must find the path taken. A slow store must not make the body run again, and normally grants a free lock
+/// before it has answered both.
+async fn give_way_if_needed(request: &LockRequest, learner: &Arc<Learner>, asked: Tick) -> ! {
     let locks = &request.locks;
+    let end_of_stay = asked + MAX_STAY.min(longest_wait(request) / 4);
     let mut earlier: Option<Front> = None;
 
     for pause in FIRST_PAUSES.into_iter().chain(iter::repeat(LATER_PAUSE)) {
         locks.background().sleep_until(locks.clock().now() + pause).await;
-        let front = Front::read(request).await;
+        let front = Front::read(request, asked).await;
 
         if let (Some(front), Some(earlier)) = (&front, &earlier)
             && front.path == earlier.path
             && let Some(risk) = risk_of_waiting(request, learner, 1)
-            && (risk == Risk::FullPool || front == earlier)
+            && (risk == Risk::FullPool || front == earlier || locks.clock().now() >= end_of_stay)
         {
             learner.request_stop(Stop::Waiting(front.path.clone())).await;
             break;
@@ -99,16 +105,16 @@ async fn give_way_if_needed(request: &LockRequest, learner: &Arc<Learner>) -> ! 
 struct Front {
     path: LockPath,
     name: String,
-    /// All holders of an unfair lock on ZooKeeper have the same `name`.
+    /// All holders of an unfair lock on ZooKeeper have the same `name`, so handovers within a process do not show.
     identity: Option<String>,
 }
 
 impl Front {
     /// Reads the queue in which `request` waits. Returns `None` if that queue is empty, or the store has failed.
-    async fn read(request: &LockRequest) -> Option<Self> {
+    async fn read(request: &LockRequest, asked: Tick) -> Option<Self> {
         let locks = &request.locks;
         // A concurrent call in the same transaction may have taken a path since the last poll.
-        let path = locks.wait_graph().first_awaited(&missing_paths(&request.paths, locks.id()))?;
+        let path = locks.wait_graph().first_awaited(&missing_paths(&request.paths, locks.id()), asked)?;
         let entry = locks.store().inspect_front(&path).await.ok()?.into_iter().next()?;
         Some(Self { path, name: entry.name, identity: entry.identity })
     }
@@ -149,13 +155,11 @@ fn missing_paths(paths: &Paths, locks: u64) -> Vec<&LockPath> {
 /// Returns why `request` should stop the body instead of waiting long, or `None` if it should wait. `own_waiters` is 1
 /// if the request is already registered as a waiter.
 fn risk_of_waiting(request: &LockRequest, learner: &Learner, own_waiters: usize) -> Option<Risk> {
-    let LockRequest { locks, paths, options, .. } = request;
+    let LockRequest { locks, paths, .. } = request;
     let frame = chain::current()?;
 
-    let now = locks.clock().now();
-    let wait = Wait { limit: options.wait, is_default: true };
-    let until = nested_wait::wait_until(wait, now, paths.first(), Some(&frame));
-    if until <= now || !learner.may_stop_waiter(until.since(now)) {
+    let wait = longest_wait(request);
+    if wait.is_zero() || !learner.may_stop_waiter(wait) {
         return None;
     }
     if learner.is_pool_crowded(own_waiters) {
@@ -167,6 +171,13 @@ fn risk_of_waiting(request: &LockRequest, learner: &Learner, own_waiters: usize)
         frame.each_hold(|hold| is_out_of_order |= first < hold.path());
     }
     is_out_of_order.then_some(Risk::Deadlock)
+}
+
+/// Returns how long `request` would wait if it started now.
+fn longest_wait(request: &LockRequest) -> Duration {
+    let now = request.locks.clock().now();
+    let wait = Wait { limit: request.options.wait, is_default: true };
+    nested_wait::wait_until(wait, now, request.paths.first(), chain::current().as_deref()).since(now)
 }
 
 impl LockRequest {

@@ -135,7 +135,10 @@ impl Learner {
     }
 
     fn wait_left(&self) -> Option<Duration> {
-        self.terms.wait.map(|wait| remaining_wait(wait, self.state.lock().lesson.waited))
+        let state = self.state.lock();
+        let running =
+            state.waiters.map_or(Duration::ZERO, |(_, since)| self.terms.locks.clock().elapsed(since));
+        self.terms.wait.map(|wait| remaining_wait(wait, state.lesson.waited + running))
     }
 
     /// Returns whether the body may be stopped for an inner call that would otherwise wait for up to `inner_wait`.

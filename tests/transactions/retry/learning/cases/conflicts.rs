@@ -120,34 +120,40 @@ async fn g10_calls_in_opposite_orders_both_commit() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_body_is_not_stopped_out_of_order_while_its_queue_moves() -> Result<()> {
+async fn a_body_waits_out_of_order_in_a_moving_queue_unless_that_queue_is_long() -> Result<()> {
     let mut shop = Checkout::open(Store::Memory).await?;
     let clock = TestClock::new();
     let builder = Locks::builder("memory:").pool(shop.pool.clone()).test_clock(&clock);
     shop.locks = builder.default_timeout(PATIENCE).default_wait(PATIENCE).await?;
     shop.rival = shop.locks.clone();
-
-    let mut holder = shop.take(1).await?;
-    let mut successors: Vec<_> = (0..100).map(|_| Box::pin(shop.take(1))).collect();
-    for successor in &mut successors {
-        assert!(successor.now_or_never().is_none());
-    }
-
-    // Both futures share a task, so the lock changes hands between any two polls of the call.
-    let hand_over = async {
-        shop.until_waiting("reserve", "/items/1", 1).await;
-        for successor in successors {
-            drop(holder);
-            holder = successor.await?;
-            clock.advance(Duration::from_millis(10));
-            tokio::task::yield_now().await;
-        }
-        drop(holder);
-        Ok(())
-    };
     let body = async |_, tx: &mut Connection| shop.reserve(1, tx).await;
-    tokio::try_join!(biased; hand_over, Box::pin(shop.outer(ORDER, &body)))?;
-    assert_eq!(shop.runs_and_sales().await?, (1, 1));
+
+    // Only the first stop has to ask the server about its tables, which would take longer than the handovers below.
+    shop.release_for("outer", shop.take(1).await?, shop.outer(ORDER, &body)).await?;
+    assert_eq!(shop.runs_and_sales().await?, (2, 1));
+
+    for (length, runs) in [(35, 1), (200, 2)] {
+        let mut holder = shop.take(1).await?;
+        let mut successors: Vec<_> = (0..length).map(|_| Box::pin(shop.take(1))).collect();
+        for successor in &mut successors {
+            assert!(successor.now_or_never().is_none());
+        }
+
+        // Both futures share a task, so the lock changes hands between any two polls of the call.
+        let hand_over = async {
+            shop.until_waiting("reserve", "/items/1", 1).await;
+            for successor in successors {
+                drop(holder);
+                holder = successor.await?;
+                clock.advance(Duration::from_millis(10));
+                tokio::task::yield_now().await;
+            }
+            drop(holder);
+            Ok(())
+        };
+        tokio::try_join!(biased; hand_over, Box::pin(shop.outer(ORDER, &body)))?;
+        assert_eq!(shop.runs_and_sales().await?, (runs, 1), "behind {length} waiters");
+    }
     Ok(())
 }
 
