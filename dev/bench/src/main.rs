@@ -67,8 +67,8 @@ struct Args {
     #[arg(long, conflicts_with = "rates")]
     search: bool,
 
-    /// Limits the stores `instances-..` and `arrivals-..` to the rows whose names contain this text. The option
-    /// can be repeated.
+    /// Limits the stores `instances-..`, `arrivals-..` and `overloaded-..` to the rows whose names contain this text.
+    /// The name of an overloaded row ends as in `, pool 32`. The option can be repeated.
     #[arg(long)]
     row: Vec<String>,
 
@@ -113,7 +113,7 @@ enum Store {
     Redis,
     Zookeeper,
     /// A service on PostgreSQL that gets 5 and 50 times the calls that it can serve. This takes four
-    /// minutes, and ignores the options.
+    /// minutes, and ignores all options but `--row`.
     OverloadedPostgres,
     /// The same on MariaDB.
     OverloadedMariadb,
@@ -179,8 +179,8 @@ async fn main() -> anyhow::Result<()> {
             Store::RemoteZookeeperMariadb => {
                 payment::zookeeper_mariadb(Hosting::Remote, &workloads, plan, &mut beside_curator).await
             }
-            Store::OverloadedPostgres => overload::postgres(&mut overloads).await,
-            Store::OverloadedMariadb => overload::mariadb(&mut overloads).await,
+            Store::OverloadedPostgres => overload::postgres(&rows, &mut overloads).await,
+            Store::OverloadedMariadb => overload::mariadb(&rows, &mut overloads).await,
             Store::InstancesPostgres => many_instances::postgres(&instances, &rows, plan, &mut jobs).await,
             Store::InstancesMariadb => many_instances::mariadb(&instances, &rows, plan, &mut jobs).await,
             Store::ArrivalsPostgres => arrivals::postgres(&steady, &mut recoveries).await,

@@ -14,6 +14,7 @@ use zklock_testkit::{MariaDb, Postgres};
 pub(crate) use self::service::Service;
 use crate::{
     curator, delay,
+    measure::Rows,
     report::{print_header, print_row},
 };
 
@@ -52,16 +53,16 @@ const ROWS: [(Calls, &str, Option<&str>); 9] = [
     (ON_ZOOKEEPER_ONCE, "32", Some("128")),
 ];
 
-pub(crate) async fn postgres(summary: &mut Summary) -> anyhow::Result<()> {
-    measure("PostgreSQL", summary, async || {
+pub(crate) async fn postgres(selected: &Rows, summary: &mut Summary) -> anyhow::Result<()> {
+    measure("PostgreSQL", selected, summary, async || {
         let server = Postgres::builder().fsync(true).start().await?;
         Ok((server.create_database("bench").await?, server.port(), server))
     })
     .await
 }
 
-pub(crate) async fn mariadb(summary: &mut Summary) -> anyhow::Result<()> {
-    measure("MariaDB", summary, async || {
+pub(crate) async fn mariadb(selected: &Rows, summary: &mut Summary) -> anyhow::Result<()> {
+    measure("MariaDB", selected, summary, async || {
         let server = MariaDb::builder().fsync(true).start().await?;
         Ok((server.create_database("bench").await?, server.port(), server))
     })
@@ -72,6 +73,7 @@ pub(crate) async fn mariadb(summary: &mut Summary) -> anyhow::Result<()> {
 /// overload can leave thousands of connection attempts behind.
 async fn measure<S>(
     database: &str,
+    selected: &Rows,
     summary: &mut Summary,
     start: impl AsyncFn() -> anyhow::Result<(String, Option<u16>, S)>,
 ) -> anyhow::Result<()> {
@@ -80,6 +82,11 @@ async fn measure<S>(
 
     let mut rows = Vec::new();
     for ((name, way, is_on_zookeeper), connections, max_calls) in ROWS {
+        if !selected.includes(&format!("{name}, pool {connections}")) {
+            rows.push(Vec::new());
+            continue;
+        }
+
         let (url, port, _server) = start().await?;
         let url = delay::proxied(&url, port)?;
         let mut service = Command::new(std::env::current_exe()?);
@@ -98,7 +105,7 @@ async fn measure<S>(
         let [_, _, _, times_5, _, times_50, megabytes, _, _] = &cells[..] else {
             bail!("the service `{way}` did not print a cell for each column");
         };
-        rows.push([times_5, times_50, megabytes].map(String::clone));
+        rows.push([times_5, times_50, megabytes].map(String::clone).to_vec());
     }
 
     summary.add(database, rows);
@@ -114,7 +121,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    fn add(&mut self, database: &str, rows: Vec<[String; 3]>) {
+    fn add(&mut self, database: &str, rows: Vec<Vec<String>>) {
         self.columns.extend([format!("{database} × 5"), "× 50".to_owned(), "MB at × 50".to_owned()]);
         for (row, figures) in self.rows.iter_mut().zip(rows) {
             row.extend(figures);
@@ -130,7 +137,8 @@ impl Summary {
         columns.extend(self.columns.iter().map(String::as_str));
         print_header("Overload: the commits relative to the calm rate", &columns);
 
-        for (((name, ..), connections, max_calls), figures) in ROWS.into_iter().zip(self.rows) {
+        let measured = ROWS.into_iter().zip(self.rows).filter(|(_, figures)| !figures.is_empty());
+        for (((name, ..), connections, max_calls), figures) in measured {
             let mut cells = vec![connections.to_owned(), max_calls.unwrap_or("none").to_owned()];
             cells.extend(figures);
             print_row(name, &cells);
