@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use zklock::{
     Error, Locks,
-    sqlx::{self, PgConnection, PgPool},
+    sqlx::{self, PgConnection, postgres::PgPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, PATIENCE, empty, with_long_limits};
+use zklock_fixtures::{Outcome, PATIENCE, empty, until, with_long_limits};
 
 #[zk_lock(path = "/fenced/{id}", locks = locks, until_commit = tx)]
 async fn debit(locks: &Locks, id: u32, tx: &mut PgConnection) -> Result<(), Error> {
@@ -19,10 +19,11 @@ fn credit(locks: &Locks, id: u32, wait: Option<Duration>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Each blocking call stops the only thread that drives the pool's connections.
+/// Each blocking call stops the only thread that drives the pool's connections. The pool sends no ping, because a
+/// ping on such a connection succeeds only now and then, if its reply arrives before the first read.
 #[tokio::test]
 async fn g04_a_blocking_call_takes_part_in_the_fence() -> Outcome {
-    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
+    let pool = PgPoolOptions::new().test_before_acquire(false).connect(&empty::postgres().await?.0).await?;
     let locks = with_long_limits("memory:").pool(pool.clone()).await?;
     let mut tx = pool.begin().await?;
     debit(&locks, 1, &mut tx).await?;
@@ -35,6 +36,7 @@ async fn g04_a_blocking_call_takes_part_in_the_fence() -> Outcome {
         sqlx::query_scalar("SELECT writer FROM zklock_fence WHERE path = '/fenced/1'").fetch_one(&pool).await
     };
     let before = writer().await?;
+    until("an idle connection", async || pool.num_idle() > 0).await?;
     credit(&locks, 1, None)?;
     // The call waits only briefly for its release. This wait keeps the thread blocked too.
     assert!(zklock::blocking::wait(locks.flush(PATIENCE)));

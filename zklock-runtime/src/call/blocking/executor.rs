@@ -104,6 +104,18 @@ pub(super) fn enter_runtime() -> Result<EnterGuard<'static>, Error> {
     Ok(runtime.handle.enter())
 }
 
+/// Returns whether the shared runtime is the current one, as it is while a blocking call acquires its lock.
+#[cfg(feature = "sqlx")]
+pub(in crate::call) fn is_current() -> bool {
+    let Ok(current) = Handle::try_current() else { return false };
+    let mut runtimes = std::iter::successors(FIRST.get(), |runtime| runtime.after_fork.get());
+    runtimes.any(|runtime| runtime.handle.id() == current.id())
+}
+
+/// The runtime is process-wide and never stops, because a pool or a connection that `wait` has returned
+/// needs it for as long as the application keeps that value.
+static FIRST: OnceLock<Box<SharedRuntime>> = OnceLock::new();
+
 /// The runtime for all blocking calls of one process.
 struct SharedRuntime {
     handle: Handle,
@@ -115,10 +127,6 @@ struct SharedRuntime {
 
 impl SharedRuntime {
     fn of(process: u32) -> &'static Self {
-        // The runtime is process-wide and never stops, because a pool or a connection that `wait` has returned
-        // needs it for as long as the application keeps that value.
-        static FIRST: OnceLock<Box<SharedRuntime>> = OnceLock::new();
-
         let start = || match Self::start(process) {
             Ok(runtime) => Box::new(runtime),
             Err(error) => panic!("zklock cannot start its thread for blocking calls: {error}"),

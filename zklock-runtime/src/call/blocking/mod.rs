@@ -8,7 +8,7 @@
 //! - The call waits until the store has removed its queue entries, because its process may exit as soon as
 //!   the call returns (G5). An inner call waits only briefly, and leaves the rest to the outermost call.
 
-mod executor;
+pub(super) mod executor;
 
 use std::{
     cell::RefCell,

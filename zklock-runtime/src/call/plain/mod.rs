@@ -20,14 +20,14 @@ use crate::{
     call::{
         acquire::{Acquiring, LockRequest, Via, busy::OPEN_TRANSACTION},
         admission::room,
-        chain,
+        blocking, chain,
         granted::{Call, end},
     },
     error::{Error, Topic},
     handle::{guard::Guard, locks::Locks, mixed_use::Obstacle, pending_advances::Advance},
     hold::Hold,
     path::declared::is_declared,
-    transaction::plain::plain_fences,
+    transaction::plain::{PlainFence, plain_fences},
 };
 
 impl LockRequest {
@@ -70,14 +70,14 @@ pub(crate) fn advance_grants<'h>(locks: &Locks, parts: impl IntoIterator<Item = 
     let advances = |grant: &&Arc<Hold>| grant.kind().admits_one_holder() && is_declared(grant.path());
     let grants: Vec<_> = parts.into_iter().map(Hold::grant).filter(advances).cloned().collect();
     if !grants.is_empty() {
-        let fences = plain_fences(locks.databases(), locks.background());
+        let fences = fences_of(locks);
         advance_before_release(locks, &Hold::several(&grants), fences);
     }
 }
 
 async fn acquire(request: LockRequest, is_inner_lock: bool) -> Result<Guard, Error> {
     let locks = &request.locks;
-    let fences = if is_inner_lock { Vec::new() } else { plain_fences(locks.databases(), locks.background()) };
+    let fences = if is_inner_lock { Vec::new() } else { fences_of(locks) };
 
     let asked = locks.clock().now();
     let granted = request.clone().start(Via::Queue).granted();
@@ -94,6 +94,10 @@ async fn acquire(request: LockRequest, is_inner_lock: bool) -> Result<Guard, Err
 
     advance_before_release(locks, guard.hold(), fences);
     Ok(guard)
+}
+
+fn fences_of(locks: &Locks) -> Vec<Box<dyn PlainFence>> {
+    plain_fences(locks.databases(), locks.background(), blocking::executor::is_current())
 }
 
 /// Makes the message of `error` name the opt-out, if the wait at the fence row has caused that error.

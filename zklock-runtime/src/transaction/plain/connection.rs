@@ -3,6 +3,10 @@
 //! The application's pool is the first choice, but a plain lock cannot rely on it. The lock's own waiters or its
 //! caller may occupy all connections. Those connections also need the runtime that has opened them, which may be
 //! blocked by a synchronous call, or may be ending. zklock's background thread then opens a connection of its own.
+//!
+//! A blocking call always gets such a connection, because it has a runtime of its own, and cannot tell whether that of
+//! the pool is running. Even the pool's ping succeeds without that runtime if the reply arrives before the first read.
+//! The step would then stall, and the lock would be released without its advance. `tests/blocking/fence_rows.rs` shows that.
 
 use std::{sync::Arc, time::Duration};
 
@@ -43,7 +47,7 @@ impl<DB: Database> OnPool<DB> {
         step: Arc<Step<DB, T>>,
     ) -> BoxFuture<'static, Result<T, Error>> {
         let pool = self.pool.clone();
-        let runtime = self.runtime.clone();
+        let runtime = self.runtime.clone().filter(|_| !self.is_blocking);
         let hold = hold.stand_in(TIMEOUT);
 
         let task = self.background.handle().spawn(boxed(async move {

@@ -85,12 +85,16 @@ pub(crate) trait PlainFence: Send + Sync {
     not(any(feature = "postgres", feature = "mysql")),
     expect(unused_variables, reason = "a plain lock cannot wait on SQLite")
 )]
-pub(crate) fn plain_fences(databases: &Databases, background: &Arc<Background>) -> Vec<Box<dyn PlainFence>> {
+pub(crate) fn plain_fences(
+    databases: &Databases,
+    background: &Arc<Background>,
+    is_blocking: bool,
+) -> Vec<Box<dyn PlainFence>> {
     let fences: [Option<Box<dyn PlainFence>>; _] = [
         #[cfg(feature = "postgres")]
-        OnPool::<sqlx::Postgres>::installed(databases, background),
+        OnPool::<sqlx::Postgres>::installed(databases, background, is_blocking),
         #[cfg(feature = "mysql")]
-        OnPool::<sqlx::MySql>::installed(databases, background),
+        OnPool::<sqlx::MySql>::installed(databases, background, is_blocking),
     ];
     fences.into_iter().flatten().collect()
 }
@@ -100,18 +104,25 @@ struct OnPool<DB: Database> {
     state: Arc<PoolState>,
     /// The runtime of the call that has asked for the lock, if that call has one.
     runtime: Option<Handle>,
+    /// Whether that call blocks its thread.
+    is_blocking: bool,
     background: Arc<Background>,
 }
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 impl<DB: Database> OnPool<DB> {
-    fn installed(databases: &Databases, background: &Arc<Background>) -> Option<Box<dyn PlainFence>> {
+    fn installed(
+        databases: &Databases,
+        background: &Arc<Background>,
+        is_blocking: bool,
+    ) -> Option<Box<dyn PlainFence>> {
         let pool = databases.pool::<DB>().filter(|pool| databases.test_transaction(pool).is_none())?;
         let state = databases.pool_states().of(&pool);
         Some(Box::new(Self {
             pool,
             state,
             runtime: Handle::try_current().ok(),
+            is_blocking,
             background: background.clone(),
         }))
     }
