@@ -24,6 +24,7 @@ pub(crate) mod blocking;
 pub(crate) mod chain;
 #[cfg(feature = "sqlx")]
 pub(crate) mod closure;
+mod executor;
 pub(crate) mod granted;
 pub(crate) mod install;
 pub(crate) mod job;

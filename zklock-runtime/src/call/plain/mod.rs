@@ -20,7 +20,7 @@ use crate::{
     call::{
         acquire::{Acquiring, LockRequest, Via, busy::OPEN_TRANSACTION},
         admission::room,
-        blocking, chain,
+        chain, executor,
         granted::{Call, end},
     },
     error::{Error, Topic},
@@ -97,7 +97,7 @@ async fn acquire(request: LockRequest, is_inner_lock: bool) -> Result<Guard, Err
 }
 
 fn fences_of(locks: &Locks) -> Vec<Box<dyn PlainFence>> {
-    plain_fences(locks.databases(), locks.background(), blocking::executor::is_current())
+    plain_fences(locks.databases(), locks.background(), executor::is_current())
 }
 
 /// Makes the message of `error` name the opt-out, if the wait at the fence row has caused that error.

@@ -1,4 +1,4 @@
-//! Polls a future on the calling thread, while one shared thread drives its timers and sockets.
+//! Polls the future of a blocking call on the calling thread, while one shared thread drives its timers and sockets.
 //!
 //! `Runtime::block_on` would panic inside another runtime, and inside itself.
 
@@ -106,7 +106,7 @@ pub(super) fn enter_runtime() -> Result<EnterGuard<'static>, Error> {
 
 /// Returns whether the shared runtime is the current one, as it is while a blocking call acquires its lock.
 #[cfg(feature = "sqlx")]
-pub(in crate::call) fn is_current() -> bool {
+pub(super) fn is_current() -> bool {
     let Ok(current) = Handle::try_current() else { return false };
     let mut runtimes = std::iter::successors(FIRST.get(), |runtime| runtime.after_fork.get());
     runtimes.any(|runtime| runtime.handle.id() == current.id())

@@ -8,8 +8,6 @@
 //! - The call waits until the store has removed its queue entries, because its process may exit as soon as
 //!   the call returns (G5). An inner call waits only briefly, and leaves the rest to the outermost call.
 
-pub(super) mod executor;
-
 use std::{
     cell::RefCell,
     future::poll_fn,
@@ -21,6 +19,7 @@ use std::{
 
 use super::{
     chain::{self, Frame, Reentry},
+    executor,
     granted::Call,
     job::JobRun,
     run_body::Interrupted,
