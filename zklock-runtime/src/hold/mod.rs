@@ -322,7 +322,7 @@ impl Hold {
         self.life.load().has_plain_guard || self.list_parts().iter().any(|part| part.has_plain_guard())
     }
 
-    #[cfg(feature = "sea-orm")]
+    #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
     pub(crate) fn ignores_transactions(self: &Arc<Self>) -> bool {
         self.parts()[0].life.load().ignores_transactions
     }
