@@ -19,7 +19,10 @@ pub(super) fn signature(sig: &Signature, tx: Option<&Param>, rt: &TokenStream) -
     let Some(Param { ty, join: Some(join), .. }) = tx else { return sig };
 
     let bounds = match ty {
-        Type::Reference(reference) if join.is_valid => source_bounds(&reference.elem, join, &sig, rt),
+        // To complete `join`, rust-analyzer also expands a misspelled copy, whose hint must be at the same offset.
+        Type::Reference(reference) if join.is_valid || editor::is_host() => {
+            source_bounds(&reference.elem, join, &sig, rt)
+        }
         // The macro has reported an error, so any argument will do.
         _ => quote!(::core::marker::Sized),
     };
