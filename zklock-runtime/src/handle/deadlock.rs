@@ -162,7 +162,7 @@ impl WaitGraph {
         crate::sync::wait_until(&self.connection_counted, || !self.graph.lock().connections.is_empty()).await;
     }
 
-    /// Returns the first of the `sorted` paths for which the call waits that has asked at the time `asked`.
+    /// Returns the first of the `sorted` paths for which a call waits. The time `asked` identifies that call.
     #[cfg(feature = "sqlx")]
     pub(crate) fn first_awaited(&self, sorted: &[&LockPath], asked: Tick) -> Option<LockPath> {
         let graph = self.graph.lock();

@@ -31,8 +31,8 @@ use crate::{
 const FIRST_PAUSES: [Duration; 2] = [Duration::from_millis(50); 2];
 const LATER_PAUSE: Duration = Duration::from_millis(200);
 
-/// The longest time that a call stays in a moving queue. It also uses at most a quarter of its wait, because its body
-/// would otherwise see `Busy` where the next attempt has time to wait, or would have too little of its `timeout` left.
+/// A call leaves a moving queue at its first poll after this time, or after a quarter of its wait if that is shorter.
+/// Its body would otherwise see `Busy` although the next attempt has time to wait, or would have little `timeout` left.
 const MAX_STAY: Duration = Duration::from_secs(1);
 
 /// The harm that a call may do by waiting on its connection.
