@@ -4,8 +4,8 @@
 //! caller may occupy all connections. Those connections also need the runtime that has opened them, which may be
 //! blocked by a synchronous call, or may be ending. zklock's background thread then opens a connection of its own.
 //!
-//! A blocking call always gets such a connection, because it has a runtime of its own, and cannot tell whether that of
-//! the pool is running. Even the pool's ping succeeds without that runtime if the reply arrives before the first read.
+//! A blocking call uses a spare pool on that thread instead of the application's pool, because it cannot tell whether the
+//! pool's runtime is running. Even the pool's ping succeeds without that runtime if the reply arrives before the first read.
 //! The step would then stall, and the lock would be released without its advance. `tests/blocking/fence_rows.rs` shows that.
 
 use std::{sync::Arc, time::Duration};
@@ -31,7 +31,7 @@ pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(6);
 /// The `timeout` of a step's hold. The rest of [`TIME_LIMIT`] lets the step find the cause of its failure.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a step waits for a connection of the application's pool.
+/// How long a step waits for a connection of the application's pool, or of the spare pool.
 const POOL_WAIT: Duration = Duration::from_millis(250);
 
 /// A step on the fence rows, which gets a connection, the pool of that connection, and a stand-in for the lock.
@@ -39,21 +39,27 @@ pub(super) type Step<DB, T> =
     dyn Fn(Pool<DB>, PoolConnection<DB>, Arc<Hold>) -> BoxFuture<'static, Result<T, Error>> + Send + Sync;
 
 impl<DB: Database> OnPool<DB> {
-    /// Starts `step`, which runs to its end even if the returned future is dropped. If the step fails on the pool,
-    /// it runs once more.
+    /// Starts `step`, which runs to its end even if the returned future is dropped. If the step fails on a pool,
+    /// it runs once more on a new connection.
     pub(super) fn on_connection<T: Send + 'static>(
         &self,
         hold: &Arc<Hold>,
         step: Arc<Step<DB, T>>,
     ) -> BoxFuture<'static, Result<T, Error>> {
         let pool = self.pool.clone();
-        let runtime = self.runtime.clone().filter(|_| !self.is_blocking);
+        let runtime = self.runtime.clone();
+        let is_blocking = self.is_blocking;
         let hold = hold.stand_in(TIMEOUT);
 
         let task = self.background.handle().spawn(boxed(async move {
             let attempts = async {
-                if let Some(runtime) = runtime
-                    && let Some(result) = on_pool(&runtime, pool.clone(), hold.clone(), step.clone()).await
+                let on_spare = |spare| on_pool(Handle::current(), spare, hold.clone(), step.clone());
+                let pooled = match runtime {
+                    _ if is_blocking => second_connection::on_spare_pool(&pool, on_spare).await.flatten(),
+                    Some(runtime) => on_pool(runtime, pool.clone(), hold.clone(), step.clone()).await,
+                    None => None,
+                };
+                if let Some(result) = pooled
                     && (result.is_ok() || hold.status().is_err())
                 {
                     return result;
@@ -84,7 +90,7 @@ impl<DB: Database> OnPool<DB> {
 
 /// Runs `step` in `runtime`. Returns `None` if `pool` supplies no connection in time, or if the runtime ends.
 async fn on_pool<DB: Database, T: Send + 'static>(
-    runtime: &Handle,
+    runtime: Handle,
     pool: Pool<DB>,
     hold: Arc<Hold>,
     step: Arc<Step<DB, T>>,

@@ -14,7 +14,10 @@ use sqlx::{
     ConnectOptions, Connection, Pool,
     pool::{CloseEvent, PoolConnection, PoolOptions},
 };
-use tokio::sync::Semaphore;
+use tokio::{
+    runtime::{self, Handle},
+    sync::Semaphore,
+};
 
 use crate::{
     boxed::{BoxFuture, boxed, outlined},
@@ -111,7 +114,7 @@ pub(crate) async fn run<DB: Driver, T>(
         let server = SERVERS.get(DB::address(&pool.connect_options()).server, Server::new);
         let _permit = server.permits.acquire().await.ok()?;
 
-        if let Some(spare) = Spare::of(pool, &server) {
+        if let Some(spare) = Spare::of(pool, &server, &server.spare, PoolOptions::new) {
             return run_on(outlined(spare.pool.acquire()).await.ok()?, &work).await.ok()?;
         }
 
@@ -122,6 +125,19 @@ pub(crate) async fn run<DB: Driver, T>(
     };
 
     tokio::time::timeout(limit, run).await.ok()?
+}
+
+/// Runs `work` on a [`Spare`] pool that has the options and hooks of `pool`, and belongs to the current runtime.
+/// Returns `None` while another pool or runtime has the server's only such pool.
+pub(crate) async fn on_spare_pool<DB: Driver, F: Future>(
+    pool: &Pool<DB>,
+    work: impl FnOnce(Pool<DB>) -> F,
+) -> Option<F::Output> {
+    let server = SERVERS.get(DB::address(&pool.connect_options()).server, Server::new);
+    // A busy spare pool stays open, and its connections must not stay with a former primary.
+    let settings = || pool.options().clone().min_connections(0).max_lifetime(SPARE_LIFETIME);
+    let spare = Spare::of(pool, &server, &server.spare_with_hooks, settings)?;
+    Some(work(spare.pool.clone()).await)
 }
 
 /// Runs `work` on a pool of one connection, which has the options and hooks of `pool`, and belongs to the current
@@ -204,36 +220,54 @@ impl<K: Ord, V> InUse<K, V> {
 /// Limits the connections that this process opens to one server outside the application's pools.
 struct Server {
     permits: Semaphore,
-    /// The server's only [`Spare`] pool, whose idle connections need no permit.
-    spare: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    /// The pool for [`run`].
+    spare: SpareSlot,
+    /// The pool for [`on_spare_pool`].
+    spare_with_hooks: SpareSlot,
 }
+
+/// Has room for one [`Spare`] pool, whose idle connections need no permit.
+type SpareSlot = Mutex<Option<Weak<dyn Any + Send + Sync>>>;
 
 impl Server {
     fn new() -> Self {
-        Self { permits: Semaphore::new(MOST_QUERIES as usize), spare: Mutex::new(None) }
+        Self {
+            permits: Semaphore::new(MOST_QUERIES as usize),
+            spare: Mutex::new(None),
+            spare_with_hooks: Mutex::new(None),
+        }
     }
 }
 
-/// A short-lived pool that stands in for a full pool.
+/// A temporary pool that stands in for a pool that is full, or whose runtime may be blocked.
 struct Spare<DB: sqlx::Database> {
     /// The options of the application's pool, whose address identifies that pool.
     options: Arc<<DB::Connection as Connection>::Options>,
+    /// The runtime that drives the connections. Another runtime would stall whenever that one is blocked.
+    runtime: runtime::Id,
     pool: Pool<DB>,
     /// Keeps the server's state, so that no other pool opens a second spare pool.
     _server: Arc<Server>,
 }
 
 impl<DB: sqlx::Database> Spare<DB> {
-    /// Returns `None` while another pool has the spare pool of `server`.
-    fn of(original: &Pool<DB>, server: &Arc<Server>) -> Option<Arc<Self>> {
+    /// Returns `None` while `slot`, which belongs to `server`, is in use for another pool or runtime.
+    fn of(
+        original: &Pool<DB>,
+        server: &Arc<Server>,
+        slot: &SpareSlot,
+        settings: impl FnOnce() -> PoolOptions<DB>,
+    ) -> Option<Arc<Self>> {
         let options = original.connect_options();
-        let mut open = server.spare.lock();
+        let runtime = Handle::current().id();
+        let mut open = slot.lock();
         if let Some(spare) = open.as_ref().and_then(Weak::upgrade) {
-            return spare.downcast::<Self>().ok().filter(|spare| Arc::ptr_eq(&spare.options, &options));
+            let spare = spare.downcast::<Self>().ok()?;
+            return (Arc::ptr_eq(&spare.options, &options) && spare.runtime == runtime).then_some(spare);
         }
 
-        let pool = PoolOptions::new().max_connections(MOST_QUERIES).connect_lazy_with((*options).clone());
-        let spare = Arc::new(Self { options, pool, _server: server.clone() });
+        let pool = settings().max_connections(MOST_QUERIES).connect_lazy_with((*options).clone());
+        let spare = Arc::new(Self { options, runtime, pool, _server: server.clone() });
         *open = Some(Arc::<Self>::downgrade(&spare));
         tokio::spawn(boxed(spare.clone().close_later(original.close_event())));
         Some(spare)
