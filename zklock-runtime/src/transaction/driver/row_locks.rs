@@ -33,6 +33,12 @@ pub trait RowLocks: Driver {
         waiter: Waiter,
     ) -> impl SqlFuture<Writers>;
 
+    /// Returns `true` only if all `rows` exist and have no open writer. A dialect implements this if it is cheaper than
+    /// [`await_writers`](Self::await_writers). `connection` must have no open transaction.
+    fn exist_without_writers(_connection: &mut Self::Connection, _rows: &[Row]) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
     /// Returns whether the transaction's snapshot includes the commits of all transactions that have written `rows`.
     /// This writes nothing, and the caller must have waited for the open writers.
     fn compare_snapshot(_connection: &mut Self::Connection, _rows: &[&Row]) -> impl SqlFuture<Visibility> {

@@ -199,7 +199,7 @@ impl<DB: Database> PlainFence for OnPool<DB> {
     }
 }
 
-/// Waits as a reader does, which writes nothing, needs no fence table, and does not block other such waiters.
+/// Waits as a reader does, which changes no data, needs no fence table, and does not block other such waiters.
 async fn await_writers<DB: Database>(
     connection: &mut DB::Connection,
     state: &PoolState,
@@ -213,6 +213,16 @@ async fn await_writers<DB: Database>(
     }
 
     let rows = row_check::rows(hold, state);
+    if rows.iter().all(|row| state.knows_row(row)) {
+        match DB::exist_without_writers(connection, &rows).await {
+            Ok(true) => return Ok(Writers::Ended),
+            Ok(false) => {}
+            // The full check deals with a dropped table or a revoked privilege, and adds no error to the server's log.
+            Err(sqlx::Error::Database(_)) => rows.iter().for_each(|row| state.forget_row(row)),
+            Err(error) => return Err(error),
+        }
+    }
+
     row_check::check::<DB>(connection, &rows, true, limit).await
 }
 
@@ -242,8 +252,17 @@ async fn commit_empty_transaction<DB: Database>(
     begin: Begin<DB>,
     connection: PoolConnection<DB>,
 ) -> Result<bool, Error> {
+    let state = begin.state.clone();
+    let rows = row_check::rows(&begin.hold, &state);
+
     match begin.on(Connected::Idle(connection), Tx::own).await {
-        Ok(tx) => tx.commit().await.map(|()| true),
+        Ok(tx) => {
+            tx.commit().await?;
+            for row in &rows {
+                state.remember_row(row);
+            }
+            Ok(true)
+        }
         Err(NotBegun::Blocked | NotBegun::KeyInUse) => Ok(false),
         Err(NotBegun::Failed(error)) => Err(error),
     }

@@ -193,3 +193,30 @@ async fn a_missing_fence_table_has_no_writers() -> Outcome {
     assert_eq!(services.writers().await?.len(), 1);
     Ok(())
 }
+
+/// A process knows the rows that it has advanced, and has a cheaper check for those on PostgreSQL.
+#[tokio::test]
+async fn g04_a_guard_waits_at_a_row_that_it_has_advanced_before() -> Outcome {
+    let services = WebAndWorker::open().await?;
+    let locks = [services.worker.mutex(ACCOUNT), services.worker.all(["/ledgers/0", ACCOUNT])];
+
+    for is_row_deleted in [false, true] {
+        for lock in &locks {
+            lock.clone().acquire().await?.release().await?;
+        }
+        if is_row_deleted {
+            sqlx::raw_sql("DELETE FROM zklock_fence WHERE path LIKE '%/ledgers/1'")
+                .execute(&services.pool)
+                .await?;
+        }
+
+        let tx = services.open_debit().await?;
+        for lock in &locks {
+            assert!(lock.clone().try_until_answered().await?.is_none(), "deleted: {is_row_deleted}");
+        }
+        tx.commit().await?;
+    }
+
+    sqlx::raw_sql("DROP TABLE zklock_fence").execute(&services.pool).await?;
+    Ok(services.worker.read(ACCOUNT).acquire().await?.release().await?)
+}

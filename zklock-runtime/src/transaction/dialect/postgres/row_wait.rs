@@ -45,6 +45,22 @@ impl RowLocks for Postgres {
         })
     }
 
+    /// The server compiles the two blocks of [`wait`] for each call, which takes ten times as long as this query.
+    async fn exist_without_writers(connection: &mut PgConnection, rows: &[Row]) -> sqlx::Result<bool> {
+        let Some(first) = rows.first() else { return Ok(true) };
+        let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
+
+        // The statements form one transaction, whose row locks need not reach the disk.
+        let text = format!(
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = off; \
+             SELECT FROM {} WHERE path = ANY (ARRAY[{}]) FOR SHARE SKIP LOCKED",
+            first.table,
+            keys.join(", "),
+        );
+        let free = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+        Ok(free.len() == rows.len())
+    }
+
     /// The server refuses a write to a row that has changed since the snapshot, which is all that a fenced call
     /// needs. For the other calls, this provokes the same refusal without a write.
     async fn compare_snapshot(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
