@@ -13,6 +13,8 @@ use std::{
 use tokio::sync::Notify;
 
 use super::runtime_end::PendingReleases;
+#[cfg(feature = "sqlx")]
+use crate::path::list::Paths;
 use crate::{
     background::clock::Tick,
     error::{Error, ErrorFacts},
@@ -45,8 +47,16 @@ struct Graph {
     /// removed.
     prune_at: usize,
     last_id: u64,
-    /// For each path, the number of waiting calls that occupy a database connection.
-    connections: HashMap<LockPath, usize>,
+    connections: HashMap<LockPath, WaitersWithConnections>,
+}
+
+/// The calls that occupy a database connection while they wait for one path.
+#[derive(Debug, Default)]
+struct WaitersWithConnections {
+    count: usize,
+    /// When an inner call last got the path.
+    #[cfg(feature = "sqlx")]
+    last_grant: Option<Tick>,
 }
 
 /// A call that is waiting for a lock.
@@ -153,7 +163,7 @@ impl WaitGraph {
     /// Returns how many calls occupy a database connection while they wait for any path.
     #[cfg(feature = "sqlx")]
     pub(crate) fn waiters_with_connections(&self) -> usize {
-        self.graph.lock().connections.values().sum()
+        self.graph.lock().connections.values().map(|waiters| waiters.count).sum()
     }
 
     /// Waits until a call occupies a database connection while it waits for any path.
@@ -169,6 +179,23 @@ impl WaitGraph {
         let awaited =
             graph.waiting.values().filter(|waiting| waiting.since == asked).map(|waiting| &waiting.path);
         awaited.filter(|path| sorted.binary_search(path).is_ok()).min().cloned()
+    }
+
+    /// Shows the remaining waiters that their queues have moved, because an inner call has got `paths` at the time `now`.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn note_grant(&self, paths: &Paths, now: Tick) {
+        let mut graph = self.graph.lock();
+        for path in paths.iter() {
+            if let Some(waiters) = graph.connections.get_mut(path) {
+                waiters.last_grant = Some(now);
+            }
+        }
+    }
+
+    /// Returns the latest time that [`note_grant`](Self::note_grant) has recorded for `path`.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn last_grant(&self, path: &LockPath) -> Option<Tick> {
+        self.graph.lock().connections.get(path)?.last_grant
     }
 
     pub(crate) fn waiting_count(&self) -> usize {
@@ -250,7 +277,7 @@ impl Registration {
     /// Records that the call occupies a database connection while it waits for `path`.
     pub(crate) fn note_connection(&mut self, path: &LockPath) {
         if self.counted_at.replace(path.clone()).is_none() {
-            *self.wait_graph.graph.lock().connections.entry(path.clone()).or_default() += 1;
+            self.wait_graph.graph.lock().connections.entry(path.clone()).or_default().count += 1;
             self.wait_graph.connection_counted.notify_waiters();
         }
     }
@@ -269,11 +296,11 @@ impl Drop for Registration {
         let mut graph = self.wait_graph.graph.lock();
         graph.waiting.remove(&self.id);
         if let Some(path) = self.counted_at.take()
-            && let Entry::Occupied(mut count) = graph.connections.entry(path)
+            && let Entry::Occupied(mut waiters) = graph.connections.entry(path)
         {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
+            waiters.get_mut().count -= 1;
+            if waiters.get().count == 0 {
+                waiters.remove();
             }
         }
     }

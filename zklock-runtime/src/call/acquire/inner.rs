@@ -68,8 +68,10 @@ pub(super) async fn acquire(
         acquiring.await
     };
 
-    if let Err(Error::WrongKind { path, .. }) = &acquired {
-        learner.request_stop(Stop::Obstructed(path.clone())).await;
+    match &acquired {
+        Ok(_) if is_new => locks.wait_graph().note_grant(paths, locks.clock().now()),
+        Err(Error::WrongKind { path, .. }) => learner.request_stop(Stop::Obstructed(path.clone())).await,
+        _ => {}
     }
     acquired
 }
@@ -84,8 +86,9 @@ async fn give_way_if_needed(request: &LockRequest, learner: &Arc<Learner>, asked
     let mut earlier: Option<Front> = None;
 
     for pause in FIRST_PAUSES.into_iter().chain(iter::repeat(LATER_PAUSE)) {
-        locks.background().sleep_until(locks.clock().now() + pause).await;
-        let front = Front::read(request, asked).await;
+        let paused = locks.clock().now();
+        locks.background().sleep_until(paused + pause).await;
+        let front = Front::read(request, asked, paused).await;
 
         if let (Some(front), Some(earlier)) = (&front, &earlier)
             && front.path == earlier.path
@@ -104,19 +107,32 @@ async fn give_way_if_needed(request: &LockRequest, learner: &Arc<Learner>, asked
 #[derive(PartialEq, Eq)]
 struct Front {
     path: LockPath,
-    name: String,
+    holder: Holder,
+}
+
+#[derive(PartialEq, Eq)]
+enum Holder {
+    /// An inner call of this process, which has got the lock at this time.
+    GrantedAt(Tick),
     /// All holders of an unfair lock on ZooKeeper have the same `name`, so handovers within a process do not show.
-    identity: Option<String>,
+    Polled { name: String, identity: Option<String> },
 }
 
 impl Front {
     /// Reads the queue in which `request` waits. Returns `None` if that queue is empty, or the store has failed.
-    async fn read(request: &LockRequest, asked: Tick) -> Option<Self> {
+    ///
+    /// A grant in this process since the time `paused` replaces the request to the store. On PostgreSQL, such a request
+    /// takes a third of the server's time for a whole call, and each waiter of a popular path would send one or two.
+    async fn read(request: &LockRequest, asked: Tick, paused: Tick) -> Option<Self> {
         let locks = &request.locks;
         // A concurrent call in the same transaction may have taken a path since the last poll.
         let path = locks.wait_graph().first_awaited(&missing_paths(&request.paths, locks.id()), asked)?;
+        if let Some(granted) = locks.wait_graph().last_grant(&path).filter(|&granted| granted >= paused) {
+            return Some(Self { path, holder: Holder::GrantedAt(granted) });
+        }
+
         let entry = locks.store().inspect_front(&path).await.ok()?.into_iter().next()?;
-        Some(Self { path, name: entry.name, identity: entry.identity })
+        Some(Self { path, holder: Holder::Polled { name: entry.name, identity: entry.identity } })
     }
 }
 

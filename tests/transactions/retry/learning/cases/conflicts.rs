@@ -73,6 +73,18 @@ impl Checkout {
         }
     }
 
+    /// Locks out of order, and commits even if the item stays taken.
+    #[zk_lock(path = "/orders/1", locks = self.locks, retry = 1, wait = SHORT_WAIT, transactional)]
+    async fn hurried(&self, #[tx] tx: &mut Connection) -> Result<()> {
+        self.sell(tx).await?;
+        ignore_busy(self.reserve(1, tx).await)
+    }
+
+    #[zk_lock(path = ["/items/0", "/items/1"], locks = self.locks, transactional)]
+    async fn reserve_pair(&self, #[tx(join)] _tx: &mut Connection) -> Result<()> {
+        Ok(())
+    }
+
     #[zk_lock(path = LockPath::new(path), locks = self.locks, transactional(requires_new))]
     async fn separately(&self, path: &str, #[tx] _tx: &mut Connection) -> Result<()> {
         Ok(())
@@ -121,12 +133,26 @@ async fn g10_calls_in_opposite_orders_both_commit() -> Result<()> {
 
 #[tokio::test]
 async fn a_body_waits_out_of_order_in_a_moving_queue_unless_that_queue_is_long() -> Result<()> {
+    wait_in_moving_queues("reserve", async |shop, tx| shop.reserve(1, tx).await).await
+}
+
+/// The list holds its first path meanwhile, so the queue of that path stands still.
+#[tokio::test]
+async fn a_list_stays_in_the_moving_queue_of_its_second_path() -> Result<()> {
+    wait_in_moving_queues("reserve_pair", async |shop, tx| shop.reserve_pair(tx).await).await
+}
+
+/// Lets `inner`, which calls `function`, wait for item 1 in a short queue and in a long one.
+async fn wait_in_moving_queues(
+    function: &str,
+    inner: impl AsyncFn(&Checkout, &mut Connection) -> Result<()>,
+) -> Result<()> {
     let mut shop = Checkout::open(Store::Memory).await?;
     let clock = TestClock::new();
     let builder = Locks::builder("memory:").pool(shop.pool.clone()).test_clock(&clock);
     shop.locks = builder.default_timeout(PATIENCE).default_wait(PATIENCE).await?;
     shop.rival = shop.locks.clone();
-    let body = async |_, tx: &mut Connection| shop.reserve(1, tx).await;
+    let body = async |_, tx: &mut Connection| inner(&shop, tx).await;
 
     // Only the first stop has to ask the server about its tables, which would take longer than the handovers below.
     shop.release_for("outer", shop.take(1).await?, shop.outer(ORDER, &body)).await?;
@@ -141,7 +167,7 @@ async fn a_body_waits_out_of_order_in_a_moving_queue_unless_that_queue_is_long()
 
         // Both futures share a task, so the lock changes hands between any two polls of the call.
         let hand_over = async {
-            shop.until_waiting("reserve", "/items/1", 1).await;
+            shop.until_waiting(function, "/items/1", 1).await;
             for successor in successors {
                 drop(holder);
                 holder = successor.await?;
@@ -154,6 +180,20 @@ async fn a_body_waits_out_of_order_in_a_moving_queue_unless_that_queue_is_long()
         tokio::try_join!(biased; hand_over, Box::pin(shop.outer(ORDER, &body)))?;
         assert_eq!(shop.runs_and_sales().await?, (runs, 1), "behind {length} waiters");
     }
+    Ok(())
+}
+
+/// A stop needs half of the inner `wait` for the next attempt. The outer call has that much when the inner call begins
+/// to wait, but no longer when the queue has been polled.
+#[tokio::test]
+async fn a_body_is_not_stopped_once_its_inner_call_has_used_too_much_of_the_wait() -> Result<()> {
+    // Out of order, a call waits for 0.75 to 0.9 of this time. After two polls, at most 500 ms of `SHORT_WAIT` are left.
+    const INNER_WAIT: Duration = Duration::from_millis(1340);
+
+    let shop = Checkout::with(Store::Memory, |builder| builder.default_wait(INNER_WAIT)).await?;
+    let _taken = shop.take(1).await?;
+    shop.hurried().await?;
+    assert_eq!(shop.runs_and_sales().await?, (1, 1));
     Ok(())
 }
 
