@@ -45,7 +45,7 @@ impl RowLocks for Postgres {
         })
     }
 
-    /// The server compiles the two blocks of [`wait`] for each call, which takes ten times as long as this query.
+    /// The server compiles the two blocks of [`wait`] for each call, which takes about a millisecond.
     async fn exist_without_writers(connection: &mut PgConnection, rows: &[Row]) -> sqlx::Result<bool> {
         let Some(first) = rows.first() else { return Ok(true) };
         let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
