@@ -17,12 +17,19 @@ use crate::{
         },
     },
     error::Error,
+    path::LockPath,
     transaction::Once,
 };
 pub use crate::{
     call::transactional::{engine::finish, verdict::Verdict},
     transaction::{Installed, Isolation, Source, Tx, TxParam, TxSpec},
 };
+
+/// Replaces the path of a `#[transactional]` function, which takes no lock.
+#[expect(clippy::unnecessary_wraps, reason = "the generated code treats the result like that of `path`")]
+pub fn no_path() -> Result<LockPath, Error> {
+    Ok(LockPath::none())
+}
 
 /// Returns how a call whose connection comes from `source` should acquire its lock.
 pub fn via<'a, T, S>(
