@@ -289,7 +289,10 @@ pub enum Error {
         outcome: ErrorFacts,
     },
     /// Waiting for the lock would deadlock: its holder is waiting, directly or indirectly, for a
-    /// lock that the caller holds.
+    /// lock that the caller holds. Only one call of such a cycle gets this error.
+    ///
+    /// A cycle within one [`Locks`](crate::Locks) is found at once, and a cycle across processes usually within a
+    /// second. Calls that lock their paths as one list, with [`Locks::all`](crate::Locks::all), form no cycle.
     #[non_exhaustive]
     Deadlock {
         /// The requested path.
