@@ -49,8 +49,9 @@
 //!   the same way within one process.
 //! - [`once`](manual::guides::once) adds an idempotency key. The body commits at most once per key,
 //!   and a repeated call returns the stored result.
-//! - [Three rules](manual::guides::nested_locks) say how long a lock lasts inside a transaction, including one
-//!   that you commit yourself.
+//! - [`#[transactional]`](transactional) runs a function in a transaction, without a lock of its own.
+//! - [Two rules](manual::guides::nested_locks) apply to a lock inside a transaction. The lock lasts until that
+//!   transaction ends, and it needs READ COMMITTED.
 //! - [`Lock::transaction`](manual::guides::transactions) runs a closure under a lock and inside a
 //!   transaction, without the attribute.
 //! - [`once_per` and `cron`](manual::guides::jobs) run a job on one instance in each period, and
@@ -94,9 +95,9 @@ pub mod manual;
 
 #[cfg(feature = "sqlx")]
 pub use sqlx;
-pub use zklock_macros::zk_lock;
 /// Another name for [`zk_lock`], which reads better in a service that does not use ZooKeeper.
 pub use zklock_macros::zk_lock as lock;
+pub use zklock_macros::{transactional, zk_lock};
 /// **Feature `zookeeper`:**
 #[cfg(feature = "zookeeper")]
 pub use zklock_runtime::Acl;

@@ -124,19 +124,21 @@ async fn a_parameter_may_be_removed_by_cfg() -> anyhow::Result<()> {
     Ok(())
 }
 
-#[zk_lock(path = "/memory/{depth}", locks = locks, transactional(pool = pools[depth]))]
+#[zk_lock(path = "/memory/{depth}", locks = locks, transactional)]
 async fn nested(
     locks: &Locks,
     pools: &[zklock::sqlx::SqlitePool],
     depth: usize,
-    #[tx] _tx: &mut zklock::sqlx::SqliteConnection,
+    #[tx(join)] _tx: &mut zklock::sqlx::SqliteConnection,
 ) -> Result<usize, zklock::Error> {
-    if depth + 1 == pools.len() { Ok(depth) } else { Box::pin(nested(locks, pools, depth + 1)).await }
+    let Some(next) = pools.get(depth + 1) else { return Ok(depth) };
+    Box::pin(nested(locks, pools, depth + 1, next)).await
 }
 
 #[tokio::test]
 async fn transactions_on_two_in_memory_databases_may_be_nested() -> anyhow::Result<()> {
     let open = || zklock::sqlx::SqlitePool::connect("sqlite::memory:");
-    assert_eq!(nested(&Locks::memory(), &[open().await?, open().await?], 0).await?, 1);
+    let pools = [open().await?, open().await?];
+    assert_eq!(nested(&Locks::memory(), &pools, 0, &pools[0]).await?, 1);
     Ok(())
 }

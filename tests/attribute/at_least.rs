@@ -26,7 +26,7 @@ async fn send_twice(#[tx] tx: &mut SqliteConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/order", wait = "0s", at_least = "1h", until_commit = false)]
+#[zk_lock(path = "/order", wait = "0s", at_least = "1h", ignore_transactions)]
 async fn job() -> Result<(), Error> {
     send_twice().await
 }

@@ -69,7 +69,7 @@ impl Boxed for RegionalShop {
         tokio::task::yield_now().await;
     }
 
-    #[zk_lock(path = "/boxed/{self.region}/{id}", transactional(pool = pool()), locks = self.locks, crate = crate::recorder)]
+    #[zk_lock(path = "/boxed/{self.region}/{id}", transactional(pool = POOL), locks = self.locks, crate = crate::recorder)]
     async fn by_value(mut self, id: u64, #[tx] mut tx: &mut Connection) -> Result<u64, Error> {
         self.region.clear();
         tx.execute("statement").await;
@@ -85,9 +85,7 @@ impl Boxed for RegionalShop {
     }
 }
 
-fn pool() -> crate::recorder::Pool {
-    crate::recorder::Pool { fails: false }
-}
+static POOL: crate::recorder::Pool = crate::recorder::Pool { fails: false };
 
 #[allow(clippy::needless_pass_by_value)]
 fn ignore(error: Error) {

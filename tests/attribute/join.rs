@@ -11,14 +11,14 @@ use zklock::{
 
 type Result<T = ()> = anyhow::Result<T>;
 
-struct Ledger {
-    pool: SqlitePool,
-    locks: Locks,
+pub(crate) struct Ledger {
+    pub(crate) pool: SqlitePool,
+    pub(crate) locks: Locks,
     _folder: TempDir,
 }
 
 impl Ledger {
-    async fn new() -> Result<Self> {
+    pub(crate) async fn new() -> Result<Self> {
         let folder = TempDir::new()?;
         let options = SqliteConnectOptions::new().filename(folder.path().join("db")).create_if_missing(true);
         let pool = SqlitePool::connect_with(options).await?;
@@ -27,19 +27,19 @@ impl Ledger {
         Ok(Self { pool, locks, _folder: folder })
     }
 
-    async fn entries(&self) -> Result<Vec<i64>> {
+    pub(crate) async fn entries(&self) -> Result<Vec<i64>> {
         Ok(sqlx::query_scalar("SELECT id FROM entries ORDER BY id").fetch_all(&self.pool).await?)
     }
 }
 
 /// Inserts `id`, and then fails if it is negative.
-async fn insert(id: i64, tx: &mut SqliteConnection) -> Result {
+pub(crate) async fn insert(id: i64, tx: &mut SqliteConnection) -> Result {
     sqlx::query("INSERT INTO entries VALUES (?)").bind(id).execute(tx).await?;
     anyhow::ensure!(id >= 0, "declined");
     Ok(())
 }
 
-const fn send<T: Send>(value: T) -> T {
+pub(crate) const fn send<T: Send>(value: T) -> T {
     value
 }
 
@@ -52,17 +52,23 @@ macro_rules! begins_or_joins {
             let ($id, $source) = (1, &$ledger.pool);
             send($call).await?;
 
-            let mut abandoned = $ledger.pool.begin().await?;
-            let ($id, $source) = (2, &mut abandoned);
-            send($call).await?;
-            abandoned.rollback().await?;
+            let abandoned =
+                $ledger.locks.mutex("/outer").transaction(async |tx: &mut SqliteConnection| -> Result {
+                    let ($id, $source) = (2, tx);
+                    send($call).await?;
+                    anyhow::bail!("abandoned")
+                });
+            assert_eq!(abandoned.await.unwrap_err().to_string(), "abandoned");
 
-            let mut committed = $ledger.pool.begin().await?;
-            let ($id, $source) = (3, &mut *committed);
-            send($call).await?;
-            let ($id, $source) = (-4, &mut *committed);
-            assert_eq!(send($call).await.unwrap_err().to_string(), "declined");
-            committed.commit().await?;
+            let committed =
+                $ledger.locks.mutex("/outer").transaction(async |tx: &mut SqliteConnection| -> Result {
+                    let ($id, $source) = (3, &mut *tx);
+                    send($call).await?;
+                    let ($id, $source) = (-4, tx);
+                    assert_eq!(send($call).await.unwrap_err().to_string(), "declined");
+                    Ok(())
+                });
+            committed.await?;
 
             assert_eq!($ledger.entries().await?, [1, 3]);
             Ok(())
@@ -183,9 +189,8 @@ async fn a_key_is_the_same_with_a_pool_and_with_a_transaction() -> Result {
     let ledger = Ledger::new().await?;
     ledger.add_once(1, &ledger.pool).await?;
 
-    let mut tx = ledger.pool.begin().await?;
-    ledger.add_once(1, &mut tx).await?;
-    tx.commit().await?;
+    let repeat = async |tx: &mut SqliteConnection| ledger.add_once(1, tx).await;
+    ledger.locks.mutex("/outer").transaction(repeat).await?;
     assert_eq!(ledger.entries().await?, [1]);
     Ok(())
 }
@@ -198,7 +203,8 @@ async fn only_a_call_that_begins_is_repeated() -> Result {
     assert_eq!(runs, 4);
 
     let mut runs = 0;
-    ledger.fail(&mut runs, &mut ledger.pool.begin().await?).await.unwrap_err();
+    let joining = async |tx: &mut SqliteConnection| ledger.fail(&mut runs, tx).await;
+    ledger.locks.mutex("/outer").transaction(joining).await.unwrap_err();
     assert_eq!(runs, 1);
     Ok(())
 }

@@ -24,3 +24,4 @@ mod recorder;
 mod retry;
 mod shapes;
 mod sqlite;
+mod without_lock;

@@ -219,29 +219,10 @@ mod transactions {
         Ok((name, value))
     }
 
-    #[zk_lock(path = "/joins", transactional(pool = outer), crate = crate::recorder)]
-    async fn joins(outer: &mut Connection, #[tx] tx: &mut Transaction<'_, Database>) -> Result<(), Error> {
+    #[zk_lock(path = "/static", transactional, crate = crate::recorder)]
+    async fn with_static(#[tx] tx: &mut Transaction<'static, Database>) -> Result<(), Error> {
         tx.execute("statement").await;
         Ok(())
-    }
-
-    #[zk_lock(path = "/joins", transactional(pool = &mut *outer, unfenced), crate = crate::recorder)]
-    async fn joins_mut(
-        outer: &mut Transaction<'_, Database>,
-        #[tx] tx: &mut Connection,
-    ) -> Result<(), Error> {
-        tx.execute("statement").await;
-        Ok(())
-    }
-
-    #[zk_lock(path = "/outer", transactional, crate = crate::recorder)]
-    async fn outer(#[tx] tx: &mut Connection) -> Result<(), Error> {
-        joins(tx).await
-    }
-
-    #[zk_lock(path = "/outer2", transactional, crate = crate::recorder)]
-    async fn outer_mut(#[tx] tx: &mut Transaction<'static, Database>) -> Result<(), Error> {
-        joins_mut(tx).await
     }
 
     const fn send<T: Send>(value: T) -> T {
@@ -256,11 +237,7 @@ mod transactions {
                 send(service.owned()).await.unwrap();
                 send(service.shared()).await.unwrap();
                 assert_eq!(send(lifetimes("a", 1)).await.unwrap(), ("a", 1));
-                let _ = take_log();
-                send(outer()).await.unwrap();
-                assert!(take_log().iter().any(|entry| entry.starts_with("begin join")));
-                send(outer_mut()).await.unwrap();
-                assert!(take_log().iter().any(|entry| entry.starts_with("begin join")));
+                send(with_static()).await.unwrap();
             })
             .await;
     }

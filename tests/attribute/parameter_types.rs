@@ -24,7 +24,7 @@ async fn accepted<T, U: ?Sized>(
     Ok(())
 }
 
-#[zk_lock(path = "/parameters", locks = locks, until_commit = false)]
+#[zk_lock(path = "/parameters", locks = locks, ignore_transactions)]
 async fn declared(locks: &Locks, _tx: Option<&mut Tx<'_>>) -> Result<(), Error> {
     Ok(())
 }

@@ -124,13 +124,6 @@ pub mod __private {
         enter(request, Keeping::ByDefault)
     }
 
-    type Entering = std::pin::Pin<Box<dyn Future<Output = Result<Call, Error>> + Send>>;
-
-    pub fn enter_joining<T, S>(request: Request, via: Via, _: &mut S) -> Entering {
-        let _ = std::marker::PhantomData::<T>;
-        Box::pin(enter_transaction(request, via))
-    }
-
     pub fn guard(call: &Call) -> &zklock::Guard {
         zklock::__private::guard(call.inner())
     }
@@ -147,19 +140,6 @@ pub mod __private {
         log("leave");
         zklock::__private::leave(call.0.take().expect("taken once"), out)
     }
-
-    pub struct Leave<R>(R);
-
-    pub trait LeaveAtOnce {
-        fn zklock_leave<'r, R: 'r>(
-            call: Call,
-            out: Result<R, Interrupted>,
-        ) -> Result<R, BoxFuture<'r, Result<R, Error>>> {
-            leave(call, out)
-        }
-    }
-
-    impl<R> LeaveAtOnce for Leave<R> {}
 
     pub fn abandon<R>(call: Call, error: Error) -> impl Future<Output = Result<R, Error>> {
         log("abandon");
@@ -233,16 +213,8 @@ pub mod __private {
         }
     }
 
-    impl Source for &mut Connection {
-        fn name(&self) -> Option<&'static str> {
-            Some("join")
-        }
-    }
-
-    impl Source for &mut Transaction<'_, Database> {
-        fn name(&self) -> Option<&'static str> {
-            Some("join")
-        }
+    pub fn as_pool(pool: &Pool) -> &Pool {
+        pool
     }
 
     pub struct Tx(Connection);

@@ -1,6 +1,10 @@
 //! Tests each form of transactional function on a real database.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{
+    fs,
+    path::Path,
+    sync::{Arc, LazyLock},
+};
 
 use async_trait::async_trait;
 use tracing::instrument;
@@ -176,31 +180,46 @@ async fn the_attribute_selects_the_pool() {
     assert_eq!(paid(&pool).await, [(1, 1), (2, 3), (3, 5), (4, 4)]);
 }
 
+static MEMORY: LazyLock<SqlitePool> = LazyLock::new(|| SqlitePool::connect_lazy("sqlite::memory:").unwrap());
+
+#[zk_lock(path = "/static", transactional(pool = *MEMORY))]
+async fn on_static(#[tx] _tx: &mut SqliteConnection) -> Result<(), AppError> {
+    Ok(())
+}
+
+#[zk_lock(path = "/field", locks = state.0.locks, retry = 1, transactional(pool = &state.0.shared))]
+async fn on_nested_field(state: &mut (Service, u32), #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
+    state.1 += 1;
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_pool_may_be_a_static_or_a_field_of_an_argument_that_the_body_changes() {
+    let (pool, locks) = database("places").await;
+    locks.scope(send(on_static())).await.unwrap();
+
+    let mut state = (Service { db: pool.clone(), shared: Arc::new(pool), locks }, 0);
+    send(on_nested_field(&mut state)).await.unwrap();
+    assert_eq!(state.1, 1);
+}
+
 #[zk_lock(path = "/outer/{id}", transactional)]
 async fn outer(id: i64, fails: bool, #[tx] tx: &mut Transaction<'_, Sqlite>) -> Result<(), AppError> {
     insert(tx, id, 1).await?;
-    joins(id, tx).await?;
-    joins_connection(id, tx).await?;
+    joins(id, &mut *tx).await?;
+    joins_connection(id, &mut **tx).await?;
     assert!(matches!(pay(id, 1).await, Err(AppError::Lock(Error::NestedTransaction { .. }))));
     if fails { Err(AppError::Refused) } else { Ok(()) }
 }
 
-#[zk_lock(path = "/inner/{id}", transactional(pool = outer))]
-async fn joins(
-    id: i64,
-    outer: &mut Transaction<'_, Sqlite>,
-    #[tx] tx: &mut SqliteConnection,
-) -> Result<(), AppError> {
+#[zk_lock(path = "/inner/{id}", transactional)]
+async fn joins(id: i64, #[tx(join)] tx: &mut SqliteConnection) -> Result<(), AppError> {
     insert(tx, id, 2).await?;
     Ok(())
 }
 
-#[zk_lock(path = "/inner/of/{id}", transactional(pool = &mut *outer))]
-async fn joins_connection(
-    id: i64,
-    outer: &mut SqliteConnection,
-    #[tx] tx: &mut Transaction<'_, Sqlite>,
-) -> Result<(), AppError> {
+#[zk_lock(path = "/inner/of/{id}", transactional)]
+async fn joins_connection(id: i64, #[tx(join)] tx: &mut Transaction<'_, Sqlite>) -> Result<(), AppError> {
     insert(tx, id, 3).await?;
     Ok(())
 }
@@ -262,8 +281,8 @@ macro_rules! nested {
         }
     };
     ($name:ident $next:ident $($rest:ident)*) => {
-        #[zk_lock(path = "/levels/{level}", timeout = "1m", transactional(pool = outer))]
-        async fn $name(outer: &mut SqliteConnection, level: i64, #[tx] tx: &mut SqliteConnection) -> Result<(), AppError> {
+        #[zk_lock(path = "/levels/{level}", timeout = "1m", transactional)]
+        async fn $name(#[tx(join)] tx: &mut SqliteConnection, level: i64) -> Result<(), AppError> {
             $next(tx, level + 1).await
         }
         nested!($next $($rest)*);
@@ -275,9 +294,7 @@ nested!(one two three four five six seven eight nine ten eleven twelve innermost
 #[tokio::test]
 async fn twelve_nested_calls_need_no_recursion_limit() {
     let (pool, locks) = database("nested").await;
-    let mut tx = pool.begin().await.unwrap();
-    locks.scope(send(one(&mut tx, 0))).await.unwrap();
-    tx.commit().await.unwrap();
+    locks.scope(send(one(&pool, 0))).await.unwrap();
     assert_eq!(paid(&pool).await, [(12, 1)]);
 }
 

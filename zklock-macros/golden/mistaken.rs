@@ -7,6 +7,6 @@ impl Service {
         "unknown option `pth`; did you mean `path`?"
     }
     ::core::compile_error! {
-        "the `path` option is missing; name the path to lock, as in `#[zk_lock(path = \"/orders/{id}\")]`"
+        "the `path` option is missing; name the path to lock, as in `#[zk_lock(path = \"/orders/{id}\", transactional)]`, or write `#[zklock::transactional]` for a transaction without a lock"
     }
 }

@@ -1,5 +1,5 @@
 impl Service {
-    async fn pay(path: LockPath, outer: &mut PgConnection) {
+    async fn pay(path: LockPath, pool: &PgPool) {
         if false {
             use ::zklock::__private::parameter::methods::*;
             (&&&::zklock::__private::parameter::Parameter::<LockPath, true>::PROBE)
@@ -17,18 +17,31 @@ impl Service {
             }
         };
         let kind = ::zklock::__private::Kind::Fair;
-        let via = ::zklock::__private::via_unevaluated(true);
-        let request = ::zklock::__private::request(
-            kind,
-            spec,
-            ::zklock::__private::core::option::Option::None,
-            path,
-        );
-        let mut source = &mut *outer;
-        let out = match ::zklock::__private::enter_joining::<
+        let via = ::zklock::__private::via::<
             PgConnection,
             _,
-        >(request, via, &mut source)
+        >(
+            kind,
+            ::zklock::__private::core::option::Option::None,
+            const {
+                &::zklock::__private::TxSpec {
+                    isolation: ::zklock::__private::core::option::Option::None,
+                    unfenced: false,
+                    requires_new: false,
+                }
+            },
+            &::zklock::__private::as_pool(&pool),
+            ::zklock::__private::core::option::Option::None,
+        );
+        let out = match ::zklock::__private::enter_transaction(
+                ::zklock::__private::request(
+                    kind,
+                    spec,
+                    ::zklock::__private::core::option::Option::None,
+                    path,
+                ),
+                via,
+            )
             .await
         {
             ::zklock::__private::core::result::Result::Ok(mut call) => {
@@ -44,7 +57,7 @@ impl Service {
                                 requires_new: false,
                             }
                         },
-                        &mut *outer,
+                        ::zklock::__private::as_pool(&pool),
                     )
                     .await
                 {

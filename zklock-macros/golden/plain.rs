@@ -66,10 +66,7 @@ impl Service {
                         },
                     )
                     .await;
-                let rest = match ({
-                    use ::zklock::__private::LeaveAtOnce as _;
-                    ::zklock::__private::Leave::<Result<Receipt, AppError>>::zklock_leave
-                })(call, out) {
+                let rest = match ::zklock::__private::leave(call, out) {
                     ::zklock::__private::core::result::Result::Ok(out) => return out,
                     ::zklock::__private::core::result::Result::Err(rest) => rest,
                 };

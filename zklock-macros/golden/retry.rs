@@ -48,7 +48,6 @@ impl Service {
                 &::zklock::__private::Installed,
                 ::zklock::__private::core::option::Option::None,
             );
-            let via = attempts.via(via);
             let out = match ::zklock::__private::enter_transaction(
                     attempts.request(&via),
                     via,

@@ -38,7 +38,7 @@ impl Service {
                     requires_new: false,
                 }
             },
-            &&(self.db),
+            &::zklock::__private::as_pool(&self.db),
             ::zklock::__private::core::option::Option::None,
         );
         let out = match ::zklock::__private::enter_transaction(
@@ -67,7 +67,7 @@ impl Service {
                                 requires_new: false,
                             }
                         },
-                        &(self.db),
+                        ::zklock::__private::as_pool(&self.db),
                     )
                     .await
                 {

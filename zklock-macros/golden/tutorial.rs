@@ -118,7 +118,6 @@ impl Service {
                 &::zklock::__private::Installed,
                 once.as_ref().ok(),
             );
-            let via = attempts.via(via);
             let mut refusal = <::zklock::__private::Refusal as ::zklock::__private::core::default::Default>::default();
             let out = match refusal
                 .defer(

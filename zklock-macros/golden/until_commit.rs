@@ -4,12 +4,6 @@ impl Service {
         item: u64,
         tx: &mut PgConnection,
     ) -> Result<(), AppError> {
-        ::zklock::__private::until_commit::declare! {
-            ::zklock::__private::until_commit::Declared("/carts/{}")
-        }
-        ::zklock::__private::until_commit::declare! {
-            ::zklock::__private::until_commit::Declared("/stock/item-{}")
-        }
         let path = {
             let mut list = ::zklock::__private::PathList::new();
             list.push(

@@ -7,7 +7,7 @@ use std::{env, fs, path::Path};
 use proc_macro2::TokenStream;
 use quote::quote;
 
-use crate::expand;
+use crate::{expand, parse::args::Macro};
 
 #[test]
 fn plain() {
@@ -166,10 +166,10 @@ fn on_error() {
             path = path,
             timeout = "none",
             on_error = Self::failed,
-            transactional(pool = outer, commit_if = done)
+            transactional(pool = pool, commit_if = done)
         ),
         &quote! {
-            async fn pay(path: LockPath, outer: &mut PgConnection, #[tx] tx: &mut PgConnection) {
+            async fn pay(path: LockPath, pool: &PgPool, #[tx] tx: &mut PgConnection) {
                 tx.execute("..").await;
             }
         },
@@ -220,7 +220,7 @@ fn timeout_expression() {
     );
 }
 
-/// The input locks two templates in the transaction of its caller, and so declares them.
+/// The input locks two templates in the transaction of its caller.
 #[test]
 fn until_commit() {
     golden(
@@ -232,6 +232,20 @@ fn until_commit() {
             }
         },
     );
+}
+
+#[test]
+fn without_lock() {
+    let expanded = expand(
+        Macro::Transactional,
+        quote!(isolation = "read committed", retry = 3),
+        quote! {
+            async fn checkout(cart: &Cart, #[tx(join)] tx: &mut MySqlConnection) -> Result<(), AppError> {
+                reserve(cart, tx).await
+            }
+        },
+    );
+    compare("without_lock", expanded);
 }
 
 #[test]
@@ -248,7 +262,10 @@ fn mistaken() {
 }
 
 fn golden(name: &str, args: &TokenStream, item: &TokenStream) {
-    let expanded = expand(args.clone(), item.clone());
+    compare(name, expand(Macro::Lock, args.clone(), item.clone()));
+}
+
+fn compare(name: &str, expanded: TokenStream) {
     // Some of the functions take `self`, so the expansion is wrapped in an `impl` block.
     let file = syn::parse2(quote!(impl Service { #expanded })).or_else(|_| syn::parse2(expanded)).unwrap();
     let expanded = prettyplease::unparse(&file);

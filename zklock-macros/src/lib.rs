@@ -1,6 +1,6 @@
-//! The `#[zk_lock]` attribute. Depend on the `zklock` crate, which re-exports it.
+//! The attributes `#[zk_lock]` and `#[transactional]`. Depend on the `zklock` crate, which re-exports them.
 //!
-//! The macro works in three steps. Each has a folder, and none imports from a later one.
+//! Both attributes take the same three steps. Each has a folder, and none imports from a later one.
 //!
 //! 1. **Parse.** `parse` reads the options and the function.
 //! 2. **Plan.** `plan` checks the options against each other and against the function.
@@ -25,14 +25,14 @@ use proc_macro2::TokenStream;
 
 use crate::{
     errors::Errors,
-    parse::{function::Function, injected::Injected, java, options},
+    parse::{args::Macro, function::Function, injected::Injected, options, stack},
     plan::{Plan, unmarked},
 };
 
 // The following text is copied from docs/reference/attribute.md. Edit that page, and then run
 // `UPDATE_GOLDEN=1 cargo test -p zklock-macros --lib`.
 /// `#[zk_lock]` runs a function under a distributed lock, and optionally in a database transaction. `#[lock]` is another
-/// name for it.
+/// name for it. [`#[transactional]`](../zklock/manual/reference/attribute/index.html#a-transaction-without-a-lock) runs a function in a transaction without a lock.
 ///
 /// ```rust,no_run
 /// use zklock::{Error, Guard, Locks, sqlx::PgConnection, zk_lock};
@@ -76,8 +76,8 @@ use crate::{
 /// | `timeout = "1m"` | Stops the body after this time, by default 5 s. `"none"` removes the limit. |
 /// | `transactional` | Runs the body in a [transaction](../zklock/manual/reference/attribute/index.html#transactions). |
 /// | `until_commit = tx` | Holds the lock until the caller's transaction `tx` ends. `tx` is an argument or its field. |
-/// | `until_commit = false` | Releases an [inner lock](../zklock/manual/reference/attribute/index.html#inner-locks) on return, and waits for no transaction. |
-/// | `once(name = .., key = ..)` | Commits at most once per [key](../zklock/manual/guides/once/index.html). Besides `name` and `key`, it takes `same`, `skip`, `keep` and `scope`. |
+/// | `ignore_transactions` | Releases an [inner lock](../zklock/manual/reference/attribute/index.html#inner-locks) on return. **The lock must guard nothing that the transaction reads or writes.** |
+/// | `once(name = .., key = ..)` | Commits at most once per [key](../zklock/manual/guides/once/index.html). Besides `name` and `key`, it takes `same`, `skip`, `keep` and `scope`. It needs `transactional`, or `until_commit` on PostgreSQL. |
 /// | `retry = 3`, `retry_if = function` | [Repeats](../zklock/manual/guides/retries/index.html) a `transactional` call after a conflict. |
 /// | `once_per = "5m"`, `attempts = 3` | Runs a [job](../zklock/manual/guides/jobs/index.html) once per period. It needs a `timeout`, and has no transaction. |
 /// | `cron = "0 3 * * *"`, `zone = "Europe/Berlin"` | Replaces `once_per` with the times of a pattern, by default in UTC. It needs the feature `cron`. |
@@ -98,40 +98,27 @@ use crate::{
 ///
 /// The call commits if the body returns `Ok`, and only then releases its lock. Callers do not pass the `#[tx]` parameter. Its
 /// type is a `&mut` connection or `Transaction` of sqlx, or a reference to a `SeaOrmTx`. With `#[tx(join)]`, callers pass
-/// a pool to begin a transaction, or their own transaction to join it.
+/// a pool to begin a transaction, or an open transaction to join it.
 ///
 /// | option of `transactional(..)` | meaning |
 /// |---|---|
-/// | `pool = self.db` | Uses this pool instead of the one in the `Locks`. |
-/// | `pool = outer` | Joins the transaction on another `&mut` argument, `outer`. |
-/// | `isolation = "serializable"` | Sets the level. The others are `"repeatable read"`, `"read committed"` and `"read uncommitted"`. |
+/// | `pool = self.db` | Uses the pool in this variable or field, instead of the one in the `Locks`. Pass a computed pool to `#[tx(join)]`. |
+/// | `isolation = "serializable"` | Sets the level. The others are `"repeatable read"`, `"read committed"` and `"read uncommitted"`. A call joins only a transaction of that level. |
 /// | `unfenced` | Skips the fence, as `read` and `permits` must. **A holder that has lost its lock can then still commit.** |
 /// | `requires_new` | Begins a separate transaction inside another one. |
 /// | `commit_if = function` | Lets a `fn(&R) -> bool` decide from the result whether to commit. |
 ///
-/// Only an outermost mutex on up to 16 paths gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html). Another or a
-/// computed pool, a level above READ COMMITTED, `unfenced` and `requires_new` all use the queue.
+/// Only an outermost mutex on up to 16 paths gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html). Another pool,
+/// a level above READ COMMITTED, `unfenced` and `requires_new` all use the queue.
 ///
 /// # Inner locks
 ///
-/// A function that takes a connection needs `#[tx(join)]`, `until_commit = tx` or `until_commit = false`.
-/// [Three rules](../zklock/manual/guides/nested_locks/index.html#the-three-rules) then apply:
+/// A lock that a call takes inside a transaction lasts until that transaction ends, and needs READ COMMITTED.
+/// [Nested locks](../zklock/manual/guides/nested_locks/index.html) has these two rules, and says which transactions zklock accepts. A function
+/// that takes a connection needs `#[tx(join)]`, `until_commit = tx` or `ignore_transactions`.
 ///
-/// 1. Inside a `transactional` call, a lock lasts until that transaction ends, unless it has `until_commit = false`.
-/// 2. A lock that names its connection fails with a retryable error if another holder has committed since the snapshot.
-/// 3. Any other kept lock needs READ COMMITTED, or it fails with `Error::Config`.
-///
-/// With `retry` on the outer function, an inner lock's outdated snapshot, `Deadlock` or `Busy` makes the later attempts
-/// *learn* the inner paths. They take those together with their own, in order and before BEGIN, and so wait without a
-/// connection.
-///
-/// - A call learns the exclusive locks of its own `Locks` that its transaction keeps, unless they have a written `wait`.
-///   That includes a `Guard` on a mutex.
-/// - Up to ten attempts that change the learned paths use up no retry, so a body runs at most `retry` + 11 times.
-/// - If such a lock is taken, and it is out of order or waiters occupy half of the pool, zklock soon stops the body,
-///   rolls back, and repeats the call. The body sees no error.
-/// - In the first attempt, an inner lock has its full `wait`. In later attempts, a lock without a written `wait` gets only
-///   the rest of the outer call's `wait`. If a learned path stays taken, a last attempt lets the body see `Busy`.
+/// Inside a transaction that zklock began, an inner call without a `timeout` has the rest of that transaction's time. A
+/// `timeout` on the inner function limits only that function's body.
 ///
 /// # Further details
 ///
@@ -139,7 +126,58 @@ use crate::{
 /// and [the supported functions](../zklock/manual/reference/attribute/index.html#supported-functions).
 #[proc_macro_attribute]
 pub fn zk_lock(args: proc_macro::TokenStream, item: proc_macro::TokenStream) -> proc_macro::TokenStream {
-    expand(args.into(), item.into()).into()
+    expand(Macro::Lock, args.into(), item.into()).into()
+}
+
+/// Runs an async function in a database transaction, like Spring's `@Transactional`. It takes no lock of its own.
+///
+/// The call commits if the body returns `Ok`, and otherwise rolls back. Locks that the body takes
+/// [last until the transaction ends](../zklock/manual/guides/nested_locks/index.html). **The default `timeout` of 5 s
+/// applies,** so set a longer one if the transaction needs it.
+///
+/// ```rust,no_run
+/// use zklock::{sqlx::PgConnection, transactional, zk_lock};
+///
+/// #[transactional(isolation = "read committed", retry = 3)]
+/// async fn checkout(items: &[i64], #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {
+///     for &item in items {
+///         reserve(item, &mut *tx).await?;
+///     }
+///     Ok(())
+/// }
+///
+/// #[zk_lock(path = "/stock/{item}", transactional)]
+/// async fn reserve(item: i64, #[tx(join)] tx: &mut PgConnection) -> anyhow::Result<()> {
+///     todo!("take the item from the stock")
+/// }
+/// ```
+///
+/// `#[tx]`, `#[tx(join)]` and the return type work as in [`#[zk_lock(.., transactional)]`](macro@zk_lock). Use that
+/// attribute instead of this one if the function itself needs a lock.
+///
+/// # Options
+///
+/// No option is required.
+///
+/// | option | meaning |
+/// |---|---|
+/// | `isolation = "read committed"` | Sets the level. A call joins only a transaction of that level. |
+/// | `pool = self.db` | Uses the pool in this variable or field, instead of the one in the `Locks`. |
+/// | `requires_new` | Begins a separate transaction inside another one. |
+/// | `commit_if = function` | Lets a `fn(&R) -> bool` decide from the result whether to commit. |
+/// | `timeout = "1m"` | Stops the body and rolls back after this time. `"none"` removes the limit. |
+/// | `wait = "2s"` | Limits the wait before the body starts, to 30 s by default. |
+/// | `retry = 3`, `retry_if = function` | [Repeats](../zklock/manual/guides/retries/index.html) the call after a conflict. |
+/// | `once(name = .., key = ..)` | Commits at most once per [key](../zklock/manual/guides/once/index.html). |
+/// | `locks = self.locks` | Selects the `Locks`, which has the default pool and the default limits. |
+/// | `on_error = function` | Converts a `zklock::Error` into the return type. |
+/// | `crate = path` | Names the zklock crate, for macros that re-export it. |
+#[proc_macro_attribute]
+pub fn transactional(
+    args: proc_macro::TokenStream,
+    item: proc_macro::TokenStream,
+) -> proc_macro::TokenStream {
+    expand(Macro::Transactional, args.into(), item.into()).into()
 }
 
 /// Expands to the text of a page of zklock's manual, such as `"guides/once.md"`, with links that
@@ -150,16 +188,16 @@ pub fn manual_page(page: proc_macro::TokenStream) -> proc_macro::TokenStream {
     manual::page(page.into()).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
-/// Implements the attribute on `proc_macro2` tokens, so that unit tests can call it.
-fn expand(written: TokenStream, item: TokenStream) -> TokenStream {
+/// Implements both attributes on `proc_macro2` tokens, so that unit tests can call it.
+fn expand(attribute: Macro, written: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = Errors::default();
-    let args = options::parse(written.clone(), &mut errors);
+    let args = options::parse(attribute, written.clone(), &mut errors);
     let hints = expand::editor::hints(written, &args);
 
     let mut function: Function = match syn::parse2(item.clone()) {
         Ok(function) => function,
         Err(error) => {
-            errors.push(not_a_function(&item).unwrap_or(error));
+            errors.push(not_a_function(attribute, &item).unwrap_or(error));
             return errors.append_to(item);
         }
     };
@@ -170,7 +208,7 @@ fn expand(written: TokenStream, item: TokenStream) -> TokenStream {
     let injected = Injected::take(&mut function.sig, &tokens, &mut errors);
 
     let krate = args.krate.clone();
-    let is_stacked = java::report_stack(&mut function.attrs, &mut errors);
+    let is_stacked = stack::report(attribute, &mut function.attrs, &injected, &mut errors);
     let plan = if is_stacked { None } else { Plan::new(args, &function, &injected, &mut errors) };
 
     match (plan, &function.body) {
@@ -181,9 +219,10 @@ fn expand(written: TokenStream, item: TokenStream) -> TokenStream {
 
 /// Returns an error if `item` is not a function at all. For a function with a syntax error, returns
 /// `None` so that the parser's own message is used.
-fn not_a_function(item: &TokenStream) -> Option<syn::Error> {
+fn not_a_function(attribute: Macro, item: &TokenStream) -> Option<syn::Error> {
     let is_function = item.clone().into_iter().any(|token| token.to_string() == "fn");
-    let message = "`#[zk_lock]` can only be applied to a function; in an `impl` or a `trait`, put it \
-         on the method";
+    let message = format!(
+        "`{attribute}` can only be applied to a function; in an `impl` or a `trait`, put it on the method"
+    );
     (!is_function).then(|| syn::Error::new_spanned(item, message))
 }

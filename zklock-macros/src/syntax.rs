@@ -1,7 +1,7 @@
 //! Answers the questions about types and tokens that all three steps ask.
 
 use proc_macro2::{TokenStream, TokenTree};
-use syn::{Type, TypeReference};
+use syn::{Expr, Type, TypeReference, UnOp};
 
 /// Returns `true` if `reference` is a `&mut` reference.
 pub(crate) fn is_mutable(reference: &TypeReference) -> bool {
@@ -25,6 +25,17 @@ pub(crate) fn last_segment(ty: &Type) -> Option<String> {
     match ungrouped(ty) {
         Type::Path(path) => path.path.segments.last().map(|last| last.ident.to_string()),
         _ => None,
+    }
+}
+
+/// Strips the borrows and dereferences from `expr`, so that `&mut *tx` gives `tx`.
+pub(crate) fn place(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::Group(inner) => place(&inner.expr),
+        Expr::Paren(inner) => place(&inner.expr),
+        Expr::Reference(inner) => place(&inner.expr),
+        Expr::Unary(inner) if matches!(inner.op, UnOp::Deref(_)) => place(&inner.expr),
+        _ => expr,
     }
 }
 

@@ -16,14 +16,11 @@ use super::{
     Expansion,
     spans::{for_errors, local, respan},
 };
-use crate::{
-    plan::Source,
-    syntax::{is_mutable, ungrouped},
-};
+use crate::syntax::{is_mutable, ungrouped};
 
 impl Expansion<'_> {
     /// Returns the statements that declare the copies, and the `body` that uses those copies.
-    pub(super) fn copy_arguments(&self, source: &Source, body: &TokenStream) -> (TokenStream, TokenStream) {
+    pub(super) fn copy_arguments(&self, body: &TokenStream) -> (TokenStream, TokenStream) {
         let mut copies = TokenStream::new();
         let mut body = body.clone();
         for input in &self.sig.inputs {
@@ -36,7 +33,7 @@ impl Expansion<'_> {
                         body = rename_self(body);
                     }
                 }
-                FnArg::Typed(param) => copies.extend(self.copy_parameter(param, source, &body)),
+                FnArg::Typed(param) => copies.extend(self.copy_parameter(param, &body)),
             }
         }
         (copies, body)
@@ -61,7 +58,7 @@ impl Expansion<'_> {
         Some(quote!(#[allow(unused_mut, unused_variables)] let #mutability #name = #value;))
     }
 
-    fn copy_parameter(&self, param: &PatType, source: &Source, body: &TokenStream) -> TokenStream {
+    fn copy_parameter(&self, param: &PatType, body: &TokenStream) -> TokenStream {
         let cfgs: Vec<_> = param.attrs.iter().filter(|attr| attr.path().is_ident("cfg")).collect();
         let is_borrowed =
             reference_mutability(&param.ty) == Some(true) && !matches!(*param.pat, Pat::Reference(_));
@@ -76,9 +73,7 @@ impl Expansion<'_> {
             let value = if is_borrowed {
                 // The check for a caller's connection uses this parameter even if the body does not.
                 mutability.map_or_else(|| quote!(&mut *#ident), |_| quote!(&mut **#borrowed))
-            } else if matches!(source, Source::Generic(pool) if *pool == ident)
-                || !uses(body.clone(), &ident.unraw().to_string())
-            {
+            } else if !uses(body.clone(), &ident.unraw().to_string()) {
                 return None;
             } else {
                 self.cloned(&borrowed, ident.span())

@@ -11,10 +11,11 @@ use quote::quote;
 use syn::LitStr;
 
 use crate::parse::{
-    args::Args,
+    args::{Args, Macro},
     once::OnceArgs,
     options::{Definition, ONCE, OPTIONS, TRANSACTIONAL},
     path::{PathArg, Repeat},
+    without_lock,
 };
 
 /// Returns statements for the start of the function, or nothing if the compiler runs the macro.
@@ -24,7 +25,11 @@ pub(crate) fn hints(written: TokenStream, args: &Args) -> TokenStream {
         return TokenStream::new();
     }
 
-    let options = imports(written, OPTIONS);
+    let known = match args.attribute {
+        Macro::Lock => OPTIONS,
+        Macro::Transactional => without_lock::OPTIONS,
+    };
+    let options = imports(written, known);
     let path = args.path.as_ref().map(path);
     let once = args.once.as_ref().map(|(_, args)| once(args));
     let skip = args.skip.iter().flat_map(|(_, names)| names);

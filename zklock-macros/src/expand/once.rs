@@ -37,7 +37,7 @@ impl Expansion<'_> {
         let binding = local("once");
         let (once, path) = match self.plan.path {
             Path::List(_) => (quote!(#rt::once_all), quote!(&#path)),
-            Path::Template(_) | Path::Expression(_) => (quote!(#rt::once), quote!(#path)),
+            Path::Template(_) | Path::Expression(_) | Path::NoLock => (quote!(#rt::once), quote!(#path)),
         };
 
         let set_keep = matches!(keep, Limit::Expression(_)).then(|| {

@@ -25,6 +25,7 @@ impl Expansion<'_> {
             Path::Template(template) => template,
             Path::Expression(path) => return quote!(#rt::ready_path(#path)),
             Path::List(paths) => return self.list(paths),
+            Path::NoLock => return quote!(#rt::no_path()),
         };
         let parts = segments.iter().map(|segment| self.parts(segment));
         let values = values(segments.iter().flatten(), *span);
@@ -138,8 +139,8 @@ impl Expansion<'_> {
     }
 }
 
-/// Returns the text of the path's template for use as a metric label, or `None` if the path is an
-/// expression. The templates of a list are joined with commas.
+/// Returns the text of the path's template for use as a metric label, or `None` if there is no path or an
+/// expression builds it. The templates of a list are joined with commas.
 fn template(path: &Path) -> Option<String> {
     match path {
         Path::Template(Template { segments, .. }) => {
@@ -155,7 +156,7 @@ fn template(path: &Path) -> Option<String> {
             }
             Some(text)
         }
-        Path::Expression(_) => None,
+        Path::Expression(_) | Path::NoLock => None,
         Path::List(paths) => {
             Some(paths.iter().map(|(path, _)| template(path)).collect::<Option<Vec<_>>>()?.join(","))
         }

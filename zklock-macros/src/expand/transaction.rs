@@ -1,8 +1,8 @@
 //! Generates the code for the function's own transaction.
 
 use proc_macro2::{Ident, Span, TokenStream};
-use quote::{ToTokens, quote};
-use syn::{Expr, spanned::Spanned, token::Brace};
+use quote::quote;
+use syn::{spanned::Spanned, token::Brace};
 
 use super::{
     Expansion, bind,
@@ -61,7 +61,7 @@ impl Expansion<'_> {
 
         let (open, body) = if self.plan.retry.is_some() {
             let attempts = local("attempts");
-            let (copies, body) = self.copy_arguments(&transaction.source, body);
+            let (copies, body) = self.copy_arguments(body);
             let body = self.body(brace, &binds, &body);
             (quote!(#attempts.open::<#connection>(&#call, &mut #tx).await), quote!({ #copies #body }))
         } else {
@@ -138,7 +138,7 @@ impl Expansion<'_> {
         quote!(let #kind = #given_kind;)
     }
 
-    /// Generates the statements that ask the runtime how to acquire the lock. `locks` is the optional
+    /// Generates the statement that asks the runtime how to acquire the lock. `locks` is the optional
     /// `Locks`.
     pub(super) fn bind_via(&self, transaction: &Transaction<'_>, locks: &TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;
@@ -149,39 +149,28 @@ impl Expansion<'_> {
             quote!(#rt::core::option::Option::None)
         };
 
-        let chosen = if transaction.source.is_known_before_lock() {
-            let spec = self.transaction_spec(transaction);
-            let connection = &transaction.connection;
-            let (source, pool) = self.source(&transaction.source);
-            let span = pool.unwrap_or_else(|| connection.span());
-            let source = respan(&quote!(&#source), span);
-            respan(&quote!(#rt::via::<#connection, _>(#kind, #locks, #spec, #source, #once)), span)
-        } else {
-            let joins = transaction.source.joins();
-            quote!(#rt::via_unevaluated(#joins))
-        };
-
-        // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy.
-        let cloned_locks = local("cloned_locks");
-        let bind_cloned_locks = (plan.once.is_some() && transaction.source.joins())
-            .then(|| quote!(let #cloned_locks = #rt::core::option::Option::<&#rt::Locks>::cloned(#locks);));
-
-        quote!(let #via = #chosen; #bind_cloned_locks)
+        let spec = self.transaction_spec(transaction);
+        let connection = &transaction.connection;
+        let (source, pool) = self.source(&transaction.source);
+        let span = pool.unwrap_or_else(|| connection.span());
+        let source = respan(&quote!(&#source), span);
+        let chosen = respan(&quote!(#rt::via::<#connection, _>(#kind, #locks, #spec, #source, #once)), span);
+        quote!(let #via = #chosen;)
     }
 
-    /// Generates the statements and the call that acquire the lock, if the transaction to join can be
-    /// asked for the locks that it already has. `given` builds the request.
+    /// Generates the statements and the call that acquire the lock of a `#[tx(join)]` function, whose argument
+    /// may be a transaction that has to take that lock. `given` builds the request.
     pub(super) fn enter_joining(&self, given: &TokenStream) -> Option<(TokenStream, TokenStream)> {
         let Self { plan, rt, .. } = self;
-        let Transaction { connection, source, .. } =
-            plan.transaction.as_ref().filter(|transaction| transaction.source.may_join_before_lock())?;
+        let Some(Transaction { connection, source: Source::Caller(source), .. }) = &plan.transaction else {
+            return None;
+        };
         let [via, request] = ["via", "request"].map(local);
+
         // A generic parameter cannot be reborrowed, so it moves into a mutable variable of the same name.
-        let outer = if let Source::Generic(name) = source { name.clone() } else { local("source") };
-        let (source, span) = self.source(source);
-        let bind = quote!(let #request = #given; let mut #outer = #source;);
-        let enter = quote!(#rt::enter_joining::<#connection, _>(#request, #via, &mut #outer));
-        Some((bind, respan(&enter, span?)))
+        let bind = quote!(let #request = #given; let mut #source = #source;);
+        let enter = quote!(#rt::enter_joining::<#connection, _>(#request, #via, &mut #source));
+        Some((bind, respan(&enter, source.span())))
     }
 
     /// Generates the match arm for a `once` call that did not get its lock. Such a call still
@@ -190,14 +179,12 @@ impl Expansion<'_> {
         let Self { plan, rt, .. } = self;
         plan.once.as_ref()?;
 
-        let [error, once, answers, refusal, cloned_locks] =
-            ["error", "once", "answers", "refusal", "cloned_locks"].map(local);
+        let [error, once, answers, refusal] = ["error", "once", "answers", "refusal"].map(local);
         let replay = if let Some(UntilCommit::Given(given)) = &plan.until_commit {
             let tx = self.borrow(given);
             self.wait(&quote!(#rt::until_commit::without_lock(#locks, #tx, #once, &#answers, #error)))
         } else {
             let Transaction { connection, source, .. } = plan.transaction.as_ref()?;
-            let locks = if source.joins() { quote!(#cloned_locks.as_ref()) } else { locks.clone() };
             let (source, pool) = self.source(source);
             let replay = quote!(#rt::without_lock::<#connection, _, _>(#locks, #source, #once, &#answers, #error).await);
             respan(&replay, pool.unwrap_or_else(|| connection.span()))
@@ -208,19 +195,17 @@ impl Expansion<'_> {
         )
     }
 
-    /// Generates the source of the connection. Also returns the span of the `pool` expression, so
-    /// that a type error about the pool can point at that expression.
+    /// Generates the source of the connection. Also returns the span of `pool` or of the `#[tx(join)]`
+    /// parameter, so that a type error about the source can point there.
     fn source(&self, source: &Source) -> (TokenStream, Option<Span>) {
         let rt = &self.rt;
-        let checked = |written: &Expr| self.checked_pool().as_ref().unwrap_or(written).to_token_stream();
         match source {
             Source::Installed => (quote!(#rt::Installed), None),
-            Source::Reference(source) => (checked(source), Some(source.span())),
-            Source::Generic(source) => (quote!(#source), Some(source.span())),
-            Source::Join(source) => (respan(&quote!(&mut *#source), source.span()), Some(source.span())),
-            Source::Pool(source) => {
-                let pool = checked(source);
-                (respan(&quote!(&(#pool)), source.span()), Some(source.span()))
+            Source::Caller(source) => (quote!(#source), Some(source.span())),
+            Source::Pool(pool) => {
+                let span = pool.span();
+                let borrow = respan(&quote!(&), span);
+                (respan(&quote!(#rt::as_pool(#borrow #pool)), span), Some(span))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Generates the code for `until_commit`, which says whether the caller's transaction keeps the lock.
+//! Generates the code for `until_commit` and `ignore_transactions`, which say whether the caller's transaction keeps the lock.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};
@@ -49,6 +49,24 @@ impl Expansion<'_> {
         let tx = self.borrow(given);
         let has_key = plan.once.is_some();
         quote!(#rt::until_commit::enter(#request, #tx, #has_key))
+    }
+
+    /// Generates a statement that never runs, and that fails to compile if `once` would use a caller's transaction
+    /// on MySQL or SQLite.
+    pub(super) fn check_database_of_once(&self) -> Option<TokenStream> {
+        let Self { plan, rt, .. } = self;
+        let (Some(UntilCommit::Given(given)), Some(_)) = (&plan.until_commit, &plan.once) else {
+            return None;
+        };
+
+        let tx = self.borrow(given);
+        let method = respan(&quote!(.zklock_check_database()), given.tx.span());
+        Some(quote! {
+            if false {
+                use #rt::once_database::methods::*;
+                (&#rt::once_database::probe(#tx)) #method;
+            }
+        })
     }
 
     /// Generates the code that claims the idempotency key, runs `body` and stores its result.

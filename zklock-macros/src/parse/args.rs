@@ -1,5 +1,7 @@
 //! Holds the parsed options, which nothing has checked against each other yet.
 
+use std::fmt;
+
 use proc_macro2::{Ident, Span};
 use syn::{Expr, ExprPath};
 
@@ -15,9 +17,10 @@ use super::{
     values::Limit,
 };
 
-/// The options in the parentheses of `#[zk_lock(..)]`, as the user wrote them.
+/// The options in the parentheses of the attribute, as the user wrote them.
 #[derive(Default)]
 pub(crate) struct Args {
+    pub(crate) attribute: Macro,
     pub(crate) path: Option<PathArg>,
     /// Whether the user wrote a path, even one that failed to parse. This prevents a second error
     /// that reports the path as missing.
@@ -39,6 +42,8 @@ pub(crate) struct Args {
     pub(crate) transactional: Option<Transactional>,
     pub(crate) retry: RetryArgs,
     pub(crate) until_commit: Option<UntilCommitArg>,
+    /// The span of the word `ignore_transactions`, if that flag is set.
+    pub(crate) ignore_transactions: Option<Span>,
     /// The span of the word `once`, and the options in its parentheses.
     pub(crate) once: Option<(Span, OnceArgs)>,
     pub(crate) flat_once: FlatOnce,
@@ -51,5 +56,24 @@ impl Args {
     /// Returns the span of the word `once`, if the user wrote it in any spelling.
     pub(crate) fn once_span(&self) -> Option<Span> {
         self.once.as_ref().map(|(span, _)| *span).or(self.flat_once.span)
+    }
+}
+
+/// The attribute that the user wrote.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Macro {
+    /// `#[zk_lock]`, or its other name `#[lock]`.
+    #[default]
+    Lock,
+    /// `#[transactional]`, which takes no lock.
+    Transactional,
+}
+
+impl fmt::Display for Macro {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Lock => "#[zk_lock]",
+            Self::Transactional => "#[transactional]",
+        })
     }
 }

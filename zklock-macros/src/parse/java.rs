@@ -1,16 +1,12 @@
 //! Diagnoses habits from Java's annotations, and says what to write instead.
 
-use syn::{Attribute, Meta};
-
-use crate::errors::Errors;
-
 /// The options with which Java's annotations may name their lock. `advice` for them mentions `path`.
 pub(crate) const PATH_OPTIONS: [&str; 3] = ["key", "keys", "value"];
 
 /// Returns the end of the error message for an `option` that Java's annotations have. Both
 /// `lease_time` and `leaseTime` are recognized.
 pub(crate) fn advice(option: &str) -> Option<&'static str> {
-    Some(match option.replace('_', "").to_lowercase().as_str() {
+    Some(match normalized(option).as_str() {
         // In `@BxcZkLock`, `value` says whether the method runs in a transaction. In other annotations,
         // it names the lock.
         "value" => {
@@ -34,6 +30,7 @@ pub(crate) fn advice(option: &str) -> Option<&'static str> {
             "; mark the parameter `#[tx(join)]` to join the caller's transaction, or write \
              `transactional(requires_new)` to begin a separate one"
         }
+        "readonly" => "; zklock begins no read-only transactions, so remove the option",
         "rollbackfor" | "norollbackfor" => {
             "; every `Err` rolls back unless you write `transactional(commit_if = function)`"
         }
@@ -46,31 +43,11 @@ pub(crate) fn advice(option: &str) -> Option<&'static str> {
     })
 }
 
-/// Reports stacked attributes that cannot work, and returns whether it did. `below` are the
-/// attributes that follow the one being expanded. The lock attributes among them are then removed,
-/// so that they cause no further errors.
-///
-/// The first attribute takes the `#[tx]` parameter, so no later one can be `transactional`. Other
-/// stacks act as nested calls, and stay valid.
-pub(crate) fn report_stack(below: &mut Vec<Attribute>, errors: &mut Errors) -> bool {
-    let Some(stacked) = below.iter().find(|attr| is_lock(attr) && is_transactional(attr)) else {
-        return false;
-    };
-    errors.at(
-        stacked,
-        "this function already has a `#[zk_lock]`; to lock several paths, write one attribute with a \
-         list, as in `path = [\"/accounts/{from}\", \"/accounts/{to}\"]`",
-    );
-    below.retain(|attr| !is_lock(attr));
-    true
+/// Returns whether Spring's `@Transactional` uses `option` to select the transaction manager.
+pub(crate) fn selects_database(option: &str) -> bool {
+    matches!(normalized(option).as_str(), "value" | "transactionmanager")
 }
 
-fn is_lock(attr: &Attribute) -> bool {
-    attr.path().segments.last().is_some_and(|last| last.ident == "zk_lock" || last.ident == "lock")
-}
-
-fn is_transactional(attr: &Attribute) -> bool {
-    let Meta::List(list) = &attr.meta else { return false };
-    let tokens: Vec<_> = list.tokens.clone().into_iter().map(|token| token.to_string()).collect();
-    tokens.split(|token| token == ",").filter_map(<[_]>::first).any(|option| option == "transactional")
+fn normalized(option: &str) -> String {
+    option.replace('_', "").to_lowercase()
 }

@@ -41,7 +41,7 @@ impl Join {
             errors.at(
                 marker,
                 "the only option of `#[tx]` is `join`; write `#[tx]` or `#[tx(join)]`, and put other options in \
-                 `#[zk_lock(..)]`",
+                 the function's attribute",
             );
         }
 

@@ -1,6 +1,6 @@
 //! The table of all options. The parser, the suggestions for typos and the editor's hints read it.
 
-use proc_macro2::{Ident, TokenStream};
+use proc_macro2::{Ident, Span, TokenStream};
 use syn::{
     LitStr, Token, parenthesized,
     parse::{ParseStream, Parser},
@@ -8,7 +8,7 @@ use syn::{
 };
 
 use super::{
-    args::Args,
+    args::{Args, Macro},
     blocking::Blocking,
     java, job,
     kind::KindArg,
@@ -18,6 +18,7 @@ use super::{
     transactional::{Isolation, Transactional},
     until_commit::UntilCommitArg,
     values::{crate_path, flag, function, limit, timeout, value},
+    without_lock,
 };
 use crate::errors::{Errors, suggestion};
 
@@ -27,10 +28,10 @@ pub(crate) struct Definition<T> {
     /// The text that an editor shows for the option.
     pub(crate) summary: &'static str,
     /// Parses the tokens that follow the name.
-    parse: fn(&mut T, &Ident, ParseStream<'_>, &mut Errors) -> syn::Result<()>,
+    pub(super) parse: fn(&mut T, &Ident, ParseStream<'_>, &mut Errors) -> syn::Result<()>,
 }
 
-/// The options of the attribute, in the order in which error messages list them.
+/// The options of `#[zk_lock]`, in the order in which error messages list them.
 pub(crate) const OPTIONS: &[Definition<Args>] = &[
     Definition {
         name: "path",
@@ -125,8 +126,15 @@ pub(crate) const OPTIONS: &[Definition<Args>] = &[
     },
     Definition {
         name: "until_commit",
-        summary: "Holds the lock until the transaction `tx` ends (`= tx`), or releases it on return (`= false`).",
+        summary: "Holds the lock until the caller's transaction ends, as in `until_commit = tx`.",
         parse: |args, key, input, _| set(&mut args.until_commit, UntilCommitArg::parse(key, input)?),
+    },
+    Definition {
+        name: "ignore_transactions",
+        summary: "Releases the lock on return, even inside a transaction. The lock must guard none of its data.",
+        parse: |args, key, input, _| {
+            set(&mut args.ignore_transactions, flag(key, input)?.then(|| key.span()))
+        },
     },
     Definition {
         name: "once",
@@ -156,11 +164,11 @@ pub(crate) const OPTIONS: &[Definition<Args>] = &[
 pub(crate) const TRANSACTIONAL: &[Definition<Transactional>] = &[
     Definition {
         name: "pool",
-        summary: "Selects a pool or a transaction to join, as in `pool = self.db`.",
+        summary: "Names the variable or field that has the pool, as in `pool = self.db`.",
         parse: |args, key, input, _| {
             set(
                 &mut args.pool,
-                value(key, input, "the pool that provides the connection, such as `self.db`")?,
+                value(key, input, "the variable or field that has the pool, such as `self.db`")?,
             )
         },
     },
@@ -223,9 +231,17 @@ pub(crate) const ONCE: &[Definition<OnceArgs>] = &[
     },
 ];
 
-/// Parses the tokens in the parentheses of `#[zk_lock(..)]`.
-pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Args {
-    let mut args = Args::default();
+/// Parses the tokens in the parentheses of `attribute`.
+pub(crate) fn parse(attribute: Macro, tokens: TokenStream, errors: &mut Errors) -> Args {
+    let mut args = Args { attribute, ..Args::default() };
+    let option = match attribute {
+        Macro::Lock => option,
+        Macro::Transactional => {
+            args.transactional = Some(Transactional::new(Span::call_site()));
+            without_lock::option
+        }
+    };
+
     let parser = |input: ParseStream<'_>| {
         entries(input, errors, |key, input, errors| option(&mut args, key, input, errors))
     };
@@ -277,7 +293,7 @@ fn transactional(
     input: ParseStream<'_>,
     errors: &mut Errors,
 ) -> syn::Result<()> {
-    let args = args.transactional.insert(Transactional::new(key));
+    let args = args.transactional.insert(Transactional::new(key.span()));
     if input.peek(Paren) {
         let content;
         parenthesized!(content in input);
@@ -342,7 +358,7 @@ fn once_option(
 }
 
 /// Returns the end of the error message about the option `unknown`.
-fn correction<T>(unknown: &Ident, known: &[Definition<T>]) -> String {
+pub(super) fn correction<T>(unknown: &Ident, known: &[Definition<T>]) -> String {
     let unknown = unknown.to_string();
     java::advice(&unknown).map_or_else(|| suggestion(&unknown, &names(known)), str::to_owned)
 }

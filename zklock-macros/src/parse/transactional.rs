@@ -3,11 +3,11 @@
 use proc_macro2::{Ident, Span};
 use syn::{Expr, ExprPath, parse::ParseStream};
 
-use super::values::{string, ungrouped, value};
-use crate::errors::suggestion;
+use super::values::{string, value};
+use crate::{errors::suggestion, syntax::place};
 
 pub(crate) struct Transactional {
-    /// The span of the word `transactional`.
+    /// The span of the option `transactional`, or of the attribute with that name.
     pub(crate) span: Span,
     pub(crate) pool: Option<Expr>,
     pub(crate) isolation: Option<Isolation>,
@@ -20,28 +20,16 @@ pub(crate) struct Transactional {
 pub(crate) struct Isolation {
     /// The name of the matching variant of `__private::Isolation`.
     pub(crate) level: &'static str,
-    pub(crate) span: Span,
 }
 
 impl Transactional {
-    pub(super) fn new(key: &Ident) -> Self {
-        Self {
-            span: key.span(),
-            pool: None,
-            isolation: None,
-            unfenced: false,
-            requires_new: None,
-            commit_if: None,
-        }
+    pub(super) fn new(span: Span) -> Self {
+        Self { span, pool: None, isolation: None, unfenced: false, requires_new: None, commit_if: None }
     }
 
     /// Returns `true` if the `pool` option names the parameter `name`, directly or by reference.
-    pub(crate) fn joins(&self, name: &str) -> bool {
-        let pool = self.pool.as_ref().map(|pool| match ungrouped(pool) {
-            Expr::Reference(reference) => &reference.expr,
-            pool => pool,
-        });
-        matches!(pool, Some(Expr::Path(path)) if path.path.is_ident(name))
+    pub(crate) fn is_pool(&self, name: &str) -> bool {
+        matches!(self.pool.as_ref().map(place), Some(Expr::Path(path)) if path.path.is_ident(name))
     }
 }
 
@@ -62,7 +50,7 @@ impl Isolation {
         };
         let given = text.value().to_lowercase().replace(['_', '-'], " ");
         if let Some((_, level)) = Self::LEVELS.iter().find(|(name, _)| *name == given) {
-            return Ok(Self { level, span: text.span() });
+            return Ok(Self { level });
         }
         let message = format!("unknown isolation level `{}`{}", text.value(), suggestion(&given, &names));
         Err(syn::Error::new(text.span(), message))

@@ -1,4 +1,4 @@
-//! The option `until_commit`, which says whether the lock belongs to a transaction of the caller.
+//! The option `until_commit`, which gives the lock to a transaction of the caller.
 
 use proc_macro2::{Ident, Span};
 use syn::{Expr, LitBool, Token, parse::ParseStream};
@@ -12,8 +12,8 @@ pub(crate) const EXPECTED: &str =
 pub(crate) enum UntilCommitArg {
     /// `until_commit` or `until_commit = true`, which the plan refuses, with the span of the option's name.
     Bare(Span),
-    /// `until_commit = false`, with the span of the option's name.
-    Never(Span),
+    /// `until_commit = false`, which the plan refuses too, with the span of the option's name.
+    False(Span),
     /// `until_commit = tx`, where `tx` is `argument` or one of its fields.
     Given { tx: Box<Expr>, argument: Ident },
 }
@@ -23,7 +23,7 @@ impl UntilCommitArg {
         if input.peek(Token![=]) && !input.peek2(LitBool) {
             return Self::given(&value(key, input, EXPECTED)?);
         }
-        Ok(if flag(key, input)? { Self::Bare(key.span()) } else { Self::Never(key.span()) })
+        Ok(if flag(key, input)? { Self::Bare(key.span()) } else { Self::False(key.span()) })
     }
 
     fn given(written: &Expr) -> syn::Result<Self> {

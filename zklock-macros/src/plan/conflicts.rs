@@ -5,17 +5,48 @@
 
 use std::time::Duration;
 
+use proc_macro2::Span;
+
 use crate::{
     errors::Errors,
     parse::{
         args::Args,
+        injected::Injected,
         kind::{Kind, KindArg},
+        once::Scope,
         path::PathArg,
-        transactional::Transactional,
         until_commit::UntilCommitArg,
         values::Limit,
+        without_lock::LOCK_ADVICE,
     },
 };
+
+/// Reports a `#[zk_lock]` without a `path`.
+pub(super) fn missing_path(args: &Args, errors: &mut Errors) {
+    if args.path_seen {
+        return;
+    }
+
+    let message = if args.transactional.is_some() {
+        "the `path` option is missing; name the path to lock, as in `#[zk_lock(path = \"/orders/{id}\", \
+         transactional)]`, or write `#[zklock::transactional]` for a transaction without a lock"
+    } else {
+        "the `path` option is missing; name the path to lock, as in `#[zk_lock(path = \"/orders/{id}\")]`"
+    };
+    errors.on(Span::call_site(), message);
+}
+
+/// Reports the parts of a `#[transactional]` function that need a lock. The parser has refused such options.
+pub(super) fn without_lock(args: &Args, injected: &Injected, errors: &mut Errors) {
+    if let Some(guard) = &injected.guard {
+        errors.at(&guard.marker, format!("`#[guard]` needs a lock, but {LOCK_ADVICE}"));
+    }
+    if let Some((span, once)) = &args.once
+        && matches!(once.scope, Scope::Path)
+    {
+        errors.on(*span, format!("`scope = path` needs the path of a lock, but {LOCK_ADVICE}"));
+    }
+}
 
 /// Reports the options that a job needs or cannot have. Returns `false` after a conflict, because the
 /// other checks would advise adding options that a job cannot have either.
@@ -93,7 +124,8 @@ pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
         (
             transactional.span,
             "`transactional` cannot be combined with `blocking`, because its transaction is async; begin the \
-             transaction yourself, pass its connection, and write `until_commit = conn`",
+             transaction in the body. If PostgreSQL stores the locks, you can also take the caller's connection and \
+             write `until_commit = conn`",
         )
     } else if let Some(span) = args.retry.span() {
         (
@@ -106,8 +138,8 @@ pub(super) fn blocking(args: &Args, errors: &mut Errors) -> bool {
     {
         (
             span,
-            "`once` needs a transaction, because it commits the key together with the body's writes; add \
-             `until_commit = conn`",
+            "`once` needs a transaction, because it commits the key together with the body's writes; on \
+             PostgreSQL, add `until_commit = conn`",
         )
     } else {
         return true;
@@ -141,7 +173,7 @@ pub(super) fn at_least(args: &Args, errors: &mut Errors) {
     errors.on(span, message);
 }
 
-/// Reports a bare `until_commit` and what rules out `until_commit = tx`, and returns `false` if anything does.
+/// Reports an `until_commit` without a transaction and what rules out `until_commit = tx`, and returns `false` if anything does.
 pub(super) fn until_commit(args: &Args, errors: &mut Errors) -> bool {
     if let Some(UntilCommitArg::Bare(span)) = args.until_commit {
         errors.on(
@@ -153,11 +185,23 @@ pub(super) fn until_commit(args: &Args, errors: &mut Errors) -> bool {
         return false;
     }
 
+    if let Some(UntilCommitArg::False(span)) = args.until_commit {
+        errors.on(
+            span,
+            "`until_commit` must name a transaction; to release the lock on return, replace `until_commit = false` \
+             with `ignore_transactions`",
+        );
+        return false;
+    }
+
     let Some(UntilCommitArg::Given { tx, .. }) = &args.until_commit else { return true };
     let problem = if !cfg!(any(test, feature = "transactional")) {
         "`until_commit = ..` needs a database driver; enable the feature of zklock for your database library"
     } else if args.kind.as_ref().is_some_and(|option| option.key == "ttl") {
         "`until_commit = ..` needs a lock that can end with its transaction; remove `ttl`"
+    } else if args.ignore_transactions.is_some() {
+        "`until_commit = ..` keeps the lock until the commit, but `ignore_transactions` releases it on return; keep \
+         only one of them"
     } else {
         return true;
     };
@@ -172,7 +216,7 @@ pub(super) fn once(args: &Args, errors: &mut Errors) {
         errors.on(
             span,
             "`once` needs a transaction, because it commits the key together with the \
-             body's writes; add `transactional` or `until_commit = tx`",
+             body's writes; add `transactional`, or on PostgreSQL `until_commit = tx`",
         );
     }
 }
@@ -197,37 +241,9 @@ pub(super) fn kind(args: &Args, errors: &mut Errors) {
     }
 }
 
-/// Reports the options of `transactional` that a call cannot have if it joins a transaction.
-pub(super) fn joined(args: &Transactional, errors: &mut Errors) {
-    if let Some(requires_new) = &args.requires_new {
-        errors.at(
-            requires_new,
-            "`requires_new` begins a new transaction, but `pool` names a transaction to join; \
-             pass a pool or remove `requires_new`",
-        );
-    }
-    if let Some(isolation) = &args.isolation {
-        errors.on(
-            isolation.span,
-            "the isolation level of a joined transaction cannot be changed; set `isolation` \
-             on the outer transaction instead",
-        );
-    }
-}
-
-/// Reports `until_commit = false` in a call that `joins` a transaction.
-pub(super) fn early_release(args: &Args, joins: bool, errors: &mut Errors) {
-    if joins && let Some(UntilCommitArg::Never(span)) = args.until_commit {
-        errors.on(
-            span,
-            "a call that joins a transaction must keep its lock until the commit; remove `until_commit = false`",
-        );
-    }
-}
-
-/// Reports the options with which zklock could not repeat a call safely. `joins` and `has_commit_if`
-/// describe the planned transaction, and are `false` if that has an error of its own.
-pub(super) fn retry(args: &Args, joins: bool, has_commit_if: bool, errors: &mut Errors) {
+/// Reports the options with which zklock could not repeat a call safely. `has_commit_if` describes the
+/// planned transaction, and is `false` if that has an error of its own.
+pub(super) fn retry(args: &Args, has_commit_if: bool, errors: &mut Errors) {
     let Some(span) = args.retry.span else {
         if let Some((span, _)) = args.retry.predicate {
             errors.on(span, "`retry_if` needs the number of further attempts; add `retry = 3`");
@@ -241,9 +257,6 @@ pub(super) fn retry(args: &Args, joins: bool, has_commit_if: bool, errors: &mut 
     } else if args.transactional.is_none() {
         "`retry` needs `transactional`, because zklock repeats only a body that it has rolled back; add \
          `transactional` and a `#[tx]` parameter, or write `wait = \"10s\"` to keep trying to get the lock"
-    } else if joins {
-        "`retry` cannot repeat a call that joins its caller's transaction, because it would fail again on \
-         the same snapshot; move `retry` to the function that begins the transaction"
     } else if has_commit_if {
         "`retry` cannot be combined with `commit_if`, which can commit an error; remove `commit_if`, and \
          return an outcome that must be committed as `Ok`"

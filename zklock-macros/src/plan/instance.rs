@@ -12,7 +12,7 @@ use syn::{
 
 use crate::{
     parse::{args::Args, injected::Injected, until_commit::UntilCommitArg},
-    syntax::mentions,
+    syntax::{mentions, place},
 };
 
 /// The traits of databases, connections and their sources, in zklock and in the supported libraries.
@@ -73,10 +73,7 @@ impl Instance {
             .filter(|param| !param.attrs.iter().any(|attr| attr.path().is_ident("cfg")));
 
         // A `self` that only dereferences to a pool is a service, whose type counts.
-        let source = pool.filter(|pool| {
-            matches!(place(pool), Expr::Field(_))
-                || matches!(pool, Expr::Reference(borrow) if borrow.mutability.is_some())
-        });
+        let source = pool.filter(|pool| matches!(place(pool), Expr::Field(_)));
         Self {
             types: types.map(|param| param.ident.clone()).collect(),
             connection_in_self: given.or(source).map(place).filter(|source| is_in_self(source)).cloned(),
@@ -95,17 +92,6 @@ impl VisitMut for TypeNames {
             Type::Path(path) if let Some(name) = path.path.get_ident() => self.0.push(name.clone()),
             _ => visit_mut::visit_type_mut(self, ty),
         }
-    }
-}
-
-/// Strips the borrows and dereferences from `expr`, so that `&mut *tx` gives `tx`.
-fn place(expr: &Expr) -> &Expr {
-    match expr {
-        Expr::Group(inner) => place(&inner.expr),
-        Expr::Paren(inner) => place(&inner.expr),
-        Expr::Reference(inner) => place(&inner.expr),
-        Expr::Unary(inner) => place(&inner.expr),
-        _ => expr,
     }
 }
 

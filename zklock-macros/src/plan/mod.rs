@@ -18,7 +18,6 @@ mod transaction;
 pub(crate) mod unmarked;
 mod until_commit;
 
-use proc_macro2::Span;
 use syn::{Expr, ExprPath, PatType};
 
 pub(crate) use self::{
@@ -32,7 +31,7 @@ pub(crate) use self::{
 use crate::{
     errors::Errors,
     parse::{
-        args::Args,
+        args::{Args, Macro},
         blocking::Blocking,
         function::Function,
         injected::{Injected, Param},
@@ -92,15 +91,17 @@ impl<'a> Plan<'a> {
             return None;
         }
 
-        if args.path.is_none() && !args.path_seen {
-            errors.on(
-                Span::call_site(),
-                "the `path` option is missing; name the path to lock, as in `#[zk_lock(path = \
-                 \"/orders/{id}\")]`",
-            );
-        }
         let sig = &function.sig;
-        let path = args.path.take().map(|path| Path::new(path, None, sig, injected, errors));
+        let path = match args.attribute {
+            Macro::Lock => {
+                conflicts::missing_path(&args, errors);
+                args.path.take().map(|path| Path::new(path, None, sig, injected, errors))
+            }
+            Macro::Transactional => {
+                conflicts::without_lock(&args, injected, errors);
+                Some(Path::NoLock)
+            }
+        };
 
         conflicts::at_least(&args, errors);
         let until_commit = if conflicts::until_commit(&args, errors) {
@@ -116,30 +117,16 @@ impl<'a> Plan<'a> {
         conflicts::kind(&args, errors);
         let shape = shape::plan(function, &args, errors);
 
-        let transaction = transaction::plan(args.transactional.as_ref(), injected, sig, errors);
-        let joins = transaction.as_ref().is_some_and(|transaction| transaction.source.joins());
+        let transaction = transaction::plan(args.transactional.as_ref(), injected, errors);
         let has_commit_if = transaction.as_ref().is_some_and(|transaction| transaction.commit_if.is_some());
-        conflicts::retry(&args, joins, has_commit_if, errors);
+        conflicts::retry(&args, has_commit_if, errors);
 
-        let is_joined = |name: &str| match &transaction {
-            Some(transaction) => transaction.source.joins_parameter(name),
-            // The option has an error of its own.
-            None => args.transactional.is_some(),
-        };
-        let connections = unmarked::connections(sig, &args, is_joined);
-        let mut possible_connections = unmarked::possible_connections(sig, is_joined);
-
-        // Beside a second connection, `until_commit = false` speaks only of that one. Any `&mut` may be one.
-        let may_join = joins || injected.tx.as_ref().is_some_and(|tx| tx.join.is_some());
-        let may_have_second = !connections.is_empty()
-            || possible_connections.iter().any(|param| unmarked::mutable_referent(&param.ty).is_some());
-        conflicts::early_release(&args, may_join && !may_have_second, errors);
-
-        if args.until_commit.is_none() {
-            unmarked::report_undeclared(&connections, errors);
-        } else {
-            possible_connections.clear();
-        }
+        // A function without a lock need not say how long a lock lasts. After an error about `transactional`, any
+        // parameter may be meant for the transaction.
+        let is_exempt =
+            args.attribute == Macro::Transactional || (args.transactional.is_some() && transaction.is_none());
+        let possible_connections =
+            if is_exempt { Vec::new() } else { unmarked::check(sig, &args, injected, errors) };
 
         let instance = Instance::new(&args, sig, injected);
         let predicate = args.retry.predicate.map(|(_, path)| path);

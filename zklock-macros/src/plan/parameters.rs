@@ -159,7 +159,7 @@ fn written_names(function: &Function) -> Vec<Ident> {
 fn argument_parts(path: &Path) -> Vec<&Part> {
     match path {
         Path::Template(template) => template.segments.iter().flatten().collect(),
-        Path::Expression(_) => Vec::new(),
+        Path::Expression(_) | Path::NoLock => Vec::new(),
         Path::List(paths) => paths
             .iter()
             .filter(|(_, repeat)| repeat.is_none())
@@ -204,9 +204,9 @@ fn whole_variables<'a>(values: impl IntoIterator<Item = &'a Expr>) -> Vec<Ident>
     finder.0
 }
 
-/// Returns the variable that `expr` starts with, such as `state` for `&state.shard(account).pool`.
+/// Returns the variable that `expr` starts with, such as `state` for `&state.shard(account).locks`.
 ///
-/// An argument such as `account` does not count. It only selects a pool, so different values may
+/// An argument such as `account` does not count. It only selects a `Locks`, so different values may
 /// still share one table of keys.
 fn root(expr: &Expr) -> Option<&Ident> {
     match expr {

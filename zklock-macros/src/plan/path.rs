@@ -15,6 +15,8 @@ pub(crate) enum Path {
     Template(Template),
     Expression(Expr),
     List(Vec<(Path, Option<Repeat>)>),
+    /// The function has `#[transactional]`, and locks nothing.
+    NoLock,
 }
 
 impl Path {
@@ -61,19 +63,20 @@ impl Path {
                 template.segments.iter().flatten().all(|part| matches!(part, Part::Text(_)))
             }
             Self::Expression(_) => false,
+            Self::NoLock => true,
             Self::List(paths) => paths.iter().all(|(path, _)| path.is_constant()),
         }
     }
 
-    /// Returns the template with `{}` for each placeholder, or `None` if an expression builds the
-    /// path.
+    /// Returns the template with `{}` for each placeholder, or `None` if there is no path or an
+    /// expression builds it.
     ///
     /// The templates of a list are sorted, so reordering the list in the attribute does not change
     /// the result.
     pub(super) fn without_values(&self) -> Option<String> {
         match self {
             Self::Template(template) => Some(template.without_values()),
-            Self::Expression(_) => None,
+            Self::Expression(_) | Self::NoLock => None,
             Self::List(paths) => {
                 let mut all =
                     paths.iter().map(|(path, _)| path.without_values()).collect::<Option<Vec<_>>>()?;

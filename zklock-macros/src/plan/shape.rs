@@ -6,7 +6,10 @@ use syn::{ReturnType, Type, parse_quote_spanned, spanned::Spanned};
 use super::boxed::Boxed;
 use crate::{
     errors::Errors,
-    parse::{args::Args, function::Function},
+    parse::{
+        args::{Args, Macro},
+        function::Function,
+    },
 };
 
 pub(crate) enum Shape {
@@ -30,8 +33,14 @@ impl Shape {
 
 pub(super) fn plan(function: &Function, args: &Args, errors: &mut Errors) -> Option<Shape> {
     let sig = &function.sig;
+    let attribute = args.attribute;
+    let (awaited, failure) = match attribute {
+        Macro::Lock => ("a lock", "a lock error"),
+        Macro::Transactional => ("a transaction", "a failed transaction"),
+    };
+
     if let Some(constness) = &sig.constness {
-        errors.at(constness, "a `const fn` cannot wait for a lock; remove `const`");
+        errors.at(constness, format!("a `const fn` cannot wait for {awaited}; remove `const`"));
         return None;
     }
     if let Some(abi) = &sig.abi
@@ -39,15 +48,16 @@ pub(super) fn plan(function: &Function, args: &Args, errors: &mut Errors) -> Opt
     {
         errors.at(
             abi,
-            "an `extern` function cannot wait for a lock; move the body into an `async fn` \
-             without `extern`",
+            format!("an `extern` function cannot wait for {awaited}; move the body into an `async fn` without `extern`"),
         );
         return None;
     }
 
     let Some(body) = &function.body else {
-        errors
-            .at(&sig.ident, "this method has no body to lock; put `#[zk_lock]` on the method in the `impl`");
+        errors.at(
+            &sig.ident,
+            format!("this method has no body; put `{attribute}` on the method in the `impl`"),
+        );
         return None;
     };
 
@@ -59,12 +69,13 @@ pub(super) fn plan(function: &Function, args: &Args, errors: &mut Errors) -> Opt
     } else if sig.asyncness.is_none() {
         let boxed = Boxed::recognize(&sig.output, &body.tokens).map(|boxed| Shape::Boxed(Box::new(boxed)));
         if boxed.is_none() {
-            errors.at(
-                sig.fn_token,
-                "`#[zk_lock]` needs an `async fn`, or the option `blocking` for synchronous code. If an \
-                 attribute such as `#[tokio::test]` or `#[tokio::main]` has removed `async`, move `#[zk_lock]` \
-                 above that attribute",
+            let or_blocking =
+                if attribute == Macro::Lock { ", or the option `blocking` for synchronous code" } else { "" };
+            let message = format!(
+                "`{attribute}` needs an `async fn`{or_blocking}. If an attribute such as `#[tokio::test]` or \
+                 `#[tokio::main]` has removed `async`, move `{attribute}` above that attribute"
             );
+            errors.at(sig.fn_token, message);
         }
         return boxed;
     }
@@ -80,11 +91,11 @@ pub(super) fn plan(function: &Function, args: &Args, errors: &mut Errors) -> Opt
             Some(Shape::Plain { output: Box::new(output) })
         }
         ReturnType::Default => {
-            errors.at(
-                &sig.ident,
-                "this function has no return type, so it cannot report a lock error; return a \
-                 `Result`, or handle the error with `on_error = function`",
+            let message = format!(
+                "this function has no return type, so it cannot report {failure}; return a `Result`, or handle the \
+                 error with `on_error = function`"
             );
+            errors.at(&sig.ident, message);
             None
         }
     }

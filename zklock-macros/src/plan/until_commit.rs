@@ -13,12 +13,12 @@ use crate::{
     syntax::{is_mutable, ungrouped},
 };
 
-/// The value of `until_commit`.
+/// What `until_commit` or `ignore_transactions` says about the end of the lock.
 pub(crate) enum UntilCommit {
     /// `until_commit = tx` names a connection on which zklock can send no statement, such as an `impl Executor`, or
     /// the function has a transaction of its own. Only an enclosing `transactional` call can then keep the lock.
     Enclosing,
-    /// `until_commit = false` releases the lock on return.
+    /// `ignore_transactions` releases the lock on return.
     Never,
     /// `until_commit = tx` gives the lock to the transaction `tx`.
     Given(Box<Given>),
@@ -45,15 +45,15 @@ pub(crate) enum Passing {
 }
 
 pub(super) fn plan(args: &Args, sig: &Signature, errors: &mut Errors) -> Option<UntilCommit> {
-    let (tx, argument) = match args.until_commit.as_ref()? {
-        UntilCommitArg::Bare(_) => return None,
-        UntilCommitArg::Never(_) => return Some(UntilCommit::Never),
-        UntilCommitArg::Given { tx, argument } => (Expr::clone(tx), argument.clone()),
+    let Some(UntilCommitArg::Given { tx, argument }) = &args.until_commit else {
+        return args.ignore_transactions.map(|_| UntilCommit::Never);
     };
+    let tx = Expr::clone(tx);
+    let argument = argument.clone();
     let passing = sig.inputs.iter().find_map(|input| passing(&argument, input));
 
-    if let Some(transactional) = &args.transactional {
-        if passing.is_some() && !transactional.joins(&argument.to_string()) {
+    if args.transactional.is_some() {
+        if passing.is_some() {
             return Some(UntilCommit::Enclosing);
         }
         errors.at(

@@ -68,7 +68,7 @@ pub mod methods {
     label = "for a parameter `tx`, write `until_commit = tx` to keep the lock until that commit",
     note = "`transactional` with `#[tx(join)]` also runs the body in a savepoint, and needs an async function with a \
             connection or `Transaction` of sqlx 0.9, or a `SeaOrmTx`",
-    note = "`until_commit = false` releases the lock on return"
+    note = "`ignore_transactions` releases the lock on return"
 )]
 pub trait Declared {}
 

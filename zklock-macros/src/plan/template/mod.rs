@@ -318,7 +318,7 @@ impl Parser<'_> {
 
         if self.injected.params().any(|param| param.binds(root)) {
             self.report(&format!(
-                "`{root}` is only available once the lock is held, so the {} cannot use it; \
+                "`{root}` is only available in the body, so the {} cannot use it; \
                  use an argument that the caller passes",
                 self.what
             ));

@@ -1,4 +1,5 @@
-//! Diagnoses parameters that look like connections or transactions but have no `#[tx]` or `until_commit`.
+//! Diagnoses parameters that look like connections or transactions but have no `#[tx]`, in a function with neither
+//! `until_commit` nor `ignore_transactions`.
 //!
 //! Names and bounds give the most specific advice, and also reveal a library whose feature is off. The compiler
 //! checks the types of the remaining [`possible_connections`].
@@ -16,6 +17,7 @@ use crate::{
     errors::Errors,
     parse::{
         args::Args,
+        injected::Injected,
         sea_orm::{ORM_TRAITS, ORM_TX},
     },
     syntax::{is_mutable, is_named, last_segment, mentions, ungrouped},
@@ -62,11 +64,10 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
     let forgotten = sig.inputs.iter_mut().find_map(|input| match input {
         FnArg::Typed(param) => {
             let name = name(param)?;
-            let is_joined = transactional.joins(&name);
             let is_candidate = is_connection(&param.ty)
                 || mutable_referent(&param.ty)
                     .is_some_and(|ty| name == "tx" || (CHECKS_ORM && is_named(ty, ORM_TX)));
-            (!is_joined && is_candidate).then_some((name, param))
+            (is_candidate && !transactional.is_pool(&name)).then_some((name, param))
         }
         FnArg::Receiver(_) => None,
     });
@@ -81,22 +82,44 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
     }
 }
 
+/// Reports the connections of a function that does not say how long its lock lasts. Returns the parameters whose types
+/// the compiler must check as well.
+pub(super) fn check(sig: &Signature, args: &Args, injected: &Injected, errors: &mut Errors) -> Vec<PatType> {
+    let connections = connections(sig, args);
+    let possible_connections = possible_connections(sig, args);
+
+    if let Some(span) = args.ignore_transactions {
+        // Beside a second connection, `ignore_transactions` speaks only of that one. Any `&mut` may be one.
+        let may_have_second = !connections.is_empty()
+            || possible_connections.iter().any(|param| mutable_referent(&param.ty).is_some());
+        if injected.tx.as_ref().is_some_and(|tx| tx.join.is_some()) && !may_have_second {
+            errors.on(
+                span,
+                "a call that joins a transaction must keep its lock until the commit; remove `ignore_transactions`",
+            );
+        }
+        return Vec::new();
+    }
+    if args.until_commit.is_some() {
+        return Vec::new();
+    }
+
+    report_undeclared(&connections, errors);
+    possible_connections
+}
+
 /// A parameter through which a caller may pass an open transaction that the function does not join.
-pub(super) struct Connection<'a> {
+struct Connection<'a> {
     name: String,
     ty: &'a Type,
     /// What `until_commit` needs for this type, as the end of an error message.
     hint: &'static str,
 }
 
-pub(super) fn connections<'a>(
-    sig: &'a Signature,
-    args: &Args,
-    is_joined: impl Fn(&str) -> bool,
-) -> Vec<Connection<'a>> {
+fn connections<'a>(sig: &'a Signature, args: &Args) -> Vec<Connection<'a>> {
     let connection = |input: &'a FnArg| {
         let FnArg::Typed(param) = input else { return None };
-        let name = name(param).filter(|name| !is_joined(name))?;
+        let name = name(param).filter(|name| !is_pool(name, args))?;
 
         let hint = if args.blocking.is_some() {
             blocking::may_be_connection(&name, &param.ty, sig).then_some(blocking::HINT)
@@ -112,19 +135,19 @@ pub(super) fn connections<'a>(
 }
 
 /// Reports the `connections` of a function without `until_commit`. The caller may commit after the lock is released.
-pub(super) fn report_undeclared(connections: &[Connection<'_>], errors: &mut Errors) {
+fn report_undeclared(connections: &[Connection<'_>], errors: &mut Errors) {
     for Connection { name, ty, hint } in connections {
         let message = format!(
             "`{name}` may be in a transaction that commits after this function returns, so say how long the lock \
              lasts. Write `until_commit = {name}` to keep it until that commit, `transactional` with \
-             `#[tx(join)] {name}` to also run the body in a savepoint, or `until_commit = false` to release it on return{hint}"
+             `#[tx(join)] {name}` to also run the body in a savepoint, or `ignore_transactions` to release it on return{hint}"
         );
         errors.at(ty, message);
     }
 }
 
 /// Returns the parameters whose type may be an alias or a wrapper of a connection that the function does not join.
-pub(super) fn possible_connections(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> Vec<PatType> {
+fn possible_connections(sig: &Signature, args: &Args) -> Vec<PatType> {
     // Without a database feature, zklock knows no type of connection.
     if !cfg!(any(test, feature = "transactional")) {
         return Vec::new();
@@ -135,10 +158,15 @@ pub(super) fn possible_connections(sig: &Signature, is_joined: impl Fn(&str) -> 
         // An expression cannot name a type that contains `impl Trait`.
         let is_checked = may_name_connection(&param.ty)
             && !mentions(param.ty.to_token_stream(), "impl")
-            && !name(param).is_some_and(|name| is_joined(&name));
+            && !name(param).is_some_and(|name| is_pool(&name, args));
         is_checked.then(|| param.clone())
     };
     sig.inputs.iter().filter_map(possible_connection).collect()
+}
+
+/// Returns whether `pool` names the parameter. If that parameter is a connection, the error about `pool` suffices.
+fn is_pool(name: &str, args: &Args) -> bool {
+    args.transactional.as_ref().is_some_and(|transactional| transactional.is_pool(name))
 }
 
 fn may_name_connection(ty: &Type) -> bool {
@@ -261,7 +289,7 @@ fn name(param: &PatType) -> Option<String> {
 }
 
 /// Returns `T` if `ty` is `&mut T`.
-pub(super) fn mutable_referent(ty: &Type) -> Option<&Type> {
+fn mutable_referent(ty: &Type) -> Option<&Type> {
     match ungrouped(ty) {
         Type::Reference(reference) if is_mutable(reference) => Some(&reference.elem),
         _ => None,
@@ -282,7 +310,7 @@ mod tests {
     #[test]
     fn the_advice_names_the_feature_of_another_library() {
         let message = |sig: Signature| {
-            connections(&sig, &Args::default(), |_| false).iter().map(|each| each.hint).collect::<String>()
+            connections(&sig, &Args::default()).iter().map(|each| each.hint).collect::<String>()
         };
         assert!(message(parse_quote!(fn f(conn: &mut AsyncPgConnection))).contains("diesel-async-0_10"));
         assert!(message(parse_quote!(fn f<C: AsyncConnection>(conn: &mut C))).contains("diesel-async-0_10"));
@@ -294,7 +322,7 @@ mod tests {
 
     #[test]
     fn a_sea_orm_connection_is_reported_if_it_can_be_a_transaction_of_sea_orm() {
-        let count = |sig: Signature| connections(&sig, &Args::default(), |_| false).len();
+        let count = |sig: Signature| connections(&sig, &Args::default()).len();
         assert_eq!(count(parse_quote!(fn f(db: &impl ConnectionTrait))), 1);
         assert_eq!(count(parse_quote!(fn f(db: &(impl TransactionTrait + Send)))), 1);
         assert_eq!(count(parse_quote!(fn f<C>(db: &C) where C: sea_orm::ConnectionTrait)), 1);

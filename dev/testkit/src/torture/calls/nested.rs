@@ -35,7 +35,7 @@ async fn outer(runner: &Runner, work: &Work, task: &str, #[tx] tx: &mut PgConnec
     if work.nesting == Some(Nesting::Reentered) {
         keep(runner, work, tx).await?;
     }
-    joined(runner, work, tx).await?;
+    joined(runner, work, &mut *tx).await?;
     // If the inner lock were free by now, the next holder would miss the increment.
     tokio::time::sleep(work.step).await;
     Ok(())
@@ -46,24 +46,22 @@ async fn keep(runner: &Runner, work: &Work, tx: &mut PgConnection) -> Result<(),
     Ok(())
 }
 
-#[zk_lock(path = path(work), timeout = HOLD, locks = runner.locks, transactional(pool = outer))]
+#[zk_lock(path = path(work), timeout = HOLD, locks = runner.locks, transactional)]
 async fn joined(
     runner: &Runner,
     work: &Work,
-    outer: &mut PgConnection,
     #[guard] guard: &Guard,
-    #[tx] tx: &mut PgConnection,
+    #[tx(join)] tx: &mut PgConnection,
 ) -> Result<(), Failure> {
     runner.increment(work, guard, tx).await
 }
 
-#[zk_lock(path = path(work), timeout = HOLD, wait = WAIT, locks = runner.locks, transactional(pool = outer))]
+#[zk_lock(path = path(work), timeout = HOLD, wait = WAIT, locks = runner.locks, transactional)]
 async fn in_application(
     runner: &Runner,
     work: &Work,
-    outer: &mut PgConnection,
     #[guard] guard: &Guard,
-    #[tx] tx: &mut PgConnection,
+    #[tx(join)] tx: &mut PgConnection,
 ) -> Result<(), Failure> {
     runner.increment(work, guard, tx).await
 }

@@ -15,7 +15,7 @@ type Reply = Result<CallId, Failure>;
 /// Defines the functions for one database, because a `transactional` function cannot be generic over it.
 #[rustfmt::skip]
 macro_rules! forms {
-    ($module:ident, $connection:ident, $pool:ident) => { pub(super) mod $module {
+    ($module:ident, $connection:ident, $pool:ident, $until_commit_once:ident) => { pub(super) mod $module {
         use super::*;
 
         pub(in super::super) async fn run(call: &Call, pool: &$pool) -> Result<Success, Failure> {
@@ -125,7 +125,7 @@ macro_rules! forms {
                 Inner::Joined => joined(call, tx).await,
                 Inner::JoinedOnce => joined_once(call, tx).await,
                 Inner::UntilCommit => until_commit(call, tx).await,
-                Inner::UntilCommitOnce => until_commit_once(call, tx).await,
+                Inner::UntilCommitOnce => $until_commit_once(call, tx).await,
                 Inner::Unnamed => unnamed(call, tx).await,
                 Inner::Reader => inner_reader(call, tx).await,
             };
@@ -133,29 +133,19 @@ macro_rules! forms {
         }
 
         #[zk_lock(
-            path = "/accounts/{call.plan.account}", transactional(pool = outer),
+            path = "/accounts/{call.plan.account}", transactional,
             wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
         )]
-        async fn joined(
-            call: &Call,
-            outer: &mut $connection,
-            #[tx] tx: &mut $connection,
-            #[guard] guard: &Guard,
-        ) -> Reply {
+        async fn joined(call: &Call, #[tx(join)] tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
             call.increment(tx, guard).await
         }
 
         #[zk_lock(
-            path = "/accounts/{call.plan.account}", transactional(pool = outer),
+            path = "/accounts/{call.plan.account}", transactional,
             once(name = "joined_once", key = "{call.plan.key}"),
             wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
         )]
-        async fn joined_once(
-            call: &Call,
-            outer: &mut $connection,
-            #[tx] tx: &mut $connection,
-            #[guard] guard: &Guard,
-        ) -> Reply {
+        async fn joined_once(call: &Call, #[tx(join)] tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
             call.increment(tx, guard).await
         }
 
@@ -164,15 +154,6 @@ macro_rules! forms {
             wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
         )]
         async fn until_commit(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
-            call.increment(tx, guard).await
-        }
-
-        #[zk_lock(
-            path = "/accounts/{call.plan.account}", until_commit = tx,
-            once(name = "until_commit_once", key = "{call.plan.key}"),
-            wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
-        )]
-        async fn until_commit_once(call: &Call, tx: &mut $connection, #[guard] guard: &Guard) -> Reply {
             call.increment(tx, guard).await
         }
 
@@ -187,11 +168,21 @@ macro_rules! forms {
     } };
 }
 
-forms!(postgres, PgConnection, PgPool);
-forms!(mysql, MySqlConnection, MySqlPool);
+forms!(postgres, PgConnection, PgPool, until_commit_once);
+// Only PostgreSQL supports `until_commit` with `once`, so MySQL gets the replacement.
+forms!(mysql, MySqlConnection, MySqlPool, joined_once);
 
 #[zk_lock(
-    path = "/accounts/{call.plan.account}", until_commit = false,
+    path = "/accounts/{call.plan.account}", until_commit = tx,
+    once(name = "until_commit_once", key = "{call.plan.key}"),
+    wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
+)]
+async fn until_commit_once(call: &Call, tx: &mut PgConnection, #[guard] guard: &Guard) -> Reply {
+    call.increment(tx, guard).await
+}
+
+#[zk_lock(
+    path = "/accounts/{call.plan.account}", ignore_transactions,
     wait = call.plan.wait, timeout = call.plan.timeout, locks = call.locks
 )]
 async fn plain(call: &Call, #[guard] guard: &Guard) -> Reply {
