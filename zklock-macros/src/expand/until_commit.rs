@@ -1,4 +1,5 @@
-//! Generates the code for `until_commit` and `ignore_transactions`, which say whether the caller's transaction keeps the lock.
+//! Generates the code for `until_commit` and `ignore_transactions`, which say whether the caller's transaction keeps
+//! the lock.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};

@@ -1,8 +1,8 @@
 //! Refuses two attributes of zklock that cannot share a function.
 //!
-//! The macro sees only the names of the other attributes, so it misses one that the user has renamed. That is safe.
-//! The first attribute takes the `#[tx]` parameter, so it must have the transaction, and no later one can have another.
-//! A later lock then encloses that transaction.
+//! The macro sees only the names of the other attributes, so it misses one that the user has renamed. The lock is still
+//! outside the transaction then. The first attribute takes the `#[tx]` parameter, so only that attribute can have the
+//! transaction, and each later one wraps its expansion.
 
 use syn::{Attribute, Meta};
 

@@ -173,7 +173,8 @@ pub(super) fn at_least(args: &Args, errors: &mut Errors) {
     errors.on(span, message);
 }
 
-/// Reports an `until_commit` without a transaction and what rules out `until_commit = tx`, and returns `false` if anything does.
+/// Reports an `until_commit` that names no transaction, and anything that rules out `until_commit = tx`. Returns
+/// `false` after such an error.
 pub(super) fn until_commit(args: &Args, errors: &mut Errors) -> bool {
     if let Some(UntilCommitArg::Bare(span)) = args.until_commit {
         errors.on(

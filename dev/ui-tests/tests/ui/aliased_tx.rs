@@ -29,7 +29,7 @@ async fn second(other: &mut Tx<'_>, #[tx(join)] tx: &mut PgConnection) -> Result
     Ok(())
 }
 
-#[zk_lock(path = "/a", transactional, until_commit = false)]
+#[zk_lock(path = "/a", transactional, ignore_transactions)]
 async fn declared(other: &mut Tx<'_>, #[tx(join)] tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }

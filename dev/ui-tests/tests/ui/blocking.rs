@@ -45,7 +45,7 @@ fn in_a_transaction(_conn: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", blocking, timeout = "1m", until_commit = false)]
+#[zk_lock(path = "/a", blocking, timeout = "1m", ignore_transactions)]
 fn in_no_transaction(_conn: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }

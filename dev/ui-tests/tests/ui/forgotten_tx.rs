@@ -1,4 +1,8 @@
-use zklock::{Error, sqlx::PgConnection, zk_lock};
+use zklock::{
+    Error,
+    sqlx::{PgConnection, PgPool},
+    zk_lock,
+};
 
 #[zk_lock(path = "/orders/{id}", transactional)]
 async fn pay(id: i64, tx: &mut PgConnection) -> Result<(), Error> {
@@ -6,15 +10,15 @@ async fn pay(id: i64, tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/accounts/{id}", transactional(pool = outer))]
-async fn credit(outer: &mut PgConnection, id: i64, inner: &mut PgConnection) -> Result<(), Error> {
-    let _ = (outer, inner);
+#[zk_lock(path = "/accounts/{id}", transactional(pool = pool))]
+async fn credit(pool: &PgPool, id: i64, inner: &mut PgConnection) -> Result<(), Error> {
+    let _ = (pool, inner);
     pay(id).await
 }
 
-#[zk_lock(path = "/accounts/{id}", transactional(pool = outer))]
-async fn nowhere(outer: &mut PgConnection, id: i64) -> Result<(), Error> {
-    let _ = (outer, id);
+#[zk_lock(path = "/accounts/{id}", transactional(pool = pool))]
+async fn nowhere(pool: &PgPool, id: i64) -> Result<(), Error> {
+    let _ = (pool, id);
     Ok(())
 }
 

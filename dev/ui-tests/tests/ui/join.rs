@@ -25,7 +25,7 @@ async fn by_value(#[tx(join)] tx: PgPool) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", transactional, until_commit = false)]
+#[zk_lock(path = "/a", transactional, ignore_transactions)]
 async fn released_early(#[tx(join)] tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }

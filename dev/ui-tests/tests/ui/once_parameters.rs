@@ -12,8 +12,8 @@ async fn pattern((key, cents): (u32, u32), #[tx] _tx: &mut PgConnection) -> Resu
     Ok(())
 }
 
-#[zk_lock(path = "/a", once(name = "a"), transactional(pool = pools[shard]))]
-async fn selects_a_pool(pools: &[sqlx::PgPool], shard: usize, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+#[zk_lock(path = "/a", once(name = "a"), locks = shards[shard], transactional)]
+async fn selects_the_locks(shards: &[Locks], shard: usize, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
@@ -32,8 +32,8 @@ async fn field(trace: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once(name = "a"), locks = state.0, transactional(pool = outer))]
-async fn exempt(state: &(Locks,), outer: &mut PgConnection, _: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+#[zk_lock(path = "/a", once(name = "a"), locks = state.0, transactional(pool = pool))]
+async fn exempt(state: &(Locks,), pool: &sqlx::PgPool, _: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 

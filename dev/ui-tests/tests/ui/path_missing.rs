@@ -10,4 +10,9 @@ async fn others() -> Result<(), Error> {
     Ok(())
 }
 
+#[zk_lock(transactional)]
+async fn only_a_transaction(#[tx] _tx: &mut sqlx::PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
 fn main() {}

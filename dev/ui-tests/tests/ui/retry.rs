@@ -10,11 +10,6 @@ async fn given(_tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", retry = 3, transactional(pool = _outer))]
-async fn joined(_outer: &mut PgConnection, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
-    Ok(())
-}
-
 #[zk_lock(path = "/a", retry = 3, transactional(commit_if = Result::is_err))]
 async fn commits_errors(#[tx] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())

@@ -22,13 +22,13 @@ impl Accounts {
     }
 }
 
-#[zk_lock(path = "/accounts/{id}", transactional(pool = outer))]
-async fn joined(outer: &mut PgConnection, id: i64, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
+#[zk_lock(path = "/accounts/{id}", transactional)]
+async fn joined(id: i64, #[tx(join)] tx: &mut PgConnection) -> Result<(), Error> {
     let _ = tx;
     Ok(())
 }
 
-#[zk_lock(path = "/accounts/{id}", until_commit = false)]
+#[zk_lock(path = "/accounts/{id}", ignore_transactions)]
 async fn meant(connection: &mut PgConnection, id: i64) -> Result<(), Error> {
     let _ = connection;
     Ok(())

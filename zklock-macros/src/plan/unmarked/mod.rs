@@ -140,7 +140,8 @@ fn report_undeclared(connections: &[Connection<'_>], errors: &mut Errors) {
         let message = format!(
             "`{name}` may be in a transaction that commits after this function returns, so say how long the lock \
              lasts. Write `until_commit = {name}` to keep it until that commit, `transactional` with \
-             `#[tx(join)] {name}` to also run the body in a savepoint, or `ignore_transactions` to release it on return{hint}"
+             `#[tx(join)] {name}` to also run the body in a savepoint, or `ignore_transactions` to release it on \
+             return{hint}"
         );
         errors.at(ty, message);
     }
