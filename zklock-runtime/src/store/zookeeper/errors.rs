@@ -26,7 +26,7 @@ pub(crate) enum ErrorClass {
 /// unknown, because a lost reply has many forms, such as `ConnectionLoss` and `Custom` (a broken or
 /// silent connection).
 ///
-/// In zookeeper-client 0.11.2, `serve_session` creates both errors.
+/// In zookeeper-client 0.11.3, `serve_session` creates both errors.
 /// `store/zookeeper/tests/lost_messages.rs` loses requests and replies.
 pub(crate) fn kind(error: &zk::Error) -> ErrorClass {
     match error {

@@ -54,7 +54,7 @@ pub(super) async fn connector(config: &Config) -> Result<zk::Connector, Error> {
 
     // Disable the library's own retries. The lease is counted from the start of an attempt, so time
     // spent on retries would shorten it.
-    // In zookeeper-client 0.11.2, `with_fail_eagerly` makes `connect` try each server once.
+    // In zookeeper-client 0.11.3, `with_fail_eagerly` makes `connect` try each server once.
     let mut connector =
         zk::Client::connector().with_session_timeout(config.session_timeout).with_fail_eagerly();
     for (scheme, auth) in &config.auth {
@@ -85,7 +85,7 @@ pub(super) async fn load_tls(address: &Address) -> Result<Option<Tls>, Error> {
 /// Makes one attempt to connect to `server`. The library gives a silent server two fifths of the
 /// session timeout.
 ///
-/// In zookeeper-client 0.11.2, `Session::reset_timeout` sets that limit.
+/// In zookeeper-client 0.11.3, `Session::reset_timeout` sets that limit.
 pub(super) async fn attempt(
     config: &Config,
     tasks: &Tasks,
@@ -93,7 +93,7 @@ pub(super) async fn attempt(
     server: String,
 ) -> Result<Accepted, Error> {
     // The client library uses plain text for a server without this prefix, even with TLS options.
-    // See `parse_connect_string` in zookeeper-client 0.11.2. `tests/servers/tls/zookeeper.rs` tests this.
+    // See `parse_connect_string` in zookeeper-client 0.11.3. `tests/servers/tls/zookeeper.rs` tests this.
     let prefix = if config.address.security.tls.is_some() { "tcp+tls://" } else { "" };
     let endpoint = format!("{prefix}{server}");
     let asked = Tick::now();
@@ -134,7 +134,7 @@ pub(crate) async fn connect_for_request(config: &Config, tasks: &Tasks) -> Resul
 /// server may answer the two in the wrong order. The library then reports `NoHosts`, as it does if
 /// all `servers` are down, so this function checks that one of them accepts connections.
 ///
-/// In zookeeper-client 0.11.2, `Session::start_once` queues the login right behind the connect
+/// In zookeeper-client 0.11.3, `Session::start_once` queues the login right behind the connect
 /// request. `a_failed_login_is_repeated_on_a_slow_server` in `tests/servers/tls/zookeeper.rs` imitates the
 /// failure, but not the wrong order.
 pub(super) async fn may_be_login_race(config: &Config, servers: &[String], error: &Error) -> bool {

@@ -15,7 +15,7 @@ use crate::{background::clock::Tick, boxed::BoxFuture};
 ///
 /// Dropping the last client of an open connection closes the session on the server.
 ///
-/// In zookeeper-client 0.11.2, `StateReceiver::poll` fails a request whose task has been dropped,
+/// In zookeeper-client 0.11.3, `StateReceiver::poll` fails a request whose task has been dropped,
 /// and `serve_session` sends the request to close the session.
 /// `sessions_are_closed_with_their_peers` in `store/zookeeper/tests/sessions.rs` tests the closing.
 pub(crate) struct Connection {
@@ -105,7 +105,7 @@ impl Accepted {
 
             // The library needs more than one poll to open a socket, so it is stopped before it can
             // send another connect request.
-            // In zookeeper-client 0.11.2, `serve_once` reports `Disconnected` before `start_once`
+            // In zookeeper-client 0.11.3, `serve_once` reports `Disconnected` before `start_once`
             // awaits the new socket.
             let serve = poll_fn(|context| match task.as_mut().poll(context) {
                 Poll::Pending if states.peek_state() != zk::SessionState::Disconnected => Poll::Pending,
@@ -136,7 +136,7 @@ impl Watch {
     /// Dropping the library's task wakes its watchers, which panic if they are polled afterwards.
     /// Poll this future only on the I/O thread, where that task cannot be dropped during a poll.
     ///
-    /// In zookeeper-client 0.11.2, `OneshotReceiver::recv` unwraps the result of its channel.
+    /// In zookeeper-client 0.11.3, `OneshotReceiver::recv` unwraps the result of its channel.
     /// `a_waiter_whose_watch_is_lost_with_the_connection_still_wakes` in
     /// `store/zookeeper/tests/disconnects.rs` tests this.
     pub(crate) async fn changed(self) -> zk::EventType {

@@ -132,7 +132,7 @@ impl Tasks {
 
 /// The spawner that we give to the client library. It keeps the library's only task for us.
 ///
-/// In zookeeper-client 0.11.2, `Connector::connect_internally` spawns that task through
+/// In zookeeper-client 0.11.3, `Connector::connect_internally` spawns that task through
 /// `asyncs::spawn`, in the poll that returns the client. If it did not, every connection would
 /// fail.
 #[derive(Default)]

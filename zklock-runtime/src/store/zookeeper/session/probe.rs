@@ -5,7 +5,7 @@
 //! be retried forever. After such a failure, we contact each server ourselves. A probe opens no
 //! session, and sends no credentials except the client certificate.
 //!
-//! In zookeeper-client 0.11.2, `Session::start_once` only logs the cause. `mistakes_are_named` in
+//! In zookeeper-client 0.11.3, `Session::start_once` only logs the cause. `mistakes_are_named` in
 //! `tests/servers/tls/zookeeper.rs` tests this.
 
 use std::{io, time::Duration};

@@ -5,7 +5,7 @@
 //! ends the session if one server rejects the login. Its only setting for this, the connection
 //! timeout, would also disconnect from a server that is merely slow.
 //!
-//! In zookeeper-client 0.11.2, see `Session::serve`, `Session::start` and
+//! In zookeeper-client 0.11.3, see `Session::serve`, `Session::start` and
 //! `IterableEndpoints::timeout`. `store/zookeeper/tests/reconnects.rs` has a test for each of these
 //! cases.
 
@@ -36,7 +36,7 @@ const PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// leader would accept it and serve stale reads. A server that has committed our write has also
 /// applied every earlier transaction. No other request may use the connection before that write.
 ///
-/// In zookeeper-client 0.11.2, `SessionInfo::last_zxid` is always zero, which passes the check in
+/// In zookeeper-client 0.11.3, `SessionInfo::last_zxid` is always zero, which passes the check in
 /// `ZooKeeperServer.processConnectRequest` of ZooKeeper 3.8.0.
 /// `g01_a_new_connection_is_not_used_before_it_has_committed_a_write` in
 /// `store/zookeeper/tests/reconnects.rs` tests this.
@@ -127,7 +127,7 @@ fn first_head_start(session: &Session) -> Duration {
 /// Retries until a server accepts the session. Returns `None` if the session has expired, or if the
 /// server has put the connection into another session.
 ///
-/// In zookeeper-client 0.11.2, `handle_connect_response` accepts another session id or a shorter
+/// In zookeeper-client 0.11.3, `handle_connect_response` accepts another session id or a shorter
 /// timeout without an error. `store/zookeeper/tests/session_swap.rs` tests the id, and
 /// `tests/servers/zookeeper/settings.rs` tests the timeout.
 async fn resume(

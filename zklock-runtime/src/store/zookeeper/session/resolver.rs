@@ -53,7 +53,7 @@ impl Resolver {
     /// With TLS, names are not resolved. The library checks a server's certificate against the host
     /// that it was given, and most certificates list only names.
     ///
-    /// In zookeeper-client 0.11.2, see `Connector::connect` in the module `session::connection`,
+    /// In zookeeper-client 0.11.3, see `Connector::connect` in the module `session::connection`,
     /// and `TlsClient::connect`.
     pub(crate) async fn servers(&self, address: &Address) -> Vec<String> {
         let names = address.servers();

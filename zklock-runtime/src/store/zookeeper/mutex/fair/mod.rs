@@ -279,7 +279,7 @@ async fn transactions(
             .ask(|client| async move {
                 // The ZooKeeper client sends a request as soon as its future is created. Creating
                 // all futures before awaiting any makes the whole chunk take one round trip.
-                // zookeeper-client 0.11.2 promises this in the documentation of `Client`.
+                // zookeeper-client 0.11.3 promises this in the documentation of `Client`.
                 try_join_all(names.iter().map(|name| client.check_stat(&format!("{directory}/{name}")))).await
             })
             .await?
