@@ -54,10 +54,6 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
 fn choose<'a>(lock: &'a LockStatus, name: Option<&str>) -> Result<&'a LockEntry, Failure> {
     let path = &lock.path;
     match (name, &lock.holders[..]) {
-        _ if lock.blocked_by_transaction => Err(not_held(format!(
-            "an open transaction blocks {path}, so breaking the lock would free nothing; the runbook says how to \
-             end that transaction"
-        ))),
         (Some(name), holders) => {
             let named = holders.iter().find(|holder| holder.name == name);
             named.ok_or_else(|| not_held(format!("{} does not hold {path}", shown(name))))

@@ -95,12 +95,6 @@ async fn read(admin: &Admin, args: &Args) -> Result<LockPage, zklock::Error> {
 fn print(page: &LockPage, context: &Context) -> Result<(), Failure> {
     let mut rows = vec![["PATH", "KIND", "HOLDER", "FUNCTION", "REQUESTED", "WAITING"].map(str::to_owned)];
     for lock in &page.locks {
-        if lock.blocked_by_transaction {
-            rows.push(
-                [&lock.path, "-", "an open transaction", "-", "-", &lock.waiting.to_string()]
-                    .map(str::to_owned),
-            );
-        }
         for holder in &lock.holders {
             let [kind, identity, function, age] = table::cells(holder);
             rows.push([lock.path.clone(), kind, identity, function, age, lock.waiting.to_string()]);

@@ -97,14 +97,7 @@ pub(super) fn text(lock: &LockStatus) -> String {
         let [kind, identity, function, age] = table::cells(entry);
         [state.to_owned(), kind, identity, function, age, entry.name.clone()]
     });
-    let mut text = table::format(std::iter::once(header).chain(rows));
-
-    if lock.blocked_by_transaction {
-        text = format!(
-            "an open transaction blocks {}; the runbook says how to find it\n{text}",
-            escape(&lock.path)
-        );
-    }
+    let text = table::format(std::iter::once(header).chain(rows));
 
     match lock.waiting.saturating_sub(lock.waiters.len()) {
         0 => text,

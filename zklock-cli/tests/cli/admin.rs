@@ -9,6 +9,7 @@ use crate::support::{DEADLINE, Running, Site, Store, finish, within_deadline};
 on_every_store!(
     ls_and_show_name_the_holder,
     paging_lists_every_lock_exactly_once,
+    a_waiting_room_of_an_earlier_release_is_listed_as_an_ordinary_lock,
     g01_break_gives_the_lock_to_the_next_waiter,
     g01_break_does_not_remove_a_later_holder,
     break_removes_one_of_several_readers,
@@ -36,6 +37,16 @@ pub(crate) async fn wait_for_waiters(locks: &Locks, path: &str, count: usize) {
 async fn expect_loss(guard: &Guard) {
     let error = within_deadline(guard.run(std::future::pending::<()>())).await.unwrap_err();
     assert!(matches!(error, Error::Lost { reason: LostReason::NodeGone, .. }), "{error:?}");
+}
+
+async fn a_waiting_room_of_an_earlier_release_is_listed_as_an_ordinary_lock(store: Store) {
+    let site = Site::new(store).await;
+    let locks = connect(&site, "host").await;
+    let _room = locks.mutex("/tickets (waiting)").function("sort").acquire().await.unwrap();
+
+    let listed = &json(&site, "ls").await["locks"][0];
+    assert!(listed["path"] == "/tickets (waiting)" && listed["holders"][0]["function"] == "sort", "{listed}");
+    assert_eq!(json(&site, "show /tickets").await["waiting"], 0);
 }
 
 async fn ls_and_show_name_the_holder(store: Store) {

@@ -46,18 +46,13 @@ macro_rules! body {
     ($name:ident, $connection:ty) => {
         #[zk_lock(path = "/orders/{id}", locks = locks, transactional, timeout = "10m", wait = "10m")]
         async fn $name(locks: &Locks, id: i64, script: Script, #[tx] tx: &mut $connection) -> Outcome {
-            #[zk_lock(path = "/orders/{id}", locks = locks, transactional(pool = outer), timeout = "10m")]
-            async fn nested(
-                locks: &Locks,
-                id: i64,
-                outer: &mut $connection,
-                #[tx] _tx: &mut $connection,
-            ) -> Outcome {
+            #[zk_lock(path = "/orders/{id}", locks = locks, transactional, timeout = "10m")]
+            async fn nested(locks: &Locks, id: i64, #[tx(join)] _tx: &mut $connection) -> Outcome {
                 Ok(())
             }
 
             if script.joins {
-                Box::pin(nested(locks, id, tx)).await?;
+                Box::pin(nested(locks, id, &mut *tx)).await?;
             }
             raw_sql("INSERT INTO payments VALUES ('held')").execute(&mut *tx).await?;
             script.started.send(()).unwrap();

@@ -7,7 +7,6 @@ mod support;
 
 mod addresses;
 mod admin;
-mod blocked;
 mod broken;
 mod certificates;
 mod child;

@@ -3,7 +3,6 @@
 //! Each store has a module with its checks, which add their findings to a `report`. The checks only
 //! read, and use connections of their own.
 
-mod blocked;
 mod fence;
 mod fence_owners;
 mod locked_tables;
@@ -22,7 +21,6 @@ mod zookeeper;
 use std::{fmt::Write, process::ExitCode, time::Duration};
 
 use serde_json::json;
-use zklock::Admin;
 
 use self::report::{Level, Report};
 use super::Context;
@@ -63,7 +61,7 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     let store = &context.store;
     let url = store.url()?;
     let own = Database::at(url);
-    let target = Target { store, url, admin: &admin, own: own.as_ref(), database: database.as_ref() };
+    let target = Target { store, url, own: own.as_ref(), database: database.as_ref() };
 
     // The listing and most checks would wait for a locked table, and then blame the connection.
     let mut report = Report::default();
@@ -86,7 +84,6 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
 struct Target<'a> {
     store: &'a Store,
     url: &'a str,
-    admin: &'a Admin,
     /// The lock store, if it is an SQL database.
     own: Option<&'a Database>,
     /// The value of `--database`.
@@ -95,7 +92,7 @@ struct Target<'a> {
 
 /// Runs the checks that are possible after a listing of the locks with the result `listed`.
 async fn check_all(report: &mut Report, target: Target<'_>, listed: Result<(), zklock::Error>) {
-    let Target { store, url, admin, own, database } = target;
+    let Target { store, url, own, database } = target;
     let is_reachable = !matches!(listed, Err(zklock::Error::Unavailable { .. }));
     if is_reachable && tokio::time::timeout(TIME_LIMIT, check(report, url, store, database)).await.is_err() {
         // A dump may have begun after the first check for locked tables.
@@ -107,14 +104,6 @@ async fn check_all(report: &mut Report, target: Target<'_>, listed: Result<(), z
 
     if listed.is_ok() && is_zookeeper(url) {
         zookeeper::check_acls(report, store).await;
-    }
-
-    if listed.is_ok()
-        && tokio::time::timeout(TIME_LIMIT / 4, blocked::check(report, admin, database.or(own)))
-            .await
-            .is_err()
-    {
-        report.skipped("blocked-path", "listing all locks took too long");
     }
 
     let has_reported = |check| report.findings.iter().any(|finding| finding.check == check);

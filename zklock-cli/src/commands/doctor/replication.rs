@@ -25,7 +25,7 @@ const CHECK: &str = "replication";
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 /// The checks that blame a transaction for the locks that it keeps.
-const BLAMING_TRANSACTIONS: [&str; 3] = ["blocked-path", "locked-tables", "long-transaction"];
+const BLAMING_TRANSACTIONS: [&str; 2] = ["locked-tables", "long-transaction"];
 
 const RESTORE_STANDBY: &str = "Bring a standby back, or follow your cluster's procedure for running without one. Do \
     not break locks or end the waiting connections, because the primary then shows commits that a failover can lose.";
