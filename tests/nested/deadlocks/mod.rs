@@ -3,4 +3,6 @@
 mod lists;
 mod plain_locks;
 #[cfg(feature = "_all-tests")]
+mod processes;
+#[cfg(feature = "_all-tests")]
 mod queued_transactions;

@@ -1,10 +1,10 @@
-//! Tasks and processes that lock the same paths in different orders.
+//! Tasks of one process that lock the same paths in different orders.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Barrier;
-use zklock::{Error, Guard, Locks};
-use zklock_fixtures::{Outcome, TryUntilAnswered, World, queued, soon};
+use zklock::{Error, Guard, Locks, TestClock};
+use zklock_fixtures::{Outcome, TryUntilAnswered, World, on_clock, queued, soon};
 
 /// Takes `first`, waits until all tasks hold their first lock, then acquires `second`.
 async fn lock_in_order(
@@ -54,62 +54,6 @@ async fn g10_a_deadlock_of_three_tasks_is_detected(world: World) -> Outcome {
     deadlock_of_tasks(&world, 3).await
 }
 
-/// Creates a deadlock between processes, which no single process can detect. `names` lists the
-/// paths in the order of the cycle.
-async fn deadlock_of_processes(world: &World, names: &[&str]) -> Outcome {
-    let handles = world.handles(names.len()).await?;
-    // A pause of the machine can spoil a round. It can make all calls give up at once, use up a hold
-    // limit, or leave no time to look up the holder.
-    let mut rounds = Vec::new();
-    for _ in 0..5 {
-        let barrier = Arc::new(Barrier::new(names.len()));
-        let mut tasks = Vec::new();
-        for (at, locks) in handles.iter().enumerate() {
-            let (locks, barrier) = (locks.clone(), barrier.clone());
-            let [first, second] = [at, at + 1].map(|at| format!("/{}", names[at % names.len()]));
-            tasks.push(tokio::spawn(async move {
-                let guard = locks.mutex(first.as_str()).timeout(Duration::from_secs(5)).acquire().await?;
-                barrier.wait().await;
-                let inner =
-                    guard.run(async { locks.mutex(second.as_str()).acquire().await.map(drop) }).await?;
-                guard.release().await?;
-                inner
-            }));
-        }
-        let mut results = Vec::new();
-        for task in tasks {
-            results.push(soon("the end of the deadlock", task).await?);
-        }
-        let (mut went_on, mut is_spoiled, mut holders) = (false, false, Vec::new());
-        for result in &results {
-            match result {
-                Ok(()) => went_on = true,
-                Err(Error::Busy { holder, .. }) => holders.push(holder),
-                // In memory all calls are in one process, so the deadlock is detected.
-                Err(Error::Deadlock { .. }) if !world.is_shared_by_processes() => {}
-                Err(Error::Overrun { .. } | Error::Unavailable { .. }) => is_spoiled = true,
-                Err(error) => return Err(error.clone().into()),
-            }
-        }
-        // Only one error has to name a holder. A call that gives up later may find the lock
-        // momentarily free.
-        let names_a_holder = holders.is_empty() || holders.iter().any(|holder| holder.is_some());
-        if went_on && names_a_holder && !is_spoiled {
-            return Ok(());
-        }
-        rounds.push(results);
-    }
-    Err(format!("no round had a survivor and a named holder: {rounds:?}").into())
-}
-
-async fn g10_one_call_survives_a_deadlock_of_two_processes(world: World) -> Outcome {
-    deadlock_of_processes(&world, &["a", "b"]).await
-}
-
-async fn g10_one_call_survives_a_deadlock_of_four_processes(world: World) -> Outcome {
-    deadlock_of_processes(&world, &["a", "c", "d", "b"]).await
-}
-
 async fn g10_a_try_never_deadlocks(world: World) -> Outcome {
     let locks = world.locks().await?;
     let a = locks.mutex("/a").timeout(None).acquire().await?;
@@ -131,10 +75,30 @@ async fn g10_a_try_never_deadlocks(world: World) -> Outcome {
     Ok(())
 }
 
+#[tokio::test(start_paused = true)]
+async fn g10_only_a_wait_that_the_outer_timeout_has_cut_names_that_timeout() -> Outcome {
+    let locks = on_clock(&TestClock::new()).await?;
+    let _holder = locks.mutex("/b").timeout(None).acquire().await?;
+
+    for (seconds, is_cut) in [(60, true), (1, false)] {
+        // One outer path sorts before the inner ones, and the other after them.
+        for outer in ["/a", "/z"] {
+            for inner in [locks.mutex("/b"), locks.all(["/b", "/c"])] {
+                let guard = locks.mutex(outer).timeout(Duration::from_secs(10)).acquire().await?;
+                let error = guard.run(inner.wait(Duration::from_secs(seconds)).acquire()).await?.unwrap_err();
+
+                let Error::Busy { waited, .. } = &error else { return Err(error.into()) };
+                assert!(!is_cut || (7..=8).contains(&waited.as_secs()), "{error}");
+                assert_eq!(error.to_string().contains("`timeout`"), is_cut, "{error}");
+                assert_eq!(error.to_string().contains("wait longer"), !is_cut, "{error}");
+            }
+        }
+    }
+    Ok(())
+}
+
 zklock_fixtures::on_every_store! {
     g10_a_deadlock_of_two_tasks_is_detected
     g10_a_deadlock_of_three_tasks_is_detected
-    g10_one_call_survives_a_deadlock_of_two_processes
-    g10_one_call_survives_a_deadlock_of_four_processes
     g10_a_try_never_deadlocks
 }

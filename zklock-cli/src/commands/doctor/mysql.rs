@@ -250,7 +250,8 @@ const CHECKS: &[Check] = &[
         level: Level::Warning,
         name: "orphan",
         query: "SELECT DISTINCT CONCAT(path, ' has a queue entry without a session') FROM zklock_line l \
-                WHERE (SELECT COUNT(*) FROM zklock_session WHERE id = l.session) = 0 LIMIT 10",
+                WHERE (SELECT COUNT(*) FROM zklock_session WHERE id = l.session) = 0 \
+                AND path NOT LIKE '% {waits}' LIMIT 10",
         advice: BREAK_IT,
     },
 ];

@@ -261,7 +261,8 @@ const CHECKS: &[Check] = &[
         level: Level::Warning,
         name: "orphan",
         query: "SELECT DISTINCT path || ' has a queue entry without a session' FROM zklock_line l \
-                WHERE NOT EXISTS (SELECT FROM zklock_session WHERE id = l.session) LIMIT 10",
+                WHERE NOT EXISTS (SELECT FROM zklock_session WHERE id = l.session) \
+                AND path NOT LIKE '% {waits}' LIMIT 10",
         advice: BREAK_IT,
     },
 ];

@@ -189,7 +189,8 @@ const CHECKS: &[Check] = &[
         level: Level::Warning,
         name: "orphan",
         query: "SELECT DISTINCT path || ' has a queue entry without a session' FROM zklock_line \
-                WHERE session NOT IN (SELECT id FROM zklock_session) LIMIT 10",
+                WHERE session NOT IN (SELECT id FROM zklock_session) \
+                AND path NOT LIKE '% {waits}' LIMIT 10",
         advice: BREAK_IT,
     },
 ];

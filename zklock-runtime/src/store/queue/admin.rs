@@ -13,7 +13,7 @@ use crate::{
     error::Error,
     kind::Kind,
     observe::log,
-    path::LockPath,
+    path::{LockPath, notes},
     store::admin::{
         AdminReply, AdminStore, EntryKind, JobPage, LastHeartbeat, LockEntry, LockPage, LockStatus,
         PathRange, count_holders,
@@ -278,7 +278,7 @@ async fn read_status<C: AdminClient>(client: &mut C, path: &LockPath) -> Result<
 }
 
 /// Reads the queues of as many paths from `range` as fit on one page. A queue is never split
-/// between pages. Also returns the first path that did not fit, if there is one.
+/// between pages, and notes are left out. Also returns the first path that did not fit, if there is one.
 async fn read_queues<C: AdminClient>(
     client: &mut C,
     range: PathRange<'_>,
@@ -293,6 +293,9 @@ async fn read_queues<C: AdminClient>(
         for Row { path, kind, entry } in rows {
             if !path.starts_with(range.prefix) {
                 return Ok((queues, None));
+            }
+            if notes::is_for_notes(&path) {
+                continue;
             }
             if queues.len() >= range.limit && !queues.contains_key(&path) {
                 return Ok((queues, Some(path)));

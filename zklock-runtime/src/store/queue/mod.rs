@@ -174,10 +174,7 @@ impl QueueStore {
             let is_try = joined.is_none() && request.wait_until <= now;
             // A call that tries only once still needs time for one round trip to the server.
             let until = if is_try { now + REPLY_TIMEOUT } else { request.wait_until };
-
-            // A request for a waiting room has no `wait_until`, because its caller ends the wait itself.
-            let end_of_wait = request.options.wait.map_or(Tick::NEVER, |wait| now + wait);
-            let _deadline = shared.deadlines.register(request.wait_until.min(end_of_wait));
+            let _deadline = shared.deadlines.register(request.wait_until);
 
             let mut waiting = joined.map_or_else(|| shared.wait(request, is_try), Ok)?;
             let outage =
@@ -264,6 +261,10 @@ impl Store for QueueStore {
     #[cfg(feature = "sqlx")]
     fn has_moving_queue(&self, path: &LockPath) -> bool {
         self.shared.lock().queues.is_moving(path, Tick::now())
+    }
+
+    fn awaits_reply(&self, path: &LockPath) -> bool {
+        self.shared.lock().queues.is_joining(path)
     }
 
     fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {

@@ -139,7 +139,7 @@ impl Checks {
     pub(super) fn fail_at_the_end(&mut self, rows: &Rows) {
         let is_orphan = |function: &str| !self.calls.keys().any(|id| NAMES[*id] == function);
         let problem =
-            if rows.entries.iter().any(|entry| is_orphan(entry.function)) || self.resting == PROCESSES {
+            if rows.entries.iter().any(|entry| is_orphan(&entry.function)) || self.resting == PROCESSES {
                 "G8 or G5: a finished call or a dead process has left rows"
             } else {
                 "G5: a call still waits although all holders have returned"

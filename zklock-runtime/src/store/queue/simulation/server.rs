@@ -52,7 +52,7 @@ pub(super) struct Entry {
     id: i64,
     kind: Kind,
     is_granted: bool,
-    pub(super) function: &'static str,
+    pub(super) function: String,
 }
 
 impl Rows {
@@ -79,7 +79,7 @@ impl World {
                 id: 1,
                 kind: Kind::Fair,
                 is_granted: false,
-                function: "another process",
+                function: "another process".to_owned(),
             });
         }
     }
@@ -109,7 +109,7 @@ impl World {
                 id: join.entry,
                 kind: join.kind,
                 is_granted: false,
-                function: join.function,
+                function: join.function.to_string(),
             });
             let status = self.status(session, join.entry).unwrap();
             if join.is_try && !matches!(status.turn, GrantState::Granted(_)) {

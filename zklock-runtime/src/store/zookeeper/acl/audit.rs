@@ -5,6 +5,7 @@ use zookeeper_client as zk;
 use super::{AclOption, is_open, masked_user, option};
 use crate::{
     error::Error,
+    path::notes,
     store::zookeeper::{
         config::Config,
         errors::request_failed,
@@ -71,7 +72,7 @@ pub(crate) async fn differences(root: &zk::Client, config: &Config) -> Result<Ve
     Ok(differences)
 }
 
-/// Returns the paths of up to `limit` children of the readable `parents`.
+/// Returns the paths of up to `limit` children of the readable `parents`. Notes are left out.
 pub(crate) async fn children(
     root: &zk::Client,
     config: &Config,
@@ -86,7 +87,8 @@ pub(crate) async fn children(
             names => names.map_err(|error| request_failed(config, "READ", parent, error))?,
         };
         let below = names.iter().map(|name| format!("{}/{name}", parent.trim_end_matches('/')));
-        paths.extend(below.filter(|path| path != "/zookeeper").take(limit - paths.len()));
+        let relevant = below.filter(|path| path != "/zookeeper" && !notes::is_for_notes(path));
+        paths.extend(relevant.take(limit - paths.len()));
     }
     Ok(paths)
 }
