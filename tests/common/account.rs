@@ -4,11 +4,14 @@
 
 #![allow(dead_code, reason = "each executable uses only some of these calls")]
 
-use std::time::Duration;
+use std::{any::Any, time::Duration};
 
-use zklock::{sqlx::Transaction, zk_lock};
+use zklock::{
+    sqlx::{PgConnection, Transaction},
+    zk_lock,
+};
 use zklock_fixtures::{
-    Outcome, Problem,
+    Outcome, Problem, log,
     shop::{LONG, Then, write_and},
     with_long_limits,
 };
@@ -24,21 +27,14 @@ pub(crate) async fn open() -> Outcome<Shop> {
 pub(crate) async fn open_with_locks_in_database() -> Outcome<Shop> {
     let mut shop = open().await?;
     shop.locks = with_long_limits(&shop.url).grace(LONG).pool(shop.direct.clone()).await?;
-
-    // On PostgreSQL, joined calls take a further step once their `Locks` has served `until_commit`.
-    let mut first = shop.direct.begin().await?;
-    shop.locks.mutex("/other").until_commit(&mut first).await?;
-    first.commit().await?;
     Ok(shop)
 }
 
 /// Opens a shop whose calls have a short `timeout`, which need not cover the setup of a first call.
 pub(crate) async fn open_with_timeout(timeout: Duration) -> Outcome<Shop> {
     let shop = open().await?;
-    let mut first = shop.pool.begin().await?;
-    call_in(&shop, Form::Joined, &mut first, 0, Then::Return).await?;
-    first.commit().await?;
-    own_once(&shop, -1, Then::Return).await?;
+    log::checked(own(&shop, 0, Then::Return)).await?;
+    log::checked(own_once(&shop, -1, Then::Return)).await?;
     Ok(Shop { timeout, ..shop })
 }
 
@@ -63,11 +59,12 @@ pub(crate) async fn own_once(
     write_and(&mut **tx, id, then).await
 }
 
-/// A way to write a call in the application's transaction.
+/// A way to write a call in an open transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     Joined,
     JoinedOnce,
+    /// An `until_commit` call. It has `once` on PostgreSQL, which is the only database that allows that.
     UntilCommitOnce,
 }
 
@@ -82,20 +79,21 @@ pub(crate) async fn call_in(
     then: Then,
 ) -> Result<(), Problem> {
     match form {
-        Form::Joined => Box::pin(joined(shop, outer, id, then)).await,
-        Form::JoinedOnce => Box::pin(joined_once(shop, outer, id, then)).await,
-        Form::UntilCommitOnce => Box::pin(until_commit_once(shop, outer, id, then)).await,
+        Form::Joined => log::checked(joined(shop, outer, id, then)).await,
+        Form::JoinedOnce => log::checked(joined_once(shop, outer, id, then)).await,
+        Form::UntilCommitOnce => match on_postgres(outer) {
+            Some(outer) => log::checked(until_commit_once(shop, outer, id, then)).await,
+            None => log::checked(until_commit(shop, outer, id, then)).await,
+        },
     }
 }
 
-#[zk_lock(path = "/account", wait = "0s", timeout = shop.timeout, locks = shop.locks, transactional(pool = outer))]
-async fn joined(
-    shop: &Shop,
-    outer: &mut Connection,
-    id: i64,
-    then: Then,
-    #[tx] tx: &mut Connection,
-) -> Result<(), Problem> {
+fn on_postgres(connection: &mut dyn Any) -> Option<&mut PgConnection> {
+    connection.downcast_mut()
+}
+
+#[zk_lock(path = "/account", wait = "0s", timeout = shop.timeout, locks = shop.locks, transactional)]
+async fn joined(shop: &Shop, #[tx(join)] tx: &mut Connection, id: i64, then: Then) -> Result<(), Problem> {
     write_and(tx, id, then).await
 }
 
@@ -105,14 +103,13 @@ async fn joined(
     wait = "0s",
     timeout = shop.timeout,
     locks = shop.locks,
-    transactional(pool = outer)
+    transactional
 )]
 async fn joined_once(
     shop: &Shop,
-    outer: &mut Connection,
+    #[tx(join)] tx: &mut Transaction<'_, Database>,
     id: i64,
     then: Then,
-    #[tx] tx: &mut Transaction<'_, Database>,
 ) -> Result<(), Problem> {
     write_and(&mut **tx, id, then).await
 }
@@ -125,6 +122,11 @@ async fn joined_once(
     locks = shop.locks,
     until_commit = tx
 )]
-async fn until_commit_once(shop: &Shop, tx: &mut Connection, id: i64, then: Then) -> Result<(), Problem> {
+async fn until_commit_once(shop: &Shop, tx: &mut PgConnection, id: i64, then: Then) -> Result<(), Problem> {
+    write_and(tx, id, then).await
+}
+
+#[zk_lock(path = "/account", wait = "0s", timeout = shop.timeout, locks = shop.locks, until_commit = tx)]
+async fn until_commit(shop: &Shop, tx: &mut Connection, id: i64, then: Then) -> Result<(), Problem> {
     write_and(tx, id, then).await
 }

@@ -4,11 +4,17 @@
 
 #![allow(dead_code, reason = "each executable uses only some of these helpers")]
 
+use std::any::Any;
+
 use anyhow::{Result, ensure};
 use zklock::{
     Locks,
-    sqlx::{self, AssertSqlSafe, Pool, Transaction},
+    sqlx::{self, AssertSqlSafe, PgConnection, Pool, Transaction},
     zk_lock,
+};
+use zklock_fixtures::{
+    log,
+    shop::{Sql, run},
 };
 
 use super::{Connection, Database};
@@ -19,6 +25,7 @@ pub(super) enum Inner {
     /// A joined call with `once`, whose body gets a nested `Transaction`.
     JoinedOnce,
     UntilCommit,
+    /// An `until_commit` call. It has `once` on PostgreSQL, which is the only database that allows that.
     UntilCommitOnce,
     /// A joined call that advances its fence row only before COMMIT.
     Unfenced,
@@ -56,13 +63,16 @@ impl Inner {
 
     pub(super) async fn call(self, order: Order<'_>, tx: &mut Connection) -> Result<()> {
         match self {
-            Self::Joined => Box::pin(joined(order, tx)).await,
-            Self::JoinedOnce => Box::pin(joined_once(order, tx)).await,
-            Self::UntilCommit => Box::pin(until_commit(order, tx)).await,
-            Self::UntilCommitOnce => Box::pin(until_commit_once(order, tx)).await,
-            Self::Unfenced => Box::pin(unfenced(order, tx)).await,
-            Self::Reader => Box::pin(reader(order, tx)).await,
-            Self::Released => Box::pin(released(order)).await,
+            Self::Joined => log::checked(joined(order, tx)).await,
+            Self::JoinedOnce => log::checked(joined_once(order, tx)).await,
+            Self::UntilCommit => log::checked(until_commit(order, tx)).await,
+            Self::UntilCommitOnce => match on_postgres(tx) {
+                Some(tx) => log::checked(until_commit_once(order, tx)).await,
+                None => log::checked(until_commit(order, tx)).await,
+            },
+            Self::Unfenced => log::checked(unfenced(order, tx)).await,
+            Self::Reader => log::checked(reader(order, tx)).await,
+            Self::Released => log::checked(released(order)).await,
             Self::Guard => {
                 let lock = order.locks.mutex(format!("/inner/{}", order.name)).ignore_transactions();
                 Ok(lock.wait(std::time::Duration::ZERO).acquire().await?.release().await?)
@@ -71,18 +81,18 @@ impl Inner {
     }
 }
 
-#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional(pool = outer))]
-async fn joined(order: Order<'_>, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<()> {
+fn on_postgres(connection: &mut dyn Any) -> Option<&mut PgConnection> {
+    connection.downcast_mut()
+}
+
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional)]
+async fn joined(order: Order<'_>, #[tx(join)] tx: &mut Connection) -> Result<()> {
     order.run(tx).await
 }
 
-#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional(pool = outer), once(name = "joined_once", key = "{order.id}", skip(outer)))]
-async fn joined_once(
-    order: Order<'_>,
-    outer: &mut Connection,
-    #[tx] tx: &mut Transaction<'_, Database>,
-) -> Result<()> {
-    order.run(tx).await
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional, once(name = "joined_once", key = "{order.id}"))]
+async fn joined_once(order: Order<'_>, #[tx(join)] tx: &mut Transaction<'_, Database>) -> Result<()> {
+    order.run(&mut **tx).await
 }
 
 #[zk_lock(path = "/inner/{order.name}", wait = "0s", timeout = "2m", locks = order.locks, until_commit = tx)]
@@ -91,12 +101,12 @@ async fn until_commit(order: Order<'_>, tx: &mut Connection) -> Result<()> {
 }
 
 #[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, until_commit = tx, once(name = "until_commit_once", key = "{order.id}", skip(tx)))]
-async fn until_commit_once(order: Order<'_>, tx: &mut Connection) -> Result<()> {
+async fn until_commit_once(order: Order<'_>, tx: &mut PgConnection) -> Result<()> {
     order.run(tx).await
 }
 
-#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional(pool = outer, unfenced))]
-async fn unfenced(order: Order<'_>, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<()> {
+#[zk_lock(path = "/inner/{order.name}", wait = "0s", locks = order.locks, transactional(unfenced))]
+async fn unfenced(order: Order<'_>, #[tx(join)] tx: &mut Connection) -> Result<()> {
     order.run(tx).await
 }
 
@@ -105,7 +115,7 @@ async fn reader(order: Order<'_>, tx: &mut Connection) -> Result<()> {
     order.run(tx).await
 }
 
-#[zk_lock(path = "/inner/{order.name}", until_commit = false, wait = "0s", locks = order.locks)]
+#[zk_lock(path = "/inner/{order.name}", ignore_transactions, wait = "0s", locks = order.locks)]
 async fn released(order: Order<'_>) -> Result<()> {
     order.result()
 }
@@ -116,9 +126,9 @@ impl<'a> Order<'a> {
         Self { locks, name, id, statement: None, is_declined: false }
     }
 
-    async fn run(self, tx: &mut Connection) -> Result<()> {
+    async fn run(self, tx: &mut impl Sql) -> Result<()> {
         if let Some(statement) = self.statement {
-            sqlx::raw_sql(statement).execute(tx).await?;
+            run(tx, statement).await?;
         }
         self.result()
     }

@@ -9,7 +9,7 @@ use zklock::{
     zk_lock,
 };
 use zklock_fixtures::{
-    Outcome, Problem, are_locks_in_database, queued,
+    Outcome, Problem, are_locks_in_database, log, queued,
     shop::{AnyStore, Then, via, write_and},
     soon,
 };
@@ -28,7 +28,7 @@ pub(crate) async fn open_behind(store: &AnyStore, connections: u32) -> Outcome<(
 
 /// Makes one call, which opens a connection and creates the fence row.
 pub(crate) async fn warm_up(shop: &Shop) -> Outcome {
-    soon("a first call", write(shop, 0, Then::Return)).await?;
+    soon("a first call", log::checked(write(shop, 0, Then::Return))).await?;
     queued(&shop.locks, "/orders", 0).await
 }
 
@@ -114,8 +114,8 @@ pub(crate) async fn in_each_form(case: impl AsyncFn(Form) -> Outcome) -> Outcome
 
 pub(crate) async fn write_as(shop: &Shop, form: Form, id: i64, then: Then) -> Result<(), Problem> {
     match form {
-        Form::QueuedInDatabase => write_queued(shop, id, then).await,
-        Form::Queued | Form::Any => write(shop, id, then).await,
+        Form::QueuedInDatabase => log::checked(write_queued(shop, id, then)).await,
+        Form::Queued | Form::Any => log::checked(write(shop, id, then)).await,
     }
 }
 

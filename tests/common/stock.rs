@@ -8,7 +8,7 @@ use zklock::{
     Locks,
     sqlx::{self, pool::PoolOptions},
 };
-use zklock_fixtures::{Outcome, PATIENCE, Problem, patient};
+use zklock_fixtures::{Outcome, PATIENCE, Problem, log, patient};
 
 use super::{Connection, Database, Shop, empty_database};
 
@@ -44,7 +44,8 @@ pub(crate) async fn settle(
     paths: impl Iterator<Item = String>,
     key: &str,
 ) -> Result<(), Problem> {
-    shop.locks.all(paths).once("settle", key).run(&shop.pool, async |_: &mut Connection| Ok(())).await
+    let call = shop.locks.all(paths).once("settle", key);
+    log::checked(call.run(&shop.pool, async |_: &mut Connection| Ok(()))).await
 }
 
 /// Returns `count` paths in the order in which they are locked.
