@@ -71,7 +71,11 @@ impl CallLimit {
         let free = self.max_calls.saturating_sub(open.total);
         let crowded = paths
             .iter()
-            .find(|path| !open.paths.get(*path).copied().unwrap_or_default().has_room(kind, free));
+            // Transactions without a lock share a stand-in for their path, but do not wait for each other.
+            .find(|path| {
+                let calls = open.paths.get(*path).filter(|_| !path.is_none());
+                !calls.copied().unwrap_or_default().has_room(kind, free)
+            });
         if let Some(path) = crowded
             && !(joins && open.take_holder(paths))
         {

@@ -24,8 +24,8 @@ pub enum Keeping {
     ByDefault,
     /// `until_commit` names a connection that zklock cannot use, so the call needs an enclosing `transactional` call.
     Required,
-    /// The function is `blocking`, and so cannot await the check of a kept lock.
+    /// The function is `blocking`, and so cannot await the fence of a kept lock.
     Impossible,
-    /// The function has `until_commit = false`.
+    /// The function has `ignore_transactions`.
     Never,
 }

@@ -46,7 +46,7 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
 
     let via = route::via(&locks, kind, SPEC, &source, once.as_ref());
     let mut refusal = Refusal::default();
-    let acquired = acquire_in::<DB>(request, via, source.outer_connection());
+    let acquired = acquire_in::<DB>(request, via, source.outer());
     let mut call = match (refusal.defer(acquired).await, &once, &codec) {
         (Ok(call), ..) => call,
         (Err(busy @ Error::Busy { .. }), Some(once), Some(codec)) => {

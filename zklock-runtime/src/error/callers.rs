@@ -11,7 +11,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use super::{Error, FailedAttempt};
+use super::{Error, FailedAttempt, Topic};
 
 /// The link from an error to one enclosing call.
 #[derive(Clone, Debug)]
@@ -47,6 +47,24 @@ impl Error {
             self.facts_mut().callers.extend_from_slice(callers);
         }
         self
+    }
+
+    /// Links the error of a joined call to the flag which says that the whole transaction was undone.
+    pub(crate) fn in_transaction(mut self, is_undone: Arc<AtomicBool>) -> Self {
+        let is_about_own_writes = match self {
+            Self::Overrun { .. } | Self::Lost { .. } | Self::NotCommitted { .. } => true,
+            Self::TransactionEnded { .. } => !self.is_about(Topic::EarlierCall),
+            _ => false,
+        };
+        if is_about_own_writes {
+            self.facts_mut().is_undone = Some(is_undone);
+        }
+        self
+    }
+
+    /// Returns whether zklock has undone the whole transaction since this joined call failed.
+    pub(super) fn is_undone_by_caller(&self) -> bool {
+        self.facts().is_undone.as_ref().is_some_and(|is_undone| is_undone.load(Ordering::Acquire))
     }
 }
 

@@ -5,7 +5,8 @@
 //! 1. The variant, its source and its `outcome` describe the failed call alone. [`Error::retry_safety`] has one row
 //!    for each case.
 //! 2. The `callers` are the transactional calls around the failed one, which can pass its error on. If one of them
-//!    has committed a separate transaction, the error may have committed too, and is not retryable.
+//!    has committed a separate transaction, the error may have committed too, and is not retryable. If one of them has
+//!    undone the transaction that the failed call had joined, the error has committed nothing.
 //! 3. While the option `retry` judges a body's error, its `attempt` says which of those callers are not repeated,
 //!    and whether a key covers a failover.
 //!
@@ -36,7 +37,7 @@ impl Error {
     /// [`NotCommitted`](Self::NotCommitted) is not retryable if a deferred constraint or trigger
     /// rejected the data, if the body ignored the error of a statement, or if a privilege is missing.
     /// [`TransactionEnded`](Self::TransactionEnded) is retryable only if a nested call ran into a deadlock
-    /// or an outdated snapshot. Begin the outer transaction again in that case.
+    /// or another conflict. Begin the outer transaction again in that case.
     /// [`Overrun`](Self::Overrun) is not retryable, because the same call would probably exceed
     /// its `timeout` again, unless the call has `once` and only a repeat can settle its outcome.
     /// [`Database`](Self::Database) is not retryable if the pool has been
@@ -78,6 +79,9 @@ impl Error {
     /// commit of a `requires_new` call in that body, whether it came before or after the error. The finished
     /// steps of a function without a transaction never count.
     ///
+    /// The error of a joined call returns `false` once zklock has rolled back the whole transaction, even if its field
+    /// `rolled_back` says that the call could not confirm a rollback by itself.
+    ///
     /// ```
     /// # use zklock_runtime as zklock;
     /// fn status(error: &zklock::Error) -> &'static str {
@@ -103,6 +107,7 @@ impl Error {
     fn retry_safety(&self) -> RetrySafety {
         let facts = self.facts();
         let has_key = facts.repeat == Some(Repeat::SafeWithKey);
+        let is_undone = self.is_undone_by_caller();
 
         let (is_retryable, may_have_committed) = match self {
             Self::Busy { .. }
@@ -110,9 +115,9 @@ impl Error {
             | Self::Deadlock { .. }
             | Self::Overloaded { .. }
             | Self::Unavailable { .. } => (true, false),
-            Self::Lost { rolled_back, .. } => (*rolled_back || has_key, !rolled_back),
+            Self::Lost { rolled_back, .. } => (*rolled_back || is_undone || has_key, !rolled_back),
             Self::Overrun { rolled_back, .. } => (has_key, !rolled_back),
-            Self::NotCommitted { rolled_back: true, source, .. } => {
+            Self::NotCommitted { rolled_back, source, .. } if *rolled_back || is_undone => {
                 (!source.is_permanent() && !source.is_violation(), false)
             }
             Self::NotCommitted { .. } | Self::CommitUnknown { .. } => (has_key, true),
@@ -133,7 +138,10 @@ impl Error {
             | Self::Config { .. }
             | Self::Backend { .. } => (false, false),
         };
-        RetrySafety { is_retryable: is_retryable && facts.repeat != Some(Repeat::Futile), may_have_committed }
+        RetrySafety {
+            is_retryable: is_retryable && facts.repeat != Some(Repeat::Futile),
+            may_have_committed: may_have_committed && !is_undone,
+        }
     }
 
     /// Returns whether a repeat of an enclosing call might commit an inner transaction a second time.

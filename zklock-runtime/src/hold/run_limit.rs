@@ -15,17 +15,22 @@ pub(crate) struct RunLimit<'a> {
 }
 
 impl Hold {
-    /// Ends this hold after `timeout`, unless the returned value is dropped before.
+    /// Ends this hold after `timeout`, unless the returned value is dropped before. If a transaction keeps the lock,
+    /// the run has at least the rest of that transaction's time.
     ///
     /// Returns `None` if the hold already has a limit. That is its own `timeout`, or for the guard of an annotated
     /// function the one that started with the grant.
     pub(crate) fn limit_run(self: &Arc<Self>, timeout: Option<Duration>) -> Option<RunLimit<'_>> {
-        let life = self.parts()[0].life.load();
-        if !life.has_plain_guard || life.has_written_timeout {
+        if !self.has_plain_guard() || self.has_written_timeout() {
             return None;
         }
 
-        let deadline = self.clock().now() + timeout?;
+        let mut timeout = timeout?;
+        for keeper in self.parts()[0].live_keepers().filter(|keeper| !keeper.is_guard_keeper()) {
+            timeout = timeout.max(keeper.remaining()?);
+        }
+
+        let deadline = self.clock().now() + timeout;
         for part in self.parts() {
             part.update_runs(|deadlines| deadlines.push(deadline));
         }

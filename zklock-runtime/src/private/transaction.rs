@@ -8,7 +8,7 @@ use super::{Call, Interrupted, Kind, Locks, Request, Via};
 use crate::{
     boxed::BoxFuture,
     call::{
-        joining::{acquire_in, acquire_in_any},
+        joining::{acquire_for_own, acquire_in},
         route,
         transactional::{
             engine::engine,
@@ -48,22 +48,15 @@ where
     locks.map_or(Via::Queue, |locks| route::via(&locks, kind, *spec, source, once))
 }
 
-/// Returns a future that acquires the locks of a transactional call. Unless the call joins an outer
-/// transaction, that is the work of `transactional::acquire`.
+/// Returns a future that acquires the locks of a call that begins its own transaction.
 pub fn enter_transaction(request: Request, via: Via) -> BoxFuture<'static, Result<Call, Error>> {
     match request.0 {
-        Ok(request) => acquire_in_any(request, via, None),
+        Ok(request) => acquire_for_own(request, via),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }
 }
 
-/// Replaces [`via`] if the `pool` expression must not be evaluated yet. `joins` says that the expression
-/// is a transaction.
-pub fn via_unevaluated(joins: bool) -> Via {
-    route::via_unevaluated(joins)
-}
-
-/// Replaces [`enter_transaction`] if `source` may be a transaction that already has one of the locks.
+/// Replaces [`enter_transaction`] if `source` may be a transaction.
 pub fn enter_joining<'f, 'a, T, S>(
     request: Request,
     via: Via,
@@ -74,7 +67,7 @@ where
     S: Source<'a, T::Database>,
 {
     match request.0 {
-        Ok(request) => acquire_in::<T::Database>(request, via, source.outer_connection()),
+        Ok(request) => acquire_in::<T::Database>(request, via, source.outer()),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }
 }

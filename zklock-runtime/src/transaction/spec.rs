@@ -25,7 +25,19 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    /// Reads a level as a server shows it, such as `read committed` or `READ-COMMITTED`.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        let name = name.replace('-', " ");
+        [Self::ReadUncommitted, Self::ReadCommitted, Self::RepeatableRead, Self::Serializable]
+            .into_iter()
+            .find(|level| level.sql().eq_ignore_ascii_case(&name))
+    }
+
+    /// Returns whether a transaction at this level can miss what others commit after its first read.
+    pub(crate) fn has_snapshot(self) -> bool {
+        matches!(self, Self::RepeatableRead | Self::Serializable)
+    }
+
     pub(crate) fn sql(self) -> &'static str {
         match self {
             Self::ReadUncommitted => "READ UNCOMMITTED",

@@ -209,8 +209,8 @@ impl LocksBuilder {
     /// stop other code.
     pub fn default_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.parts.defaults.timeout = timeout.into();
-        #[cfg(feature = "sqlx")]
-        self.parts.databases.caveats().settle(crate::transaction::pool::caveats::Caveat::DefaultTimeout);
+        #[cfg(feature = "postgres")]
+        self.parts.databases.note_chosen_timeout();
         self
     }
 

@@ -290,8 +290,7 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
 async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<Guard, Error> {
     let mut logged = None;
     loop {
-        // A term is no part of a transaction that happens to enclose the election. Its path names a role and
-        // no data, so the election also needs no database if that path happens to match a declared template.
+        // A term is no part of a transaction that happens to enclose the election.
         let mut lock =
             locks.mutex(path).function(OPTIONS.function).timeout(None).wait(None).ignore_transactions();
         lock.written.skips_max_calls = true;

@@ -36,6 +36,11 @@ impl Trace {
     }
 
     pub(crate) fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
+        #[cfg(feature = "sqlx")]
+        if let Some(enclosing) = crate::call::chain::current() {
+            enclosing.note_inner_wait(locks.clock().elapsed(self.asked));
+        }
+
         match hold {
             Ok(hold) => {
                 if !self.timeout_is_default {

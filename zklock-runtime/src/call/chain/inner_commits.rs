@@ -1,16 +1,19 @@
 //! Records that a nested call may have committed a transaction of its own. A rollback of an enclosing
 //! call does not undo that transaction, so its error must not claim a complete rollback (G12). Neither may the
 //! error of any other nested call, which the enclosing body can return as its own (see `error::callers`).
+//!
+//! The opposite also happens. A joined call may be unable to confirm its own rollback, and the rollback of the whole
+//! transaction then proves that its writes are gone. The errors of joined calls learn of that proof in the same way.
 
-use std::sync::Arc;
 #[cfg(feature = "sqlx")]
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use super::Frame;
 #[cfg(feature = "sqlx")]
 use super::{Body, current, polling::is_current};
 #[cfg(feature = "sqlx")]
-use crate::error::EnclosingCall;
+use crate::error::{EnclosingCall, Error};
 
 /// Tells the enclosing locked calls that a nested call's transaction may have been committed.
 ///
@@ -21,13 +24,22 @@ use crate::error::EnclosingCall;
 pub(crate) struct Inside {
     outer: Option<Arc<Frame>>,
     is_undone: bool,
+    /// The flag that the transaction shares with the errors of its joined calls. The first such call creates it.
+    is_undone_for_joined: Option<Arc<AtomicBool>>,
 }
 
 #[cfg(feature = "sqlx")]
 impl Inside {
     /// Creates the value for the transaction that the call `frame` has begun.
     pub(super) fn of(frame: &Frame) -> Self {
-        Self { outer: frame.outer().cloned(), is_undone: false }
+        Self { outer: frame.outer().cloned(), is_undone: false, is_undone_for_joined: None }
+    }
+
+    /// Tells the errors of the joined calls that none of the transaction's writes remains.
+    pub(crate) fn clear_joined_calls(&self) {
+        if let Some(flag) = &self.is_undone_for_joined {
+            flag.store(true, Ordering::Release);
+        }
     }
 
     /// Records that the nested transaction was rolled back completely, so the enclosing calls need
@@ -59,6 +71,33 @@ impl Frame {
         if let Some(body) = self.as_body() {
             body.is_transactional.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Records that this call writes in the transaction that an enclosing call has begun on `connection`.
+    pub(in crate::call) fn mark_as_joining(&self, connection: usize) {
+        let flag = self.with_transaction_on(connection, |_, open| {
+            open.inside.is_undone_for_joined.get_or_insert_default().clone()
+        });
+        if let Some(body) = self.as_body() {
+            body.extras.lock().get_or_insert_default().is_undone = flag;
+        }
+    }
+
+    /// Returns whether this call has passed through [`mark_as_joining`](Self::mark_as_joining).
+    pub(in crate::call) fn has_joined(&self) -> bool {
+        self.joined_transaction().is_some()
+    }
+
+    /// Lets the `error` of a joined call learn of the rollback of the whole transaction.
+    pub(in crate::call) fn link_to_transaction(&self, error: Error) -> Error {
+        match self.joined_transaction() {
+            Some(is_undone) if error.has_unknown_outcome() => error.in_transaction(is_undone),
+            _ => error,
+        }
+    }
+
+    fn joined_transaction(&self) -> Option<Arc<AtomicBool>> {
+        self.as_body()?.extras.lock().as_ref()?.is_undone.clone()
     }
 
     /// Returns `true` if a call nested in this body had its own transaction that may have been

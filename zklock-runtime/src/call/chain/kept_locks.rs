@@ -1,9 +1,28 @@
 //! Keeps the lock of an inner call until the transaction of an enclosing call ends (G4).
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    collections::HashSet,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{Body, Frame, FrameKind, OpenTransaction};
-use crate::{handle::guard::Guard, hold::Hold, options::LockOptions};
+use crate::{
+    error::LostReason, handle::guard::Guard, hold::Hold, options::LockOptions, path::LockPath,
+    transaction::Isolation,
+};
+
+/// What a transaction knows about the locks under which its body runs. The sets have the root ids of their grants.
+#[derive(Default)]
+pub(crate) struct InnerLocks {
+    /// The transaction's isolation level, or `None` on SQLite, where the level makes no difference.
+    pub(crate) level: Option<Isolation>,
+    /// The locks that were held at BEGIN, which are older than the snapshot and outlast the transaction.
+    pub(crate) held_at_begin: HashSet<u64>,
+    /// The later locks whose fence rows have been advanced, in this transaction or beside it.
+    pub(crate) fenced: HashSet<u64>,
+    /// The plain locks whose fence rows the transaction must advance before COMMIT.
+    pub(crate) due: HashSet<u64>,
+}
 
 impl OpenTransaction {
     /// Holds the lock of `guard` until this transaction ends. `owner` is the lock of the call that
@@ -18,6 +37,16 @@ impl OpenTransaction {
         owner.keep(guard.hold());
         self.joined.push(guard);
     }
+
+    /// Returns the locks whose fence rows must be advanced before COMMIT.
+    pub(crate) fn due_locks(&self) -> Vec<Arc<Hold>> {
+        self.kept
+            .values()
+            .flatten()
+            .filter(|part| self.inner_locks.due.contains(&part.root_id()))
+            .cloned()
+            .collect()
+    }
 }
 
 impl Frame {
@@ -26,21 +55,55 @@ impl Frame {
         self.as_body().map(|body| (&body.hold, &body.locks))
     }
 
-    /// Returns the ids of the connections on which the calls around this one have open transactions, innermost first.
-    pub(crate) fn outer_connections(&self) -> Vec<usize> {
-        self.bodies().skip(1).filter_map(|body| Some(body.transaction.lock().as_ref()?.connection)).collect()
+    /// Returns the frame around this one.
+    pub(crate) fn enclosing(&self) -> Option<&Self> {
+        self.outer().map(|outer| &**outer)
     }
 
-    /// Records that this call has joined a transaction that the application began.
+    /// Returns the ids of the connections on which this call and the enclosing ones have begun transactions, innermost
+    /// first.
+    pub(crate) fn connections(&self) -> Vec<usize> {
+        self.bodies().filter_map(|body| Some(body.transaction.lock().as_ref()?.connection)).collect()
+    }
+
+    /// Returns whether a call inside this one would re-enter `path` of the `Locks` with the id `locks`.
+    pub(crate) fn has_lock(&self, locks: u64, path: &LockPath) -> bool {
+        !self.grants_of(locks, path).is_empty()
+    }
+
+    /// Returns whether such a call would re-enter a lock under which the transaction on `connection` began.
+    pub(crate) fn was_held_at_begin(&self, connection: usize, locks: u64, path: &LockPath) -> bool {
+        let grants = self.grants_of(locks, path);
+        let was_held = self.with_transaction_on(connection, |_, open| {
+            grants.iter().any(|grant| open.inner_locks.held_at_begin.contains(&grant.root_id()))
+        });
+        was_held == Some(true)
+    }
+
+    fn grants_of(&self, locks: u64, path: &LockPath) -> Vec<Arc<Hold>> {
+        self.hold_of(locks, path).map_or_else(|| self.kept_locks(locks, path), |hold| vec![hold])
+    }
+
+    /// Gives this call's lock the rest of the time of the innermost transaction around it, if zklock has begun that.
+    pub(crate) fn inherit_deadline(&self) -> Result<(), LostReason> {
+        let enclosing =
+            self.enclosing().filter(|outer| outer.innermost_transaction() == Some(BegunBy::Zklock));
+        match enclosing.and_then(|outer| outer.transaction_owners().next()).zip(self.as_body()) {
+            Some((owner, body)) => body.hold.restart(owner.remaining()),
+            None => Ok(()),
+        }
+    }
+
+    /// Records that this call runs in a transaction that the application began.
     pub(in crate::call) fn mark_as_joining_application(&self) {
         if let Some(body) = self.as_body() {
             body.joins_application.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Returns who has begun the transaction of the innermost `transactional` call around this one.
-    pub(crate) fn enclosing_transaction(&self) -> Option<BegunBy> {
-        self.bodies().skip(1).find_map(|body| {
+    /// Returns who has begun the innermost transaction in which this call or an enclosing one runs.
+    pub(crate) fn innermost_transaction(&self) -> Option<BegunBy> {
+        self.bodies().find_map(|body| {
             if body.joins_application.load(Ordering::Relaxed) {
                 Some(BegunBy::Application)
             } else {
@@ -105,7 +168,7 @@ impl Frame {
     }
 }
 
-/// The owner of the transaction in which a `transactional` call runs.
+/// The owner of the transaction in which a call runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BegunBy {
     Zklock,

@@ -43,4 +43,8 @@ impl<'a, DB: SeaOrmDatabase> Source<'a, DB> for &'a mut SeaOrmTx<'_, DB> {
             })
         }))
     }
+
+    fn outer(&mut self) -> Option<Origin<'_, DB>> {
+        Some((&mut **self).origin())
+    }
 }

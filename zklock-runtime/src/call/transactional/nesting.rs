@@ -5,7 +5,7 @@ use sqlx::Pool;
 use crate::{
     call::granted::Call,
     error::{Error, ErrorFacts},
-    transaction::{self, Database, Running, Tx, TxSpec},
+    transaction::{self, Database, Running, Tx, TxSpec, limits::while_held},
 };
 
 /// Refuses a second transaction on the same database within one call chain, unless `requires_new`
@@ -58,38 +58,38 @@ pub(super) fn nesting_error<DB: Database>(call: &Call, spec: TxSpec, tx: &Tx<'_,
     })
 }
 
-/// Refuses the options that a joined call cannot honour.
-///
-/// That includes `unfenced` when joining a transaction that zklock did not begin. zklock cannot keep the
-/// lock until such a transaction ends, so only the fence row would make the next holder's
-/// transaction wait.
-pub(super) fn check_joining<DB: Database>(
+/// Refuses the options that a call cannot honour in the open transaction on `connection`.
+pub(super) async fn check_joining<DB: Database>(
     call: &Call,
     spec: TxSpec,
-    connection: &DB::Connection,
+    connection: &mut DB::Connection,
 ) -> Result<(), Error> {
-    // The macro refuses these options itself, unless the `pool` argument is generic.
-    if spec.requires_new || spec.isolation.is_some() {
-        let option = if spec.requires_new { "requires_new" } else { "isolation" };
+    let hold = call.guard.hold();
+    let function = hold.function();
+    if spec.requires_new {
         return Err(Error::config(format!(
-            "`{}` has the option `{option}`, so it cannot join the transaction that it was given; pass a \
-             pool, or remove the option",
-            call.guard.hold().function()
+            "`{function}` has the option `requires_new`, so it cannot join the transaction that it was given; pass a \
+             pool, or remove the option"
         )));
     }
 
-    if !spec.unfenced {
-        return Ok(());
+    let Some(wanted) = spec.isolation else { return Ok(()) };
+    let id = transaction::connection_id::<DB>(connection);
+    let level = match call.frame.with_transaction_on(id, |_, open| open.inner_locks.level) {
+        Some(level) => level,
+        None => while_held(hold, transaction::read_level::<DB>(connection))
+            .await?
+            .map_err(|error| transaction::failed(hold, error))?,
+    };
+    match level {
+        Some(level) if level != wanted => Err(Error::config(format!(
+            "the option `isolation` of `{function}` asks for {}, so that function cannot join a transaction at {}; \
+             give both the same level, or pass a pool",
+            wanted.sql(),
+            level.sql()
+        ))),
+        _ => Ok(()),
     }
-    let connection = transaction::connection_id::<DB>(connection);
-    call.frame.with_transaction_on(connection, |_, _| ()).ok_or_else(|| {
-        Error::config(format!(
-            "lock \"{}\" would be released before the outer transaction is committed. The call joins a \
-             transaction that was not begun by `#[zk_lock]`, so zklock cannot wait for the commit; remove \
-             `unfenced`",
-            call.guard.path()
-        ))
-    })
 }
 
 /// Adds the likely cause to the `error` of a call that got no connection from `pool`, if an enclosing

@@ -216,14 +216,16 @@ fn decode_record<R>(once: &Once, record: &Record, codec: &ResultCodec<R>) -> Res
                 "the first call with the `once` key {key:?} was partly committed and did not finish; \
                  repair its data, then delete the key's row from `zklock_once`"
             )),
-        ));
+        )
+        .about(Topic::EarlierCall));
     }
 
     (codec.replay)(record).map_err(|error| {
         Error::config(format!(
-            "the first call with the `once` key {key:?} of lock \"{path}\" has committed, but its stored result \
+            "the first call with the `once` key {key:?} {} has committed, but its stored result \
              cannot be read as the current return type of `{}`; keep that type compatible with stored results: \
              {error}",
+            path.under_lock(),
             once.function
         ))
         .about(Topic::StoredResult)
@@ -232,10 +234,10 @@ fn decode_record<R>(once: &Once, record: &Record, codec: &ResultCodec<R>) -> Res
 
 pub(crate) fn nested(once: &Once) -> Error {
     Error::config(format!(
-        "`{}` was called inside of itself under lock \"{}\" with the same `once` key {:?}. The outer \
+        "`{}` was called inside of itself {} with the same `once` key {:?}. The outer \
          call has no result to repeat yet; give the inner call another key",
         once.function,
-        once.first_path,
+        once.first_path.under_lock(),
         once.shown_key()
     ))
 }
@@ -270,9 +272,10 @@ pub(super) async fn store_result<DB: Database>(
 pub(crate) fn serialized<R>(once: &Once, codec: &ResultCodec<R>, value: &R) -> Result<String, Error> {
     codec.serialize(value).map_err(|why| {
         Error::config(format!(
-            "the result of `{}` under lock \"{}\" cannot be stored for `once`, so it was not committed: \
+            "the result of `{}` {} cannot be stored for `once`, so it was not committed: \
              {why}",
-            once.function, once.first_path
+            once.function,
+            once.first_path.under_lock()
         ))
     })
 }

@@ -1,14 +1,12 @@
-//! Runs a body at most once per idempotency key, in a transaction that the caller commits (G14).
+//! Runs a body at most once per idempotency key, in a PostgreSQL transaction that the caller commits (G14).
 //!
 //! The claim of the key and the body share a `savepoint`. zklock cannot roll back to that savepoint
 //! when the call is dropped, so the key's record is marked as unfinished until the result is stored.
 //!
 //! If the application drops the call and commits anyway, the mark stays, and repeats fail with `TransactionEnded`.
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::{fmt::Display, ops::ControlFlow, sync::Arc};
 
-#[cfg(feature = "mysql")]
-use super::innodb;
 #[cfg(feature = "postgres")]
 use super::postgres;
 use super::{
@@ -16,10 +14,6 @@ use super::{
     savepoint::{Savepoint, Undone},
     wait_for_turn,
 };
-#[cfg(feature = "sqlite")]
-use crate::transaction::Records as _;
-#[cfg(feature = "mysql")]
-use crate::transaction::{joined::recovery::may_have_ended_transaction, release_and_store};
 #[cfg(feature = "postgres")]
 use crate::transaction::{look_up, store_in};
 use crate::{
@@ -34,28 +28,25 @@ use crate::{
     },
     error::{
         Cause, Error,
-        code::{INTERRUPTIONS, my, pg},
+        code::{INTERRUPTIONS, pg},
     },
     handle::locks::Locks,
     observe,
     transaction::{
-        Backend, BoxFuture, Claim, DynTransaction, Impossible, Once, SqlError, State, interrupted,
-        joined::conflict::{FailedPart, Fate},
+        Backend, BoxFuture, Claim, DynTransaction, Once, SqlError, State, interrupted,
+        joined::conflict::FailedPart,
     },
 };
 
-/// The error codes with which a retry would fail to store its result again: a missing privilege on PostgreSQL
-/// and MySQL, and a read-only transaction on PostgreSQL and SQLite.
-const PERMANENT: [&str; 4] = ["42501", "42000", "25006", "8"];
+/// The error codes with which a retry would fail to store its result again: a missing privilege, and a
+/// read-only transaction.
+const PERMANENT: [&str; 2] = ["42501", "25006"];
 
 /// A key that a call has claimed, and whose result is still to be stored.
 #[derive(Debug)]
 pub struct ClaimedKey {
     once: Arc<Once>,
-    #[cfg_attr(
-        not(any(feature = "postgres", feature = "sqlite")),
-        allow(dead_code, reason = "MySQL has one name")
-    )]
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL stores such results"))]
     table: Arc<str>,
     savepoint: Savepoint,
 }
@@ -68,9 +59,7 @@ pub(crate) async fn claim<R>(
     codec: &ResultCodec<R>,
 ) -> Result<ControlFlow<R, ClaimedKey>, Error> {
     let savepoint = Savepoint::of(call);
-    if let Err(error) = savepoint.set(tx).await {
-        return Err(explain(call, tx, error.before_the_body(&once.first_path)).await);
-    }
+    savepoint.set(tx).await.map_err(|error| error.before_the_body(&once.first_path))?;
 
     let error = match insert(call, tx, &savepoint, &once).await {
         Ok(Claim { state: State::Runs { .. }, table, .. }) => {
@@ -78,10 +67,8 @@ pub(crate) async fn claim<R>(
             return Ok(ControlFlow::Continue(ClaimedKey { once, table, savepoint }));
         }
         Ok(Claim { state: State::Repeats(record), .. }) => {
-            if let Err(error) = savepoint.release(tx).await {
-                // The caller's transaction may be unusable, but the error must not deny the first call's commit.
-                return Err(explain(call, tx, interrupted(call.guard.hold(), error)).await);
-            }
+            // The caller's transaction may be unusable, but the error must not deny the first call's commit.
+            savepoint.release(tx).await.map_err(|error| interrupted(call.guard.hold(), error))?;
 
             let value = replayed(&once, &record, codec)?;
             observe::outcome(call.guard.span(), "repeated");
@@ -91,13 +78,13 @@ pub(crate) async fn claim<R>(
         Err(error) => error,
     };
 
-    let Undone { is_confirmed, fate, failure } =
-        savepoint.undo(call, tx, FailedPart::Start, Some(&error)).await;
-    if !is_confirmed && failure.is_none() && !fate.refuses_writes() {
+    let Undone { is_confirmed, failure } = savepoint.undo(call, tx, FailedPart::Start).await;
+    if !is_confirmed && failure.is_none() {
         // The insert may still succeed, and the caller's COMMIT would then store an unfinished record.
-        return Err(Error::not_committed(once.first_path.clone(), Cause::new(error)).with_possible_commits());
+        let error = Error::not_committed(once.first_path.clone(), Cause::new(error));
+        return Err(call.frame.link_to_transaction(error.with_possible_commits()));
     }
-    Err(if failure.is_some() && error.has_unknown_outcome() { error } else { fate.explain(error) })
+    Err(call.frame.link_to_transaction(error))
 }
 
 /// Inserts an unfinished record behind `savepoint`, or finds the record of an earlier call.
@@ -108,14 +95,16 @@ fn insert<'a>(
     once: &'a Arc<Once>,
 ) -> BoxFuture<'a, Result<Claim, Error>> {
     Box::pin(async move {
-        if let Some(connection) = joinable(tx, call.guard.locks()) {
+        if let Some(connection) =
+            joinable(tx).filter(|connection| connection.is_begun_by_zklock(call.guard.locks()))
+        {
             return connection.claim(call, &savepoint.name, once).await.map_err(before_joined_body);
         }
 
         #[cfg(feature = "postgres")]
         return postgres::claim(call, tx, once).await;
         #[cfg(not(feature = "postgres"))]
-        Err(Impossible::LockOnUnsupportedDatabase.into())
+        Err(crate::transaction::Impossible::LockOnUnsupportedDatabase.into())
     })
 }
 
@@ -140,14 +129,6 @@ pub(crate) async fn replay_without_lock<R>(
         #[cfg(feature = "postgres")]
         Backend::Postgres(connection) => {
             look_up_beside::<sqlx::Postgres>(locks, connection, true, once.clone()).await
-        }
-        #[cfg(feature = "mysql")]
-        Backend::MySql(connection) => {
-            look_up_beside::<sqlx::MySql>(locks, connection, false, once.clone()).await
-        }
-        #[cfg(feature = "sqlite")]
-        Backend::Sqlite(connection) => {
-            look_up_beside::<sqlx::Sqlite>(locks, connection, false, once.clone()).await
         }
         #[cfg(feature = "postgres")]
         Backend::OtherLibrary => look_up(tx, crate::transaction::ONCE_TABLE, once)
@@ -182,7 +163,7 @@ pub(crate) async fn finish<R>(
         }
         Ok(value) => {
             let answer = serialized(&key.once, codec, &value);
-            let Err(error) = async { key.store(&call, tx, &answer?).await }.await else {
+            let Err(error) = async { key.store(tx, &answer?).await }.await else {
                 observe::outcome(call.guard.span(), "joined");
                 return Ok(value);
             };
@@ -195,26 +176,6 @@ pub(crate) async fn finish<R>(
     Err(end(call, error).await)
 }
 
-/// Returns the error for the caller after the statement that sets or releases the savepoint has failed with `error`.
-#[cfg_attr(
-    not(feature = "mysql"),
-    expect(unused_variables, clippy::unused_async, reason = "only InnoDB has such conflicts")
-)]
-async fn explain(call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
-    #[cfg(feature = "mysql")]
-    if let Backend::MySql(connection) = tx.connection()
-        && may_have_ended_transaction::<sqlx::MySql>(&error)
-    {
-        return innodb::ask_server(call, connection, FailedPart::Start, &error).await.explain(error);
-    }
-    error
-}
-
-/// The rollback of this transaction does not undo what a `requires_new` call in the body has committed.
-fn with_inner_commits(call: &Call, fate: Fate) -> Fate {
-    if fate.is_retryable() && call.frame.may_have_committed() { Fate::Lost } else { fate }
-}
-
 /// Returns whether a cleanup that has failed with `error` leaves a transaction that must not commit, although that
 /// transaction is still open.
 fn may_have_aborted(error: &SqlError) -> bool {
@@ -223,44 +184,18 @@ fn may_have_aborted(error: &SqlError) -> bool {
 
 /// Returns whether a rollback has failed with `error` because its savepoint is gone. Earlier writes of the caller's
 /// transaction may be gone too.
-///
-/// Unlike `symptoms::is_no_savepoint`, this function also reads the errors of other libraries. SQLite reports a
-/// missing savepoint with its generic code 1.
 fn has_lost_savepoint(error: &SqlError) -> bool {
-    matches!(error.sqlstate(), Some(pg::UNKNOWN_SAVEPOINT | pg::NO_ACTIVE_TRANSACTION | "1"))
-        || my::number_in(error) == Some(my::DOES_NOT_EXIST)
-}
-
-/// Makes a conflict give `TransactionEnded` even if it is not safe to retry, which callers of this form expect.
-fn as_conflict(error: Error) -> Error {
-    let is_conflict = my::is_conflict_in(&error);
-    match error {
-        Error::NotCommitted { path, source, outcome, .. } if is_conflict => {
-            Error::TransactionEnded { path, source, outcome }
-        }
-        error => error,
-    }
+    matches!(error.sqlstate(), Some(pg::UNKNOWN_SAVEPOINT | pg::NO_ACTIVE_TRANSACTION))
 }
 
 impl ClaimedKey {
     /// Undoes the claim and the writes of the body after an `error` of zklock, and returns the error for the caller.
     async fn roll_back_after_error(&self, call: &Call, tx: &mut dyn DynTransaction, error: Error) -> Error {
-        let Undone { is_confirmed, fate, failure } =
-            self.savepoint.undo(call, tx, FailedPart::Finish, Some(&error)).await;
-        let fate = with_inner_commits(call, fate);
-
-        if let Some(failure) = failure
-            && (fate.is_retryable() || is_confirmed && (fate.refuses_writes() || may_have_aborted(&failure)))
-        {
-            return fate.explain(interrupted(call.guard.hold(), failure));
-        }
-        if fate.refuses_writes() {
-            return fate.explain(as_conflict(error));
+        let Undone { is_confirmed, failure } = self.savepoint.undo(call, tx, FailedPart::Finish).await;
+        if let Some(failure) = failure.filter(|failure| is_confirmed && may_have_aborted(failure)) {
+            return interrupted(call.guard.hold(), failure);
         }
 
-        // On MySQL, a rollback spares the tables that have no transactions.
-        #[cfg(feature = "mysql")]
-        let is_confirmed = is_confirmed && !matches!(tx.connection(), Backend::MySql(_));
         let is_undone = is_confirmed && !call.frame.may_have_committed();
         if is_undone { error.with_rolled_back(true) } else { error.with_possible_commits() }
     }
@@ -273,67 +208,40 @@ impl ClaimedKey {
         call: &Call,
         tx: &mut dyn DynTransaction,
     ) -> Result<&'static str, Error> {
-        let Undone { is_confirmed, fate, failure } =
-            self.savepoint.undo(call, tx, FailedPart::Body, None).await;
+        let Undone { is_confirmed, failure } = self.savepoint.undo(call, tx, FailedPart::Body).await;
         match failure {
-            Some(failure)
-                if fate.refuses_writes() || may_have_aborted(&failure) || has_lost_savepoint(&failure) =>
-            {
-                Err(with_inner_commits(call, fate).explain(interrupted(call.guard.hold(), failure)))
+            Some(failure) if may_have_aborted(&failure) || has_lost_savepoint(&failure) => {
+                Err(interrupted(call.guard.hold(), failure))
             }
             None if is_confirmed => Ok("rolled back"),
-            None if fate == Fate::RolledBack => Ok("deadlock"),
             _ => Ok("unknown"),
         }
     }
 
     /// Replaces the `UNFINISHED` mark in the key's record with `answer`, and releases the savepoint.
     #[cfg_attr(
-        not(any(feature = "postgres", feature = "sqlite")),
-        allow(unreachable_code, reason = "MySQL returns early")
+        not(feature = "postgres"),
+        expect(unused_variables, reason = "only PostgreSQL stores such results")
     )]
-    #[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only MySQL needs a time limit"))]
-    async fn store(&self, call: &Call, tx: &mut dyn DynTransaction, answer: &str) -> Result<(), Error> {
-        let Self { once, savepoint, .. } = self;
-        let path = || once.first_path.clone();
-        let not_committed = |source| Error::not_committed(path(), source);
-        let refused = |reason| not_committed(Cause::new(Error::config(reason)));
+    async fn store(&self, tx: &mut dyn DynTransaction, answer: &str) -> Result<(), Error> {
+        let not_committed = |source| Error::not_committed(self.once.first_path.clone(), source);
+        let refused = |reason: &dyn Display| {
+            not_committed(Cause::new(Error::config(format!(
+                "the result of `once` cannot be stored: {reason}"
+            ))))
+        };
         let failed = |error: SqlError| match error.sqlstate() {
-            // MySQL reports a lost savepoint with the same SQLSTATE as a missing privilege.
-            Some(code) if PERMANENT.contains(&code) && !has_lost_savepoint(&error) => {
-                refused(format!("the result of `once` cannot be stored: {error}"))
-            }
+            Some(code) if PERMANENT.contains(&code) => refused(&error),
             // The body has ignored the error of a statement, which it would do again in a repeat.
             Some(pg::IN_FAILED_TRANSACTION) => not_committed(Cause::new(error)).permanent(),
             _ => not_committed(Cause::new(error)),
         };
-        let on_sqlx = |error| match error {
-            sqlx::Error::Configuration(reason) => {
-                refused(format!("the result of `once` cannot be stored: {reason}"))
-            }
+
+        #[cfg(feature = "postgres")]
+        store_in(tx, &self.table, &self.once, answer).await.map_err(|error| match error {
+            sqlx::Error::Configuration(reason) => refused(&reason),
             error => failed(SqlError::from_sqlx(error)),
-        };
-
-        match tx.connection() {
-            #[cfg(feature = "mysql")]
-            Backend::MySql(connection) => {
-                let store = release_and_store(connection, &savepoint.name, once, answer);
-                let Some(stored) = innodb::finish_or_kill(call, store).await else {
-                    return Err(not_committed(Cause::new("the database did not answer in time")));
-                };
-                return stored.map_err(on_sqlx);
-            }
-            #[cfg(feature = "sqlite")]
-            Backend::Sqlite(connection) => {
-                sqlx::Sqlite::store_result(connection, &self.table, once, answer).await.map_err(on_sqlx)?;
-            }
-            #[cfg(feature = "postgres")]
-            Backend::Postgres(_) | Backend::OtherLibrary => {
-                store_in(tx, &self.table, once, answer).await.map_err(on_sqlx)?;
-            }
-            _ => return Err(Impossible::LockOnUnsupportedDatabase.into()),
-        }
-
-        savepoint.release(tx).await.map_err(failed)
+        })?;
+        self.savepoint.release(tx).await.map_err(failed)
     }
 }

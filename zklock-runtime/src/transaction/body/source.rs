@@ -12,8 +12,8 @@ use crate::{boxed::BoxFuture, error::Error, transaction::driver::Database};
 /// transaction of its own. Given a `&mut PgConnection` or a `&mut Transaction`, it joins the open
 /// transaction. As with sqlx's queries, pass `&mut *tx` if you need `tx` again afterwards.
 ///
-/// `#[tx(join)]` is short for a parameter `db: impl Source<'_, Postgres>` and the option
-/// `transactional(pool = db)`, so a trait declares such a method with that type:
+/// For its callers, a `#[tx(join)]` parameter has the type `impl Source<'_, Postgres>`, so a trait declares such a
+/// method with that type:
 ///
 /// ```
 /// # use zklock_runtime as zklock;
@@ -31,7 +31,6 @@ use crate::{boxed::BoxFuture, error::Error, transaction::driver::Database};
     note = "pass a pool for the database of the `#[tx]` parameter to begin a new transaction, or `&mut \
             PgConnection` or `&mut Transaction<'_, Postgres>` (and the same for MySQL and SQLite) to join \
             an open one",
-    note = "to join a transaction in a field, write `pool = &mut *self.tx`",
     note = "with the feature `sea-orm`, pass a `&DatabaseConnection` to begin a new transaction, or a \
             `&mut SeaOrmTx<'_, Postgres>` to join an open one"
 )]
@@ -47,9 +46,9 @@ pub trait Source<'a, DB: Database>: Send {
         None
     }
 
-    /// Returns the connection to join, if the application may have begun its transaction.
+    /// Lends the transaction to join, or returns `None` if the source is a pool.
     #[doc(hidden)]
-    fn outer_connection(&mut self) -> Option<&mut DB::Connection> {
+    fn outer(&mut self) -> Option<Origin<'_, DB>> {
         None
     }
 }
@@ -107,8 +106,8 @@ impl<'a, DB: Database> Source<'a, DB> for &'a mut Transaction<'_, DB> {
         Origin::Outer(&mut **self)
     }
 
-    fn outer_connection(&mut self) -> Option<&mut DB::Connection> {
-        Some(&mut ***self)
+    fn outer(&mut self) -> Option<Origin<'_, DB>> {
+        Some(Origin::Outer(&mut ***self))
     }
 }
 
@@ -121,8 +120,8 @@ macro_rules! connection {
                 Origin::Outer(self)
             }
 
-            fn outer_connection(&mut self) -> Option<&mut $connection> {
-                Some(self)
+            fn outer(&mut self) -> Option<Origin<'_, $database>> {
+                Some(Origin::Outer(&mut **self))
             }
         }
     };

@@ -83,8 +83,8 @@ pub struct ServerFacts {
     /// A text that is equal for two transactions only if they run in one database. It is `None` until the server
     /// has reported that.
     pub(crate) database: Option<String>,
-    /// Whether the transaction runs above READ COMMITTED.
-    pub(crate) has_snapshot: bool,
+    /// The transaction's isolation level, or `None` until the server has reported it.
+    pub(crate) level: Option<Isolation>,
     /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
     pub(crate) is_read_only: bool,
     /// Whether a cluster can roll the transaction back between any two statements.

@@ -1,6 +1,7 @@
 //! Runs the rare statements that set up zklock's tables, on a connection of sqlx or of another library.
 
 use super::{DialectName, Driver};
+use crate::transaction::spec::Isolation;
 
 /// One statement without parameters.
 #[derive(Debug)]
@@ -26,6 +27,17 @@ pub(crate) trait Statements: Send {
     /// Converts the error of another connection.
     #[cfg(feature = "postgres")]
     fn wrap(error: sqlx::Error) -> Self::Error;
+}
+
+/// Runs [`Driver::level_query`].
+pub(crate) async fn read_level<DB: Driver>(
+    connection: &mut DB::Connection,
+) -> sqlx::Result<Option<Isolation>> {
+    let Some(query) = DB::level_query() else { return Ok(None) };
+    let name = DB::run_statement(connection, Statement::Read(query)).await?.unwrap_or_default();
+    let unknown =
+        || sqlx::Error::Protocol(format!("the server reports the unknown isolation level {name:?}"));
+    Isolation::from_name(&name).ok_or_else(unknown).map(Some)
 }
 
 /// A connection of sqlx.

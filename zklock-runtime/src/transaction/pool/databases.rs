@@ -10,7 +10,6 @@ use sqlx::Pool;
 use tokio::sync::Semaphore;
 
 use super::{
-    caveats::Caveats,
     once_names::OnceNames,
     state::{PoolStates, pool_id},
     test_transaction::WeakTestTransaction,
@@ -38,7 +37,9 @@ pub(crate) struct Databases {
     /// The runtime of zklock's background thread, or `None` while the builder owns this value.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) background: Option<tokio::runtime::Handle>,
-    caveats: Arc<Caveats>,
+    /// Whether the builder has been given a `default_timeout`.
+    #[cfg(feature = "postgres")]
+    has_chosen_timeout: bool,
     #[cfg(feature = "postgres")]
     until_commit: Arc<Context>,
 }
@@ -55,7 +56,8 @@ impl Default for Databases {
             once_names: Arc::default(),
             #[cfg(any(feature = "postgres", feature = "mysql"))]
             background: None,
-            caveats: Arc::default(),
+            #[cfg(feature = "postgres")]
+            has_chosen_timeout: false,
             #[cfg(feature = "postgres")]
             until_commit: Arc::default(),
         }
@@ -87,9 +89,12 @@ impl Databases {
         self.test_transactions().rfind(|test_transaction| test_transaction.replaces(pool))
     }
 
-    /// Returns whether the connection with this `id` is that of a test transaction, which never commits.
-    pub(crate) fn is_test_connection<DB: Database>(&self, id: usize) -> bool {
-        self.test_transactions::<DB>().any(|test_transaction| test_transaction.connection_id == id)
+    /// Returns the test transaction whose connection has this `id`, if there is one.
+    pub(crate) fn test_transaction_on<DB: Database>(
+        &self,
+        id: usize,
+    ) -> Option<Arc<WeakTestTransaction<DB>>> {
+        self.test_transactions().find(|test_transaction| test_transaction.connection_id == id)
     }
 
     fn test_transactions<DB: Database>(
@@ -139,19 +144,20 @@ impl Databases {
         self.pools.get(&TypeId::of::<DB>())?.downcast_ref::<Pool<DB>>().cloned()
     }
 
+    #[cfg(feature = "postgres")]
+    pub(crate) fn note_chosen_timeout(&mut self) {
+        self.has_chosen_timeout = true;
+    }
+
     /// Records the identity of this process and the URL of its lock store, for `until_commit`.
     #[cfg(feature = "postgres")]
     pub(crate) fn set_process(&mut self, identity: &str, url: &str) {
-        self.until_commit = Arc::new(Context::new(identity, url, self.pool().as_ref(), self.caveats.clone()));
+        self.until_commit = Arc::new(Context::new(identity, url, self.has_chosen_timeout));
     }
 
     #[cfg(feature = "postgres")]
     pub(crate) fn until_commit(&self) -> &Context {
         &self.until_commit
-    }
-
-    pub(crate) fn caveats(&self) -> &Caveats {
-        &self.caveats
     }
 
     pub(crate) fn once_names(&self) -> &OnceNames {

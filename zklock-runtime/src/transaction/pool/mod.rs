@@ -13,7 +13,6 @@
 mod acquire;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod availability;
-pub(crate) mod caveats;
 pub(super) mod create_table;
 pub(super) mod databases;
 pub(crate) mod early;

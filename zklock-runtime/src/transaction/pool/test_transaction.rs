@@ -15,9 +15,10 @@ use crate::{
     error::{Error, LostReason},
     hold::{Attached, Hold, Stop, Unstoppable},
     transaction::{
-        driver::{Database, connection_id, is_same_address},
+        driver::{Database, connection_id, is_same_address, statements::read_level},
         errors::failed,
         limits,
+        spec::Isolation,
     },
 };
 
@@ -28,6 +29,9 @@ use crate::{
 /// on that database then runs in a savepoint of this transaction, one call at a time.
 /// [The guide to testing](../zklock/manual/guides/testing/index.html) lists the differences from
 /// production.
+///
+/// The outermost call counts as BEGIN. Its inner locks therefore need READ COMMITTED as they would in production, where
+/// the call has its own `isolation` or the default level of the pool.
 ///
 /// A statement that is running at `timeout` is not cancelled, and `retry` does not repeat a call whose body has left
 /// one running.
@@ -47,6 +51,7 @@ pub struct TestTransaction<DB: Database> {
     pool: Pool<DB>,
     transaction: Arc<Mutex<Transaction<'static, DB>>>,
     connection_id: usize,
+    level: Option<Isolation>,
 }
 
 impl<DB: Database> TestTransaction<DB> {
@@ -56,16 +61,18 @@ impl<DB: Database> TestTransaction<DB> {
     /// On MariaDB and MySQL it first creates the `zklock_once` table if that is missing and the
     /// user may create it, because DDL inside the transaction would commit it.
     pub async fn begin(pool: &Pool<DB>) -> sqlx::Result<Self> {
+        let mut connection = outlined(pool.acquire()).await?;
         if !DB::TRANSACTIONAL_DDL
             && let Ok(Created::Unknown(error)) | Err(NotReady::Failed(error)) =
-                create_unqualified::<DB>(&mut *outlined(pool.acquire()).await?, Table::Once).await
+                create_unqualified::<DB>(&mut connection, Table::Once).await
         {
             return Err(error);
         }
+        let level = read_level::<DB>(&mut connection).await?;
 
-        let transaction = Arc::new(Mutex::new(pool.begin().await?));
+        let transaction = Arc::new(Mutex::new(Transaction::begin(connection, None).await?));
         let connection_id = connection_id::<DB>(&**transaction.lock().await);
-        Ok(Self { pool: pool.clone(), transaction, connection_id })
+        Ok(Self { pool: pool.clone(), transaction, connection_id, level })
     }
 
     /// Returns the connection for the test's own queries. This waits while a call is using the
@@ -79,6 +86,7 @@ impl<DB: Database> TestTransaction<DB> {
             pool: self.pool.clone(),
             transaction: Arc::downgrade(&self.transaction),
             connection_id: self.connection_id,
+            level: self.level,
         }
     }
 }
@@ -92,6 +100,8 @@ pub(crate) struct WeakTestTransaction<DB: Database> {
     transaction: Weak<Mutex<Transaction<'static, DB>>>,
     /// The connection's address. No other connection can get it, because the weak reference keeps the allocation.
     pub(super) connection_id: usize,
+    /// The default isolation level of the pool, or `None` on SQLite.
+    pub(crate) level: Option<Isolation>,
 }
 
 impl<DB: Database> WeakTestTransaction<DB> {
@@ -110,8 +120,7 @@ impl<DB: Database> WeakTestTransaction<DB> {
         tokio::select! {
             biased;
             transaction = transaction.lock_owned() => {
-                let attached = hold.attach(&(Arc::new(Unstoppable) as Arc<dyn Stop>));
-                Ok(OuterConnection::Test { transaction, _attached: attached })
+                Ok(OuterConnection::Test { transaction, _attached: attach(hold) })
             }
             reason = limits::over(hold) => Err(match reason {
                 LostReason::Overrun => failed(hold, IN_USE),
@@ -119,6 +128,10 @@ impl<DB: Database> WeakTestTransaction<DB> {
             }),
         }
     }
+}
+
+fn attach(hold: &Arc<Hold>) -> Attached {
+    hold.attach(&(Arc::new(Unstoppable) as Arc<dyn Stop>))
 }
 
 const IN_USE: &str = "the `TestTransaction` was in use for the whole `timeout`; drop the guard that its \
@@ -135,6 +148,14 @@ pub(crate) enum OuterConnection<'a, DB: Database> {
         /// this call then stay held until it ends, as they would in production.
         _attached: Attached,
     },
+    /// The same connection, which the test has passed as an argument.
+    GivenByTest { connection: &'a mut DB::Connection, _attached: Attached },
+}
+
+impl<'a, DB: Database> OuterConnection<'a, DB> {
+    pub(crate) fn given_by_test(connection: &'a mut DB::Connection, hold: &Arc<Hold>) -> Self {
+        Self::GivenByTest { connection, _attached: attach(hold) }
+    }
 }
 
 impl<DB: Database> Deref for OuterConnection<'_, DB> {
@@ -142,7 +163,7 @@ impl<DB: Database> Deref for OuterConnection<'_, DB> {
 
     fn deref(&self) -> &Self::Target {
         match self {
-            Self::Given(connection) => connection,
+            Self::Given(connection) | Self::GivenByTest { connection, .. } => connection,
             Self::Test { transaction, .. } => transaction,
         }
     }
@@ -151,7 +172,7 @@ impl<DB: Database> Deref for OuterConnection<'_, DB> {
 impl<DB: Database> DerefMut for OuterConnection<'_, DB> {
     fn deref_mut(&mut self) -> &mut Self::Target {
         match self {
-            Self::Given(connection) => connection,
+            Self::Given(connection) | Self::GivenByTest { connection, .. } => connection,
             Self::Test { transaction, .. } => transaction,
         }
     }

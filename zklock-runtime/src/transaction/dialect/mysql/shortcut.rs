@@ -17,7 +17,7 @@ use sqlx::{
 };
 use sqlx_core::transaction::TransactionManager as _;
 
-use super::{HAS_SNAPSHOT, Hex, Identity, LOCATION, ServerInfo, row_wait, update};
+use super::{Hex, Identity, LEVEL, LOCATION, ServerInfo, row_wait, update};
 use crate::{
     background::clock::Tick,
     error::code::is_dead_connection,
@@ -169,10 +169,10 @@ impl ServerInfo {
     /// Returns an SQL condition that is true only if the connection would report the same facts again.
     fn condition(&self) -> String {
         format!(
-            "CONNECTION_ID() = {} AND {LOCATION} = {} AND {HAS_SNAPSHOT} = {}",
+            "CONNECTION_ID() = {} AND {LOCATION} = {} AND {LEVEL} = {}",
             self.connection,
             Hex(&self.location()),
-            self.has_snapshot,
+            Hex(self.level.as_bytes()),
         )
     }
 

@@ -18,7 +18,7 @@ use std::{error::Error as StdError, fmt};
 use crate::{
     boxed::BoxFuture,
     error::{Cause, Error, code::pg},
-    path::LockPath,
+    path::{LockPath, list::Paths},
 };
 
 /// An open transaction that can own a lock. See [`Lock::until_commit`](crate::Lock::until_commit).
@@ -216,16 +216,24 @@ pub(crate) fn unexpected_reply() -> SqlError {
     SqlError::new(None, "a statement had an unexpected result; check the implementation of `SqlTransaction`")
 }
 
-pub(crate) fn no_transaction(path: &LockPath) -> Error {
+/// Returns the words with which a message names the call of `function` that locks `paths`.
+pub(crate) fn name_call(paths: &Paths, function: &str) -> String {
+    let path = paths.first();
+    if path.is_none() { format!("`{function}`") } else { format!("the call under lock \"{path}\"") }
+}
+
+pub(crate) fn no_transaction(paths: &Paths, function: &str) -> Error {
     Error::config(format!(
-        "`until_commit` cannot hold lock \"{path}\", because the connection is in no transaction; begin a \
-         transaction first"
+        "{} was given a connection that is in no transaction; begin a transaction first, or pass a pool to a \
+         `#[tx(join)]` parameter",
+        name_call(paths, function)
     ))
 }
 
 pub(crate) fn unsupported_database(path: &LockPath, database: &str) -> Error {
     Error::config(format!(
-        "`until_commit` cannot hold lock \"{path}\" in this transaction on {database}. Libraries other than \
-         sqlx 0.9 are supported only on PostgreSQL, with the feature `postgres`; use `transactional` instead"
+        "`until_commit` cannot hold lock \"{path}\" in this transaction on {database}. The transactions of other \
+         libraries are supported only on PostgreSQL, with the feature `postgres`. Let zklock begin the transaction, \
+         with `#[zklock::transactional]`, or take a plain lock around the whole transaction"
     ))
 }

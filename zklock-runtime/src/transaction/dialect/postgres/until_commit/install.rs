@@ -1,4 +1,4 @@
-//! Creates the function and the tables that `until_commit` needs.
+//! Creates the function and the tables that a takeover needs.
 
 use sqlx::Postgres;
 
@@ -19,6 +19,9 @@ use crate::{
         pool::{create_table::Table, databases::Databases, tables::ONCE_TABLE},
     },
 };
+
+/// The name and the definition of a table or a function, and its schema unless it belongs on the search path.
+type Object = (&'static str, String, Option<String>);
 
 pub(crate) enum InstallOutcome {
     Done,
@@ -66,14 +69,13 @@ pub(crate) async fn install(
         Ok(tables) => tables,
         Err(reason) => return Ok(InstallOutcome::Refused(reason)),
     };
-    objects.push((NAME, DEFINITION.to_owned()));
+    let schema = survey.hidden_schema.clone().filter(|_| survey.function != NAME);
+    objects.push((NAME, DEFINITION.to_owned(), schema));
     forget_tables(databases);
 
-    // The function would fail the caller if it found a floor row that is newer than the caller's snapshot.
-    let floor = (!survey.has_snapshot).then_some(ensemble);
     let separately = outside::within_time_limit(async {
         let mut own = outside::begin(databases, survey).await?;
-        let installed = create(&mut *own, floor, &objects).await.ok()?;
+        let installed = create(&mut *own, ensemble, &objects).await.ok()?;
         own.commit().await.ok().map(|()| installed)
     });
     if let Some(InstallOutcome::Busy) = separately.await {
@@ -85,47 +87,51 @@ pub(crate) async fn install(
     tx.query("RELEASE SAVEPOINT zklock_install", &[]).await?;
 
     // If the objects exist by now, this only makes the caller's backend notice them.
-    create(tx, Some(ensemble), &objects).await
+    create(tx, ensemble, &objects).await
 }
 
-/// Returns the name and the definition of each table that the call needs and lacks, or the reason why one of them
+/// Returns each table that the call needs and lacks, or the reason why one of them
 /// must not be created.
 async fn missing_tables(
     tx: &mut dyn DynTransaction,
     databases: &Databases,
     survey: &Survey,
     needs_once: bool,
-) -> Result<Result<Vec<(&'static str, String)>, String>, SqlError> {
+) -> Result<Result<Vec<Object>, String>, SqlError> {
     let state = databases.pool_states().of_joined(databases.pool::<Postgres>().as_ref());
     let mut tx = OnTransaction(tx);
     let query = format!("SELECT new AS value FROM ({}) tables WHERE new IS NOT NULL", find_tables_sql(None));
     // Without a schema the function is missing too, and `install.sql` reports that it cannot be created.
     let Some(schema) = tx.run(Read(query)).await? else { return Ok(Ok(Vec::new())) };
 
-    let fence = (!survey.has_fence_table).then_some(Table::Fence);
-    let once = (needs_once && !survey.has_once_table).then_some(Table::Once);
+    // All tenants share a fence table beside the lock tables, but the search path decides where their keys are stored.
+    let fence = (!survey.has_fence_table).then_some((Table::Fence, survey.hidden_schema.as_ref()));
+    let once = (needs_once && !survey.has_once_table).then_some((Table::Once, None));
     let mut tables = Vec::new();
-    for table in fence.into_iter().chain(once) {
-        match state.guarded_definition(&mut tx, table, &schema, table.definition::<Postgres>()).await? {
-            Ok(definition) => tables.push((table.name(), definition)),
+    for (table, hidden) in fence.into_iter().chain(once) {
+        match state
+            .guarded_definition(&mut tx, table, hidden.unwrap_or(&schema), table.definition::<Postgres>())
+            .await?
+        {
+            Ok(definition) => tables.push((table.name(), definition, hidden.cloned())),
             Err(reason) => return Ok(Err(reason)),
         }
     }
     Ok(Ok(tables))
 }
 
-/// Creates those of `objects` that are missing. A new fence table gets the floor row of the store `floor`, if any.
+/// Creates those of `objects` that are missing. A new fence table gets the floor row of `store`.
 async fn create(
     tx: &mut dyn DynTransaction,
-    floor: Option<Ensemble>,
-    objects: &[(&str, String)],
+    store: Ensemble,
+    objects: &[Object],
 ) -> Result<InstallOutcome, SqlError> {
     let pass_arguments = format!(
         "SELECT left(set_config('zklock.install', json_build_object('schema', found.new, \
          'objects', $1::text::json, 'store', $2::text)::text, true), 0) AS value FROM ({}) found",
         find_tables_sql(None)
     );
-    let store = floor.map_or_default(|store| hex::encode(store.to_bytes()));
+    let store = hex::encode(store.to_bytes());
     tx.query(&pass_arguments, &[&serde_json::json!(objects).to_string(), &store]).await?;
 
     tx.query(include_str!("install.sql"), &[]).await?;

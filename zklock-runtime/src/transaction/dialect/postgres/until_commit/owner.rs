@@ -16,15 +16,12 @@ use crate::{
     },
 };
 
-/// Claims the fence table for the store with the id `ensemble`, the second id `alias` and the `chroot`.
-/// The inner error is a refusal.
+/// Claims the fence table for the store with the id `ensemble`. The inner error is a refusal.
 pub(crate) async fn claim_table(
     tx: &mut dyn DynTransaction,
     databases: &Databases,
     survey: &Survey,
     ensemble: Ensemble,
-    alias: Option<Ensemble>,
-    chroot: Option<&str>,
 ) -> Result<Result<(), ForeignTable>, SqlError> {
     let state = databases.pool_states().of_joined(databases.pool::<Postgres>().as_ref());
     let location = format!("{} {}", survey.login, survey.search_path);
@@ -32,7 +29,8 @@ pub(crate) async fn claim_table(
         return Ok(Ok(()));
     }
 
-    let claimant = Claimant::new(ensemble, alias, chroot);
+    let claimant =
+        Claimant { table: survey.fence_table.as_str().into(), ..Claimant::new(ensemble, None, None) };
 
     let mut verdict = claimant.peek(&mut OnTransaction(tx)).await?;
     if verdict.is_none() {
