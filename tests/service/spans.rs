@@ -66,8 +66,8 @@ async fn outer(locks: &Locks, #[tx] tx: &mut SqliteConnection) -> Outcome {
     join(locks, tx).await
 }
 
-#[zk_lock(path = "/inner", locks = locks, transactional(pool = outer))]
-async fn join(locks: &Locks, outer: &mut SqliteConnection, #[tx] tx: &mut SqliteConnection) -> Outcome {
+#[zk_lock(path = "/inner", locks = locks, transactional)]
+async fn join(locks: &Locks, #[tx(join)] tx: &mut SqliteConnection) -> Outcome {
     raw_sql("SELECT 1").execute(tx).await?;
     Ok(())
 }

@@ -17,90 +17,69 @@ use zklock_fixtures::{Events, Outcome, empty, expect_that, in_time};
 
 use super::{assert_refused, limited};
 
-macro_rules! on_database {
-    ($name:ident, $pool:ty, $connection:ty) => {
-        mod $name {
-            use super::*;
-
-            #[zk_lock(
-                                                                        path = "/wallet",
-                                                                        once(name = "own", key = "{key}"),
-                                                                        retry = 3,
-                                                                        locks = locks,
-                                                                        transactional
-                                                                    )]
-            async fn own(locks: &Locks, key: u32, #[tx] _tx: &mut $connection) -> Result<(), Error> {
-                Ok(())
-            }
-
-            #[zk_lock(path = "/wallet", locks = locks, transactional(pool = outer))]
-            async fn joined(
-                locks: &Locks,
-                outer: &mut $connection,
-                #[tx] _tx: &mut $connection,
-            ) -> Result<(), Error> {
-                Ok(())
-            }
-
-            #[tokio::test]
-            async fn a_refusal_is_not_retried_and_leaves_the_transaction_usable() -> Outcome {
-                let (url, _owner) = empty::$name().await?;
-                let pool = <$pool>::connect(&url).await?;
-                let events = Events::default();
-                let locks = limited(&url, 1).pool(pool.clone()).observer(events.clone()).await?;
-                own(&locks, 1).await?;
-
-                let guard = locks.mutex("/b").acquire().await?;
-                let mut tx = pool.begin().await?;
-                assert_refused(own(&locks, 2).await);
-                assert_refused(locks.mutex("/wallet").transaction(async |_: &mut $connection| Ok(())).await);
-                assert_refused(joined(&locks, &mut tx).await);
-                assert_refused(locks.mutex("/wallet").until_commit(&mut tx).await);
-                assert_eq!(events.count("waited and overloaded"), 4);
-
-                drop(guard);
-                locks.mutex("/wallet").until_commit(&mut tx).await?;
-                joined(&locks, &mut tx).await?;
-                tx.commit().await?;
-                Ok(own(&locks, 2).await?)
-            }
-
-            #[tokio::test]
-            async fn a_transaction_locks_its_crowded_path_again() -> Outcome {
-                let (url, _owner) = empty::$name().await?;
-                let pool = <$pool>::connect(&url).await?;
-                let events = Events::default();
-                let locks = limited(&url, 4).pool(pool.clone()).observer(events.clone()).await?;
-                own(&locks, 0).await?;
-                let spawn = |key| {
-                    let locks = locks.clone();
-                    tokio::spawn(async move { own(&locks, key).await })
-                };
-
-                let mut tx = pool.begin().await?;
-                locks.mutex("/wallet").until_commit(&mut tx).await?;
-                events.take();
-                let waiters = [spawn(1), spawn(2)];
-                expect_that("the calls to be admitted", || events.count("requested /wallet") == 2).await;
-                assert_refused(spawn(3).await?);
-
-                joined(&locks, &mut tx).await?;
-                let _last_permits = (locks.mutex("/b").acquire().await?, locks.mutex("/c").acquire().await?);
-                assert_refused(own(&locks, 3).await);
-                assert_refused(locks.mutex("/d").until_commit(&mut tx).await);
-                locks.mutex("/wallet").until_commit(&mut tx).await?;
-                tx.commit().await?;
-                for waiter in waiters {
-                    waiter.await??;
-                }
-                Ok(())
-            }
-        }
-    };
+#[zk_lock(path = "/wallet", once(name = "own", key = "{key}"), retry = 3, locks = locks, transactional)]
+async fn own(locks: &Locks, key: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
 }
 
-on_database!(postgres, PgPool, PgConnection);
-on_database!(mariadb, sqlx::MySqlPool, sqlx::MySqlConnection);
+#[zk_lock(path = "/wallet", locks = locks, transactional)]
+async fn joined(locks: &Locks, #[tx(join)] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_refusal_is_not_retried_and_leaves_the_transaction_usable() -> Outcome {
+    let (url, _owner) = empty::postgres().await?;
+    let pool = PgPool::connect(&url).await?;
+    let events = Events::default();
+    let locks = limited(&url, 1).pool(pool.clone()).observer(events.clone()).await?;
+    own(&locks, 1).await?;
+
+    let guard = locks.mutex("/b").acquire().await?;
+    let mut tx = pool.begin().await?;
+    assert_refused(own(&locks, 2).await);
+    assert_refused(locks.mutex("/wallet").transaction(async |_: &mut PgConnection| Ok(())).await);
+    assert_refused(joined(&locks, &mut tx).await);
+    assert_refused(locks.mutex("/wallet").until_commit(&mut tx).await);
+    assert_eq!(events.count("waited and overloaded"), 4);
+
+    drop(guard);
+    locks.mutex("/wallet").until_commit(&mut tx).await?;
+    joined(&locks, &mut tx).await?;
+    tx.commit().await?;
+    Ok(own(&locks, 2).await?)
+}
+
+#[tokio::test]
+async fn a_transaction_locks_its_crowded_path_again() -> Outcome {
+    let (url, _owner) = empty::postgres().await?;
+    let pool = PgPool::connect(&url).await?;
+    let events = Events::default();
+    let locks = limited(&url, 4).pool(pool.clone()).observer(events.clone()).await?;
+    own(&locks, 0).await?;
+    let spawn = |key| {
+        let locks = locks.clone();
+        tokio::spawn(async move { own(&locks, key).await })
+    };
+
+    let mut tx = pool.begin().await?;
+    locks.mutex("/wallet").until_commit(&mut tx).await?;
+    events.take();
+    let waiters = [spawn(1), spawn(2)];
+    expect_that("the calls to be admitted", || events.count("requested /wallet") == 2).await;
+    assert_refused(spawn(3).await?);
+
+    joined(&locks, &mut tx).await?;
+    let _last_permits = (locks.mutex("/b").acquire().await?, locks.mutex("/c").acquire().await?);
+    assert_refused(own(&locks, 3).await);
+    assert_refused(locks.mutex("/d").until_commit(&mut tx).await);
+    locks.mutex("/wallet").until_commit(&mut tx).await?;
+    tx.commit().await?;
+    for waiter in waiters {
+        waiter.await??;
+    }
+    Ok(())
+}
 
 #[zk_lock(path = "/wallet", retry = 2, locks = locks, transactional)]
 async fn conflict_twice(locks: &Locks, attempts: &AtomicU32, #[tx] tx: &mut PgConnection) -> Outcome {

@@ -1,3 +1,4 @@
+mod isolation;
 mod transaction;
 
 use zklock_fixtures::empty::mariadb as create;

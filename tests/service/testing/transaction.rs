@@ -3,12 +3,18 @@
 use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Pool, pool::PoolOptions};
-use zklock::{Error, Locks, TestClock, TestTransaction, zk_lock};
-use zklock_fixtures::{Outcome, Pause, Problem, is_alone, pause, run_alone, soon, with_long_limits};
+use zklock::{Error, Locks, SqlTransaction, TestClock, TestTransaction, zk_lock};
+use zklock_fixtures::{
+    Outcome, Pause, Problem, is_alone, pause, run_alone,
+    shop::{self, Sql},
+    soon, with_long_limits,
+};
 
 use super::{Database, create};
 
 type Connection = <Database as sqlx::Database>::Connection;
+
+const DATABASE: &str = <Database as sqlx::Database>::NAME;
 
 #[zk_lock(path = "/orders/{id}", transactional)]
 async fn order(id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
@@ -30,14 +36,14 @@ async fn order_once(id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     insert(tx, id).await
 }
 
-#[zk_lock(path = "/stock", transactional(pool = outer))]
-async fn reserve(outer: &mut Connection, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+#[zk_lock(path = "/stock", transactional)]
+async fn reserve(id: i64, #[tx(join)] tx: &mut Connection) -> Result<(), Problem> {
     insert(tx, id).await
 }
 
-#[zk_lock(path = "/orders/{id}", transactional)]
+#[zk_lock(path = "/orders/{id}", transactional(isolation = "read committed"))]
 async fn reserve_and_wait(id: i64, at: Pause, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    reserve(tx, id).await?;
+    reserve(id, tx).await?;
     at.here().await;
     Ok(())
 }
@@ -146,8 +152,8 @@ async fn shelve(tx: &mut Connection, id: i64) -> Result<(), Problem> {
 }
 
 #[zk_lock(path = "/shelves/{id}", until_commit = tx, once(name = "shelve_once", key = "{id}"))]
-async fn shelve_once(tx: &mut Connection, id: i64) -> Result<(), Problem> {
-    insert(tx, id).await
+async fn shelve_once(tx: &mut (impl SqlTransaction + Sql), id: i64) -> Result<(), Problem> {
+    Ok(shop::insert(tx, id).await?)
 }
 
 #[tokio::test]
@@ -164,15 +170,19 @@ async fn every_spelling_works_whichever_store_owns_the_fence_table() -> Outcome 
         let (test, locks) = begin(&pool).await?;
         locks.scope(order(1)).await?;
         let mut connection = test.connection().await;
-        locks.scope(reserve(&mut connection, 2)).await?;
+        locks.scope(reserve(2, &mut *connection)).await?;
         locks.scope(shelve(&mut connection, 3)).await?;
-        for _ in 0..2 {
-            locks.scope(shelve_once(&mut connection, 4)).await?;
+        if DATABASE == "PostgreSQL" {
+            for _ in 0..2 {
+                locks.scope(shelve_once(&mut *connection, 4)).await?;
+            }
+        } else {
+            locks.scope(shelve(&mut connection, 4)).await?;
         }
         let mut savepoint = sqlx::Connection::begin(&mut *connection).await?;
         locks.mutex("/stock").until_commit(&mut savepoint).await?;
         locks
-            .mutex("/stock")
+            .all(["/stock", "/shelves/5"])
             .transaction_on(&mut savepoint, async |tx: &mut Connection| locks.scope(shelve(tx, 5)).await)
             .await?;
         savepoint.commit().await?;
@@ -186,15 +196,14 @@ async fn every_spelling_works_whichever_store_owns_the_fence_table() -> Outcome 
 }
 
 #[tokio::test]
-async fn a_transaction_beside_the_test_transaction_is_fenced() -> Outcome {
+async fn a_transaction_beside_the_test_transaction_is_refused() -> Outcome {
     let (url, _place) = create().await?;
     let pool = Pool::connect(&url).await?;
-    let service = with_long_limits(&url).pool(pool.clone()).await?;
-    service.mutex("/stock").transaction(async |_: &mut Connection| Ok::<_, Error>(())).await?;
-
     let (_test, locks) = begin(&pool).await?;
+
     let refused = locks.scope(shelve(&mut *pool.begin().await?, 1)).await;
-    assert!(matches!(refused, Err(Problem::Lock(Error::ForeignFence { .. }))), "{refused:?}");
+    let Err(Problem::Lock(error @ Error::Config { .. })) = refused else { panic!("{refused:?}") };
+    assert!(error.to_string().contains("that the application began"), "{error}");
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool, SqliteConnection, SqlitePool},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, PATIENCE, alone, expect_that, with_long_limits};
+use zklock_fixtures::{Outcome, PATIENCE, alone, until, with_long_limits};
 use zklock_testkit::Postgres;
 
 use super::exporter::{Exported, has_event, values};
@@ -87,8 +87,8 @@ async fn outer(locks: &Locks, #[tx] tx: &mut PgConnection) -> Outcome {
     inner(locks, tx).await
 }
 
-#[zk_lock(path = "/inner", locks = locks, transactional(pool = outer))]
-async fn inner(locks: &Locks, outer: &mut PgConnection, #[tx] _tx: &mut PgConnection) -> Outcome {
+#[zk_lock(path = "/inner", locks = locks, transactional)]
+async fn inner(locks: &Locks, #[tx(join)] _tx: &mut PgConnection) -> Outcome {
     Ok(())
 }
 
@@ -158,8 +158,10 @@ async fn the_time_behind_an_open_transaction_counts_as_waiting() -> Outcome {
     let pool = PgPool::connect(&url).await?;
     let locks = with_long_limits("memory:").pool(pool.clone()).observer(ends.clone()).await?;
 
+    // The blocker stands for a transaction that has outlasted its locks.
+    locks.all(["/admitted", "/refused"]).transaction(async |_: &mut PgConnection| Outcome::Ok(())).await?;
     let mut blocker = pool.begin().await?;
-    locks.all(["/admitted", "/refused"]).until_commit(&mut blocker).await?;
+    sqlx::raw_sql("SELECT FROM zklock_fence WHERE path LIKE '/%' FOR UPDATE").execute(&mut *blocker).await?;
     ends.0.lock().unwrap().clear();
     let exported = Exported::install("info");
 
@@ -168,7 +170,11 @@ async fn the_time_behind_an_open_transaction_counts_as_waiting() -> Outcome {
     assert!(end.held < Some(end.wait), "{end:?}");
 
     let commit = async {
-        expect_that("the call to give up its grant", || !locks.snapshot().waiting.is_empty()).await;
+        let waiters =
+            "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        let is_waiting =
+            async || sqlx::raw_sql(waiters).fetch_all(&pool).await.is_ok_and(|rows| !rows.is_empty());
+        until("the call to wait at its fence row", is_waiting).await?;
         Ok(blocker.commit().await?)
     };
     tokio::try_join!(write(&locks, "admitted", PATIENCE, "SELECT 1"), commit)?;

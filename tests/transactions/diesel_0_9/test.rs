@@ -7,7 +7,7 @@ use std::{
 };
 
 use diesel_async::{AsyncConnection as _, AsyncPgConnection, SimpleAsyncConnection as _};
-use zklock::{Locks, is_retryable, sqlx::PgPool};
+use zklock::{Locks, is_retryable};
 use zklock_testkit::{Postgres, SecuredPostgres};
 
 type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
@@ -65,17 +65,14 @@ async fn missing_tls_is_reported() -> Outcome {
     Locks::connect(&format!("{url}?sslmode=disable")).await?;
     assert_eq!(warnings(), 0);
 
-    let in_memory = Locks::builder("memory:").pool(PgPool::connect_lazy(url)?);
-    for (builder, expected) in [(Locks::builder(url), 1), (in_memory, 2)] {
-        let (locks, mut connection) =
-            (builder.default_timeout(None).await?, AsyncPgConnection::establish(url).await?);
-        for path in ["/a", "/b"] {
-            connection.batch_execute("BEGIN").await?;
-            locks.mutex(format!("/{expected}{path}")).until_commit(&mut connection).await?;
-            connection.batch_execute("COMMIT").await?;
-        }
-        assert_eq!(warnings(), expected);
+    let locks = Locks::builder(url).default_timeout(None).await?;
+    let mut connection = AsyncPgConnection::establish(url).await?;
+    for path in ["/a", "/b"] {
+        connection.batch_execute("BEGIN").await?;
+        locks.mutex(path).until_commit(&mut connection).await?;
+        connection.batch_execute("COMMIT").await?;
     }
+    assert_eq!(warnings(), 1);
     Ok(())
 }
 

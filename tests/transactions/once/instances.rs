@@ -4,11 +4,11 @@
 use std::{fmt::Display, ops::Deref, sync::Arc};
 
 use zklock::{
-    Error, Locks, Source, SqlTransaction,
-    sqlx::{Sqlite, SqliteConnection, SqlitePool, sqlite::SqlitePoolOptions},
+    Error, Locks, SqlTransaction,
+    sqlx::{Connection as _, PgPool, SqliteConnection, SqlitePool, sqlite::SqlitePoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, with_long_limits};
+use zklock_fixtures::{Outcome, empty, with_long_limits};
 
 struct Shipping;
 struct Billing;
@@ -87,28 +87,6 @@ async fn g14_the_type_of_self_makes_another_function() -> Outcome {
 }
 
 #[tokio::test]
-async fn g14_the_type_of_a_source_makes_no_other_function() -> Outcome {
-    #[zk_lock(path = "/a", once(name = "source", skip(result)), locks = locks, transactional(pool = source))]
-    async fn pay<'a, H, S>(
-        locks: &Locks,
-        source: S,
-        result: u32,
-        #[tx] _tx: &mut SqliteConnection,
-    ) -> Result<u32, Error>
-    where
-        S: Source<'a, Sqlite>,
-    {
-        Ok(result)
-    }
-
-    let (locks, pool) = open().await?;
-    assert_eq!(pay::<Shipping, _>(&locks, &pool, 1).await?, 1);
-    assert_eq!(pay::<Shipping, _>(&locks, &mut pool.begin().await?, 2).await?, 1);
-    assert_refused(pay::<Billing, _>(&locks, &pool, 3).await);
-    Ok(())
-}
-
-#[tokio::test]
 async fn g14_the_type_of_a_connection_makes_no_other_function() -> Outcome {
     #[zk_lock(path = "/a", once(name = "given", skip(result)), locks = locks, until_commit = tx)]
     async fn given<C: SqlTransaction>(locks: &Locks, tx: &mut C, result: u32) -> Result<u32, Error> {
@@ -126,8 +104,10 @@ async fn g14_the_type_of_a_connection_makes_no_other_function() -> Outcome {
         }
     }
 
-    let (locks, pool) = open().await?;
-    let mut tx = pool.begin().await?;
+    // `until_commit` takes a key only on PostgreSQL.
+    let (url, _) = empty::postgres().await?;
+    let locks = with_long_limits(&url).await?;
+    let mut tx = PgPool::connect(&url).await?.begin().await?;
     assert_eq!(given(&locks, &mut tx, 1).await?, 1);
     assert_eq!(given(&locks, &mut *tx, 2).await?, 1);
 
@@ -167,13 +147,16 @@ async fn g14_the_argument_for_tx_join_makes_no_other_function() -> Outcome {
     assert_eq!(pay::<Shipping>(&locks, 1, &pool).await?, 1);
     assert_eq!(Shipping.pay(&locks, 1, &pool).await?, 1);
 
-    let mut tx = pool.begin().await?;
-    assert_eq!(pay::<Shipping>(&locks, 2, &mut tx).await?, 1);
-    assert_eq!(pay::<Shipping>(&locks, 3, &mut *tx).await?, 1);
-    assert_eq!(Shipping.pay(&locks, 2, &mut tx).await?, 1);
-    assert_refused(pay::<Billing>(&locks, 4, &mut tx).await);
-    assert_refused(Billing.pay(&locks, 3, &mut tx).await);
-    Ok(())
+    let joined = locks.transaction(async |tx: &mut SqliteConnection| {
+        let mut tx = tx.begin().await?;
+        assert_eq!(pay::<Shipping>(&locks, 2, &mut tx).await?, 1);
+        assert_eq!(pay::<Shipping>(&locks, 3, &mut *tx).await?, 1);
+        assert_eq!(Shipping.pay(&locks, 2, &mut tx).await?, 1);
+        assert_refused(pay::<Billing>(&locks, 4, &mut tx).await);
+        assert_refused(Billing.pay(&locks, 3, &mut tx).await);
+        Ok(tx.commit().await?)
+    });
+    Box::pin(joined).await
 }
 
 #[tokio::test]

@@ -14,14 +14,13 @@ pub(crate) enum Kind {
 
 pub(crate) const KINDS: [Kind; 5] = [Kind::Mutex, Kind::Unfenced, Kind::Write, Kind::Read, Kind::Permit];
 
-/// Defines an enclosing, a joined and a kept call with the given arguments for the lock and for `transactional`. The
-/// enclosing call runs at REPEATABLE READ, so that it keeps its snapshot on PostgreSQL too.
+/// Defines an enclosing, a joined and a kept call with the given arguments for the lock and for `transactional`.
 macro_rules! calls {
     ($enclosing:ident, $joined:ident, $kept:ident, ($($lock:tt)*), ($($transaction:tt)*)) => {
         impl Instance {
             #[zk_lock(
                 path = "/carts/{request.key}", $($lock)*, locks = self.locks,
-                transactional(isolation = "repeatable read", $($transaction)*)
+                transactional(isolation = "read committed", $($transaction)*)
             )]
             async fn $enclosing(&self, spelling: Spelling, request: &Request, #[tx] tx: &mut Connection) -> Result<i64> {
                 self.body(spelling, request, tx).await
@@ -29,14 +28,13 @@ macro_rules! calls {
 
             #[zk_lock(
                 path = "/orders/{order}", $($lock)*, locks = self.locks,
-                transactional(pool = outer, $($transaction)*)
+                transactional($($transaction)*)
             )]
             async fn $joined(
                 &self,
                 request: &Request,
                 order: i64,
-                outer: &mut Connection,
-                #[tx] tx: &mut Connection,
+                #[tx(join)] tx: &mut Connection,
             ) -> Result<i64> {
                 add(request, order, tx).await
             }

@@ -24,10 +24,11 @@ use anyhow::{Result, ensure};
 use crate::{
     differences::Difference,
     servers::Addresses,
-    table::{Cell, Database, Store},
+    table::{Cell, Database, Spelling, Store},
 };
 
-/// Defines one test for each store, which runs the selected cells of that store and `$database`.
+/// Defines one test for each store, which runs the selected cells of that store and `$database`. The cells
+/// with a transaction of the application have their own tests below.
 macro_rules! tests {
     ($module:ident, $database:ident $(, #[$attribute:meta])?) => {
         mod $module {
@@ -40,7 +41,7 @@ macro_rules! tests {
         #[tokio::test]
         $(#[$attribute])?
         async fn $name() -> anyhow::Result<()> {
-            crate::run(crate::Database::$database, crate::Store::$store).await
+            crate::run(crate::Database::$database, crate::Store::$store, |cell| !cell.needs_takeover()).await
         }
     };
 }
@@ -51,10 +52,35 @@ tests!(mariadb_snapshot_isolation, MariaDbSnapshotIsolation);
 tests!(sqlite, Sqlite);
 tests!(on_mysql, MySql, #[ignore = "needs MySQL; run scripts/test --mysql"]);
 
+#[tokio::test]
+async fn joined_calls_in_transactions_of_the_application() -> Result<()> {
+    run(Database::Postgres, Store::Database, |cell| {
+        matches!(cell.spelling, Spelling::Joined | Spelling::JoinedOnce)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn until_commit_in_transactions_of_the_application() -> Result<()> {
+    use Spelling::{Method, UntilCommit, UntilCommitOnce};
+    run(Database::Postgres, Store::Database, |cell| {
+        matches!(cell.spelling, UntilCommit | UntilCommitOnce | Method)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn calls_behind_transactions_of_the_application() -> Result<()> {
+    run(Database::Postgres, Store::Database, |cell| {
+        cell.needs_takeover() && !cell.spelling.is_in_application()
+    })
+    .await
+}
+
 /// Runs cells one after another. Prints a line for each, and repeats the failed ones in its error.
-async fn run(database: Database, store: Store) -> Result<()> {
+async fn run(database: Database, store: Store, is_wanted: fn(Cell) -> bool) -> Result<()> {
     let mut cells = table::selected()?;
-    cells.retain(|cell| cell.database == database && cell.store == store);
+    cells.retain(|&cell| cell.database == database && cell.store == store && is_wanted(cell));
     if cells.is_empty() {
         ensure!(table::is_narrowed(), "the default selection has no cell for this test");
         return Ok(());

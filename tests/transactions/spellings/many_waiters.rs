@@ -1,5 +1,4 @@
-//! The load on the lock store must grow no faster than the number of waiters. The simulation of the waiting
-//! room checks the same without servers.
+//! The load on the lock store must grow no faster than the number of waiters.
 
 use std::time::{Duration, Instant};
 
@@ -11,47 +10,33 @@ use zklock_testkit::{Proxy, Rule};
 use crate::{
     request::Request,
     servers::Addresses,
+    service::Pools,
     site::{Running, Site, soon},
     table::{Database, Spelling, Store},
 };
 
 #[tokio::test]
 #[ignore = "waiters poll, so the counts need an idle machine; `scripts/test-before-release spellings` runs this"]
-async fn ten_times_the_waiters_at_most_double_the_requests_per_call_on_postgres() -> Result<()> {
-    LocalSet::new().run_until(compare(Database::Postgres)).await
+async fn ten_times_the_waiters_at_most_double_the_requests_per_call() -> Result<()> {
+    LocalSet::new().run_until(compare()).await
 }
 
-#[tokio::test]
-#[ignore = "waiters poll, so the counts need an idle machine; `scripts/test-before-release spellings` runs this"]
-async fn ten_times_the_waiters_at_most_double_the_requests_per_call_on_mariadb() -> Result<()> {
-    LocalSet::new().run_until(compare(Database::MariaDb)).await
-}
+async fn compare() -> Result<()> {
+    let mut addresses = Addresses::create(Database::Postgres, Store::Database).await?;
+    let proxy = Proxy::start(&addresses.data).await?;
+    addresses.locks = Some(proxy.url(&addresses.data));
+    let requests = proxy.count(zklock_testkit::Request::Any);
+    let site = Site::open(&addresses, Pools::of(45)).await?;
 
-/// Redis is left out, because the proxy cannot count its requests. It has the same queue as the databases.
-async fn compare(database: Database) -> Result<()> {
-    let mut failures = Vec::new();
-    for store in [Store::Database, Store::ZooKeeper] {
-        let mut addresses = Addresses::create(database, store).await?;
-        let url = addresses.locks.as_ref().unwrap_or(&addresses.data);
-        let proxy = Proxy::start(url).await?;
-        addresses.locks = Some(proxy.url(url));
-        let requests = proxy.count(zklock_testkit::Request::Any);
-        let site = Site::open(&addresses, 45).await?;
-        for spelling in [Spelling::Joined, Spelling::UntilCommit] {
-            let few = requests_for(8, &site, spelling, &requests).await?;
-            let start = Instant::now();
-            let many = requests_for(80, &site, spelling, &requests).await?;
-            let line =
-                format!("{database:?} {store:?} {spelling:?}: {few} requests for 8 calls, {many} for 80");
-            println!("{line} in {:.1?}", start.elapsed());
-            if few == 0 || many > 2 * 10 * few {
-                failures.push(line);
-            }
-        }
-        site.close().await?;
+    for spelling in [Spelling::Joined, Spelling::UntilCommit] {
+        let few = requests_for(8, &site, spelling, &requests).await?;
+        let start = Instant::now();
+        let many = requests_for(80, &site, spelling, &requests).await?;
+        let line = format!("{spelling:?}: {few} requests for 8 calls, {many} for 80");
+        println!("{line} in {:.1?}", start.elapsed());
+        ensure!(few > 0 && many <= 2 * 10 * few, line);
     }
-    ensure!(failures.is_empty(), failures.join("\n"));
-    Ok(())
+    site.close().await
 }
 
 /// Returns how many requests the store gets while `waiters` calls wait behind a transaction of the
@@ -65,7 +50,7 @@ async fn requests_for(waiters: usize, site: &Site, spelling: Spelling, requests:
     for waiter in &mut running {
         waiter.asked().await?;
     }
-    // The holder is slow too, so that the waiters find the fence row locked.
+    // The holder is slow too, so that the waiters join the queue.
     tokio::time::sleep(Duration::from_millis(500)).await;
     holder.result().await?;
     // The last waiter's time depends on the machine, so the deadline applies to each handover.

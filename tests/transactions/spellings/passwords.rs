@@ -7,6 +7,7 @@ use tokio::task::LocalSet;
 use crate::{
     request::Request,
     servers::Addresses,
+    service::Pools,
     site::Site,
     table::{Database, SPELLINGS, Store},
 };
@@ -25,8 +26,11 @@ async fn every_spelling_works_with_a_password_on_mariadb() -> Result<()> {
 async fn send_traffic(database: Database) -> Result<()> {
     let mut addresses = Addresses::create(database, Store::Database).await?;
     addresses.use_passwords().await?;
-    let site = Site::open(&addresses, 2).await?;
+    let site = Site::open(&addresses, Pools::of(2)).await?;
     for (spelling, name) in SPELLINGS {
+        if spelling.is_in_application() && database != Database::Postgres {
+            continue;
+        }
         let order = site.known_order().await?;
         let requests = (0..6).map(|caller| site.send(caller, spelling, Request::new([order])));
         try_join_all(requests).await.context(name)?;

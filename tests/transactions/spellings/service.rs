@@ -2,7 +2,7 @@
 //!
 //! Only this file is compiled once for each database driver. The rest uses the trait [`Service`].
 
-use std::rc::Rc;
+use std::{any::Any, rc::Rc};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::LocalBoxFuture;
@@ -28,20 +28,32 @@ pub(crate) trait Service {
     /// Runs a query that returns one number.
     fn number(&self, sql: String) -> LocalBoxFuture<'_, Result<i64>>;
 
-    fn execute(&self, sql: &'static str) -> LocalBoxFuture<'_, Result<()>>;
-
     /// Closes the `Locks` and the pool.
     fn close(&self) -> LocalBoxFuture<'_, ()>;
 }
 
-/// Starts an instance whose pool has at most this many `connections`.
-pub(crate) async fn connect(addresses: &Addresses, connections: u32) -> Result<Rc<dyn Service>> {
+/// The settings of each instance's pool.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pools {
+    pub(crate) connections: u32,
+    /// A statement that each new connection runs.
+    pub(crate) setup: Option<&'static str>,
+}
+
+impl Pools {
+    pub(crate) fn of(connections: u32) -> Self {
+        Self { connections, setup: None }
+    }
+}
+
+/// Starts an instance.
+pub(crate) async fn connect(addresses: &Addresses, pools: Pools) -> Result<Rc<dyn Service>> {
     match addresses.database {
-        Database::Postgres => Box::pin(postgres::connect(addresses, connections)).await,
+        Database::Postgres => Box::pin(postgres::connect(addresses, pools)).await,
         Database::MariaDb | Database::MariaDbSnapshotIsolation | Database::MySql => {
-            Box::pin(mysql::connect(addresses, connections)).await
+            Box::pin(mysql::connect(addresses, pools)).await
         }
-        Database::Sqlite => Box::pin(sqlite::connect(addresses, connections)).await,
+        Database::Sqlite => Box::pin(sqlite::connect(addresses, pools)).await,
     }
 }
 
@@ -65,8 +77,14 @@ macro_rules! service {
                 locks: Locks,
             }
 
-            pub(super) async fn connect(addresses: &Addresses, connections: u32) -> Result<Rc<dyn Service>> {
-                let options = PoolOptions::<$driver>::new().max_connections(connections).acquire_timeout(LONG);
+            pub(super) async fn connect(addresses: &Addresses, pools: Pools) -> Result<Rc<dyn Service>> {
+                let options = PoolOptions::<$driver>::new().max_connections(pools.connections).acquire_timeout(LONG);
+                let options = options.after_connect(move |connection, _| {
+                    Box::pin(async move {
+                        let Some(setup) = pools.setup else { return Ok(()) };
+                        sqlx::raw_sql(setup).execute(connection).await.map(drop)
+                    })
+                });
                 let pool = options.connect_with($configure(addresses.data.parse()?)).await?;
                 let builder = match &addresses.locks {
                     Some(url) => Locks::builder(url).pool(pool.clone()),
@@ -94,16 +112,13 @@ macro_rules! service {
                         Spelling::Closure => Box::pin(self.lock(request, order).transaction(
                             async move |tx: &mut Connection| self.body(spelling, request, tx).await,
                         )),
+                        Spelling::WithoutLock => Box::pin(self.without_lock(request)),
                         _ => self.outer(spelling, request),
                     }
                 }
 
                 fn number(&self, sql: String) -> LocalBoxFuture<'_, Result<i64>> {
                     Box::pin(async { Ok(sqlx::query_scalar(AssertSqlSafe(sql)).fetch_one(&self.pool).await?) })
-                }
-
-                fn execute(&self, sql: &'static str) -> LocalBoxFuture<'_, Result<()>> {
-                    Box::pin(async move { Ok(sqlx::raw_sql(sql).execute(&self.pool).await.map(drop)?) })
                 }
 
                 fn close(&self) -> LocalBoxFuture<'_, ()> {
@@ -140,7 +155,7 @@ macro_rules! service {
                     self.body(Spelling::List, request, tx).await
                 }
 
-                #[zk_lock(path = "/carts/{request.key}", locks = self.locks, transactional)]
+                #[zk_lock(path = "/carts/{request.key}", locks = self.locks, transactional(isolation = "read committed"))]
                 async fn enclosing(
                     &self,
                     spelling: Spelling,
@@ -150,10 +165,13 @@ macro_rules! service {
                     self.body(spelling, request, tx).await
                 }
 
+                #[zklock::transactional(locks = self.locks, isolation = "read committed")]
+                async fn without_lock(&self, request: &Request, #[tx] tx: &mut Connection) -> Result<i64> {
+                    self.body(Spelling::WithoutLock, request, tx).await
+                }
+
                 async fn in_application(&self, spelling: Spelling, request: &Request) -> Result<i64> {
-                    // The BEGIN of sqlx is not cancel safe on MariaDB, so a task of its own completes it.
-                    let pool = self.pool.clone();
-                    let mut tx = tokio::spawn(async move { pool.begin().await }).await??;
+                    let mut tx = self.pool.begin().await?;
                     _ = request.progress.asked.set(());
                     let result = self.body(spelling, request, &mut tx).await;
                     match result.as_ref().map_err(anyhow::Error::downcast_ref) {
@@ -161,14 +179,6 @@ macro_rules! service {
                         Err(Some(Error::Busy { .. })) => {
                             let read = sqlx::raw_sql("SELECT 1").execute(&mut *tx).await;
                             read.context("`Busy` has left the transaction unusable")?;
-                        }
-                        Err(Some(Error::TransactionEnded { .. } | Error::NotCommitted { .. })) => {
-                            // After a joined call's conflict on InnoDB, COMMIT and ROLLBACK fail together.
-                            let may_fail = !spelling.is_until_commit();
-                            match tx.rollback().await {
-                                Err(error) if may_fail && error.to_string().contains("in a joined call") => {}
-                                ended => ended.context("the rollback after a conflict failed")?,
-                            }
                         }
                         Err(_) => {}
                     }
@@ -223,12 +233,14 @@ macro_rules! service {
                     match spelling {
                         Spelling::List => add(request, order, tx),
                         Transactional | Once | Closure if step == 0 => add(request, order, tx),
-                        Transactional | Once | Closure => Box::pin(self.begins_or_joins(request, order, tx)),
-                        Joined => Box::pin(self.joined(request, order, tx)),
+                        Transactional | Once | Closure | Joined | Spelling::WithoutLock => Box::pin(self.joined(request, order, tx)),
                         Spelling::Nested | Spelling::Kept => self.inner(spelling, request, order, tx),
                         Spelling::JoinedOnce => Box::pin(self.joined_once(request, order, step, tx)),
-                        Spelling::UntilCommit => Box::pin(self.until_commit(request, order, tx)),
-                        Spelling::UntilCommitOnce => Box::pin(self.until_commit_once(request, order, step, tx)),
+                        Spelling::UntilCommit => Box::pin(self.kept(request, order, tx)),
+                        Spelling::UntilCommitOnce => {
+                            let tx = (tx as &mut dyn Any).downcast_mut().expect("only PostgreSQL has this spelling");
+                            Box::pin(until_commit_once(&self.locks, request, order, step, tx))
+                        }
                         Spelling::Method => Box::pin(async move {
                             self.lock(request, order).until_commit(tx).await?;
                             add(request, order, tx).await
@@ -240,7 +252,7 @@ macro_rules! service {
                     path = "/orders/{order}", transactional,
                     locks = self.locks, wait = request.wait, timeout = request.timeout
                 )]
-                async fn begins_or_joins(
+                async fn joined(
                     &self,
                     request: &Request,
                     order: i64,
@@ -250,21 +262,7 @@ macro_rules! service {
                 }
 
                 #[zk_lock(
-                    path = "/orders/{order}", transactional(pool = outer),
-                    locks = self.locks, wait = request.wait, timeout = request.timeout
-                )]
-                async fn joined(
-                    &self,
-                    request: &Request,
-                    order: i64,
-                    outer: &mut Connection,
-                    #[tx] tx: &mut Connection,
-                ) -> Result<i64> {
-                    add(request, order, tx).await
-                }
-
-                #[zk_lock(
-                    path = "/orders/{order}", transactional(pool = outer),
+                    path = "/orders/{order}", transactional,
                     once(name = "joined", key = "{order} {request.key} {step}", skip(request)),
                     locks = self.locks, wait = request.wait, timeout = request.timeout
                 )]
@@ -273,8 +271,7 @@ macro_rules! service {
                     request: &Request,
                     order: i64,
                     step: usize,
-                    outer: &mut Connection,
-                    #[tx] tx: &mut Connection,
+                    #[tx(join)] tx: &mut Connection,
                 ) -> Result<i64> {
                     add(request, order, tx).await
                 }
@@ -287,35 +284,13 @@ macro_rules! service {
                     add(request, order, tx).await
                 }
 
-                #[zk_lock(
-                    path = "/orders/{order}", until_commit = tx,
-                    locks = self.locks, wait = request.wait, timeout = request.timeout
-                )]
-                async fn until_commit(&self, request: &Request, order: i64, tx: &mut Connection) -> Result<i64> {
-                    add(request, order, tx).await
-                }
-
-                #[zk_lock(
-                    path = "/orders/{order}", until_commit = tx,
-                    once(name = "until commit", key = "{order} {request.key} {step}", skip(request)),
-                    locks = self.locks, wait = request.wait, timeout = request.timeout
-                )]
-                async fn until_commit_once(
-                    &self,
-                    request: &Request,
-                    order: i64,
-                    step: usize,
-                    tx: &mut Connection,
-                ) -> Result<i64> {
-                    add(request, order, tx).await
-                }
             }
 
             kinds!();
 
             /// Numbers the new entry by counting the earlier ones. A second holder or a stale read would
             /// therefore violate the primary key.
-            fn add<'a>(request: &'a Request, order: i64, tx: &'a mut Connection) -> LocalBoxFuture<'a, Result<i64>> {
+            pub(super) fn add<'a>(request: &'a Request, order: i64, tx: &'a mut Connection) -> LocalBoxFuture<'a, Result<i64>> {
                 Box::pin(async move {
                     let count = if request.only_inserts {
                         request.key
@@ -335,6 +310,21 @@ macro_rules! service {
 service!(postgres, sqlx::Postgres, std::convert::identity);
 service!(mysql, sqlx::MySql, std::convert::identity);
 service!(sqlite, sqlx::Sqlite, wait_long_for_writer);
+
+#[zk_lock(
+    path = "/orders/{order}", until_commit = tx,
+    once(name = "until commit", key = "{order} {request.key} {step}", skip(request)),
+    locks = locks, wait = request.wait, timeout = request.timeout
+)]
+async fn until_commit_once(
+    locks: &Locks,
+    request: &Request,
+    order: i64,
+    step: usize,
+    tx: &mut sqlx::PgConnection,
+) -> Result<i64> {
+    postgres::add(request, order, tx).await
+}
 
 /// On a slow machine, other writers can keep a statement waiting for longer than sqlx's default of 5 seconds.
 fn wait_long_for_writer(options: SqliteConnectOptions) -> SqliteConnectOptions {

@@ -16,7 +16,7 @@ use zklock::Locks;
 use crate::{
     request::{Progress, Request, fresh},
     servers::Addresses,
-    service::{self, Service},
+    service::{self, Pools, Service},
     table::Spelling,
 };
 
@@ -34,9 +34,9 @@ pub(crate) struct Running {
 }
 
 impl Site {
-    /// Starts both instances at the same time, each with a pool of this many `connections`.
-    pub(crate) async fn open(addresses: &Addresses, connections: u32) -> Result<Self> {
-        let connect = || service::connect(addresses, connections);
+    /// Starts both instances at the same time.
+    pub(crate) async fn open(addresses: &Addresses, pools: Pools) -> Result<Self> {
+        let connect = || service::connect(addresses, pools);
         let instances = soon("the connections", async { tokio::try_join!(connect(), connect()) }).await??;
         Ok(Self { instances: instances.into() })
     }
@@ -76,9 +76,8 @@ impl Site {
 
     /// Starts `request`, and returns once it has its position among the waiters for its first order.
     ///
-    /// A call that finds an open transaction first holds the grant of the path, and only takes its position
-    /// when that transaction has stayed open for a while. The store lists the call in both states, so
-    /// this function also waits for [`SETTLING`]. A call that waits for SQLite's writer may never be listed.
+    /// A call first tries to get a transaction lock, and only then joins the queue. The store may list the call in
+    /// both states, so this function also waits for [`SETTLING`]. A call that waits for SQLite's writer may never be listed.
     pub(crate) async fn enqueue(
         &self,
         caller: usize,

@@ -49,6 +49,8 @@ pub(crate) enum Spelling {
     Nested,
     /// A function without `transactional`, whose lock an enclosing `transactional` call keeps.
     Kept,
+    /// A function that joins the transaction of a `#[zklock::transactional]` function.
+    WithoutLock,
     /// A function that joins a transaction of the application.
     Joined,
     /// The same with `once`.
@@ -92,8 +94,7 @@ pub(crate) enum Question {
 pub(crate) enum Holder {
     /// The holder has the spelling of the cell.
     Alike,
-    /// The holder is a transaction of the application whose joined call has returned. The store
-    /// considers the path free, and only the fence row is locked.
+    /// The holder is a transaction of the application whose joined call has returned.
     Application,
 }
 
@@ -108,13 +109,14 @@ const DATABASES: [(Database, &str); 5] = [
 const STORES: [(Store, &str); 3] =
     [(Store::Database, "database"), (Store::ZooKeeper, "zookeeper"), (Store::Redis, "redis")];
 
-pub(crate) const SPELLINGS: [(Spelling, &str); 11] = [
+pub(crate) const SPELLINGS: [(Spelling, &str); 12] = [
     (Spelling::Transactional, "transactional"),
     (Spelling::Once, "once"),
     (Spelling::Closure, "closure"),
     (Spelling::List, "list"),
     (Spelling::Nested, "nested"),
     (Spelling::Kept, "kept"),
+    (Spelling::WithoutLock, "without_lock"),
     (Spelling::Joined, "joined"),
     (Spelling::JoinedOnce, "joined_once"),
     (Spelling::UntilCommit, "until_commit"),
@@ -199,25 +201,29 @@ fn cells() -> impl Iterator<Item = (Cell, bool)> {
     let mut cells = Vec::new();
     for (question_index, (question, _)) in QUESTIONS.into_iter().enumerate() {
         let spellings = SPELLINGS.into_iter().map(|(spelling, _)| spelling);
-        let spellings = spellings.filter(|spelling| match question {
-            Question::Repeat(_) => spelling.has_key(),
-            Question::LostUpdates | Question::StaleReads => spelling.is_inner(),
-            _ => true,
-        });
         // A step of 2 selects every second database.
         let step = match question {
-            // The databases and their settings differ most in how they treat snapshots.
-            Question::ReadFirst | Question::LostUpdates | Question::StaleReads => 1,
-            // These questions apply to few spellings, or SQLite skips them.
-            Question::Repeat(_) | Question::Statements | Question::Neighbour | Question::ShortWait(_) => 2,
+            // The databases differ most in how they treat snapshots, and `Repeat` has only one spelling on most.
+            Question::ReadFirst | Question::LostUpdates | Question::StaleReads | Question::Repeat(_) => 1,
+            // SQLite skips these questions, at least for some spellings.
+            Question::Statements | Question::Neighbour | Question::ShortWait(_) => 2,
             _ => 4,
         };
-        for (spelling_index, spelling) in spellings.enumerate() {
+
+        for (spelling_index, spelling) in
+            spellings.filter(|&spelling| question.applies_to(spelling)).enumerate()
+        {
+            let turn = question_index + spelling_index;
             for (database_index, (database, _)) in DATABASES.into_iter().enumerate() {
-                let turn = (question_index + spelling_index + database_index) % (step * STORES.len());
                 for (store_index, (store, _)) in STORES.into_iter().enumerate() {
-                    let is_default = turn == step * store_index;
-                    cells.push((Cell { database, store, spelling, question }, is_default));
+                    let cell = Cell { database, store, spelling, question };
+                    if !cell.needs_takeover() {
+                        let has_turn = (turn + database_index).is_multiple_of(step)
+                            && (turn + database_index / step) % STORES.len() == store_index;
+                        cells.push((cell, has_turn));
+                    } else if cell.has_takeover() {
+                        cells.push((cell, true));
+                    }
                 }
             }
         }
@@ -225,19 +231,43 @@ fn cells() -> impl Iterator<Item = (Cell, bool)> {
     cells.into_iter()
 }
 
+impl Question {
+    fn applies_to(self, spelling: Spelling) -> bool {
+        // Such a spelling already has that holder in the question with `Holder::Alike`.
+        if self.holder() == Holder::Application && spelling.is_in_application() {
+            return false;
+        }
+        match self {
+            Self::Repeat(_) => spelling.has_key(),
+            Self::LostUpdates | Self::StaleReads => matches!(spelling, Spelling::Nested | Spelling::Kept),
+            _ => true,
+        }
+    }
+
+    fn holder(self) -> Holder {
+        use Question::{Close, Order, Repeat, ShortWait, Shutdown, Try};
+        match self {
+            Order(holder) | ShortWait(holder) | Try(holder) | Shutdown(holder) | Close(holder)
+            | Repeat(holder) => holder,
+            _ => Holder::Alike,
+        }
+    }
+}
+
 impl Cell {
     /// Returns the spelling of the transaction behind which the cell's calls wait.
     pub(crate) fn holder(self) -> Spelling {
-        use Question::{Close, Order, Repeat, ShortWait, Shutdown, Try};
-        match self.question {
-            Order(holder) | ShortWait(holder) | Try(holder) | Shutdown(holder) | Close(holder)
-            | Repeat(holder)
-                if holder == Holder::Application =>
-            {
-                Spelling::Joined
-            }
-            _ => self.spelling,
-        }
+        if self.question.holder() == Holder::Application { Spelling::Joined } else { self.spelling }
+    }
+
+    /// Returns whether a transaction of the application must hold a lock in this cell.
+    pub(crate) fn needs_takeover(self) -> bool {
+        self.holder().is_in_application()
+    }
+
+    /// Returns whether the database and the store let such a transaction hold a lock.
+    pub(crate) fn has_takeover(self) -> bool {
+        self.database == Database::Postgres && self.store == Store::Database
     }
 
     fn words(self) -> [&'static str; 4] {
@@ -263,16 +293,15 @@ impl fmt::Display for Cell {
 impl Spelling {
     /// Returns whether the application begins and commits the transaction.
     pub(crate) fn is_in_application(self) -> bool {
-        self.is_until_commit() || matches!(self, Self::Joined | Self::JoinedOnce)
+        matches!(
+            self,
+            Self::Joined | Self::JoinedOnce | Self::UntilCommit | Self::UntilCommitOnce | Self::Method
+        )
     }
 
-    pub(crate) fn is_until_commit(self) -> bool {
-        matches!(self, Self::UntilCommit | Self::UntilCommitOnce | Self::Method)
-    }
-
-    /// Returns whether an enclosing call, which locks another path, begins the transaction.
+    /// Returns whether an enclosing call, which locks another path or none, begins the transaction.
     pub(crate) fn is_inner(self) -> bool {
-        matches!(self, Self::Nested | Self::Kept)
+        matches!(self, Self::Nested | Self::Kept | Self::WithoutLock)
     }
 
     pub(crate) fn has_key(self) -> bool {
@@ -282,10 +311,10 @@ impl Spelling {
 
 #[test]
 fn a_selection_that_runs_nothing_is_an_error() {
-    for words in ["transactional repeat", "sqlite statements", "mysql", "maria"] {
+    for words in ["transactional repeat", "sqlite statements", "mariadb joined", "mysql", "maria"] {
         assert!(named(words, false).is_err(), "{words}");
     }
-    assert_eq!(named("mysql redis joined order", true).unwrap().len(), 1);
+    assert_eq!(named("mysql redis nested order", true).unwrap().len(), 1);
 }
 
 #[test]

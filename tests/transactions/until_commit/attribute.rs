@@ -7,7 +7,7 @@ use zklock::{Error, Guard, Locks, zk_lock};
 
 use crate::{
     libraries::{Library, client},
-    world::{Store, World},
+    world::World,
 };
 
 const ADD: &str = "UPDATE counter SET n = n + 1";
@@ -90,21 +90,19 @@ async fn call_each(url: String, locks: Locks) -> Result<()> {
 
 #[tokio::test]
 async fn g14_each_spelling_runs_once_in_a_spawned_task() {
-    for store in [Store::Postgres, Store::ZooKeeper] {
-        let world = World::unused(store, Library::Sqlx).await;
-        for locks in [&world.ours, &world.theirs].map(Locks::clone) {
-            let calls = Box::pin(call_each(world.url.clone(), locks.clone()));
-            tokio::spawn(async move { locks.scope(calls).await }).await.unwrap().unwrap();
-        }
-        assert_eq!(world.sql("SELECT n FROM counter").await, "5");
+    let world = World::unused(Library::Sqlx).await;
+    for locks in [&world.ours, &world.theirs].map(Locks::clone) {
+        let calls = Box::pin(call_each(world.url.clone(), locks.clone()));
+        tokio::spawn(async move { locks.scope(calls).await }).await.unwrap().unwrap();
     }
+    assert_eq!(world.sql("SELECT n FROM counter").await, "5");
 }
 
 /// The statement that reads a record also deletes it if it has expired. Only a third call shows that the
 /// record has survived.
 #[tokio::test]
 async fn g14_a_repeat_keeps_the_record_for_the_next_repeat() {
-    let world = World::unused(Store::Postgres, Library::Diesel).await;
+    let world = World::unused(Library::Diesel).await;
     let mut diesel = AsyncPgConnection::establish(&world.url).await.unwrap();
     for _ in 0..3 {
         let call = diesel.transaction(async |conn| with_diesel(conn, "key", 5).await);
@@ -115,7 +113,7 @@ async fn g14_a_repeat_keeps_the_record_for_the_next_repeat() {
 
 #[tokio::test]
 async fn g14_a_key_rejects_other_parameters_until_it_expires() {
-    let world = World::unused(Store::Postgres, Library::Diesel).await;
+    let world = World::unused(Library::Diesel).await;
     let mut diesel = AsyncPgConnection::establish(&world.url).await.unwrap();
     let mut call = async |amount: u32| {
         world.ours.scope(diesel.transaction(async move |conn| with_diesel(conn, "key", amount).await)).await

@@ -7,7 +7,7 @@ use zklock::{SqlTransaction, zk_lock};
 
 use crate::{
     libraries::{Library, client},
-    world::{Store, World},
+    world::World,
 };
 
 /// Adds one to the counter in a way that loses an update if two calls overlap.
@@ -36,7 +36,7 @@ async fn pay(tx: &Transaction<'_>, id: u32, succeeds: bool) -> Result<()> {
 
 #[tokio::test]
 async fn g01_calls_that_reenter_one_lock_do_not_overlap() {
-    let world = World::new(Store::Postgres, Library::SeaOrm).await;
+    let world = World::new(Library::SeaOrm).await;
     let tx = sea_orm::Database::connect(&world.url).await.unwrap().begin().await.unwrap();
     world.ours.mutex("/a").until_commit(&mut &tx).await.unwrap();
     let calls = Box::pin(async { tokio::try_join!(add_one(&tx), add_one(&tx), add_two(&tx)) });
@@ -47,7 +47,7 @@ async fn g01_calls_that_reenter_one_lock_do_not_overlap() {
 
 #[tokio::test]
 async fn g14_a_failed_call_does_not_undo_a_concurrent_one() {
-    let world = World::new(Store::Postgres, Library::TokioPostgres).await;
+    let world = World::new(Library::TokioPostgres).await;
     let mut client = client(&world.url).await;
     let tx = client.transaction().await.unwrap();
     let calls = Box::pin(async { tokio::join!(pay(&tx, 1, false), pay(&tx, 2, true)) });

@@ -1,8 +1,8 @@
-//! The transactions of sqlx 0.9 on each database, including those of `transactional` calls.
+//! `until_commit` in the transactions that zklock begins, on each database.
 
 use anyhow::{Result, ensure};
 use sqlx::{MySql, Pool, Postgres, Sqlite};
-use zklock::{Error, Locks, SqlTransaction, zk_lock};
+use zklock::{Locks, SqlTransaction, zk_lock};
 use zklock_testkit::MariaDb;
 
 use crate::world::builder;
@@ -22,11 +22,13 @@ async fn add_twice(locks: &Locks, tx: &mut impl SqlTransaction, key: &str) {
 }
 
 macro_rules! database {
-    ($module:ident, $database:ty, $url:expr) => {
+    ($module:ident, $database:ty, $is_postgres:expr, $url:expr) => {
         mod $module {
             use super::*;
 
-            pub(super) async fn start() -> (Locks, Pool<$database>) {
+            const IS_POSTGRES: bool = $is_postgres;
+
+            async fn start() -> (Locks, Pool<$database>) {
                 let pool = Pool::<$database>::connect(&$url).await.unwrap();
                 let counter = "CREATE TABLE counter (n bigint); INSERT INTO counter VALUES (0)";
                 for sql in [counter, zklock::once_table_sql::<$database>()] {
@@ -35,30 +37,37 @@ macro_rules! database {
                 (builder("memory:").pool(pool.clone()).connect().await.unwrap(), pool)
             }
 
-            #[zk_lock(path = "/outer", locks = locks, transactional)]
+            #[zk_lock(path = "/outer", locks = locks, transactional(isolation = "read committed"))]
             async fn outer(locks: &Locks, #[tx] tx: &mut sqlx::Transaction<'_, $database>) -> Result<()> {
                 locks.all(["/b", "/outer"]).until_commit(tx).await?;
-                add_twice(locks, tx, "inner").await;
-                for path in ["/a", "/b"] {
-                    assert!(
-                        tokio::spawn(locks.mutex(path).ignore_transactions().try_acquire()).await??.is_none()
-                    );
+                assert!(tokio::spawn(locks.mutex("/b").try_acquire()).await??.is_none());
+
+                if IS_POSTGRES {
+                    add_twice(locks, tx, "it's ü").await;
+                    assert!(tokio::spawn(locks.mutex("/a").try_acquire()).await??.is_none());
+                } else {
+                    let error = add(locks, tx, "key", false).await.unwrap_err().to_string();
+                    assert!(error.contains("only on PostgreSQL") && error.contains("#[tx(join)]"), "{error}");
                 }
                 Ok(())
             }
 
             #[tokio::test]
-            async fn g14_a_key_runs_once_in_the_transaction_of_a_caller_or_of_an_enclosing_call() {
+            async fn g04_the_transaction_keeps_the_lock_and_takes_a_key_only_on_postgres() {
                 let (locks, pool) = start().await;
-                let error =
-                    locks.mutex("/a").until_commit(&mut *pool.acquire().await.unwrap()).await.unwrap_err();
-                assert!(error.to_string().contains("in no transaction"), "{error}");
-                let mut tx = pool.begin().await.unwrap();
-                add_twice(&locks, &mut tx, "it's ü").await;
-                tx.commit().await.unwrap();
                 outer(&locks).await.unwrap();
+                assert!(locks.snapshot().held.is_empty());
+
                 let count: i64 = sqlx::query_scalar("SELECT n FROM counter").fetch_one(&pool).await.unwrap();
-                assert_eq!(count, 2);
+                assert_eq!(count, i64::from(IS_POSTGRES));
+            }
+
+            #[tokio::test]
+            async fn a_connection_without_a_transaction_is_refused() {
+                let (locks, pool) = start().await;
+                let mut connection = pool.acquire().await.unwrap();
+                let error = locks.mutex("/a").until_commit(&mut *connection).await.unwrap_err();
+                assert_eq!(error.kind(), "config", "{error}");
             }
         }
     };
@@ -67,18 +76,8 @@ macro_rules! database {
 database!(
     postgres,
     Postgres,
+    true,
     zklock_testkit::Postgres::shared().await.unwrap().create_database("joined").await.unwrap()
 );
-database!(mariadb, MySql, MariaDb::shared().await.unwrap().create_database("joined").await.unwrap());
-database!(sqlite, Sqlite, String::from("sqlite::memory:"));
-
-#[tokio::test]
-async fn g02_a_stale_snapshot_fails_at_once_on_mariadb() {
-    let (locks, pool) = mariadb::start().await;
-    let (mut stale, mut other) = (pool.begin().await.unwrap(), pool.begin().await.unwrap());
-    locks.mutex("/a").until_commit(&mut other).await.unwrap();
-    sqlx::query("SELECT n FROM counter").execute(&mut *stale).await.unwrap();
-    other.commit().await.unwrap();
-    let error = locks.mutex("/a").until_commit(&mut stale).await.unwrap_err();
-    assert!(matches!(error, Error::Database { .. } | Error::TransactionEnded { .. }), "{error}");
-}
+database!(mariadb, MySql, false, MariaDb::shared().await.unwrap().create_database("joined").await.unwrap());
+database!(sqlite, Sqlite, false, String::from("sqlite::memory:"));

@@ -1,39 +1,37 @@
-//! Tests of `until_commit`. One suite runs on every supported library, with the locks in PostgreSQL and
-//! on ZooKeeper.
+//! Tests of `until_commit`. One suite runs on every supported library, in a transaction that the
+//! application has begun on the PostgreSQL database that stores the locks.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod attribute;
-mod caveats;
 mod concurrent;
 mod hidden_commit;
 mod joined;
 #[path = "../../common/libraries.rs"]
 mod libraries;
 mod limits;
-mod lost_savepoint;
-mod mixed_use;
 #[path = "../../../examples/recipes/sql_transaction.rs"]
 mod own_type;
-mod plain_locks;
 mod process;
 mod reentry;
+mod refusals;
 mod results;
 mod setups;
 mod shared_lookup;
 mod suite;
+mod takeover;
 mod world;
 
 macro_rules! suite {
-    (@cases $store:ident, $library:ident, $($case:ident)*) => {$(
+    (@cases $library:ident, $($case:ident)*) => {$(
         #[tokio::test]
         async fn $case() {
-            let world = crate::world::World::new(crate::world::Store::$store, crate::libraries::Library::$library);
+            let world = crate::world::World::new(crate::libraries::Library::$library);
             crate::suite::$case(world.await).await;
         }
     )*};
-    (@store $module:ident, $store:ident, $library:ident) => {
+    ($($module:ident: $library:ident),*) => {$(
         mod $module {
-            suite!(@cases $store, $library,
+            suite!(@cases $library,
                 g01_a_counter_under_contention_loses_no_update
                 g08_a_request_dropped_while_waiting_leaves_nothing_behind
                 g04_a_request_dropped_during_commit_keeps_its_lock_until_then
@@ -43,18 +41,11 @@ macro_rules! suite {
                 g10_a_transaction_locks_a_path_twice_despite_a_waiter
                 g13_one_of_two_transactions_with_opposite_orders_succeeds
                 a_rollback_to_a_savepoint_gives_the_lock_up
-                g02_a_stale_snapshot_fails_at_repeatable_read
+                g02_a_transaction_above_read_committed_is_refused_and_stays_usable
                 g14_one_key_on_two_paths_runs_once
                 g14_a_failed_call_frees_its_key_and_a_dropped_one_is_reported
-                a_transaction_locks_thousands_of_paths
                 calls_work_behind_pgbouncer
             );
-        }
-    };
-    ($($module:ident: $library:ident),*) => {$(
-        mod $module {
-            suite!(@store postgres, Postgres, $library);
-            suite!(@store zookeeper, ZooKeeper, $library);
         }
     )*};
 }

@@ -23,10 +23,10 @@ pub(crate) struct Holder(Child);
 impl Holder {
     /// Returns once the new process has incremented the counter and locked `/a` for `timeout`.
     pub(crate) fn start(world: &World, timeout: Duration) -> Self {
-        let World { library, url, address, .. } = world;
+        let World { library, url, .. } = world;
         let child = Command::new(env::current_exe().unwrap())
             .args(["--exact", "process::child", "--ignored", "--nocapture"])
-            .env(SETTINGS, format!("{library:?} {url} {address} {}", timeout.as_millis()))
+            .env(SETTINGS, format!("{library:?} {url} {}", timeout.as_millis()))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
@@ -59,12 +59,10 @@ impl Drop for Holder {
 #[ignore = "other tests run this one as a child process"]
 async fn child() {
     let Ok(settings) = env::var(SETTINGS) else { return };
-    let [library, url, address, millis] = settings.split(' ').collect::<Vec<_>>()[..] else {
-        panic!("{settings}")
-    };
+    let [library, url, millis] = settings.split(' ').collect::<Vec<_>>()[..] else { panic!("{settings}") };
     let all = [Sqlx, OldSqlx, Diesel, TokioPostgres, Deadpool, SeaOrm];
     let mut tx = all.into_iter().find(|each| format!("{each:?}") == library).unwrap().begin(url).await;
-    let locks = builder(address).connect().await.unwrap();
+    let locks = builder(url).connect().await.unwrap();
     tx.increment().await;
     let timeout = Duration::from_millis(millis.parse().unwrap());
     locks.mutex("/a").timeout(timeout).until_commit(&mut tx).await.unwrap();

@@ -2,70 +2,49 @@
 
 use std::time::Duration;
 
-use sqlx::{Connection as _, PgConnection, Postgres};
-use zklock::{Error, Locks, Source, zk_lock};
+use sqlx::{Connection as _, PgConnection};
+use zklock::{Error, Locks, zk_lock};
 
 use crate::{
     libraries::Library,
-    world::{Store, World, lock, try_lock},
+    world::{World, lock, try_lock},
 };
 
-#[zk_lock(path = "/a", wait = "20s", locks = locks, transactional(pool = outer))]
-async fn joined(locks: &Locks, outer: &mut PgConnection, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+#[zk_lock(path = "/a", wait = "20s", locks = locks, transactional)]
+async fn joined(locks: &Locks, #[tx(join)] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = ["/a", "/b"], once(name = "list", key = "{key}"), locks = locks, transactional(pool = db))]
-async fn list(
-    locks: &Locks,
-    db: impl Source<'_, Postgres>,
-    key: u32,
-    #[tx] _tx: &mut PgConnection,
-) -> Result<(), Error> {
+#[zk_lock(path = ["/a", "/b"], once(name = "list", key = "{key}"), locks = locks, transactional)]
+async fn list(locks: &Locks, key: u32, #[tx(join)] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
-}
-
-struct Repository<'a>(&'a Locks, &'a mut PgConnection);
-
-impl Repository<'_> {
-    fn locks(&self) -> &Locks {
-        self.0
-    }
-
-    #[zk_lock(path = "/a", locks = self.locks(), transactional(pool = &mut *self.1))]
-    async fn joined(&mut self, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
-        Ok(())
-    }
 }
 
 #[tokio::test]
 async fn g10_a_joined_call_does_not_wait_for_its_own_transaction() {
-    for store in [Store::Postgres, Store::ZooKeeper] {
-        let world = World::unused(store, Library::Sqlx).await;
-        let (locks, mut connection) = (&world.ours, PgConnection::connect(&world.url).await.unwrap());
-        // Only the second round takes its lock without the queue.
-        for round in 0..2 {
-            let mut tx = connection.begin().await.unwrap();
-            locks.mutex("/a").until_commit(&mut tx).await.unwrap();
-            joined(locks, &mut tx).await.unwrap();
-            list(locks, &mut tx, round).await.unwrap();
-            Repository(locks, &mut tx).joined().await.unwrap();
-            locks
-                .mutex("/a")
-                .transaction_on(&mut tx, async |_: &mut PgConnection| Ok::<_, Error>(()))
-                .await
-                .unwrap();
-            for path in ["/a", "/b"] {
-                assert_eq!(try_lock(world.theirs.mutex(path), &mut world.begin().await).await, None);
-            }
-            tx.commit().await.unwrap();
+    let world = World::unused(Library::Sqlx).await;
+    let (locks, mut connection) = (&world.ours, PgConnection::connect(&world.url).await.unwrap());
+    // Only the second round takes its lock without the queue.
+    for round in 0..2 {
+        let mut tx = connection.begin().await.unwrap();
+        locks.mutex("/a").until_commit(&mut tx).await.unwrap();
+        joined(locks, &mut tx).await.unwrap();
+        list(locks, round, &mut tx).await.unwrap();
+        locks
+            .mutex("/a")
+            .transaction_on(&mut tx, async |_: &mut PgConnection| Ok::<_, Error>(()))
+            .await
+            .unwrap();
+        for path in ["/a", "/b"] {
+            assert_eq!(try_lock(world.theirs.mutex(path), &mut world.begin().await).await, None);
         }
+        tx.commit().await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn g10_a_joined_call_reenters_a_lock_that_another_locks_has_given_to_its_transaction() {
-    let world = World::unused(Store::Postgres, Library::Sqlx).await;
+    let world = World::unused(Library::Sqlx).await;
     let mut connection = PgConnection::connect(&world.url).await.unwrap();
 
     // Only the second round takes its lock without the queue.
@@ -79,7 +58,7 @@ async fn g10_a_joined_call_reenters_a_lock_that_another_locks_has_given_to_its_t
 
 #[tokio::test]
 async fn g01_a_joined_call_waits_for_a_lock_that_its_transaction_has_given_up() {
-    let world = World::new(Store::Postgres, Library::Sqlx).await;
+    let world = World::new(Library::Sqlx).await;
     let (mut connection, mut other) = (PgConnection::connect(&world.url).await.unwrap(), world.begin().await);
     let mut tx = connection.begin().await.unwrap();
     world.ours.mutex("/c").until_commit(&mut tx).await.unwrap();
@@ -88,7 +67,7 @@ async fn g01_a_joined_call_waits_for_a_lock_that_its_transaction_has_given_up() 
     savepoint.rollback().await.unwrap();
     lock(&world.theirs, "/a", &mut other).await;
     world.queued("/a", 0).await;
-    let (called, ()) = tokio::join!(list(&world.ours, &mut tx, 0), async {
+    let (called, ()) = tokio::join!(list(&world.ours, 0, &mut tx), async {
         world.queued("/a", 1).await;
         other.commit().await;
     });
@@ -99,7 +78,7 @@ async fn g01_a_joined_call_waits_for_a_lock_that_its_transaction_has_given_up() 
 /// knows that a transaction has taken the lock over.
 #[tokio::test]
 async fn g01_a_lock_with_at_least_is_not_passed_on_while_a_transaction_has_it() {
-    let world = World::new(Store::Postgres, Library::Sqlx).await;
+    let world = World::new(Library::Sqlx).await;
     let guard = world.ours.mutex("/a").wait(None).at_least(Duration::from_millis(1)).acquire().await.unwrap();
     let mut tx = world.begin().await;
     guard.run(Box::pin(lock(&world.ours, "/a", &mut tx))).await.unwrap();
@@ -114,14 +93,14 @@ async fn g01_a_lock_with_at_least_is_not_passed_on_while_a_transaction_has_it() 
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }
 
-#[zk_lock(path = ["/a", "/b"], timeout = "1h", locks = locks, transactional(pool = outer))]
-async fn timed(locks: &Locks, outer: &mut PgConnection, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+#[zk_lock(path = ["/a", "/b"], timeout = "1h", locks = locks, transactional)]
+async fn timed(locks: &Locks, #[tx(join)] _tx: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
 #[tokio::test]
 async fn the_timeout_of_a_joined_list_does_not_limit_its_transaction() {
-    let world = World::new(Store::Postgres, Library::Sqlx).await;
+    let world = World::new(Library::Sqlx).await;
     let mut connection = PgConnection::connect(&world.url).await.unwrap();
     let mut tx = connection.begin().await.unwrap();
     world.ours.mutex("/a").timeout(Duration::from_hours(2)).until_commit(&mut tx).await.unwrap();

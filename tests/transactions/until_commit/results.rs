@@ -1,13 +1,13 @@
 //! Storing the result of `once`, and looking it up while the lock is busy.
 
 use anyhow::Result;
-use sqlx::{MySqlConnection, MySqlPool, PgConnection, PgPool};
+use sqlx::{PgConnection, PgPool};
 use zklock::{Error, Locks, SqlTransaction, zk_lock};
-use zklock_testkit::{MariaDb, Postgres};
+use zklock_testkit::Postgres;
 
 use crate::{
     libraries::Library,
-    world::{Store, World, builder, lock},
+    world::{World, builder, lock},
 };
 
 const RESULT: &str = "paid 5 € 🎉";
@@ -34,7 +34,7 @@ fn is_busy(result: &Result<String>) -> bool {
 #[tokio::test]
 async fn g14_the_body_may_select_a_role_that_cannot_write_the_record() -> Result<()> {
     for library in [Library::Sqlx, Library::Diesel, Library::TokioPostgres] {
-        let world = World::new(Store::Postgres, library).await;
+        let world = World::new(library).await;
         let mut tx = world.begin().await;
         pay(&world.ours, &mut tx, 1, "SET LOCAL ROLE pg_monitor").await?;
         assert_eq!(tx.value("current_user").await, "pg_monitor");
@@ -53,7 +53,7 @@ async fn g14_a_result_may_have_characters_that_the_encoding_lacks() -> Result<()
         .sql(&url, &format!("CREATE DATABASE {name}_l TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'"))
         .await?;
     let pool = PgPool::connect(&format!("{url}_l")).await?;
-    let locks = builder("memory:").pool(pool.clone()).connect().await?;
+    let locks = builder(&format!("{url}_l")).pool(pool.clone()).connect().await?;
     for statement in ["SET LOCAL work_mem = '8MB'", NEVER] {
         let mut tx = pool.begin().await?;
         assert_eq!(pay(&locks, &mut tx, 1, statement).await?, RESULT);
@@ -62,35 +62,11 @@ async fn g14_a_result_may_have_characters_that_the_encoding_lacks() -> Result<()
     Ok(())
 }
 
-/// Opens a database with zklock's tables, in which the key 1 has a stored result if `has_paid`.
-async fn on_mariadb(has_paid: bool) -> Result<(Locks, MySqlPool)> {
-    let pool = MySqlPool::connect(&MariaDb::shared().await?.create_database("results").await?).await?;
-    for table in [zklock::once_table_sql::<sqlx::MySql>(), zklock::fence_table_sql::<sqlx::MySql>()] {
-        sqlx::raw_sql(table).execute(&pool).await?;
-    }
-    let locks = builder("memory:").pool(pool.clone()).connect().await?;
-    if has_paid {
-        let mut tx = pool.begin().await?;
-        pay(&locks, &mut tx, 1, "DO 0").await?;
-        tx.commit().await?;
-    }
-    Ok((locks, pool))
-}
-
-#[tokio::test]
-async fn g14_a_result_survives_the_character_set_of_the_connection_on_mariadb() -> Result<()> {
-    let (locks, pool) = on_mariadb(false).await?;
-    let mut tx = pool.begin().await?;
-    pay(&locks, &mut tx, 1, "SET NAMES latin1").await?;
-    assert_eq!(pay(&locks, &mut tx, 1, NEVER).await?, RESULT);
-    Ok(())
-}
-
 #[tokio::test]
 async fn g14_a_repeat_on_a_busy_path_gets_its_result_in_every_library() -> Result<()> {
     for library in [Library::Sqlx, Library::OldSqlx, Library::Diesel, Library::TokioPostgres, Library::SeaOrm]
     {
-        let world = World::new(Store::Postgres, library).await;
+        let world = World::new(library).await;
         let (mut holder, mut tx) = (world.begin().await, world.begin().await);
         pay(&world.ours, &mut holder, 1, "SET LOCAL work_mem = '8MB'").await?;
         holder.commit().await;
@@ -105,45 +81,24 @@ async fn g14_a_repeat_on_a_busy_path_gets_its_result_in_every_library() -> Resul
 #[zk_lock(
     path = "/a",
     locks = locks,
-    transactional(pool = outer),
+    transactional,
     once(name = "pay", key = "{key}"),
     wait = "0s"
 )]
-async fn join_on_postgres(
-    locks: &Locks,
-    outer: &mut PgConnection,
-    key: u32,
-    #[tx] _tx: &mut PgConnection,
-) -> Result<String> {
+async fn join(locks: &Locks, key: u32, #[tx(join)] _tx: &mut PgConnection) -> Result<String> {
     Ok(RESULT.to_owned())
 }
 
 #[tokio::test]
 async fn g14_a_lookup_leaves_the_transaction_of_a_joined_call_as_it_was() -> Result<()> {
-    let world = World::unused(Store::Postgres, Library::Sqlx).await;
+    let world = World::unused(Library::Sqlx).await;
     let pool = PgPool::connect(&world.url).await?;
-    let locks = builder("memory:").connect().await?;
+    let locks = &world.ours;
     let _guard = locks.mutex("/a").acquire().await?;
     // `zklock_once` is missing, so the lookup fails.
     let mut tx = pool.begin().await?;
-    assert!(is_busy(&join_on_postgres(&locks, &mut tx, 1).await));
+    assert!(is_busy(&join(locks, 1, &mut tx).await));
     sqlx::raw_sql(zklock::once_table_sql::<sqlx::Postgres>()).execute(&mut *tx).await?;
     tx.commit().await?;
-
-    let mut tx = pool.begin_with("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
-    assert!(is_busy(&join_on_postgres(&locks, &mut tx, 1).await));
-    world.sql("UPDATE counter SET n = 7").await;
-    let seen: i64 = sqlx::query_scalar("SELECT n FROM counter").fetch_one(&mut *tx).await?;
-    assert_eq!(seen, 7, "the lookup has taken the snapshot");
-    Ok(())
-}
-
-#[tokio::test]
-async fn g14_a_lookup_never_returns_the_result_of_another_database_on_mariadb() -> Result<()> {
-    let ((locks, pool), (_, other)) = (on_mariadb(true).await?, on_mariadb(false).await?);
-    let _guard = locks.mutex("/a").acquire().await?;
-    let tx: &mut MySqlConnection = &mut *pool.begin().await?;
-    assert_eq!(pay(&locks, tx, 1, NEVER).await?, RESULT);
-    assert!(is_busy(&pay(&locks, &mut other.begin().await?, 1, NEVER).await));
     Ok(())
 }

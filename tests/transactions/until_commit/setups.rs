@@ -10,47 +10,30 @@ use crate::{
     libraries::{Library, Tx, client},
     own_type::UnitOfWork,
     suite::contend,
-    world::{Store, World, builder, lock, try_lock},
+    world::{World, builder, lock, try_lock},
 };
 
-const STORES: [Store; 2] = [Store::Postgres, Store::ZooKeeper];
-
 #[tokio::test]
-async fn concurrent_first_calls_create_the_function_even_after_a_rollback() {
-    for store in STORES {
-        let world = World::unused(store, Library::Diesel).await;
-        if store == Store::ZooKeeper {
-            lock(&world.ours, "/a", &mut world.begin().await).await;
-        }
-        contend(&world, &world.url).await;
-    }
+async fn concurrent_first_calls_create_the_function() {
+    let world = World::unused(Library::Diesel).await;
+    contend(&world, &world.url).await;
 }
 
 #[tokio::test]
 async fn first_calls_on_different_paths_neither_wait_nor_conflict() {
-    for (store, level) in
-        STORES.into_iter().flat_map(|store| [(store, "READ COMMITTED"), (store, "SERIALIZABLE")])
-    {
-        let world = World::unused(store, Library::Diesel).await;
-        let with_pool =
-            builder(&world.address).pool(PgPool::connect_lazy(&world.url).unwrap()).connect().await.unwrap();
-        let locks = if store == Store::Postgres { &world.ours } else { &with_pool };
-        let mut all = [world.begin().await, world.begin().await, world.begin().await];
-        for tx in &mut all {
-            tx.run(&format!("SET TRANSACTION ISOLATION LEVEL {level}")).await;
-        }
-        for number in 0..6 {
-            try_lock(locks.mutex(format!("/{number}")), &mut all[number % 3]).await.unwrap();
-        }
-        for tx in &mut all {
-            tx.commit().await;
-        }
+    let world = World::unused(Library::Diesel).await;
+    let mut all = [world.begin().await, world.begin().await, world.begin().await];
+    for number in 0..6 {
+        try_lock(world.ours.mutex(format!("/{number}")), &mut all[number % 3]).await.unwrap();
+    }
+    for tx in &mut all {
+        tx.commit().await;
     }
 }
 
 #[tokio::test]
 async fn a_missing_function_is_reported_and_can_come_from_a_migration() {
-    let world = World::unused(Store::Postgres, Library::Sqlx).await;
+    let world = World::unused(Library::Sqlx).await;
     let (locks, mut tx) = (builder(&world.url).migrate(false).connect().await.unwrap(), world.begin().await);
     let error = locks.mutex("/a").until_commit(&mut tx).await.unwrap_err();
     assert!(error.to_string().contains("until_commit_function_sql"), "{error}");
@@ -62,22 +45,16 @@ async fn a_missing_function_is_reported_and_can_come_from_a_migration() {
 
 #[tokio::test]
 async fn a_dropped_function_fails_one_call_and_is_created_again() {
-    let world = World::new(Store::Postgres, Library::Diesel).await;
+    let world = World::new(Library::Diesel).await;
     world.sql("DROP FUNCTION zklock_until_commit_v2").await;
-    assert!(world.ours.mutex("/a").until_commit(&mut world.begin().await).await.unwrap_err().is_retryable());
+    let error = world.ours.mutex("/a").until_commit(&mut world.begin().await).await.unwrap_err();
+    assert!(error.to_string().contains("has just been dropped"), "{error}");
     lock(&world.ours, "/a", &mut world.begin().await).await;
 }
 
 #[tokio::test]
-async fn g01_the_locks_can_be_in_another_database() {
-    let mut world = World::unused(Store::Postgres, Library::Diesel).await;
-    world.url = World::unused(Store::Postgres, Library::Diesel).await.url;
-    contend(&world, &world.url).await;
-}
-
-#[tokio::test]
 async fn g01_a_queued_lock_is_not_handed_to_a_plain_guard_before_the_commit() {
-    let world = World::new(Store::Postgres, Library::Diesel).await;
+    let world = World::new(Library::Diesel).await;
     let (first, mut tx) = (world.theirs.mutex("/a").acquire().await.unwrap(), world.begin().await);
     let (_, plain) = tokio::join!(lock(&world.ours, "/a", &mut tx), async {
         world.queued("/a", 2).await;
@@ -120,58 +97,50 @@ async fn until_a_call_waits(world: &World) {
 
 #[tokio::test]
 async fn g01_transactional_calls_and_until_commit_exclude_each_other() {
-    for store in STORES {
-        let world = World::new(store, Library::Diesel).await;
-        let locks =
-            builder(&world.address).pool(PgPool::connect_lazy(&world.url).unwrap()).connect().await.unwrap();
-        let mut tx = world.begin().await;
+    let world = World::new(Library::Diesel).await;
+    let locks = builder(&world.url).pool(PgPool::connect_lazy(&world.url).unwrap()).connect().await.unwrap();
+    let mut tx = world.begin().await;
 
-        // Neither holder writes the counter before the other call waits, so only the lock can block that call.
-        lock(&world.ours, "/a", &mut tx).await;
-        let (waiter, ()) = tokio::join!(increment(&locks, None), async {
+    // Neither holder writes the counter before the other call waits, so only the lock can block that call.
+    lock(&world.ours, "/a", &mut tx).await;
+    let (waiter, ()) = tokio::join!(increment(&locks, None), async {
+        until_a_call_waits(&world).await;
+        assert_eq!(tx.count().await, 0);
+        tx.increment().await;
+        tx.commit().await;
+    });
+    waiter.unwrap();
+
+    let (after_read, mut holder) = pause();
+    let (held, ()) = tokio::join!(increment(&locks, Some(after_read)), async {
+        holder.reached().await.unwrap();
+        tokio::join!(lock(&world.ours, "/a", &mut tx), async {
             until_a_call_waits(&world).await;
-            assert_eq!(tx.count().await, 0);
-            tx.increment().await;
-            tx.commit().await;
+            holder.go_on();
         });
-        waiter.unwrap();
-
-        let (after_read, mut holder) = pause();
-        let (held, ()) = tokio::join!(increment(&locks, Some(after_read)), async {
-            holder.reached().await.unwrap();
-            tokio::join!(lock(&world.ours, "/a", &mut tx), async {
-                until_a_call_waits(&world).await;
-                holder.go_on();
-            });
-            assert_eq!(tx.count().await, 3);
-            tx.increment().await;
-            tx.commit().await;
-        });
-        held.unwrap();
-        assert_eq!(tx.count().await, 4);
-    }
+        assert_eq!(tx.count().await, 3);
+        tx.increment().await;
+        tx.commit().await;
+    });
+    held.unwrap();
+    assert_eq!(tx.count().await, 4);
 }
 
 #[tokio::test]
 async fn g02_a_fence_row_and_the_floor_row_reject_a_token() {
-    for store in STORES {
-        let world = World::new(store, Library::Diesel).await;
-        let mut tx = world.begin().await;
-        world.sql("UPDATE zklock_fence SET token = decode(repeat('fe', 14), 'hex')").await;
-        for level in ["READ COMMITTED", "SERIALIZABLE"] {
-            tx.run(&format!("ROLLBACK; BEGIN ISOLATION LEVEL {level}")).await;
-            for path in ["/a", "/new"] {
-                assert_eq!(world.ours.mutex(path).until_commit(&mut tx).await.unwrap_err().kind(), "fenced");
-            }
-        }
-        tx.run("UPDATE zklock_fence SET ensemble = decode(repeat('01', 16), 'hex')").await;
-        assert_eq!(world.ours.mutex("/a").until_commit(&mut tx).await.unwrap_err().kind(), "foreign fence");
+    let world = World::new(Library::Diesel).await;
+    let mut tx = world.begin().await;
+    world.sql("UPDATE zklock_fence SET token = decode(repeat('fe', 14), 'hex')").await;
+    for path in ["/a", "/new"] {
+        assert_eq!(world.ours.mutex(path).until_commit(&mut tx).await.unwrap_err().kind(), "fenced");
     }
+    tx.run("UPDATE zklock_fence SET ensemble = decode(repeat('01', 16), 'hex')").await;
+    assert_eq!(world.ours.mutex("/a").until_commit(&mut tx).await.unwrap_err().kind(), "foreign fence");
 }
 
 #[tokio::test]
 async fn an_operator_sees_the_holder_and_can_break_its_lock() {
-    let world = World::new(Store::Postgres, Library::Diesel).await;
+    let world = World::new(Library::Diesel).await;
     let (admin, mut tx) = (world.theirs.admin(), world.begin().await);
     world.queued("/a", 0).await;
     world.ours.mutex("/a").function("pay").until_commit(&mut tx).await.unwrap();
@@ -206,7 +175,7 @@ async fn a_free_path_takes_one_statement_and_is_observed() {
             }
         }
     }
-    let (world, outcomes) = (World::new(Store::Postgres, Library::Sqlx).await, Arc::default());
+    let (world, outcomes) = (World::new(Library::Sqlx).await, Arc::default());
     let locks = builder(&world.url).observer(Outcomes(Arc::clone(&outcomes))).connect().await.unwrap();
     let mut tx = Counting(world.begin().await, 0);
     lock(&locks, "/first", &mut tx.0).await;
@@ -218,7 +187,7 @@ async fn a_free_path_takes_one_statement_and_is_observed() {
 
 #[tokio::test]
 async fn a_connection_outside_a_transaction_and_a_shared_lock_are_refused() {
-    let world = World::new(Store::Postgres, Library::Sqlx).await;
+    let world = World::new(Library::Sqlx).await;
     let (lock, url) = (|| world.ours.mutex("/a"), &world.url);
     let mut own = UnitOfWork(client(url).await);
     let mut new = <PgConnection as sqlx::Connection>::connect(url).await.unwrap();
@@ -244,29 +213,27 @@ async fn a_connection_outside_a_transaction_and_a_shared_lock_are_refused() {
 
 #[tokio::test]
 async fn g01_transactions_with_separate_schemas_exclude_each_other() {
-    for store in STORES {
-        let world = World::new(store, Library::Diesel).await;
-        world.sql(r#"CREATE SCHEMA "it's $$""#).await;
-        let tenant = builder(&world.address).connect().await.unwrap();
-        let (mut usual, mut separate) = (world.begin().await, world.begin().await);
-        separate.run(r#"SET search_path = "it's $$""#).await;
-        separate.run(zklock::fence_table_sql::<zklock::sqlx::Postgres>()).await;
-        separate.commit().await;
-        lock(&tenant, "/a", &mut separate).await;
-        separate.commit().await;
-        lock(&tenant, "/a", &mut separate).await;
-        world.queued("/a", 0).await;
-        assert_eq!(try_lock(world.ours.mutex("/a"), &mut usual).await, None);
-        separate.commit().await;
-        lock(&world.ours, "/a", &mut usual).await;
-        world.queued("/a", 0).await;
-        assert_eq!(try_lock(tenant.mutex("/a"), &mut separate).await, None);
-    }
+    let world = World::new(Library::Diesel).await;
+    world.sql(r#"CREATE SCHEMA "it's $$""#).await;
+    let tenant = builder(&world.url).connect().await.unwrap();
+    let (mut usual, mut separate) = (world.begin().await, world.begin().await);
+    separate.run(r#"SET search_path = "it's $$""#).await;
+    separate.run(zklock::fence_table_sql::<zklock::sqlx::Postgres>()).await;
+    separate.commit().await;
+    lock(&tenant, "/a", &mut separate).await;
+    separate.commit().await;
+    lock(&tenant, "/a", &mut separate).await;
+    world.queued("/a", 0).await;
+    assert_eq!(try_lock(world.ours.mutex("/a"), &mut usual).await, None);
+    separate.commit().await;
+    lock(&world.ours, "/a", &mut usual).await;
+    world.queued("/a", 0).await;
+    assert_eq!(try_lock(tenant.mutex("/a"), &mut separate).await, None);
 }
 
 #[tokio::test]
 async fn a_role_that_may_not_create_the_function_gets_advice() {
-    let world = World::unused(Store::Postgres, Library::Diesel).await;
+    let world = World::unused(Library::Diesel).await;
     let mut tx = world.begin().await;
     tx.run("REVOKE CREATE ON SCHEMA public FROM PUBLIC; SET LOCAL ROLE pg_read_all_data").await;
     let message = world.ours.mutex("/a").until_commit(&mut tx).await.unwrap_err().to_string();
@@ -283,11 +250,9 @@ async fn overrun(locks: &Locks, tx: &mut Tx, #[guard] guard: &zklock::Guard) -> 
 
 #[tokio::test]
 async fn g06_a_body_with_a_key_is_stopped_and_undone_when_it_overruns() {
-    for store in STORES {
-        let world = World::new(store, Library::Diesel).await;
-        let mut tx = world.begin().await;
-        let stopped = soon("the overrun", Box::pin(overrun(&world.ours, &mut tx))).await;
-        assert_eq!(stopped.unwrap_err().kind(), "overrun");
-        assert_eq!((tx.count().await, &*tx.value("SELECT count(*) FROM zklock_once").await), (0, "0"));
-    }
+    let world = World::new(Library::Diesel).await;
+    let mut tx = world.begin().await;
+    let stopped = soon("the overrun", Box::pin(overrun(&world.ours, &mut tx))).await;
+    assert_eq!(stopped.unwrap_err().kind(), "overrun");
+    assert_eq!((tx.count().await, &*tx.value("SELECT count(*) FROM zklock_once").await), (0, "0"));
 }

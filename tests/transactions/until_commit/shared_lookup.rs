@@ -10,7 +10,7 @@ use zklock_fixtures::{PATIENCE, soon};
 
 use crate::{
     libraries::{Library, client},
-    world::{Store, World},
+    world::World,
 };
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ async fn pay(locks: &Locks, tx: &Transaction<'_>, id: u32, wait: Duration, write
 /// The lookup rolls back to a savepoint, which would also undo what the running call has written meanwhile.
 #[tokio::test]
 async fn g14_the_lookup_of_a_busy_call_undoes_no_write_of_a_running_call() -> Result<()> {
-    let world = World::new(Store::ZooKeeper, Library::TokioPostgres).await;
+    let world = World::new(Library::TokioPostgres).await;
     let mut client = client(&world.url).await;
     let tx = client.transaction().await?;
 

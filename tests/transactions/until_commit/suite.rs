@@ -1,16 +1,15 @@
-//! The cases that run on every library and on both stores.
+//! The cases that run on every library.
 
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use zklock::{Error, Locks, SqlError, SqlTransaction as _, zk_lock};
-use zklock_fixtures::size;
+use zklock::{Error, Locks, SqlTransaction as _, zk_lock};
 use zklock_testkit::{PgBouncer, Request, Signal, wait_until};
 
 use crate::{
     libraries::Tx,
     process::Holder,
-    world::{LONG, Store, World, lock, try_lock},
+    world::{LONG, World, lock, try_lock},
 };
 
 #[zk_lock(path = "/a", locks = locks, until_commit = tx)]
@@ -179,20 +178,19 @@ pub(crate) async fn a_rollback_to_a_savepoint_gives_the_lock_up(world: World) {
     assert_eq!(try_lock(world.theirs.mutex("/a"), &mut second).await, None);
 }
 
-pub(crate) async fn g02_a_stale_snapshot_fails_at_repeatable_read(world: World) {
-    let (mut stale, mut fresh) = (world.begin().await, world.begin().await);
-    for path in ["/a", "/new"] {
-        for tx in [&mut stale, &mut fresh] {
-            tx.run("ROLLBACK").await;
-            tx.run("BEGIN ISOLATION LEVEL REPEATABLE READ").await;
-            tx.count().await;
+pub(crate) async fn g02_a_transaction_above_read_committed_is_refused_and_stays_usable(world: World) {
+    let (mut tx, mut holder) = (world.begin().await, world.begin().await);
+    lock(&world.theirs, "/taken", &mut holder).await;
+
+    for level in ["REPEATABLE READ", "SERIALIZABLE"] {
+        tx.run("ROLLBACK").await;
+        tx.run(&format!("BEGIN ISOLATION LEVEL {level}")).await;
+        for path in ["/a", "/new", "/taken"] {
+            let error = world.ours.mutex(path).until_commit(&mut tx).await.unwrap_err();
+            assert_eq!(error.kind(), "config", "{error}");
+            assert!(error.to_string().contains("above READ COMMITTED"), "{error}");
         }
-        lock(&world.theirs, path, &mut fresh).await;
-        fresh.commit().await;
-        let error = world.ours.mutex(path).until_commit(&mut stale).await.unwrap_err();
-        let source = std::error::Error::source(&error).and_then(|source| source.downcast_ref());
-        assert_eq!(source.and_then(SqlError::sqlstate), Some("40001"), "{error}");
-        assert!(error.is_retryable() && error.to_string().contains("serialize"), "{error}");
+        assert_eq!(tx.count().await, 0);
     }
 }
 
@@ -224,26 +222,6 @@ pub(crate) async fn g14_a_failed_call_frees_its_key_and_a_dropped_one_is_reporte
     let error = pay(&world.theirs, &mut tx, 1, "dropped", End::Succeed).await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("did not finish"), "{error}");
     assert_eq!(tx.count().await, 2);
-}
-
-pub(crate) async fn a_transaction_locks_thousands_of_paths(world: World) {
-    let size = size(100, 5000);
-    let paths: Vec<_> = (0..size).map(|number| format!("/rows/{number:04}")).collect();
-    let (mut tx, mut other) = (world.begin().await, world.begin().await);
-    for list in paths[..30].chunks(1).chain(paths[30..].chunks(50)) {
-        world.ours.all(list.iter().map(String::as_str)).until_commit(&mut tx).await.unwrap();
-    }
-    let advisory = tx
-        .value("SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'advisory'")
-        .await;
-    assert_eq!(advisory, if world.store == Store::Postgres { "49" } else { "17" });
-    for path in [&paths[0], &paths[20], &paths[size - 1]] {
-        world.queued(path, 0).await;
-        assert_eq!(try_lock(world.theirs.mutex(path.as_str()), &mut other).await, None);
-        lock(&world.ours, path, &mut tx).await;
-    }
-    tx.commit().await;
-    lock(&world.theirs, &paths[size - 1], &mut other).await;
 }
 
 pub(crate) async fn calls_work_behind_pgbouncer(world: World) {

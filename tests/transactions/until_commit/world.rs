@@ -1,26 +1,19 @@
-//! A database with a counter, and the `Locks` of two processes.
+//! A database with a counter and the locks, and the `Locks` of two processes.
 
 use std::time::Duration;
 
 use zklock::{Error, FencingToken, Lock, Locks, LocksBuilder};
-use zklock_testkit::{Postgres, Proxy, ZooKeeper, wait_until};
+use zklock_fixtures::TryUntilAnswered as _;
+use zklock_testkit::{Postgres, Proxy, wait_until};
 
 use crate::libraries::{Library, Tx};
 
 pub(crate) const LONG: Duration = Duration::from_mins(5);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Store {
-    Postgres,
-    ZooKeeper,
-}
-
 pub(crate) struct World {
-    pub(crate) store: Store,
     pub(crate) library: Library,
     pub(crate) server: &'static Postgres,
     pub(crate) url: String,
-    pub(crate) address: String,
     /// These `Locks` have no pool, like those of a service that does not use sqlx 0.9.
     pub(crate) ours: Locks,
     pub(crate) theirs: Locks,
@@ -28,8 +21,8 @@ pub(crate) struct World {
 
 impl World {
     /// Returns a world in which both processes have made a call.
-    pub(crate) async fn new(store: Store, library: Library) -> Self {
-        let world = Self::unused(store, library).await;
+    pub(crate) async fn new(library: Library) -> Self {
+        let world = Self::unused(library).await;
         let mut tx = world.begin().await;
         for locks in [&world.ours, &world.theirs] {
             lock(locks, "/a", &mut tx).await;
@@ -38,19 +31,13 @@ impl World {
         world
     }
 
-    pub(crate) async fn unused(store: Store, library: Library) -> Self {
+    pub(crate) async fn unused(library: Library) -> Self {
         let server = Postgres::shared().await.unwrap();
         let url = server.create_database("until_commit").await.unwrap();
         server.sql(&url, "CREATE TABLE counter AS SELECT 0::int8 AS n").await.unwrap();
-        let address = match store {
-            Store::Postgres => url.clone(),
-            Store::ZooKeeper => {
-                ZooKeeper::shared().await.unwrap().chroot("until_commit").await.unwrap().url()
-            }
-        };
-        let ours = builder(&address).identity("ours").connect().await.unwrap();
-        let theirs = builder(&address).identity("theirs").connect().await.unwrap();
-        Self { store, library, server, url, address, ours, theirs }
+        let ours = builder(&url).identity("ours").connect().await.unwrap();
+        let theirs = builder(&url).identity("theirs").connect().await.unwrap();
+        Self { library, server, url, ours, theirs }
     }
 
     pub(crate) async fn begin(&self) -> Tx {
@@ -67,18 +54,18 @@ impl World {
         self.server.sql(&self.url, sql).await.unwrap()
     }
 
-    /// Waits until the queue of `path` has `count` entries, apart from a transaction lock. Calls that wait for an
-    /// open transaction soon move to the path's waiting room, so they may also be there.
+    /// Returns whether a plain `Guard` of the other process finds `path` taken.
+    pub(crate) async fn is_taken(&self, path: &str) -> bool {
+        self.theirs.mutex(path).try_until_answered().await.unwrap().is_none()
+    }
+
+    /// Waits until the queue of `path` has `count` entries, apart from a transaction lock.
     pub(crate) async fn queued(&self, path: &str, count: usize) {
-        let has_entries = async |path: &str| {
+        let has_entries = async || {
             let entries = self.ours.inspect(path).await;
             entries.is_ok_and(|all| all.iter().filter(|entry| entry.name != "transaction").count() == count)
         };
-        wait_until(LONG, "the queue has its entries", async || {
-            has_entries(path).await || count > 0 && has_entries(&format!("{path} (waiting)")).await
-        })
-        .await
-        .unwrap();
+        wait_until(LONG, "the queue has its entries", has_entries).await.unwrap();
     }
 }
 

@@ -1,8 +1,9 @@
-use zklock::{Error, fence_table_sql, once_table_sql, zk_lock};
-use zklock_fixtures::{Outcome, Problem, shop::number, with_long_limits};
+use zklock::{Error, zk_lock};
+use zklock_fixtures::{Outcome, Problem, shop::number};
 
 use super::{
-    Connection, Database, Shop, UNDOES_DDL,
+    Connection, Shop,
+    outer::{in_transaction, rolled_back},
     payments::{insert_payment, open, pay},
 };
 
@@ -10,14 +11,13 @@ use super::{
     path = "/joined/{account}",
     once(name = "pay_within", key = "{key}", skip(account)),
     locks = shop.locks,
-    transactional(pool = outer)
+    transactional
 )]
 async fn pay_within(
     shop: &Shop,
-    outer: &mut Connection,
     account: i64,
     key: &str,
-    #[tx] tx: &mut Connection,
+    #[tx(join)] tx: &mut Connection,
 ) -> Result<i64, Problem> {
     insert_payment(tx, key, 1).await
 }
@@ -27,38 +27,40 @@ async fn pay_within(
     path = "/nested/{depth}",
     once(name = "pay_inside", key = "{key}", skip(depth)),
     locks = shop.locks,
-    transactional(pool = outer)
+    transactional
 )]
 async fn pay_inside(
     shop: &Shop,
-    outer: &mut Connection,
     depth: u32,
     key: &str,
-    #[tx] tx: &mut Connection,
+    #[tx(join)] tx: &mut Connection,
 ) -> Result<(), Problem> {
     insert_payment(tx, key, 1).await?;
-    if depth == 0 { Ok(()) } else { Box::pin(pay_inside(shop, tx, depth - 1, key)).await }
+    if depth == 0 { Ok(()) } else { Box::pin(pay_inside(shop, depth - 1, key, tx)).await }
 }
 
 #[tokio::test]
 async fn g14_a_joined_record_commits_or_rolls_back_with_the_outer_transaction() -> Outcome {
     let shop = open().await?;
-    // The first call creates zklock's tables, which not every database can do inside a transaction.
     pay(&shop, 1, "a", 1).await?;
-    let mut outer = shop.pool.begin().await?;
-    let undone = pay_within(&shop, &mut outer, 1, "key").await?;
-    assert_eq!(pay_within(&shop, &mut outer, 1, "key").await?, undone);
-    assert_eq!(number(&mut *outer, "SELECT count(*) FROM payments").await?, 2);
-    outer.rollback().await?;
-    let mut outer = shop.pool.begin().await?;
-    let first = pay_within(&shop, &mut outer, 1, "key").await?;
+    let undone = rolled_back(&shop.locks, async |tx| {
+        let undone = pay_within(&shop, 1, "key", &mut *tx).await?;
+        assert_eq!(pay_within(&shop, 1, "key", &mut *tx).await?, undone);
+        assert_eq!(number(tx, "SELECT count(*) FROM payments").await?, 2);
+        Ok(undone)
+    })
+    .await?;
+
+    let first = in_transaction(&shop.locks, async |tx| {
+        let first = pay_within(&shop, 1, "key", &mut *tx).await?;
+        let failed = pay_within(&shop, 1, "fails", tx).await;
+        assert!(matches!(failed, Err(Problem::Own(_))), "{failed:?}");
+        Ok(first)
+    })
+    .await?;
     assert_ne!(first, undone);
-    let failed = pay_within(&shop, &mut outer, 1, "fails").await;
-    assert!(matches!(failed, Err(Problem::Own(_))), "{failed:?}");
-    outer.commit().await?;
-    let mut outer = shop.pool.begin().await?;
-    assert_eq!(pay_within(&shop, &mut outer, 1, "key").await?, first);
-    outer.commit().await?;
+
+    assert_eq!(in_transaction(&shop.locks, async |tx| pay_within(&shop, 1, "key", tx).await).await?, first);
     assert_eq!(shop.count("payments").await?, 2);
     assert_eq!(shop.count("zklock_once").await?, 2);
     Ok(())
@@ -68,34 +70,13 @@ async fn g14_a_joined_record_commits_or_rolls_back_with_the_outer_transaction() 
 async fn g14_a_call_that_joins_itself_is_refused() -> Outcome {
     let shop = open().await?;
     pay(&shop, 1, "a", 1).await?;
-    let mut outer = shop.pool.begin().await?;
-    let refused = pay_inside(&shop, &mut outer, 1, "key").await;
-    let Err(Problem::Lock(error @ Error::Config { .. })) = refused else { panic!("{refused:?}") };
-    assert!(error.to_string().contains("inside of itself"), "{error}");
-    pay_inside(&shop, &mut outer, 0, "key").await?;
-    outer.commit().await?;
+    in_transaction(&shop.locks, async |tx| {
+        let refused = pay_inside(&shop, 1, "key", &mut *tx).await;
+        let Err(Problem::Lock(error @ Error::Config { .. })) = refused else { panic!("{refused:?}") };
+        assert!(error.to_string().contains("inside of itself"), "{error}");
+        pay_inside(&shop, 0, "key", tx).await
+    })
+    .await?;
     assert_eq!(shop.count("payments").await?, 2);
-    Ok(())
-}
-
-/// Without a pool, the call has no second connection. On databases where DDL would commit the outer transaction, it
-/// must then fail, with an error that contains the SQL to run.
-#[tokio::test]
-async fn g14_a_joined_call_makes_the_table_within_the_outer_transaction() -> Outcome {
-    let shop = open().await?;
-    let shop = Shop::at(&shop.url, with_long_limits("memory:").await?, shop.pool.clone())?;
-    shop.run(fence_table_sql::<Database>()).await?;
-    let mut outer = shop.pool.begin().await?;
-    let first = pay_within(&shop, &mut outer, 1, "key").await;
-    if !UNDOES_DDL {
-        let Err(Problem::Lock(error @ Error::Config { .. })) = first else { panic!("{first:?}") };
-        assert!(error.to_string().contains(once_table_sql::<Database>()), "{error}");
-        return Ok(());
-    }
-    let first = first?;
-    assert_eq!(pay_within(&shop, &mut outer, 1, "key").await?, first);
-    outer.commit().await?;
-    assert_eq!(shop.count("payments").await?, 1);
-    assert_eq!(shop.count("zklock_once").await?, 1);
     Ok(())
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use tracing::Level;
-use zklock::{Locks, sqlx, zk_lock};
+use zklock::{Locks, SqlTransaction, sqlx, zk_lock};
 use zklock_fixtures::{Outcome, Problem, alone, early_commit, log, until};
 
 use super::{
     AGE, Connection, Database, Shop,
+    outer::in_transaction,
     payments::{open, open_at},
 };
 
@@ -17,7 +18,7 @@ use super::{
     locks = shop.locks,
     until_commit = tx
 )]
-async fn until_commit(shop: &Shop, secret: &str, tx: &mut Connection) -> Result<String, Problem> {
+async fn until_commit(shop: &Shop, secret: &str, tx: &mut impl SqlTransaction) -> Result<String, Problem> {
     Ok(secret.to_owned())
 }
 
@@ -44,10 +45,17 @@ async fn no_statement_contains_a_key_a_same_value_or_a_result() -> Outcome {
                 shop.run(AGE).await?;
             }
             assert_eq!(call(&shop, None, "SECRET").run(&shop.pool, body).await?, "SECRET");
-            let mut tx = shop.pool.begin().await?;
-            assert_eq!(call(&shop, None, "joined SECRET").run(&mut tx, body).await?, "SECRET");
-            assert_eq!(until_commit(&shop, "SECRET", &mut tx).await?, "SECRET");
-            tx.commit().await?;
+            in_transaction(&shop.locks, async |tx| {
+                assert_eq!(call(&shop, None, "joined SECRET").run(tx, body).await?, "SECRET");
+                Ok(())
+            })
+            .await?;
+            if is_in_database && <Database as sqlx::Database>::NAME == "PostgreSQL" {
+                let mut tx = shop.pool.begin().await?;
+                assert_eq!(call(&shop, None, "given SECRET").run(&mut tx, body).await?, "SECRET");
+                assert_eq!(until_commit(&shop, "SECRET", &mut tx).await?, "SECRET");
+                tx.commit().await?;
+            }
         }
         let _held = shop.locks.mutex("/vouchers").acquire().await?;
         until("a replay without the lock", async || {
@@ -58,7 +66,8 @@ async fn no_statement_contains_a_key_a_same_value_or_a_result() -> Outcome {
         // The first call on another pool starts a sweep.
         let other = open_at(&shop.url).await?;
         call(&shop, None, "sweeps").run(&other.pool, body).await?;
-        until("the sweep", async || shop.count("zklock_once").await.is_ok_and(|count| count == 2)).await?;
+        let expiring = "zklock_once WHERE expires_at IS NOT NULL";
+        until("the sweep", async || shop.count(expiring).await.is_ok_and(|count| count == 1)).await?;
         other.pool.close().await;
     }
     assert_ne!(log::count(&["DELETE FROM", "zklock_once"]), 0);

@@ -5,9 +5,10 @@ use zklock::{
     sqlx::{self, mysql::MySqlPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, with_long_limits};
+use zklock_fixtures::{Outcome, Problem, pause, with_long_limits};
 
-use self::payments::{open, open_at, pay};
+use self::outer::rolled_back;
+use self::payments::{open, pay};
 use self::server::{create, pool};
 
 mod first_calls;
@@ -15,6 +16,7 @@ mod joined;
 mod keys;
 mod logs;
 mod nested_keys;
+mod outer;
 mod own_commit;
 #[path = "../../../common/payments/mod.rs"]
 mod payments;
@@ -83,13 +85,23 @@ async fn g14_an_uncommitted_record_is_not_replayed_under_read_uncommitted() -> O
     let call = |key: &str| lock().once("dirty", key);
     let body = async |_: &mut Connection| Ok::<_, Problem>(7);
     call("creates the tables").run(&shop.pool, body).await?;
-    let mut outer = shop.pool.begin().await?;
-    call("key").run(&mut outer, body).await?;
-    let _held = shop.locks.mutex("/dirty").acquire().await?;
-    let repeat = lock().wait(Duration::ZERO).once("dirty", "key");
-    let repeat = repeat.run(&dirty, body).await;
-    assert!(matches!(repeat, Err(Problem::Lock(Error::Busy { .. }))), "{repeat:?}");
-    Ok(outer.rollback().await?)
+
+    let (after_call, mut paused) = pause();
+    let first = rolled_back(&shop.locks, async |tx| {
+        call("key").run(tx, body).await?;
+        after_call.here().await;
+        Ok(())
+    });
+    let repeat = async {
+        paused.reached().await?;
+        let repeat = lock().wait(Duration::ZERO).once("dirty", "key").run(&dirty, body).await;
+        paused.go_on();
+        Outcome::Ok(repeat)
+    };
+
+    let (first, repeat) = tokio::join!(first, repeat);
+    assert!(matches!(repeat, Ok(Err(Problem::Lock(Error::Busy { .. })))), "{repeat:?}");
+    Ok(first?)
 }
 
 /// Earlier releases wrote the values as hexadecimal literals, which no setting of a connection can change.
@@ -125,34 +137,6 @@ async fn g14_the_settings_of_a_connection_do_not_change_a_record() -> Outcome {
         );
         assert_eq!(shop.count(&records).await?, 2, "{options}");
     }
-    Ok(())
-}
-
-#[zk_lock(path = "/migration", once(name = "migrate"), locks = locks, transactional)]
-async fn migrate_and_fail(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    sqlx::raw_sql("CREATE TABLE made (id INT)").execute(tx).await?;
-    Err(Problem::Own("after the DDL"))
-}
-
-#[zk_lock(path = "/migration", once(name = "migrate"), locks = locks, until_commit = tx)]
-async fn migrate_until_commit(locks: &Locks, tx: &mut Connection) -> Result<(), Problem> {
-    sqlx::raw_sql("DO 0").execute(&mut *tx).await?;
-    Ok(())
-}
-
-/// The DDL commits a record without a result, which on other databases stands for `Ok(())`.
-#[tokio::test]
-async fn g14_until_commit_does_not_replay_a_call_that_failed_after_its_ddl() -> Outcome {
-    let shop = open().await?;
-    assert!(migrate_and_fail(&shop.locks).await.is_err());
-    assert_eq!(shop.count("zklock_once WHERE answer IS NULL").await?, 1);
-
-    let other = open_at(&shop.url).await?;
-    let mut tx = other.pool.begin().await?;
-    let repeat = migrate_until_commit(&other.locks, &mut tx).await;
-
-    let Err(Problem::Lock(error @ Error::TransactionEnded { .. })) = repeat else { panic!("{repeat:?}") };
-    assert!(error.to_string().contains("did not finish"), "{error}");
     Ok(())
 }
 

@@ -1,18 +1,24 @@
 //! Tests of a body that sends COMMIT itself. The results are `()`, because such a record needs no stored value.
 
 use zklock::{
-    Source,
+    Locks, SqlTransaction,
     sqlx::{self, Connection as _},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem};
+use zklock_fixtures::{
+    Outcome, Problem,
+    shop::{Sql, run},
+};
 
-use super::{Connection, Database, Shop, payments::open};
+use super::{Connection, Database, Shop, outer::in_transaction, payments::open};
 
 #[derive(Clone, Copy, Debug)]
 enum Form {
     Own,
+    Inner,
+    /// The call joins a transaction of the application, which must be on PostgreSQL.
     Joined,
+    /// The same with `until_commit`.
     UntilCommit,
 }
 
@@ -24,9 +30,9 @@ enum Body {
 }
 
 impl Body {
-    async fn run(self, tx: &mut Connection) -> Result<(), Problem> {
+    async fn run(self, tx: &mut impl Sql) -> Result<(), Problem> {
         if !matches!(self, Self::Behaves) {
-            sqlx::raw_sql("COMMIT").execute(tx).await?;
+            run(tx, "COMMIT").await?;
         }
         if matches!(self, Self::CommitsAndFails) { Err(Problem::Own("declined")) } else { Ok(()) }
     }
@@ -36,14 +42,13 @@ impl Body {
     path = "/scripts",
     once(name = "run_script", key = "{key}", skip(body)),
     locks = shop.locks,
-    transactional(pool = db)
+    transactional
 )]
 async fn run_script(
     shop: &Shop,
-    db: impl Source<'_, Database>,
     key: &str,
     body: Body,
-    #[tx] tx: &mut Connection,
+    #[tx(join)] tx: &mut Connection,
 ) -> Result<(), Problem> {
     body.run(tx).await
 }
@@ -58,14 +63,18 @@ async fn run_script_until_commit(
     shop: &Shop,
     key: &str,
     body: Body,
-    tx: &mut Connection,
+    tx: &mut (impl SqlTransaction + Sql),
 ) -> Result<(), Problem> {
     body.run(tx).await
 }
 
 async fn run_script_as(shop: &Shop, form: Form, key: &str, body: Body) -> Result<(), Problem> {
-    if matches!(form, Form::Own) {
-        return Box::pin(run_script(shop, &shop.pool, key, body)).await;
+    match form {
+        Form::Own => return Box::pin(run_script(shop, key, body, &shop.pool)).await,
+        Form::Inner => {
+            return in_transaction(&shop.locks, async |tx| run_script(shop, key, body, tx).await).await;
+        }
+        Form::Joined | Form::UntilCommit => {}
     }
 
     // The connection cannot return to the pool, because sqlx may have lost count of its savepoints.
@@ -73,18 +82,23 @@ async fn run_script_as(shop: &Shop, form: Form, key: &str, body: Body) -> Result
     connection.close_on_drop();
     let mut outer = connection.begin().await?;
     if matches!(form, Form::Joined) {
-        Box::pin(run_script(shop, &mut *outer, key, body)).await?;
+        Box::pin(run_script(shop, key, body, &mut *outer)).await?;
     } else {
-        Box::pin(run_script_until_commit(shop, key, body, &mut outer)).await?;
+        Box::pin(run_script_until_commit(shop, key, body, &mut *outer)).await?;
     }
     Ok(outer.commit().await?)
 }
 
 #[tokio::test]
 async fn g14_a_record_that_a_body_has_committed_is_not_replayed() -> Outcome {
-    let shop = open().await?;
+    let mut shop = open().await?;
+    let mut forms = vec![Form::Own, Form::Inner];
+    if <Database as sqlx::Database>::NAME == "PostgreSQL" {
+        shop.locks = Locks::database(shop.pool.clone()).default_timeout(None).default_wait(None).await?;
+        forms.extend([Form::Joined, Form::UntilCommit]);
+    }
 
-    for form in [Form::Own, Form::Joined, Form::UntilCommit] {
+    for form in forms {
         // The repeat would fail if it ran its body.
         let key = format!("{form:?}");
         run_script_as(&shop, form, &key, Body::Behaves).await?;

@@ -3,6 +3,7 @@ use zklock_fixtures::{Outcome, Problem, until};
 
 use super::{
     AGE, Connection, Database, Shop,
+    outer::in_transaction,
     payments::{insert_payment, open, open_at, pay, pay_unfenced},
 };
 
@@ -73,9 +74,8 @@ async fn g14_old_records_are_swept_although_all_calls_join() -> Outcome {
     shop.run(AGE).await?;
     let another = open_at(&shop.url).await?;
     let call = another.locks.mutex("/a").once("payment", "new").keep(std::time::Duration::from_hours(1));
-    let mut outer = another.pool.begin().await?;
-    call.run(&mut outer, async |tx: &mut Connection| insert_payment(tx, "", 1).await).await?;
-    outer.commit().await?;
+    let body = async |tx: &mut Connection| insert_payment(tx, "", 1).await;
+    in_transaction(&another.locks, async |outer| call.run(outer, body).await).await?;
     until("the old one to be deleted", async || shop.count("zklock_once").await.is_ok_and(|left| left == 1))
         .await
 }
@@ -127,9 +127,7 @@ async fn g14_once_works_without_the_attribute() -> Outcome {
         .await;
     assert!(matches!(failed, Err(Problem::Own(_))), "{failed:?}");
     assert_eq!(shop.count("zklock_once").await?, 1);
-    let mut outer = shop.pool.begin().await?;
-    let joined = call("b", "1").run(&mut outer, body).await?;
-    outer.commit().await?;
+    let joined = in_transaction(&shop.locks, async |outer| call("b", "1").run(outer, body).await).await?;
     assert_eq!(call("b", "1").run(&shop.pool, body).await?, joined);
     assert_eq!(shop.count("payments").await?, 2);
     Ok(())

@@ -6,6 +6,7 @@ mod joined;
 mod keys;
 mod logs;
 mod nested_keys;
+mod outer;
 mod own_commit;
 #[path = "../../../common/payments/mod.rs"]
 mod payments;

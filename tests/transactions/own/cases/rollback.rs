@@ -114,13 +114,12 @@ async fn inner_new(shop: &Shop, id: i64, #[tx] tx: &mut Connection) -> Result<()
     Ok(insert_by(tx, id, 1).await?)
 }
 
-#[zk_lock(path = "/inner", timeout = "60s", locks = locks, transactional(pool = outer))]
+#[zk_lock(path = "/inner", timeout = "60s", locks = locks, transactional)]
 async fn inner_joined(
     locks: &Locks,
-    outer: &mut Connection,
     id: i64,
     fail: bool,
-    #[tx] tx: &mut Connection,
+    #[tx(join)] tx: &mut Connection,
 ) -> Result<(), Problem> {
     insert_by(tx, id, 1).await?;
     if fail { Err(Problem::Own("the inner one failed")) } else { Ok(()) }
@@ -159,14 +158,14 @@ enum Inner {
     Joined { fails: bool },
 }
 
-#[zk_lock(path = "/outer", timeout = "60s", locks = shop.locks, transactional)]
+#[zk_lock(path = "/outer", timeout = "60s", locks = shop.locks, transactional(isolation = "read committed"))]
 async fn outer(shop: &Shop, how: Inner, fail: bool, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     insert_by(tx, 1, 1).await?;
     match how {
         Inner::Plain => inner(shop, 2).await?,
         Inner::New => inner_new(shop, 2).await?,
         Inner::Joined { fails } => {
-            let joined = inner_joined(&shop.locks, tx, 2, fails).await;
+            let joined = inner_joined(&shop.locks, 2, fails, &mut *tx).await;
             assert_eq!(joined.is_err(), fails, "{joined:?}");
             // The outer call sees the inner write only if the inner call succeeded. In that case
             // the inner lock stays held until the commit.

@@ -108,15 +108,22 @@ pub(super) async fn write(
     spelling: Spelling,
     path: &str,
 ) -> Result<()> {
-    let body = async |_: &mut Connection| anyhow::Ok(());
-    if let Spelling::Own = spelling {
-        return Box::pin(locks.mutex(path).transaction_on(pool, body)).await;
-    }
-
-    let mut tx = pool.begin().await?;
     match spelling {
-        Spelling::Joined => Box::pin(locks.mutex(path).transaction_on(&mut tx, body)).await?,
-        _ => drop(Box::pin(locks.mutex(path).until_commit(&mut tx)).await?),
+        Spelling::Own => Box::pin(locks.mutex(path).transaction_on(pool, async |_| Ok(()))).await,
+        _ => Box::pin(write_inside(pool, locks, spelling, path)).await,
     }
-    Ok(tx.commit().await?)
+}
+
+#[zklock::transactional(locks = locks, pool = pool, isolation = "read committed")]
+async fn write_inside(
+    pool: &Pool<Database>,
+    locks: &Locks,
+    spelling: Spelling,
+    path: &str,
+    #[tx] tx: &mut Connection,
+) -> Result<()> {
+    match spelling {
+        Spelling::Joined => Box::pin(locks.mutex(path).transaction_on(tx, async |_| Ok(()))).await,
+        _ => Ok(Box::pin(locks.mutex(path).until_commit(tx)).await.map(drop)?),
+    }
 }

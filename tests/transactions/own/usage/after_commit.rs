@@ -24,8 +24,8 @@ use super::{Connection, Database, empty_database};
 
 /// Writes numbered orders, and registers work that records each number.
 pub(super) struct Mailer {
-    locks: Locks,
-    pool: Pool<Database>,
+    pub(super) locks: Locks,
+    pub(super) pool: Pool<Database>,
     last_id: AtomicI64,
     done: Arc<Mutex<Vec<i64>>>,
 }
@@ -42,7 +42,7 @@ impl Mailer {
         Ok(Self { locks: locks.default_timeout(None).await?, pool, last_id: 0.into(), done: Arc::default() })
     }
 
-    async fn write(&self, tx: &mut Connection) -> Result<()> {
+    pub(super) async fn write(&self, tx: &mut Connection) -> Result<()> {
         let (id, done) = (self.last_id.fetch_add(1, Ordering::Relaxed) + 1, self.done.clone());
         after_commit(tx, async move { done.lock().expect("no panic").push(id) }).await?;
         sqlx::raw_sql(AssertSqlSafe(format!("INSERT INTO orders VALUES ({id})"))).execute(tx).await?;
@@ -78,8 +78,13 @@ impl Mailer {
         Ok(done)
     }
 
-    async fn run(&self, body: impl AsyncFnOnce(&mut Connection) -> Result<()>) -> Result<()> {
-        self.locks.mutex("/outer").transaction(body).await
+    #[zk_lock(path = "/outer", locks = self.locks, transactional(isolation = "read committed"))]
+    pub(super) async fn run(
+        &self,
+        body: impl AsyncFnOnce(&mut Connection) -> Result<()>,
+        #[tx] tx: &mut Connection,
+    ) -> Result<()> {
+        body(tx).await
     }
 
     #[zk_lock(path = "/outer", once(name = "order", key = "{key}"), locks = self.locks, transactional)]
@@ -88,43 +93,37 @@ impl Mailer {
     }
 
     /// Writes one order in each of `levels` nested calls. The outermost fails unless `succeeds`.
-    #[zk_lock(path = "/inner/{levels}", locks = self.locks, transactional(pool = outer))]
-    async fn join(
+    #[zk_lock(path = "/inner/{levels}", locks = self.locks, transactional)]
+    pub(super) async fn join(
         &self,
-        outer: &mut Connection,
         levels: u8,
         succeeds: bool,
-        #[tx] tx: &mut Connection,
+        #[tx(join)] tx: &mut Connection,
     ) -> Result<()> {
         self.write(tx).await?;
         if levels > 1 {
-            Box::pin(self.join(tx, levels - 1, true)).await?;
+            Box::pin(self.join(levels - 1, true, &mut *tx)).await?;
         }
         ensure!(succeeds, "declined");
         Ok(())
     }
 
     #[zk_lock(path = "/until", locks = self.locks, until_commit = tx)]
-    async fn until(&self, tx: &mut Connection) -> Result<()> {
+    pub(super) async fn until(&self, tx: &mut Connection) -> Result<()> {
         self.write(tx).await
     }
 
-    #[zk_lock(path = "/until", once(name = "until_once"), locks = self.locks, until_commit = tx)]
-    async fn until_once(&self, tx: &mut Connection) -> Result<()> {
-        self.write(tx).await
-    }
-
-    #[zk_lock(path = "/outer", locks = self.locks, transactional)]
+    #[zk_lock(path = "/outer", locks = self.locks, transactional(isolation = "read committed"))]
     async fn with_orm(&self, #[tx] db: &mut SeaOrmTx<'_, Database>) -> Result<()> {
         let mut savepoint = db.begin().await?;
         assert_refused(self.write(savepoint.connection().await?).await, "savepoint");
-        assert_refused(self.join(savepoint.connection().await?, 1, true).await, "savepoint");
+        assert_refused(self.join(1, true, savepoint.connection().await?).await, "savepoint");
         drop(savepoint);
         self.write(db.connection().await?).await
     }
 }
 
-fn assert_refused(result: Result<()>, text: &str) {
+pub(super) fn assert_refused(result: Result<()>, text: &str) {
     let error = result.expect_err("the work is refused");
     assert!(
         matches!(error.downcast_ref(), Some(Error::Config { reason, .. }) if reason.contains(text)),
@@ -161,7 +160,7 @@ async fn the_work_runs_exactly_if_the_writes_of_a_dropped_joined_call_are_commit
         let mut has_returned = false;
         let outer = mailer.run(async |tx| {
             has_returned =
-                mailer.drop_after(wakes, true, mailer.join(tx, 1, true)).await.transpose()?.is_some();
+                mailer.drop_after(wakes, true, mailer.join(1, true, &mut *tx)).await.transpose()?.is_some();
             Ok(())
         });
         if let Err(error) = outer.await {
@@ -182,8 +181,8 @@ async fn a_rollback_or_a_repeat_runs_no_work() -> Result<()> {
     for commits in [false, true] {
         let call = mailer.run(async |tx| {
             mailer.write(tx).await?;
-            assert_eq!(mailer.join(tx, 2, false).await.unwrap_err().to_string(), "declined");
-            mailer.join(tx, 2, true).await?;
+            assert_eq!(mailer.join(2, false, &mut *tx).await.unwrap_err().to_string(), "declined");
+            mailer.join(2, true, &mut *tx).await?;
             assert!(mailer.done.lock().unwrap().is_empty());
             ensure!(commits);
             Ok(())
@@ -208,15 +207,12 @@ async fn registering_fails_where_zklock_would_not_learn_the_outcome() -> Result<
             assert_refused(mailer.write(&mut *mailer.pool.acquire().await?).await, "that zklock commits");
             let mut savepoint = tx.begin().await?;
             assert_refused(mailer.write(&mut savepoint).await, "savepoint");
-            assert_refused(mailer.join(&mut savepoint, 1, true).await, "savepoint");
+            assert_refused(mailer.join(1, true, &mut savepoint).await, "savepoint");
             drop(savepoint);
             mailer.write(tx).await
         })
         .await?;
     mailer.with_orm().await?;
-    let mut own = mailer.pool.begin().await?;
-    assert_refused(mailer.join(&mut own, 1, true).await, "that zklock commits");
-    own.commit().await?;
     assert_eq!(mailer.close().await?, [4, 7]);
     Ok(())
 }
@@ -232,8 +228,8 @@ async fn a_test_transaction_runs_the_work_of_the_calls_that_succeed() -> Result<
     mailer.order(1).await?;
     for commits in [false, true] {
         let call = mailer.run(async |tx| {
-            assert_eq!(mailer.join(tx, 1, false).await.unwrap_err().to_string(), "declined");
-            mailer.join(tx, 1, true).await?;
+            assert_eq!(mailer.join(1, false, &mut *tx).await.unwrap_err().to_string(), "declined");
+            mailer.join(1, true, &mut *tx).await?;
             ensure!(commits);
             Ok(())
         });
@@ -245,20 +241,11 @@ async fn a_test_transaction_runs_the_work_of_the_calls_that_succeed() -> Result<
 }
 
 #[tokio::test]
-async fn until_commit_can_register_work_only_directly_in_a_transaction_of_zklock() -> Result<()> {
+async fn until_commit_can_register_work_in_a_transaction_of_zklock() -> Result<()> {
     let (url, _database) = empty_database().await?;
     let mailer = Mailer::open(&url, false).await?;
-    mailer.order(1).await?;
-    mailer
-        .run(async |tx| {
-            assert_refused(mailer.until_once(tx).await, "savepoint");
-            mailer.until(tx).await
-        })
-        .await?;
-    let mut own = mailer.pool.begin().await?;
-    assert_refused(mailer.until(&mut own).await, "that zklock commits");
-    own.commit().await?;
-    assert_eq!(mailer.close().await?, [1, 3]);
+    mailer.run(async |tx| mailer.until(tx).await).await?;
+    assert_eq!(mailer.close().await?, [1]);
     Ok(())
 }
 
@@ -309,12 +296,11 @@ async fn the_work_can_take_locks_during_a_shutdown() -> Result<()> {
     Ok(())
 }
 
-#[zk_lock(path = "/inner", locks = locks, transactional(pool = outer))]
+#[zk_lock(path = "/inner", locks = locks, transactional)]
 async fn report_held_locks(
     locks: &Locks,
     held: oneshot::Sender<usize>,
-    outer: &mut Connection,
-    #[tx] tx: &mut Connection,
+    #[tx(join)] tx: &mut Connection,
 ) -> Result<()> {
     let locks = locks.clone();
     Ok(after_commit(tx, async move { held.send(locks.snapshot().held.len()) }).await?)
@@ -323,10 +309,10 @@ async fn report_held_locks(
 #[tokio::test]
 async fn the_work_starts_after_the_locks_are_released() -> Result<()> {
     let (url, _database) = empty_database().await?;
-    let Mailer { locks, pool, .. } = &Mailer::open(&url, true).await?;
+    let mailer = Mailer::open(&url, true).await?;
     let (sender, held) = oneshot::channel();
-    let body = async |tx: &mut Connection| report_held_locks(locks, sender, tx).await;
-    let mut call = pin!(locks.mutex("/outer").transaction_on(pool, body));
+    let body = async |tx: &mut Connection| report_held_locks(&mailer.locks, sender, tx).await;
+    let mut call = pin!(mailer.run(body));
     // The caller is slow to handle each wake-up, so a task that the commit has spawned gets to run first.
     while poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await?.is_pending() {
         tokio::time::sleep(Duration::from_millis(5)).await;

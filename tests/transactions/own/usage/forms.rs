@@ -1,9 +1,9 @@
-//! The closure form, and a `pool` argument that takes a pool or a transaction.
+//! The closure form, and a `#[tx(join)]` parameter that takes a pool or a transaction.
 
 use std::sync::Arc;
 
 use axum::{Router, extract::State, routing::post};
-use zklock::{Error, Locks, Source, zk_lock};
+use zklock::{Error, Locks, sqlx::Connection as _, zk_lock};
 use zklock_fixtures::{Outcome, Problem};
 
 use super::{
@@ -19,7 +19,7 @@ async fn change_four_times(shop: &Shop, key: &str) -> Result<usize, Problem> {
         .transaction(async |tx: &mut Connection| {
             seen.push(key);
             change(tx).await?;
-            shop.locks.mutex("/inner").transaction_on(tx, async |tx| change(tx).await).await
+            shop.locks.mutex("/other").transaction_on(tx, async |tx| change(tx).await).await
         })
         .await?;
     shop.locks
@@ -67,66 +67,80 @@ async fn a_closure_that_fails_or_shares_its_lock_commits_nothing() -> Outcome {
     Ok(())
 }
 
-#[zk_lock(path = "/stock", locks = locks, once(name = "either", key = "{key}"), transactional(pool = db))]
-async fn either(
-    locks: &Locks,
-    db: impl Source<'_, Database>,
-    key: u32,
-    #[tx] tx: &mut Connection,
-) -> Result<(), Problem> {
+#[zk_lock(path = "/stock", locks = locks, once(name = "either", key = "{key}"), transactional)]
+async fn either(locks: &Locks, key: u32, #[tx(join)] tx: &mut Connection) -> Result<(), Problem> {
     change(tx).await
 }
 
-#[zk_lock(path = "/stock", locks = locks, transactional(pool = db, isolation = "serializable"))]
-async fn isolated<'a, S: Source<'a, Database>>(
-    locks: &Locks,
-    db: S,
-    #[tx] tx: &mut Connection,
-) -> Result<(), Problem> {
+#[zk_lock(path = "/stock", locks = locks, transactional(isolation = "serializable"))]
+async fn isolated(locks: &Locks, #[tx(join)] tx: &mut Connection) -> Result<(), Problem> {
     change(tx).await
 }
 
-#[zk_lock(path = "/stock", locks = locks, transactional(pool = db, requires_new))]
-async fn separate<'a, S: Source<'a, Database>>(
-    locks: &Locks,
-    db: S,
-    #[tx] tx: &mut Connection,
-) -> Result<(), Problem> {
+#[zk_lock(path = "/stock", locks = locks, transactional(requires_new))]
+async fn separate(locks: &Locks, #[tx(join)] tx: &mut Connection) -> Result<(), Problem> {
     change(tx).await
 }
 
-/// A joined call would return `Ok` for writes that the application can still roll back.
+/// A joined call would return `Ok` for writes that the outer call can still roll back.
 #[tokio::test]
 async fn g12_a_function_with_requires_new_refuses_to_join_a_transaction() -> Outcome {
     let shop = open(2).await?;
     separate(&shop.locks, &shop.pool).await?;
 
-    let mut outer = shop.pool.begin().await?;
-    let refused = separate(&shop.locks, &mut outer).await.unwrap_err();
-    assert!(refused.to_string().contains("has the option `requires_new`"), "{refused}");
-
-    outer.commit().await?;
+    let outer = shop.locks.mutex(PATH).transaction(async |tx: &mut Connection| {
+        let refused = separate(&shop.locks, tx).await.unwrap_err();
+        assert!(refused.to_string().contains("has the option `requires_new`"), "{refused}");
+        Ok::<_, Problem>(())
+    });
+    Box::pin(outer).await?;
     assert_eq!(changes(&shop).await?, 1);
     Ok(())
+}
+
+#[zklock::transactional(locks = locks, isolation = "read committed")]
+async fn join_twice(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    let mut savepoint = tx.begin().await?;
+    either(locks, 2, &mut savepoint).await?;
+    savepoint.rollback().await?;
+    either(locks, 2, tx).await
 }
 
 #[tokio::test]
 async fn one_function_begins_a_transaction_or_joins_one() -> Outcome {
     let shop = open(2).await?;
     let calls = tokio::spawn(async move {
-        either(&shop.locks, &shop.pool, 1).await?;
+        either(&shop.locks, 1, &shop.pool).await?;
         isolated(&shop.locks, shop.pool.clone()).await?;
-        let mut outer = shop.pool.begin().await?;
-        either(&shop.locks, &mut outer, 2).await?;
-        outer.rollback().await?;
-        assert_eq!(changes(&shop).await?, 2);
-        let mut outer = shop.pool.begin().await?;
-        either(&shop.locks, &mut *outer, 2).await?;
-        let refused = isolated(&shop.locks, &mut outer).await.unwrap_err();
-        assert!(refused.to_string().contains("has the option `isolation`"), "{refused}");
-        outer.commit().await?;
+        join_twice(&shop.locks).await?;
         changes(&shop).await
     });
     assert_eq!(calls.await??, 3);
+    Ok(())
+}
+
+#[zklock::transactional(locks = locks, isolation = "read committed")]
+async fn read_committed(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    isolated(locks, tx).await
+}
+
+#[zk_lock(path = "/stock", locks = locks, transactional(isolation = "serializable"))]
+async fn serializable(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    isolated(locks, tx).await
+}
+
+#[tokio::test]
+async fn a_function_with_isolation_joins_only_a_transaction_of_that_level() -> Outcome {
+    let shop = open(2).await?;
+    serializable(&shop.locks).await?;
+    assert_eq!(changes(&shop).await?, 1);
+
+    // SQLite has only one level.
+    let result = read_committed(&shop.locks).await;
+    if <Database as zklock::sqlx::Database>::NAME == "SQLite" {
+        return Ok(result?);
+    }
+    let Err(Problem::Lock(error @ Error::Config { .. })) = result else { panic!("{result:?}") };
+    assert!(error.to_string().contains("the option `isolation`"), "{error}");
     Ok(())
 }

@@ -17,12 +17,10 @@ async fn advanced_rows(shop: &Shop) -> Outcome<usize> {
     Ok(count.try_into()?)
 }
 
-async fn settle_joined(shop: &Shop, key: &str) -> Result<(), Problem> {
-    let mut outer = shop.pool.begin().await?;
+#[zklock::transactional(locks = shop.locks, isolation = "read committed")]
+async fn settle_joined(shop: &Shop, key: &str, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     let call = shop.locks.all(paths(LONG)).once("settle joined", key);
-    let settled = call.run(&mut outer, async |_: &mut Connection| Ok(())).await;
-    outer.commit().await?;
-    settled
+    call.run(tx, async |_: &mut Connection| Ok(())).await
 }
 
 #[tokio::test]

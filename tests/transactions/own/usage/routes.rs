@@ -44,21 +44,6 @@ async fn another_pool_and_the_builder_option_select_the_queue() -> Outcome {
     Ok(())
 }
 
-fn pool_under_lock(shop: &Shop) -> &Pool<Database> {
-    assert!(shop.locks.snapshot().held.iter().any(|held| held.path.as_str() == "/shard"));
-    &shop.pool
-}
-
-#[zk_lock(path = "/shard", locks = shop.locks, transactional(pool = pool_under_lock(shop)))]
-async fn on_shard(shop: &Shop, #[tx] _tx: &mut Connection) -> Result<(), Problem> {
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_function_that_selects_the_pool_runs_under_the_lock() -> Outcome {
-    Ok(on_shard(&open(4).await?).await?)
-}
-
 #[zk_lock(path = "/stock", locks = shop.locks, transactional(isolation = "read committed"))]
 async fn read_committed(shop: &Shop, #[tx] tx: &mut Connection) -> Result<bool, Problem> {
     let count = || zklock::sqlx::query_scalar::<_, i64>("SELECT count(*) FROM changes");

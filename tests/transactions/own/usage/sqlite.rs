@@ -6,6 +6,7 @@ mod forms;
 mod long_lists;
 #[path = "../../../common/stock.rs"]
 mod stock;
+mod without_lock;
 
 type Database = sqlx::Sqlite;
 type Connection = sqlx::SqliteConnection;

@@ -10,8 +10,7 @@ use crate::{
     table::{Cell, Spelling},
 };
 
-/// Each transaction that commits under an exclusive inner lock has seen the entries of all earlier ones (G2). The
-/// others get a retryable error.
+/// Each transaction sees the entries of all earlier holders of its exclusive inner lock (G2).
 pub(super) async fn lost_updates(cell: Cell, site: &Site) -> Result<()> {
     site.known_order().await?;
     for (outer, inner) in pairs().filter(|(_, inner)| !matches!(inner, Kind::Read)) {
@@ -19,31 +18,24 @@ pub(super) async fn lost_updates(cell: Cell, site: &Site) -> Result<()> {
         let send = |caller| site.send(caller, cell.spelling, request(order, outer, inner));
         let mut counts = Vec::new();
         for result in join_all((0..4).map(send)).await {
-            counts.extend(unless_retryable(result).with_context(|| format!("{inner:?} in {outer:?}"))?);
+            counts.push(result.with_context(|| format!("{inner:?} in {outer:?}"))?);
         }
         counts.sort_unstable();
-        let expected: Vec<_> = (0..site.entries(order).await?.max(1)).collect();
-        ensure!(counts == expected, "{inner:?} in {outer:?}: the committed calls counted {counts:?} entries");
+        ensure!(
+            counts == [0, 1, 2, 3],
+            "{inner:?} in {outer:?}: the committed calls counted {counts:?} entries"
+        );
     }
     Ok(())
 }
 
-/// An inner body sees what a fenced holder has committed since the transaction's first read, or the call gets a
-/// retryable error (G2). A retry succeeds.
+/// An inner body sees what a fenced holder has committed since the transaction's first read (G2).
 pub(super) async fn stale_reads(cell: Cell, site: &Site) -> Result<()> {
     let ask = async |outer, inner| {
         let order = fresh();
-        let overtaken = async || {
-            let late = site.hold(cell.spelling, request(order, outer, inner)).await?;
-            site.send(1, Spelling::Transactional, Request::new([order])).await?;
-            unless_retryable(late.result().await)
-        };
-        let count = match overtaken().await? {
-            Some(count) => count,
-            None => {
-                site.send(0, cell.spelling, request(order, outer, inner)).await.context("the retry failed")?
-            }
-        };
+        let late = site.hold(cell.spelling, request(order, outer, inner)).await?;
+        site.send(1, Spelling::Transactional, Request::new([order])).await?;
+        let count = late.result().await?;
         ensure!(count == 1, "the body counted {count} entries");
         Ok(())
     };
@@ -60,11 +52,4 @@ fn pairs() -> impl Iterator<Item = (Kind, Kind)> {
 
 fn request(order: i64, outer: Kind, inner: Kind) -> Request {
     Request { outer, inner, reads_first: true, numbers_by_key: true, ..Request::new([order]) }
-}
-
-fn unless_retryable(result: Result<i64>) -> Result<Option<i64>> {
-    match result {
-        Err(error) if error.downcast_ref().is_some_and(zklock::Error::is_retryable) => Ok(None),
-        result => result.map(Some),
-    }
 }

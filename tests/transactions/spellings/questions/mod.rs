@@ -11,8 +11,9 @@ use tokio::task::LocalSet;
 
 use crate::{
     servers::Addresses,
+    service::Pools,
     site::Site,
-    table::{Cell, Question},
+    table::{Cell, Database, Question},
 };
 
 /// Asks the question of `cell`. Each cell gets new instances, so that no cell depends on an earlier one.
@@ -26,8 +27,15 @@ pub(crate) async fn ask(cell: Cell, shared: &Addresses) -> Result<()> {
         _ => None,
     };
     let addresses = empty.as_ref().unwrap_or(shared);
-    let connections = if cell.question == Question::SmallPool { 2 } else { 10 };
-    let site = Site::open(addresses, connections).await?;
+    let pools = match cell.question {
+        Question::SmallPool => Pools::of(2),
+        // Each transaction takes its second lock after BEGIN.
+        Question::OppositeOrders if !matches!(cell.database, Database::Postgres | Database::Sqlite) => {
+            Pools { setup: Some("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"), ..Pools::of(10) }
+        }
+        _ => Pools::of(10),
+    };
+    let site = Site::open(addresses, pools).await?;
     let result = LocalSet::new().run_until(question(cell, &site, addresses)).await;
     result.and(site.close().await)
 }

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use futures_util::future::join_all;
-use zklock::sqlx::MySql;
 
 use crate::{
-    differences::Difference,
     request::{DECLINED, Request, fresh},
     servers::Addresses,
     site::Site,
@@ -69,9 +67,6 @@ pub(super) async fn small_pool(cell: Cell, site: &Site) -> Result<()> {
 
 /// The first calls on a database without zklock's tables succeed, although they arrive together.
 pub(super) async fn first_call(cell: Cell, site: &Site) -> Result<()> {
-    if cell.differs(Difference::NeedsMigration) {
-        site.instances[0].execute(zklock::once_table_sql::<MySql>()).await?;
-    }
     let orders = [fresh(), fresh()];
     crowd(site, 4, 1, &|caller, _| (cell.spelling, Request::new([orders[caller / 2]]))).await?;
     site.expect_entries(orders[0], 2).await
@@ -81,6 +76,7 @@ pub(super) async fn first_call(cell: Cell, site: &Site) -> Result<()> {
 pub(super) async fn together(cell: Cell, site: &Site) -> Result<()> {
     let order = site.known_order().await?;
     let mut spellings = SPELLINGS.map(|(spelling, _)| spelling).to_vec();
+    spellings.retain(|spelling| cell.has_takeover() || !spelling.is_in_application());
     spellings.extend([cell.spelling; 2]);
     let commits =
         crowd(site, spellings.len(), 2, &|caller, _| (spellings[caller], Request::new([order]))).await?;

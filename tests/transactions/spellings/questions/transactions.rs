@@ -46,10 +46,7 @@ pub(super) async fn opposite_orders(cell: Cell, site: &Site) -> Result<()> {
         crowd(site, 2, 3, &|caller, _| (cell.spelling, Request::new(orders[caller]))).await?;
         return site.expect_entries(one, 1 + 6).await;
     }
-    // Nothing but a `wait` ends a cycle that passes through the queues of two processes.
-    let forwards =
-        site.hold(cell.spelling, Request { wait: Duration::from_secs(2), ..Request::new([one, other]) });
-    let forwards = forwards.await?;
+    let forwards = site.hold(cell.spelling, Request::new([one, other])).await?;
     let mut backwards = site.start(1, cell.spelling, Request::new([other, one]).pausing());
     backwards.locked().await?;
     match tokio::join!(forwards.result(), backwards.result()) {
@@ -86,8 +83,8 @@ pub(super) async fn savepoint(cell: Cell, site: &Site) -> Result<()> {
     site.expect_entries(order, 2 + rival_entries).await
 }
 
-/// A transaction that has read can lock a new path, or one that another holder has used since. It commits no
-/// stale read (G2), and gets a retryable error instead.
+/// A transaction that has read can lock a new path, or one that another holder has used since. Above READ
+/// COMMITTED it could commit a stale read, so it is refused (G2).
 pub(super) async fn read_first(cell: Cell, site: &Site) -> Result<()> {
     let read = async |order, only_inserts| {
         // The other spellings lock their first order before the transaction begins.
@@ -100,16 +97,19 @@ pub(super) async fn read_first(cell: Cell, site: &Site) -> Result<()> {
             let reader = read(order, only_inserts).await?;
             let entries = 1 + site.send(1, cell.spelling, Request::new([order])).await?;
             let result = reader.result().await;
-            if cell.differs(Difference::RefusesStaleSnapshot) {
-                let error = result.err().context("the transaction committed with a stale snapshot")?;
-                let is_retryable = error.downcast_ref().is_some_and(zklock::Error::is_retryable);
-                ensure!(is_retryable, "this is no retryable error of zklock: {error:#}");
-                read(order, only_inserts).await?.result().await.context("the retry failed")?;
-            } else {
-                result?;
-            }
-            site.expect_entries(order, entries + 1).await?;
+            let has_committed = is_accepted(cell, result)?;
+            site.expect_entries(order, entries + i64::from(has_committed)).await?;
         }
     }
-    read(fresh(), false).await?.result().await.context("the call on a new path failed").map(drop)
+    is_accepted(cell, read(fresh(), false).await?.result().await).context("on a new path").map(drop)
+}
+
+/// Checks the `result` of a call that has taken a lock after BEGIN, and returns whether that call has committed.
+fn is_accepted(cell: Cell, result: Result<i64>) -> Result<bool> {
+    if !cell.differs(Difference::RefusesLateLock) {
+        return result.map(|_| true);
+    }
+    let error = result.err().context("the transaction committed with a snapshot")?;
+    ensure!(error.to_string().contains("above READ COMMITTED"), "this is another error: {error:#}");
+    Ok(false)
 }

@@ -20,21 +20,13 @@ const SHORT_WAIT: Duration = Duration::from_millis(300);
 
 /// Waiters are served in the order of their arrival, although each stays in its transaction for a while (G9).
 pub(super) async fn order(cell: Cell, site: &Site) -> Result<()> {
-    let mut turns = serve_four_waiters(cell, site, Duration::ZERO).await?;
-    // A random order is right in only one round of 24, so these repeats rarely hide a broken waiting room.
-    for repeat in 1..=4 {
-        if !turns.is_sorted() && cell.differs(Difference::RarelyOvertaken) {
-            println!("cell {cell}: the waiters got the turns {turns:?}, so the round is repeated");
-            turns = serve_four_waiters(cell, site, repeat * Duration::from_millis(700)).await?;
-        }
-    }
+    let turns = serve_four_waiters(cell, site).await?;
     ensure!(turns.is_sorted() || cell.differs(Difference::AnyOrder), "the waiters got the turns {turns:?}");
     Ok(())
 }
 
-/// Returns the turn of each waiter, in the order of their arrival. The holder commits `delay` after the last
-/// waiter has arrived.
-async fn serve_four_waiters(cell: Cell, site: &Site, delay: Duration) -> Result<Vec<i64>> {
+/// Returns the turn of each waiter, in the order of their arrival.
+async fn serve_four_waiters(cell: Cell, site: &Site) -> Result<Vec<i64>> {
     let order = site.known_order().await?;
     let holder = site.hold(cell.holder(), Request::new([order])).await?;
     let mut waiters = Vec::new();
@@ -46,7 +38,6 @@ async fn serve_four_waiters(cell: Cell, site: &Site, delay: Duration) -> Result<
             site.enqueue(caller, cell.spelling, request).await?
         });
     }
-    tokio::time::sleep(delay).await;
     holder.result().await.context("the holder failed")?;
     let earlier_entries = try_join_all(waiters.into_iter().map(Running::result)).await?;
     site.expect_entries(order, 6).await?;
@@ -58,7 +49,7 @@ pub(super) async fn short_wait(cell: Cell, site: &Site) -> Result<()> {
     for order in [site.known_order().await?, fresh()] {
         let holder = site.hold(cell.holder(), Request::new([order])).await?;
         let asked = Instant::now();
-        expect_busy(cell, site, &|| impatient(cell, Request::new([order]))).await?;
+        expect_busy(cell, site, &|| Request { wait: SHORT_WAIT, ..Request::new([order]) }).await?;
         ensure!(asked.elapsed() >= SHORT_WAIT, "a `wait` of {SHORT_WAIT:?} took {:?}", asked.elapsed());
         let earlier_entries = holder.result().await.context("the holder failed")?;
         site.expect_entries(order, earlier_entries + 1).await?;
@@ -140,16 +131,10 @@ pub(super) async fn repeat(cell: Cell, site: &Site) -> Result<()> {
     let request = Request::new([order]);
     let stored = site.send(0, cell.spelling, request.clone()).await?;
     let holder = site.hold(cell.holder(), Request::new([order])).await?;
-    let repeated = answered(cell, site, &|| impatient(cell, request.clone())).await?;
+    let repeated = answered(cell, site, &|| Request { wait: SHORT_WAIT, ..request.clone() }).await?;
     ensure!(repeated == stored, "the repeat returned {repeated} instead of {stored}");
     holder.result().await.context("the holder failed")?;
     site.expect_entries(order, 3).await
-}
-
-/// Gives `request` the limits with which it must soon stop waiting.
-fn impatient(cell: Cell, request: Request) -> Request {
-    let timeout = if cell.differs(Difference::WaitsForTimeout) { Duration::from_millis(1500) } else { LONG };
-    Request { wait: SHORT_WAIT, timeout, ..request }
 }
 
 pub(super) async fn expect_busy(cell: Cell, site: &Site, request: &dyn Fn() -> Request) -> Result<()> {

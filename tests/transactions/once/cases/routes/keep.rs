@@ -20,8 +20,8 @@ fn lasts_for(seconds: u32) -> String {
 async fn g14_the_time_of_the_body_does_not_count_towards_keep() -> Outcome {
     // MySQL has a separate statement for a large result.
     let large = "x".repeat(300_000);
-    let small = Route::ALL.map(|route| (route, ""));
-    let calls = small.into_iter().chain([(Route::Own, &*large)]).map(async |(route, result)| {
+    let small = Route::all(Store::Database).map(|route| (route, ""));
+    let calls = small.chain([(Route::Own, &*large)]).map(async |(route, result)| {
         let service = Service::start(Store::Database).await?;
         // The pause exceeds the two seconds by which MySQL may round `expires_at` up.
         let body = Body { pause: Duration::from_millis(3100), result, ..Body::default() };
@@ -42,7 +42,7 @@ async fn g14_a_record_has_no_expiry_while_its_body_runs() -> Outcome {
     service.run("CREATE TABLE permanent (amount INTEGER)").await?;
 
     let statement = Some("INSERT INTO permanent SELECT 1 FROM zklock_once WHERE expires_at IS NULL");
-    for (route, calls) in Route::ALL.into_iter().zip(1..) {
+    for (route, calls) in Route::all(Store::Database).zip(1..) {
         let key = format!("{route:?}");
         service.pay(route, Request::new(&key).with(Body { statement, ..Body::default() })).await?;
         assert_eq!(service.count("permanent").await?, calls, "{route:?}");

@@ -7,7 +7,7 @@ use super::service::{Body, Connection, Request, Route, Service, Store, copy, ref
 #[tokio::test]
 async fn g14_a_second_function_with_one_name_is_refused() -> Outcome {
     let service = Service::start(Store::Database).await?;
-    for route in Route::ALL {
+    for route in Route::all(Store::Database) {
         let key = format!("{route:?}");
         service.pay(route, Request::new(&key)).await?;
 
@@ -18,7 +18,7 @@ async fn g14_a_second_function_with_one_name_is_refused() -> Outcome {
         // The refusal has not taken the name from its owner.
         service.pay(route, Request::new(&key)).await?;
     }
-    assert_eq!(service.count("payments").await?, 7);
+    assert_eq!(service.count("payments").await?, Route::count());
     Ok(())
 }
 
@@ -26,12 +26,12 @@ async fn g14_a_second_function_with_one_name_is_refused() -> Outcome {
 async fn g14_a_function_may_move_between_two_releases() -> Outcome {
     let old = Service::start(Store::Database).await?;
     let new = Service::at(old.url.clone(), Store::Database).await?;
-    for route in Route::ALL {
+    for route in Route::all(Store::Database) {
         let key = format!("{route:?}");
         old.pay(route, Request::new(&key).with(Body { result: "first", ..Body::default() })).await?;
         assert_eq!(Box::pin(copy::pay(&new, route, Request::new(&key))).await?, "first", "{route:?}");
     }
-    assert_eq!(old.count("payments").await?, 7);
+    assert_eq!(old.count("payments").await?, Route::count());
     Ok(())
 }
 

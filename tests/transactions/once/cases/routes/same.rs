@@ -8,7 +8,7 @@ use super::service::{Body, Request, Route, Service, Store};
 #[tokio::test]
 async fn g14_same_is_stored_as_a_hash_and_also_matches_the_text_of_an_older_record() -> Outcome {
     let service = Service::start(Store::Database).await?;
-    for route in Route::ALL {
+    for route in Route::all(Store::Database) {
         let key = format!("{route:?}");
         let request = Request::new(&key);
         service.pay(route, request.with(Body { result: "first", ..Body::default() })).await?;
@@ -23,6 +23,6 @@ async fn g14_same_is_stored_as_a_hash_and_also_matches_the_text_of_an_older_reco
             assert!(matches!(other, Err(Problem::Lock(Error::KeyReused { .. }))), "{route:?}: {other:?}");
         }
     }
-    assert_eq!(service.count("payments").await?, 7);
+    assert_eq!(service.count("payments").await?, Route::count());
     Ok(())
 }

@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use zklock::{
-    Error, Locks,
+    Error, Locks, SqlTransaction,
     sqlx::{self, AssertSqlSafe, Pool, Row as _},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, PATIENCE, Problem, with_long_limits};
+use zklock_fixtures::{
+    Outcome, PATIENCE, Problem,
+    shop::{Sql, run},
+    with_long_limits,
+};
 
 pub(super) use super::super::{Connection, Database};
-use super::super::{create, pool};
+use super::super::{create, outer::in_transaction, pool};
 
 pub(super) const DATABASE: &str = <Database as sqlx::Database>::NAME;
 
@@ -20,24 +24,40 @@ pub(super) enum Route {
     Own,
     Unfenced,
     Closure,
+    /// The call has a transaction and no lock.
+    WithoutLock,
+    /// The call joins the transaction of an outer call.
+    Inner,
+    /// The same, but the outer call has no lock.
+    InnerWithoutLock,
+    InnerUntilCommit,
     /// The call joins a transaction of the application.
     Joined,
     UntilCommit,
-    /// The call joins the transaction of an outer call.
-    Inner,
-    InnerUntilCommit,
 }
 
 impl Route {
-    pub(super) const ALL: [Self; 7] = [
-        Self::Own,
-        Self::Unfenced,
-        Self::Closure,
-        Self::Joined,
-        Self::UntilCommit,
-        Self::Inner,
-        Self::InnerUntilCommit,
-    ];
+    /// Returns the routes that this database has if the locks are in `store`.
+    pub(super) fn all(store: Store) -> impl Iterator<Item = Self> {
+        [Self::Own, Self::Unfenced, Self::Closure, Self::WithoutLock].into_iter().chain(Self::joining(store))
+    }
+
+    /// Returns those of the routes whose call is given a transaction.
+    pub(super) fn joining(store: Store) -> impl Iterator<Item = Self> {
+        let mut routes = vec![Self::Inner, Self::InnerWithoutLock];
+        if DATABASE == "PostgreSQL" {
+            routes.push(Self::InnerUntilCommit);
+            if matches!(store, Store::Database) {
+                routes.extend([Self::Joined, Self::UntilCommit]);
+            }
+        }
+        routes.into_iter()
+    }
+
+    /// Returns how many routes there are if the locks are in the database.
+    pub(super) fn count() -> i64 {
+        Self::all(Store::Database).count().try_into().expect("there are few routes")
+    }
 }
 
 /// Where the locks are stored. In the database, an own transaction can take a transaction lock.
@@ -61,10 +81,10 @@ pub(super) struct Body<'a> {
 }
 
 impl Body<'_> {
-    async fn run(self, tx: &mut Connection) -> Result<String, Problem> {
-        sqlx::raw_sql("INSERT INTO payments VALUES (1)").execute(&mut *tx).await?;
+    async fn run(self, tx: &mut impl Sql) -> Result<String, Problem> {
+        run(tx, "INSERT INTO payments VALUES (1)").await?;
         if let Some(statement) = self.statement {
-            sqlx::raw_sql(AssertSqlSafe(statement)).execute(tx).await?;
+            run(tx, statement).await?;
         }
         tokio::time::sleep(self.pause).await;
         if self.fails { Err(Problem::Own("the body failed")) } else { Ok(self.result.to_owned()) }
@@ -101,21 +121,14 @@ macro_rules! handlers {
                 route: Route,
                 request: Request<'_>,
             ) -> Result<String, Problem> {
-                let Service { locks, pool, .. } = service;
+                let locks = &service.locks;
                 match route {
                     Route::Own => Box::pin(own(locks, request)).await,
                     Route::Unfenced => Box::pin(unfenced(locks, request)).await,
                     Route::Closure => Box::pin(closure(service, request)).await,
-                    Route::Joined | Route::UntilCommit => {
-                        let mut tx = pool.begin().await?;
-                        let result = pay_in(locks, route, request, &mut tx).await;
-                        tx.commit().await?;
-                        result
-                    }
-                    Route::Inner | Route::InnerUntilCommit => {
-                        let inner = async |tx: &mut Connection| pay_in(locks, route, request, tx).await;
-                        Box::pin(locks.mutex("/outer").transaction(inner)).await
-                    }
+                    Route::WithoutLock => Box::pin(without_lock(locks, request)).await,
+                    // The transaction commits even if the call has failed.
+                    _ => service.around(route, async |tx| Ok(pay_in(locks, route, request, tx).await)).await?,
                 }
             }
 
@@ -126,7 +139,7 @@ macro_rules! handlers {
                 tx: &mut Connection,
             ) -> Result<String, Problem> {
                 match route {
-                    Route::Joined | Route::Inner => Box::pin(joined(locks, request, tx)).await,
+                    Route::Joined | Route::Inner | Route::InnerWithoutLock => Box::pin(joined(locks, request, tx)).await,
                     _ => Box::pin(until_commit(locks, request, tx)).await,
                 }
             }
@@ -163,13 +176,12 @@ macro_rules! handlers {
                 path = "/joined",
                 once(name = "joined", key = "{request.key}", same = "{request.card}", keep = "1h", scope = "/a"),
                 locks = locks,
-                transactional(pool = outer)
+                transactional
             )]
             async fn joined(
                 locks: &Locks,
                 request: Request<'_>,
-                outer: &mut Connection,
-                #[tx] tx: &mut Connection,
+                #[tx(join)] tx: &mut Connection,
             ) -> Result<String, Problem> {
                 request.body.run(tx).await
             }
@@ -183,7 +195,19 @@ macro_rules! handlers {
             async fn until_commit(
                 locks: &Locks,
                 request: Request<'_>,
-                tx: &mut Connection,
+                tx: &mut (impl SqlTransaction + Sql),
+            ) -> Result<String, Problem> {
+                request.body.run(tx).await
+            }
+
+            #[zklock::transactional(
+                once(name = "without lock", key = "{request.key}", same = "{request.card}", keep = "1h"),
+                locks = locks
+            )]
+            async fn without_lock(
+                locks: &Locks,
+                request: Request<'_>,
+                #[tx] tx: &mut Connection,
             ) -> Result<String, Problem> {
                 request.body.run(tx).await
             }
@@ -226,6 +250,33 @@ impl Service {
 
     pub(super) async fn pay(&self, route: Route, request: Request<'_>) -> Result<String, Problem> {
         Box::pin(original::pay(self, route, request)).await
+    }
+
+    /// Runs `body` in the transaction that a call on `route` is given, and commits if `body` succeeds.
+    pub(super) async fn around<T>(
+        &self,
+        route: Route,
+        body: impl AsyncFnOnce(&mut Connection) -> Result<T, Problem>,
+    ) -> Result<T, Problem> {
+        match route {
+            Route::Joined | Route::UntilCommit => {
+                let mut tx = self.pool.begin().await?;
+                let value = Box::pin(body(&mut tx)).await?;
+                tx.commit().await?;
+                Ok(value)
+            }
+            Route::InnerWithoutLock => Box::pin(in_transaction(&self.locks, body)).await,
+            _ => Box::pin(self.outer(body)).await,
+        }
+    }
+
+    #[zk_lock(path = "/outer", locks = self.locks, transactional(isolation = "read committed"))]
+    async fn outer<T>(
+        &self,
+        body: impl AsyncFnOnce(&mut Connection) -> Result<T, Problem>,
+        #[tx] tx: &mut Connection,
+    ) -> Result<T, Problem> {
+        body(tx).await
     }
 
     pub(super) async fn run(&self, text: &str) -> sqlx::Result<()> {
