@@ -7,6 +7,7 @@ use zklock::sqlx::pool::{PoolConnection, PoolOptions};
 use zklock::sqlx::{self, AssertSqlSafe, Connection as _, MySql, Postgres, Row, Sqlite};
 use zklock::{Locks, LocksBuilder};
 
+use crate::language::Isolation;
 use crate::setups::{Dialect, Setup};
 
 /// Evaluates one expression for whichever driver `$value` belongs to.
@@ -124,8 +125,9 @@ impl Pool {
             }};
         }
 
-        let set_level =
-            |statement: &str| setup.isolation.map(|level| format!("{statement} ISOLATION LEVEL {level}"));
+        let set_level = |statement: &str| {
+            setup.isolation.map(|level| format!("{statement} ISOLATION LEVEL {}", level.sql()))
+        };
         Ok(match setup.dialect() {
             Dialect::Postgres => {
                 let options = options!(Postgres, set_level("SET SESSION CHARACTERISTICS AS TRANSACTION"));
@@ -154,7 +156,12 @@ impl Pool {
         })
     }
 
-    pub(crate) async fn begin(&self) -> sqlx::Result<Transaction<'static>> {
+    /// Begins a transaction. Only PostgreSQL accepts a `level` in its BEGIN.
+    pub(crate) async fn begin(&self, level: Option<Isolation>) -> sqlx::Result<Transaction<'static>> {
+        if let (Self::Postgres(pool), Some(level)) = (self, level) {
+            let begin = format!("BEGIN ISOLATION LEVEL {}", level.sql());
+            return Ok(Transaction::Postgres(pool.begin_with(AssertSqlSafe(begin)).await?));
+        }
         Ok(on_driver!(Self, self, pool => Transaction: pool.begin().await?))
     }
 

@@ -2,8 +2,11 @@
 //!
 //! The generator consults these rules to choose useful steps. The interpreter consults them again and skips
 //! a forbidden step, so the shrinker may remove any part of a program.
+//!
+//! A call that zklock must refuse is not excluded. The [rules](crate::rules) predict its error instead.
 
-use crate::language::{Account, Call, Form, Isolation, Kind, Round, Spelling, Step, UNFAIR, contains};
+use crate::language::{Account, Call, Form, Isolation, Kind, Round, Step, UNFAIR, contains};
+use crate::rules::{Nesting, Prediction};
 use crate::setups::{Dialect, Setup};
 
 /// What encloses a step.
@@ -15,8 +18,9 @@ pub(crate) struct Position {
     pub(crate) has_connection: bool,
     /// Whether a `join!` encloses the step.
     pub(crate) is_concurrent: bool,
-    /// The `isolation` of the call that has begun the transaction.
-    isolation: Option<Isolation>,
+    /// Whether a holder outside the service encloses the step.
+    is_outside_service: bool,
+    pub(crate) nesting: Nesting,
     /// The number of enclosing `requires_new` calls that have keys and counters of their own.
     pub(crate) independence: u8,
     /// The accounts whose locks last until the transaction ends.
@@ -25,8 +29,8 @@ pub(crate) struct Position {
     pub(crate) held_unchecked: Vec<Account>,
     /// Those of `held_unchecked` under which the transaction has begun.
     unchecked_at_begin: Vec<Account>,
-    /// The accounts that an enclosing [`Form::Standalone`] holds exclusively, after a wait at their fence rows.
-    held_standalone: Vec<Account>,
+    /// The accounts that an enclosing plain lock holds exclusively.
+    held_by_plain_locks: Vec<Account>,
     /// The keys of the enclosing calls in this transaction.
     keys: Vec<u8>,
 }
@@ -36,26 +40,22 @@ pub(crate) struct Position {
 pub(crate) struct RoundFeatures {
     /// Whether a program begins a transaction without zklock.
     pub(crate) has_application_transactions: bool,
-    /// Whether a call sets `isolation`, so that the transactions can have different levels.
-    pub(crate) has_mixed_isolation: bool,
+    /// Whether a transaction runs at READ UNCOMMITTED.
+    pub(crate) has_dirty_reads: bool,
 }
 
-/// The lock that protects a payment.
+/// What protects a payment.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Protection {
     Fence,
-    /// An inner lock that advances its fence row only before COMMIT.
-    KeptLock,
-    UnfencedCall,
-    /// A plain lock around the whole transaction, which advances its fence row only afterwards.
-    StandaloneLock,
+    /// A lock whose fence row the transaction does not advance.
+    LockAlone,
 }
 
 /// The owner of the transaction around a step.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Owner {
-    FencedCall,
-    UnfencedCall,
+    Zklock,
     Application,
 }
 
@@ -68,22 +68,25 @@ impl Position {
             owner: None,
             has_connection: false,
             is_concurrent: false,
-            isolation: None,
+            is_outside_service: false,
+            nesting: Nesting::default(),
             independence: 0,
             payable: Vec::new(),
             held_unchecked: Vec::new(),
             unchecked_at_begin: Vec::new(),
-            held_standalone: Vec::new(),
+            held_by_plain_locks: Vec::new(),
             keys: Vec::new(),
         }
     }
 
     pub(crate) fn outermost_in(setup: &'static Setup, round: &Round) -> Self {
         let is_begin = |step: &Step| matches!(step, Step::Call(Call { form: Form::Begin, .. }));
-        let sets_level = |step: &Step| matches!(step, Step::Call(Call { isolation: Some(_), .. }));
+        let reads_dirty = |step: &Step| {
+            matches!(step, Step::Call(Call { isolation: Some(Isolation::ReadUncommitted), .. }))
+        };
         let features = RoundFeatures {
             has_application_transactions: round.programs.iter().any(|steps| contains(steps, is_begin)),
-            has_mixed_isolation: round.programs.iter().any(|steps| contains(steps, sets_level)),
+            has_dirty_reads: round.programs.iter().any(|steps| contains(steps, reads_dirty)),
         };
         Self::outermost(setup, features)
     }
@@ -91,40 +94,31 @@ impl Position {
     /// Returns the position of the steps in the body of `call`.
     pub(crate) fn inside(&self, call: &Call) -> Self {
         let mut inner = self.clone();
-        if call.form == Form::Standalone && call.kind.is_exclusive() {
-            inner
-                .held_standalone
-                .extend(call.paths.iter().filter(|account| !self.held_unchecked.contains(account)));
+        inner.nesting.enter(self.setup, call);
+        inner.is_outside_service |= call.form.is_outside_service();
+        if call.form.is_plain() && call.kind.is_exclusive() {
+            inner.held_by_plain_locks.extend(&call.paths);
         }
-        if matches!(call.form, Form::Plain | Form::Standalone)
-            || (call.is_unfenced && call.form.begins_transaction())
-        {
+        if call.form.is_plain() || (call.is_unfenced && call.form.begins_transaction()) {
             inner.held_unchecked.extend(&call.paths);
         }
 
         if call.form.begins_transaction() {
             inner.unchecked_at_begin.clone_from(&inner.held_unchecked);
-            inner.owner = Some(match call.form {
-                Form::Begin => Owner::Application,
-                _ if call.is_fenced() => Owner::FencedCall,
-                _ => Owner::UnfencedCall,
-            });
+            inner.owner = Some(if call.form == Form::Begin { Owner::Application } else { Owner::Zklock });
             inner.has_connection = true;
-            inner.isolation = call.isolation;
             inner.independence += u8::from(call.form == Form::RequiresNew && !call.shares_with_caller);
             inner.payable.clear();
             inner.keys.clear();
+
+            if self.can_rely_on_outer_lock() {
+                inner
+                    .payable
+                    .extend(self.held_by_plain_locks.iter().map(|account| (*account, Protection::LockAlone)));
+            }
         }
 
-        // A plain lock does not wait for the rollback of its body's transaction, whose writes the next holder could
-        // read below READ COMMITTED. Two branches of a `join!` can both run under that lock.
-        if call.form == Form::Begin && !self.round.has_mixed_isolation && !self.is_concurrent {
-            inner
-                .payable
-                .extend(self.held_standalone.iter().map(|account| (*account, Protection::StandaloneLock)));
-        }
-
-        // With `until_commit = false`, a lock ends when its function returns. Such a body therefore gets no
+        // With `ignore_transactions`, a lock ends when its function returns. Such a body therefore gets no
         // connection.
         inner.has_connection &= call.form != Form::Plain;
         inner.keys.extend(call.key);
@@ -142,29 +136,42 @@ impl Position {
     }
 
     fn protection_by(&self, call: &Call, account: Account) -> Option<Protection> {
-        if call.is_fenced() {
-            return Some(Protection::Fence);
-        }
-        if !call.kind.is_exclusive() || !(call.is_unfenced || call.form.keeps_lock()) {
+        if !call.kind.is_exclusive() || !(call.form.is_transactional() || self.keeps_lock_of(call)) {
             return None;
         }
 
-        if self.unchecked_at_begin.contains(&account) {
-            // The outer holder has written no fence row, and a call that re-enters its lock gets no check. Two
-            // branches of a `join!` can both re-enter that lock.
-            let is_safe = self.reads_latest_commits()
-                && !self.round.has_application_transactions
-                && !self.is_concurrent;
-            return is_safe.then_some(Protection::UnfencedCall);
+        let level = self.nesting.level();
+        let is_older_than_transaction = self.unchecked_at_begin.contains(&account);
+        // A snapshot can precede the joined call's wait at the fence row, which then protects no read.
+        let may_read_early = call.form.keeps_lock() && level.is_some_and(Isolation::has_snapshot);
+        if call.is_fenced() && !(is_older_than_transaction && may_read_early) {
+            return Some(Protection::Fence);
+        }
+        if is_older_than_transaction {
+            return self.can_rely_on_outer_lock().then_some(Protection::LockAlone);
         }
 
         // Below READ COMMITTED, a body can read the writes of a holder whose connection has just broken.
-        (self.isolation != Some(Isolation::ReadUncommitted)).then_some(Protection::KeptLock)
+        let protection = if call.is_unfenced { Protection::LockAlone } else { Protection::Fence };
+        (level != Some(Isolation::ReadUncommitted)).then_some(protection)
     }
 
-    /// Returns `true` if no transaction of the round reads from an old snapshot.
-    pub(crate) fn reads_latest_commits(&self) -> bool {
-        self.setup.reads_latest_commits() && !self.round.has_mixed_isolation
+    /// Returns `true` if an unfenced lock around a whole transaction protects its payments.
+    ///
+    /// Such a lock does not wait for the rollback of its body's transaction, whose writes the next holder could read
+    /// below READ COMMITTED. Two branches of a `join!` can both run under that lock.
+    fn can_rely_on_outer_lock(&self) -> bool {
+        !self.round.has_dirty_reads && !self.is_concurrent
+    }
+
+    /// Returns `true` if the transaction keeps the lock of `call`, once zklock has accepted that call.
+    pub(crate) fn keeps_lock_of(&self, call: &Call) -> bool {
+        // In the application's transaction, a plain lock can only re-enter the lock of an enclosing holder.
+        call.form.keeps_lock() && (call.form != Form::Unnamed || self.owner == Some(Owner::Zklock))
+    }
+
+    pub(crate) fn predict(&self, call: &Call) -> Prediction {
+        self.nesting.predict(self.setup, call)
     }
 
     pub(crate) fn allows(&self, step: &Step) -> bool {
@@ -197,7 +204,10 @@ impl Position {
 
     fn allows_lock(&self, kind: Kind, account: Account) -> bool {
         // On ZooKeeper and in memory, the path of an unfair lock refuses other kinds of lock with `WrongKind`.
-        kind != Kind::Unfair || UNFAIR.contains(&account) || self.setup.mixes_fair_and_unfair()
+        let is_right_kind =
+            kind != Kind::Unfair || UNFAIR.contains(&account) || self.setup.mixes_fair_and_unfair();
+        // A holder outside the service stands for a program that has only this one lock.
+        is_right_kind && !self.is_outside_service
     }
 
     fn allows_call(&self, call: &Call) -> bool {
@@ -210,16 +220,23 @@ impl Position {
             return false;
         }
 
-        let is_in_locked_call = self.has_connection && self.owner != Some(Owner::Application);
         match call.form {
             // Inside a transaction, a `transactional` call must join it or have `requires_new`, and a lock
             // without options is an inner lock.
-            Form::Transactional | Form::Begin | Form::Standalone => self.owner.is_none(),
+            Form::Transactional | Form::Standalone => self.owner.is_none(),
+            // Only PostgreSQL's BEGIN can name a level.
+            Form::Begin => {
+                self.owner.is_none()
+                    && (call.isolation.is_none() || self.setup.dialect() == Dialect::Postgres)
+            }
+            // Locks in memory exclude only the calls of one `Locks`. Another `Locks` cannot re-enter a lock.
+            Form::Outsider | Form::Killed => {
+                !self.setup.has_locks_in_memory() && self.owner.is_none() && !self.nesting.has_locks()
+            }
             // SQLite has one writer, so `requires_new` would wait for its own caller.
             Form::RequiresNew => self.owner.is_some() && self.setup.dialect() != Dialect::Sqlite,
-            // The application's own transaction keeps only a fenced lock that names its connection.
-            Form::Unnamed => is_in_locked_call,
-            Form::Joined | Form::UntilCommit if !call.is_fenced() => is_in_locked_call,
+            // zklock can neither keep nor refuse a plain lock in a transaction that it has never been given.
+            Form::Unnamed => self.has_connection && self.nesting.has_visible_transaction(),
             Form::Joined | Form::UntilCommit | Form::Savepoint => self.has_connection,
             Form::Plain => true,
         }
@@ -227,7 +244,6 @@ impl Position {
 
     /// Returns `true` if the caller of `call` may run further steps after this failure.
     pub(crate) fn allows_going_on(&self, call: &Call, failure: &Setback) -> bool {
-        let is_application = self.owner == Some(Owner::Application);
         let is_mysql = self.setup.dialect() == Dialect::MySql;
 
         if !uses_callers_connection(call) {
@@ -235,7 +251,7 @@ impl Position {
         }
         // A joined call's conflict fails only the next statement. If the program ignores that error too, its COMMIT
         // succeeds although the writes are gone.
-        if failure.follows_ignored_error && (is_application || failure.severity != Severity::Harmless) {
+        if failure.follows_ignored_error && failure.severity != Severity::Harmless {
             return false;
         }
 
@@ -244,13 +260,9 @@ impl Position {
             // On MySQL, a cancelled query can leave replies that sqlx takes for those of later statements.
             // `transaction/dialect/mysql/echo.rs` in the runtime explains this.
             (Severity::Cancelled, Form::Joined) => !is_mysql,
-            // A stopped body has the same effect, and zklock cannot close the application's connection.
-            (Severity::Stopped, Form::Joined) if is_mysql && is_application => false,
             // After a conflict that follows a write to a non-transactional table, later writes may commit one by
             // one.
             (_, Form::Joined) => !failure.follows_myisam_write,
-            // After a conflict at the key of this form, zklock makes the later writes fail.
-            (Severity::Other, Form::UntilCommit) => call.key.is_some() && !failure.has_body_started,
             // Any other error may have ended the transaction, so the program must pass it on.
             _ => false,
         }
@@ -261,23 +273,22 @@ impl Position {
 /// permit, because those locks are always fair.
 fn compiles(call: &Call) -> bool {
     let is_transactional = call.form.is_transactional();
-    let begins_transaction = is_transactional && call.form.begins_transaction();
     let has_option_of_transactional = call.is_unfenced || call.commit_if.is_some();
 
     let conflicts = [
         // These are options of `transactional(..)`.
         has_option_of_transactional && !is_transactional,
-        // A joined transaction already has its isolation level.
-        call.isolation.is_some() && !begins_transaction,
+        call.isolation.is_some() && !is_transactional && call.form != Form::Begin,
         // `retry` needs a transaction of its own, which every error rolls back. `#[tx(join)]` may have one.
-        call.has_retry
-            && (!(begins_transaction || call.spelling == Spelling::TxJoin) || call.commit_if.is_some()),
+        call.has_retry && (!is_transactional || call.commit_if.is_some()),
         // The record of `once` needs a transaction.
         call.key.is_some() && !is_transactional && call.form != Form::UntilCommit,
         // Readers and permit holders share their path, so they cannot advance its fence row.
         call.is_fenced() && !call.kind.is_exclusive(),
         call.is_method() && !has_method(call),
-        !call.spelling.can_set_limits() && (call.wait.is_some() || call.timeout.is_some()),
+        !call.can_set_limits() && (call.wait.is_some() || call.timeout.is_some()),
+        // The process knows one path, and no other limit than `wait`.
+        call.form == Form::Killed && (call.paths.len() > 1 || call.timeout.is_some()),
     ];
     !conflicts.contains(&true)
 }
@@ -285,10 +296,11 @@ fn compiles(call: &Call) -> bool {
 /// Returns `true` if `Lock` has a method for `call`.
 ///
 /// `Lock` lacks `retry`, the options inside `transactional(..)`, a key for `until_commit`, and lists of other locks
-/// than mutexes.
+/// than mutexes. `Locks::transaction` has no options at all.
 fn has_method(call: &Call) -> bool {
     let has_form = match call.form {
-        Form::Transactional | Form::Joined | Form::Standalone => true,
+        _ if !call.takes_lock() => call.form == Form::Transactional && call.key.is_none(),
+        Form::Transactional | Form::Joined | Form::Standalone | Form::Outsider | Form::Killed => true,
         Form::UntilCommit => call.key.is_none(),
         _ => false,
     };
@@ -339,13 +351,12 @@ impl OuterTransactions {
 }
 
 pub(crate) fn uses_callers_connection(call: &Call) -> bool {
-    !call.form.begins_transaction() && !matches!(call.form, Form::Plain | Form::Standalone)
+    !call.form.begins_transaction() && !call.form.is_plain()
 }
 
 /// The facts about a failed call that decide whether its caller may go on.
 pub(crate) struct Setback {
     pub(crate) severity: Severity,
-    pub(crate) has_body_started: bool,
     /// Whether the transaction has already gone on after an error that was not harmless.
     pub(crate) follows_ignored_error: bool,
     pub(crate) follows_myisam_write: bool,
@@ -353,11 +364,9 @@ pub(crate) struct Setback {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Severity {
-    /// The error is `Busy`, or an error of the application.
+    /// The error is `Busy`, a refusal, or an error of the application.
     Harmless,
     /// The caller has dropped the call.
     Cancelled,
-    /// zklock has stopped a body, perhaps inside a query.
-    Stopped,
     Other,
 }

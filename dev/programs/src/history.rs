@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 
 use crate::language::{Account, Form, Kind};
+use crate::rules::{Prediction, Refusal};
 
 /// A position in the order of a round's events.
 pub(crate) type Tick = u64;
@@ -20,23 +21,15 @@ pub(crate) struct History {
     pub(crate) effects: Vec<Effect>,
     pub(crate) holds: Vec<Hold>,
     pub(crate) replays: Vec<Replay>,
-    /// The payments that only an unfenced lock has protected.
-    pub(crate) unfenced_payments: Vec<(Account, ScopeId)>,
-    /// The accounts with a payment that only an `unfenced` call or a plain lock has protected.
-    pub(crate) accounts_of_unfenced_calls: BTreeSet<Account>,
-    /// The accounts with a payment under a [`Form::Standalone`] in a round that may run above READ COMMITTED. The next
-    /// holder of such an account relies on the advance of its fence row.
-    pub(crate) accounts_that_need_advance: BTreeSet<Account>,
+    pub(crate) requests: Vec<Request>,
+    /// The accounts with a payment that no fence has protected.
+    pub(crate) accounts_with_unfenced_payments: BTreeSet<Account>,
+    /// The account of each killed holder that has not confirmed its lock after its body.
+    pub(crate) accounts_of_unconfirmed_victims: Vec<Account>,
     /// The lists of paths with which the calls have used each key.
     pub(crate) paths_of_keys: BTreeMap<u8, BTreeSet<Vec<Account>>>,
     /// The keys for which a call has got `KeyReused`.
     pub(crate) reused_keys: Vec<u8>,
-    /// Whether an inner call has asked for a path that `retry` could learn.
-    pub(crate) has_learnable_path: bool,
-    /// Whether a lock that names no connection was requested in a round that may run above READ COMMITTED.
-    pub(crate) may_refuse_unnamed_lock: bool,
-    /// Whether a shared lock that names no connection was requested. It cannot wait for an open transaction.
-    pub(crate) has_unnamed_shared_lock: bool,
     /// The paths of each fenced `requires_new` call that has asked for a path of an enclosing `unfenced` call.
     pub(crate) paths_fenced_in_unfenced_calls: BTreeSet<String>,
     /// The kind and the message of each error of zklock.
@@ -52,7 +45,7 @@ pub(crate) struct History {
 /// Something that the summary counts, because the checks prove nothing about it unless it occurs.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Situation {
-    /// A body has started with a `#[tx(join)]` parameter.
+    /// A body has started with a `#[tx(join)]` parameter that got the pool.
     TxJoin,
     /// A body has started under a long list.
     LongList,
@@ -60,14 +53,43 @@ pub(crate) enum Situation {
     KeptGuard,
     /// A body has gone on after a failed statement.
     IgnoredError,
-    /// An inner call whose path `retry` could learn has started its body.
-    LearnablePath,
-    /// Such a call has re-entered a lock that its attempt held before BEGIN.
-    LearnedPath,
-    /// A body has started to pay under a [`Form::Standalone`] alone.
-    StandalonePayment,
-    /// A plain lock was requested while a transaction of the application kept its path.
+    /// A body has started in `#[zklock::transactional]` or `Locks::transaction`.
+    WithoutLock,
+    /// A body has started under a lock that the application's transaction has taken over.
+    Takeover,
+    /// A body has started under an inner lock above READ COMMITTED, because its path was held at BEGIN.
+    HeldAtBegin,
+    Refused(Refusal),
+    /// A body has started to pay without a fence.
+    UnfencedPayment,
+    /// A plain lock of the service was requested while an open transaction kept its path.
     PlainLockBesideTransaction,
+    /// The same has happened to a lock in another `Locks`.
+    OutsiderBesideTransaction,
+    /// A process was killed while it held its lock.
+    KilledHolder,
+    /// A body has started under an inner lock whose earlier holder in this round was killed.
+    InnerLockAfterKill,
+    /// The ignored error of a joined call has stopped admitting a commit after the outer rollback.
+    InnerErrorUndone,
+}
+
+/// A call or a guard, with what the rules predict for it and what zklock has done.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) program: usize,
+    pub(crate) call: String,
+    pub(crate) prediction: Prediction,
+    pub(crate) answer: Answer,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Answer {
+    /// The body has started, or the call has succeeded.
+    Admitted,
+    Refused(Refusal),
+    /// The call has failed for another reason, or was dropped, before its body could start.
+    Missing,
 }
 
 /// One run of a body whose writes are committed or undone together: a transaction or a savepoint.
@@ -89,6 +111,8 @@ pub(crate) struct Scope {
     pub(crate) transaction: ScopeId,
     pub(crate) outcome: Outcome,
     pub(crate) failure: Option<Failure>,
+    /// What the error says at the end of its program, if the caller has ignored it.
+    pub(crate) final_failure: Option<Failure>,
     pub(crate) body_ended: Option<Tick>,
     /// How often the same call has run its body before.
     pub(crate) earlier_attempts: usize,
@@ -172,15 +196,14 @@ pub(crate) struct Hold {
     pub(crate) program: usize,
     pub(crate) account: Account,
     pub(crate) kind: Kind,
-    /// Whether the holder has waited at the fence row.
-    pub(crate) checks_row: bool,
     /// The index of the outermost hold on this path among the callers. Holds with one root are one holder.
     pub(crate) root: usize,
+    /// For a kept lock, this is the scope of the caller, because the lock outlasts the savepoint of its call.
     pub(crate) scope: Option<ScopeId>,
     pub(crate) from: Tick,
     /// The last tick at which zklock has confirmed the lock.
     pub(crate) until: Tick,
-    /// Whether the transaction has kept the lock after the call.
+    /// Whether the transaction keeps the lock until its own end.
     pub(crate) is_kept: bool,
 }
 
@@ -229,6 +252,7 @@ impl History {
             transaction: joined.map_or(id, |caller| self.scopes[caller].transaction),
             outcome: Outcome::Undone,
             failure: None,
+            final_failure: None,
             body_ended: None,
             earlier_attempts: 0,
             is_repeated: false,
@@ -245,6 +269,17 @@ impl History {
         let follows_rollback = self.transaction_of(scope).early_rollback.is_some();
         self.effects.push(Effect { scope, kind, follows_rollback });
         self.effects.len() - 1
+    }
+
+    /// Records the first answer to a request. A later error is one that the body has passed on.
+    pub(crate) fn answer(&mut self, request: usize, answer: Answer) {
+        if self.requests[request].answer != Answer::Missing {
+            return;
+        }
+        self.requests[request].answer = answer;
+        if let Answer::Refused(refusal) = answer {
+            self.count(Situation::Refused(refusal));
+        }
     }
 
     pub(crate) fn count(&mut self, situation: Situation) {
@@ -268,6 +303,12 @@ impl History {
 
     pub(crate) fn is_same_transaction(&self, first: ScopeId, second: ScopeId) -> bool {
         self.scopes[first].transaction == self.scopes[second].transaction
+    }
+}
+
+impl Answer {
+    pub(crate) fn of_error(kind: &str, message: &str) -> Self {
+        Refusal::of(kind, message).map_or(Self::Missing, Self::Refused)
     }
 }
 

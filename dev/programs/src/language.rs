@@ -4,6 +4,8 @@ use std::fmt::{self, Display, Formatter};
 use std::ops::Range;
 use std::time::Duration;
 
+use zklock::{Lock, Locks};
+
 /// Programs that run at the same time. Even and odd programs belong to two instances of a service.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Round {
@@ -88,8 +90,8 @@ pub(crate) enum Step {
     /// Adds a row to the ledger. In the first attempt, the connection breaks under that statement.
     CutStatement(Loss),
 
-    /// Acquires a plain `Guard`. The program keeps it beyond the calls around this step. Inside a transaction and on
-    /// SQLite, the guard has `ignore_transactions`.
+    /// Acquires a plain `Guard`. The program keeps it beyond the calls around this step. Inside a transaction, the
+    /// guard has `ignore_transactions`.
     Acquire(Kind, Account),
     /// Acquires a `Guard` as an inner lock. The program and the transaction both keep it.
     AcquireKept(Kind, Account),
@@ -110,11 +112,12 @@ pub(crate) enum Loss {
     Reply,
 }
 
-/// A locked call, or a transaction or savepoint of the application.
+/// A call of zklock, or a transaction or savepoint of the application.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Call {
     pub(crate) form: Form,
     pub(crate) kind: Kind,
+    /// A transactional form without paths stands for `#[zklock::transactional]`.
     pub(crate) paths: Vec<Account>,
     pub(crate) spelling: Spelling,
     /// Whether the call has `transactional(unfenced)`.
@@ -140,17 +143,21 @@ pub(crate) enum Form {
     Transactional,
     /// `transactional(requires_new)`
     RequiresNew,
-    /// `transactional(pool = outer)`
+    /// `transactional`, whose `#[tx(join)]` parameter gets the caller's connection
     Joined,
     /// `until_commit = tx`. The body of the method `Lock::until_commit` runs after that method has returned.
     UntilCommit,
     /// A lock without options, whose body gets a connection that zklock cannot see.
     Unnamed,
-    /// `until_commit = false`. The body gets no connection.
+    /// `ignore_transactions`. The body gets no connection.
     Plain,
-    /// A lock without options outside any transaction, which takes part in the fence. The body gets no connection,
-    /// but can begin a transaction. The method is `Lock::acquire` with `Guard::run`.
+    /// A lock without options outside any transaction. The body gets no connection, but can begin a transaction.
+    /// The method is `Lock::acquire` with `Guard::run`.
     Standalone,
+    /// Like `Standalone`, in another `Locks` that has no pool. The body takes no further locks.
+    Outsider,
+    /// Like `Outsider`, in a [process](crate::victim) that is killed when the body has ended.
+    Killed,
     /// `pool.begin()`, without a lock.
     Begin,
     /// `connection.begin()`, without a lock.
@@ -162,11 +169,11 @@ pub(crate) enum Form {
 pub(crate) enum Spelling {
     /// The attribute with a `wait` and a `timeout`.
     Attribute,
-    /// The attribute without those limits. `retry` learns only the paths of inner calls that have no `wait`.
+    /// The attribute without those limits.
     Bare,
-    /// Like `Bare`, with a `#[tx(join)]` parameter that gets the pool or the caller's connection.
+    /// Like `Bare`, with a `#[tx(join)]` parameter that gets the pool.
     TxJoin,
-    /// A method of `Lock`.
+    /// A method of `Lock`, or `Locks::transaction`.
     Method,
 }
 
@@ -221,23 +228,55 @@ impl Form {
         matches!(self, Self::Transactional | Self::RequiresNew | Self::Joined)
     }
 
-    pub(crate) fn takes_lock(self) -> bool {
+    pub(crate) fn calls_zklock(self) -> bool {
         !matches!(self, Self::Begin | Self::Savepoint)
     }
 
-    /// Returns `true` if the caller's transaction keeps the lock after the call has succeeded.
+    /// Returns `true` if the lock belongs to another `Locks` than those of the service.
+    pub(crate) fn is_outside_service(self) -> bool {
+        matches!(self, Self::Outsider | Self::Killed)
+    }
+
+    /// Returns `true` if the lock takes no part in any transaction, and ends with its body.
+    pub(crate) fn is_plain(self) -> bool {
+        matches!(self, Self::Plain | Self::Standalone) || self.is_outside_service()
+    }
+
+    /// Returns `true` if the lock must last until the caller's transaction ends.
     pub(crate) fn keeps_lock(self) -> bool {
         matches!(self, Self::Joined | Self::UntilCommit | Self::Unnamed)
     }
 }
 
-impl Spelling {
-    pub(crate) fn can_set_limits(self) -> bool {
-        matches!(self, Self::Attribute | Self::Method)
+impl Isolation {
+    pub(crate) fn has_snapshot(self) -> bool {
+        matches!(self, Self::RepeatableRead | Self::Serializable)
+    }
+
+    pub(crate) fn sql(self) -> &'static str {
+        match self {
+            Self::ReadUncommitted => "READ UNCOMMITTED",
+            Self::ReadCommitted => "READ COMMITTED",
+            Self::RepeatableRead => "REPEATABLE READ",
+            Self::Serializable => "SERIALIZABLE",
+        }
     }
 }
 
 impl Kind {
+    pub(crate) const ALL: [Self; 5] = [Self::Mutex, Self::Unfair, Self::Write, Self::Read, Self::Permit];
+
+    /// Returns the lock of `paths`, of which only a mutex can have several.
+    pub(crate) fn lock(self, locks: &Locks, paths: &[String]) -> Lock {
+        match self {
+            Self::Mutex => locks.all(paths.iter().cloned()),
+            Self::Unfair => locks.all(paths.iter().cloned()).fair(false),
+            Self::Write => locks.write(paths[0].clone()),
+            Self::Read => locks.read(paths[0].clone()),
+            Self::Permit => locks.semaphore(paths[0].clone(), PERMITS),
+        }
+    }
+
     pub(crate) fn is_exclusive(self) -> bool {
         matches!(self, Self::Mutex | Self::Unfair | Self::Write)
     }
@@ -274,12 +313,22 @@ impl Call {
         self.spelling == Spelling::Method
     }
 
-    /// Returns `true` if an enclosing call with `retry` may learn the paths of this call.
-    pub(crate) fn is_learnable(&self) -> bool {
-        self.form.keeps_lock()
-            && self.kind.is_exclusive()
-            && self.spelling != Spelling::Attribute
-            && self.wait.is_none()
+    pub(crate) fn takes_lock(&self) -> bool {
+        !self.paths.is_empty()
+    }
+
+    /// Returns `false` for `Lock::until_commit`, which has returned before its "body" runs.
+    pub(crate) fn encloses_body(&self) -> bool {
+        !(self.is_method() && self.form == Form::UntilCommit)
+    }
+
+    /// Returns `true` if the call can have a `wait` and a `timeout`.
+    pub(crate) fn can_set_limits(&self) -> bool {
+        match self.spelling {
+            Spelling::Attribute => self.form.calls_zklock(),
+            Spelling::Method => self.takes_lock(),
+            Spelling::Bare | Spelling::TxJoin => false,
+        }
     }
 
     /// Returns `true` if a failure of this call undoes the writes of its body.
@@ -289,8 +338,9 @@ impl Call {
             || self.key.is_some()
     }
 
+    /// Returns `true` if the call advances its fence rows on the connection of its transaction.
     pub(crate) fn is_fenced(&self) -> bool {
-        (self.form.is_transactional() && !self.is_unfenced)
+        (self.form.is_transactional() && self.takes_lock() && !self.is_unfenced)
             || (self.form == Form::UntilCommit && self.kind.is_exclusive())
     }
 }
@@ -337,8 +387,10 @@ fn write_block(f: &mut Formatter<'_>, depth: usize, heading: &str, steps: &[Step
 impl Display for Call {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.form)?;
-        if self.form.takes_lock() {
+        if self.takes_lock() {
             write!(f, " {:?}{:?}", self.kind, self.paths)?;
+        } else if self.form.calls_zklock() {
+            write!(f, " without a lock")?;
         }
 
         let options = [

@@ -3,6 +3,7 @@
 //! The `generator` turns a seed into a round of programs in the `language`, within the `exclusions`.
 //! A `lane` lets the `interpreter` run that round on one of the `setups`, and the `checks` compare the
 //! recorded `history` with the database. A `campaign` plays many rounds, and gives a failure to the `shrinker`.
+//! The `rules` predict which inner locks zklock refuses, and a `victim` is a process that is killed under its lock.
 //!
 //! A *round* has two to four programs, which run at the same time on two instances of a service. The seed and
 //! the setup determine those programs, but not the order of their events. A slow machine excuses no failure,
@@ -26,10 +27,11 @@
 //!
 //! - `ttl`, `at_least`, downgrades, jobs, leaders and blocking calls
 //! - `SeaOrmTx`, diesel and tokio-postgres
-//! - `same`, `keep`, `try_acquire`, `try_until_commit`, and a `Guard` on several paths inside a transaction
+//! - `test_transaction`, `same`, `keep`, `try_acquire`, `try_until_commit`, and a `Guard` on several paths inside a transaction
 //! - an error that `commit_if` commits and `once` stores
-//! - `isolation`, `#[tx(join)]` and the default `wait` with most other options, because each combination needs a
-//!   function of its own
+//! - `isolation`, `#[zklock::transactional]` and the default `wait` with most other options, because each
+//!   combination needs a function of its own
+//! - a holder in another `Locks` if the locks are in memory
 //! - a payment in a `requires_new` call into an account whose path its caller has asked for
 //! - full pools, connection poolers, several nodes of a cluster, and faults of Redis or ZooKeeper
 
@@ -44,8 +46,10 @@ mod lane;
 mod language;
 mod options;
 mod random;
+mod rules;
 mod setups;
 mod shrinker;
+mod victim;
 
 use std::process::ExitCode;
 
@@ -55,11 +59,19 @@ use self::options::{Options, USAGE};
 /// The programs run on the main thread, and the tasks of zklock and sqlx on the worker.
 #[tokio::main(worker_threads = 1)]
 async fn main() -> ExitCode {
-    if std::env::args().any(|argument| argument == "--help") {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    if arguments.first().is_some_and(|first| first == victim::COMMAND) {
+        let Err(error) = victim::run(&arguments[1..]).await else { return ExitCode::SUCCESS };
+        // The program that has started this process reads the message.
+        println!("{error:#}");
+        return ExitCode::FAILURE;
+    }
+
+    if arguments.iter().any(|argument| argument == "--help") {
         println!("{USAGE}");
         return ExitCode::SUCCESS;
     }
-    let options = match Options::parse(std::env::args().skip(1)) {
+    let options = match Options::parse(arguments.into_iter()) {
         Ok(options) => options,
         Err(error) => {
             eprintln!("{error}.\n\n{USAGE}");

@@ -6,6 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use zklock_testkit::{Folder, MariaDb, MySql, Postgres, Redis, ZooKeeper};
 
+use crate::language::Isolation::{self, ReadCommitted, RepeatableRead};
+
 /// How long InnoDB waits for a locked row. The servers accept no shorter limit.
 pub(crate) const LOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -13,20 +15,21 @@ pub(crate) static SETUPS: [Setup; 17] = [
     Setup::new("postgres", Database::Postgres, Store::Database),
     Setup::new("postgres-cuts", Database::Postgres, Store::Database).behind_proxy(),
     Setup::new("postgres-redis-cuts", Database::Postgres, Store::Redis).behind_proxy(),
-    Setup::new("postgres-repeatable-read", Database::Postgres, Store::Memory).at("REPEATABLE READ"),
+    Setup::new("postgres-repeatable-read", Database::Postgres, Store::Memory).at(RepeatableRead),
     Setup::new("postgres-zookeeper", Database::Postgres, Store::ZooKeeper),
     Setup::new("mariadb", Database::MariaDb, Store::Database),
-    Setup::new("mariadb-cuts", Database::MariaDb, Store::Database).at("READ COMMITTED").behind_proxy(),
+    Setup::new("mariadb-cuts", Database::MariaDb, Store::Database).at(ReadCommitted).behind_proxy(),
     Setup::new("mariadb-zookeeper", Database::MariaDb, Store::ZooKeeper),
-    Setup::new("mariadb-myisam", Database::MariaDbWithMyIsam, Store::Memory).at("READ COMMITTED"),
+    Setup::new("mariadb-myisam", Database::MariaDbWithMyIsam, Store::Memory).at(ReadCommitted),
     Setup::new("mariadb-myisam-cuts", Database::MariaDbWithMyIsam, Store::ZooKeeper).behind_proxy(),
-    Setup::new("mariadb-rollback-on-timeout", Database::MariaDbWithRollbackOnTimeout, Store::Memory),
+    Setup::new("mariadb-rollback-on-timeout", Database::MariaDbWithRollbackOnTimeout, Store::Memory)
+        .at(ReadCommitted),
     Setup::new("mariadb-snapshot-isolation", Database::MariaDbWithSnapshotIsolation, Store::Redis),
-    Setup::new("galera", Database::Galera, Store::Memory).at("READ COMMITTED"),
+    Setup::new("galera", Database::Galera, Store::Memory).at(ReadCommitted),
     Setup::new("galera-cuts", Database::Galera, Store::Redis).behind_proxy(),
     Setup::new("sqlite", Database::Sqlite, Store::Database),
     Setup::new("mysql", Database::MySql, Store::Database),
-    Setup::new("mysql-cuts", Database::MySql, Store::Memory).at("READ COMMITTED").behind_proxy(),
+    Setup::new("mysql-cuts", Database::MySql, Store::Memory).at(ReadCommitted).behind_proxy(),
 ];
 
 #[derive(Debug)]
@@ -35,7 +38,7 @@ pub(crate) struct Setup {
     database: Database,
     store: Store,
     /// The isolation level of the pools, or `None` for the server's default.
-    pub(crate) isolation: Option<&'static str>,
+    pub(crate) isolation: Option<Isolation>,
     /// Whether each instance reaches the database through a proxy that can cut its connections.
     pub(crate) has_proxy: bool,
 }
@@ -74,7 +77,7 @@ impl Setup {
         Self { name, database, store, isolation: None, has_proxy: false }
     }
 
-    const fn at(self, isolation: &'static str) -> Self {
+    const fn at(self, isolation: Isolation) -> Self {
         Self { isolation: Some(isolation), ..self }
     }
 
@@ -102,9 +105,18 @@ impl Setup {
         self.database == Database::Galera
     }
 
-    /// Returns `true` if each statement of a transaction at the pools' level sees all earlier commits.
-    pub(crate) fn reads_latest_commits(&self) -> bool {
-        self.isolation.map_or(self.dialect() != Dialect::MySql, |level| level == "READ COMMITTED")
+    /// Returns the level of a transaction that sets none.
+    pub(crate) fn default_level(&self) -> Isolation {
+        self.isolation.unwrap_or(if self.dialect() == Dialect::MySql {
+            RepeatableRead
+        } else {
+            ReadCommitted
+        })
+    }
+
+    /// Returns `true` if the application's transactions can hold locks.
+    pub(crate) fn has_takeover(&self) -> bool {
+        self.database == Database::Postgres && self.store == Store::Database
     }
 
     /// Returns `true` if one path can have both fair and unfair locks.

@@ -40,11 +40,15 @@ fn describe(hold: &Hold) -> String {
 /// Returns `true` if the database cannot have freed the lock of `hold` early.
 ///
 /// A transaction lock is free as soon as its connection breaks or its transaction ends. Any hold in a transaction
-/// may have re-entered such a lock, so that transaction must have committed.
+/// may have re-entered such a lock, so that transaction must have committed. The application's transaction also
+/// loses the locks that it has taken inside a savepoint, if it rolls that savepoint back.
 fn is_proven(history: &History, hold: &Hold) -> bool {
     let scopes = [hold.scope, history.holds[hold.root].scope];
-    let mut enclosing = scopes.into_iter().flatten().flat_map(|scope| history.enclosing(scope));
+    let enclosing = scopes.into_iter().flatten().flat_map(|scope| history.enclosing(scope));
     enclosing
+        .filter(|id| {
+            history.scopes[*id].transaction == *id || history.transaction_of(*id).form == Form::Begin
+        })
         .all(|id| history.scopes[id].outcome == Outcome::Committed && !history.scopes[id].has_ended_early())
 }
 
@@ -64,13 +68,6 @@ fn excludes_until(history: &History, hold: &Hold, other: &Hold) -> Tick {
         return hold.until;
     };
 
-    // A lock that does not check the fence row can be granted as soon as the call in the application's transaction has
-    // returned.
-    let transaction = history.transaction_of(scope);
-    if transaction.form == Form::Begin && !other.checks_row {
-        return hold.until;
-    }
-
     // A guard can outlive the transaction.
-    transaction.body_ended.map_or(hold.until, |end| end.max(hold.until))
+    history.transaction_of(scope).body_ended.map_or(hold.until, |end| end.max(hold.until))
 }

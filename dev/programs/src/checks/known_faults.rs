@@ -6,7 +6,7 @@
 use crate::history::{History, ScopeId};
 
 /// A call passes on the retryable error of an inner call, although its own body has written to a non-transactional
-/// table. Only the reply to ROLLBACK reveals that write, and a call in the application's transaction never gets it.
+/// table. Only the reply to ROLLBACK reveals that write, and a joined call never gets it.
 /// After a broken connection, zklock looks for such a table instead, but that search can be cut or time out too.
 pub(super) fn may_hide_myisam_write(history: &History, id: ScopeId) -> bool {
     let scope = &history.scopes[id];

@@ -1,11 +1,13 @@
 //! Compares what the programs were told with what they have left in the database.
 //!
-//! These checks do no I/O. `outcomes` checks the results of calls, `repeats` checks keys and retries, and
-//! `holders` checks exclusion. The [lane](crate::lane) checks the rules that need the servers.
+//! These checks do no I/O. `outcomes` checks the results of calls, `repeats` checks keys and retries, `refusals`
+//! checks the rules of inner locks, and `holders` checks exclusion. The [lane](crate::lane) checks
+//! the rules that need the servers.
 
 mod holders;
 mod known_faults;
 mod outcomes;
+mod refusals;
 mod repeats;
 #[cfg(test)]
 mod tests;
@@ -37,6 +39,10 @@ pub(crate) enum Rule {
     MisplacedWork,
     /// A correct program has got an error such as `Config` or `Backend`.
     UnexpectedError,
+    /// A call that breaks a rule of inner locks has run its body, or has not got `Config`.
+    MissingRefusal,
+    /// A call has got the `Config` of a rule that it does not break.
+    FalseRefusal,
     /// Two bodies have committed with one key of `once`.
     DoubledKey,
     /// A stored result does not come from the body that committed its key.
@@ -47,7 +53,7 @@ pub(crate) enum Rule {
     HiddenCommit,
     /// A call with `once` and `retry` was not repeated after its connection broke under the body.
     MissingRepeat,
-    /// A body has run more often than `retry` and its learned paths allow.
+    /// A body has run more often than `retry` allows.
     ExtraAttempt,
     /// A path has had more holders than its kind of lock admits.
     SecondHolder,
@@ -76,6 +82,7 @@ impl Rule {
 pub(crate) fn check(history: &History, facts: &Facts) -> Vec<Violation> {
     let mut found = Vec::new();
     outcomes::check(history, facts, &mut found);
+    refusals::check(history, &mut found);
     repeats::check(history, facts, &mut found);
     holders::check(history, &mut found);
     found

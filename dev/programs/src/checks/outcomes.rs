@@ -3,6 +3,7 @@
 use super::{Rule, Violation, has_left_rows, known_faults};
 use crate::history::{EarlyEnd, Effect, EffectKind, Facts, History, Outcome, Scope, ScopeId, Tag};
 use crate::language::{ACCOUNTS, Account};
+use crate::rules::Refusal;
 
 pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
     found.extend((0..ACCOUNTS).filter_map(|account| check_balance(history, facts, account)));
@@ -36,10 +37,8 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
         (has_early_end && is_config("is in no transaction"))
             // The calls of a round share their keys, whichever paths they lock.
             || (kind == "key reused" && message.contains("under another path"))
-            || (history.may_refuse_unnamed_lock && is_config("above READ COMMITTED"))
-            || (history.has_unnamed_shared_lock && is_config("as an inner lock that names no connection"))
-            // A plain lock cannot wait for the application's transaction there.
-            || is_config("cannot wait for that transaction on SQLite")
+            // `refusals` checks the call that was refused. Its callers may pass the error on.
+            || Refusal::of(kind, message).is_some()
             || known_faults::may_refuse_requires_new(history, kind, message)
     };
     let unexpected =
@@ -51,19 +50,14 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
 
 /// Each payment adds one row and one to the balance, so the two must be equal.
 fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<Violation> {
-    // Nothing rejects the COMMIT that an unfenced call has sent before it loses its lock.
-    let may_have_committed_late = history.unfenced_payments.iter().any(|(other, scope)| {
-        let transaction = history.transaction_of(*scope);
-        *other == account && (transaction.has_slow_commit || transaction.outcome == Outcome::Unknown)
-    });
-
     // A body's own COMMIT frees a transaction lock, and precedes the write to the fence row of a kept lock.
     let payments = || facts.rows.iter().filter(|(_, other)| *other == Some(account));
     let has_committed_early =
         payments().any(|(tag, _)| history.transaction_of(history.effects[*tag].scope).early_commit.is_some());
 
-    // An unfenced holder leaves the older token in the fence row, so an older fenced holder can still commit.
-    let may_have_overtaken = history.accounts_of_unfenced_calls.contains(&account)
+    // Nothing rejects the COMMIT that an unfenced holder has sent before it loses its lock. Such a holder also leaves
+    // the older token in the fence row, so an older fenced holder can still commit.
+    let may_have_committed_late = history.accounts_with_unfenced_payments.contains(&account)
         && payments().any(|(tag, _)| {
             let transaction = history.transaction_of(history.effects[*tag].scope);
             transaction.has_slow_commit
@@ -71,10 +65,10 @@ fn check_balance(history: &History, facts: &Facts, account: Account) -> Option<V
                 || (transaction.may_have_unknown_outcome() && history.cuts > 0)
         });
 
-    // A plain lock is released even if a cut keeps it from advancing its fence row.
-    let may_lack_advance = history.accounts_that_need_advance.contains(&account) && history.cuts > 0;
+    // A process that has lost its session cannot stop the payment that its program makes for it.
+    let may_have_lacked_lock = history.accounts_of_unconfirmed_victims.contains(&account);
 
-    let is_excused = may_have_committed_late || has_committed_early || may_have_overtaken || may_lack_advance;
+    let is_excused = may_have_committed_late || has_committed_early || may_have_lacked_lock;
     let rows = payments().count();
     let balance = facts.balances.get(&account).copied().unwrap_or(0);
     (rows != balance && !is_excused).then(|| {

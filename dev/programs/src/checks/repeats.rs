@@ -4,9 +4,6 @@ use super::{Rule, Violation, has_left_rows, known_faults, rows_left};
 use crate::history::{EffectKind, Facts, Failure, History, Outcome, Replay, ScopeId};
 use crate::language::{Form, RETRIES};
 
-/// How many attempts a call may add to those of `retry`, because it has learned or forgotten paths.
-const FREE_ATTEMPTS: usize = 10;
-
 pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
     check_keys(history, facts, found);
     check_reused_keys(history, found);
@@ -20,7 +17,7 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
                 Rule::UnsafeRepeat.because(format!("`retry` has repeated scope {id} despite {survivor:?}")),
             );
         }
-        if let Some(failure) = scope.failure {
+        for failure in [scope.failure, scope.final_failure].into_iter().flatten() {
             found.extend(survivors.iter().find_map(|survivor| check_error(history, id, failure, *survivor)));
         }
         if scope.earlier_attempts > most_repeats(history, id) {
@@ -37,14 +34,10 @@ pub(super) fn check(history: &History, facts: &Facts, found: &mut Vec<Violation>
 
 fn most_repeats(history: &History, id: ScopeId) -> usize {
     let scope = &history.scopes[id];
-    match (scope.has_retry && scope.form.begins_transaction(), history.has_learnable_path) {
-        (false, _) => 0,
-        (true, false) => RETRIES,
-        (true, true) => RETRIES + FREE_ATTEMPTS,
-    }
+    if scope.has_retry && scope.form.begins_transaction() { RETRIES } else { 0 }
 }
 
-/// The record of a key names only the call's own paths, whichever paths its attempt has learned.
+/// The record of a key names only the call's own paths, and not those of its inner calls.
 fn check_reused_keys(history: &History, found: &mut Vec<Violation>) {
     for key in &history.reused_keys {
         if history.paths_of_keys.get(key).is_none_or(|lists| lists.len() < 2) {
@@ -88,8 +81,8 @@ fn check_replay(history: &History, facts: &Facts, replay: &Replay) -> Option<Vio
     let is_own_record = *transaction == Some(scope.transaction) && scope.outcome != Outcome::Undone;
     let has_committed = has_left_rows(history, facts, author) && !scope.is_rolled_back_by_body();
 
-    // The paths that the author has only learned are no part of its request.
-    let is_same_request = scope.key == Some(*key) && paths.iter().any(|path| scope.paths.contains(path));
+    let has_same_path = *paths == scope.paths || paths.iter().any(|path| scope.paths.contains(path));
+    let is_same_request = scope.key == Some(*key) && has_same_path;
     let is_true = is_same_request && (is_own_record || has_committed);
     (!is_true)
         .then(|| Rule::FalseReplay.because(format!("key {key} has returned the result of scope {author}")))
@@ -118,10 +111,12 @@ fn survivors(history: &History, facts: &Facts, id: ScopeId) -> Vec<Survivor> {
         EffectKind::LedgerRow if !history.is_same_transaction(effect.scope, id) => {
             Some(Survivor::SeparateCommit)
         }
-        // A savepoint's rows are committed by its transaction, whose own result has to report that.
-        EffectKind::LedgerRow if scope.transaction != id => None,
+        // Among the inner calls, only a joined one promises to undo its rows.
+        EffectKind::LedgerRow if scope.transaction != id && scope.form != Form::Joined => None,
         EffectKind::LedgerRow if effect.follows_rollback => Some(Survivor::RowAfterRollback),
-        EffectKind::LedgerRow if scope.early_commit.is_some() => Some(Survivor::EarlyCommit),
+        EffectKind::LedgerRow if history.transaction_of(id).early_commit.is_some() => {
+            Some(Survivor::EarlyCommit)
+        }
         EffectKind::LedgerRow => Some(Survivor::OwnCommit),
     });
     classified.collect()
@@ -138,12 +133,9 @@ fn is_repeated_after_own_rollback(history: &History, id: ScopeId, survivor: Surv
 /// Checks that the error of the call that ran scope `id` admits `survivor`, and invites no harmful repeat.
 fn check_error(history: &History, id: ScopeId, failure: Failure, survivor: Survivor) -> Option<Violation> {
     let scope = &history.scopes[id];
-    // Only the error of a call that begins a transaction describes that transaction. In the application's
-    // transaction, each locked call describes what has happened inside it.
-    let is_application = history.transaction_of(id).form == Form::Begin;
-    let describes_transaction = scope.form.takes_lock() && (scope.transaction == id || is_application);
     let is_known_fault = survivor == Survivor::MyIsamRow && known_faults::may_hide_myisam_write(history, id);
-    if !describes_transaction || is_known_fault || is_documented_limit(history, id, failure, survivor) {
+    if !scope.form.is_transactional() || is_known_fault || is_documented_limit(history, id, failure, survivor)
+    {
         return None;
     }
 

@@ -2,9 +2,10 @@
 
 use super::{Rule, check};
 use crate::history::{
-    EarlyEnd, EffectKind, Facts, Failure, History, Hold, Outcome, Replay, ScopeId, Tag, Tick,
+    Answer, EarlyEnd, EffectKind, Facts, Failure, History, Hold, Outcome, Replay, Request, ScopeId, Tag, Tick,
 };
 use crate::language::{Form, Kind};
+use crate::rules::{Prediction, Refusal};
 
 const RETRYABLE: Failure =
     Failure { kind: "busy", is_retryable: true, may_have_committed: false, is_passed_on: true };
@@ -51,17 +52,7 @@ impl Example {
 
     fn hold(&mut self, program: usize, kind: Kind, from: Tick, until: Tick) -> &mut Hold {
         let root = self.history.holds.len();
-        let hold = Hold {
-            program,
-            account: 0,
-            kind,
-            checks_row: false,
-            root,
-            scope: None,
-            from,
-            until,
-            is_kept: false,
-        };
+        let hold = Hold { program, account: 0, kind, root, scope: None, from, until, is_kept: false };
         self.history.holds.push(hold);
         &mut self.history.holds[root]
     }
@@ -176,7 +167,7 @@ fn only_the_rows_after_a_bodys_rollback_may_survive() {
 #[test]
 fn an_unfenced_call_may_overtake_only_a_late_commit() {
     let mut example = Example::default();
-    example.history.accounts_of_unfenced_calls.insert(3);
+    example.history.accounts_with_unfenced_payments.insert(3);
     let scope = example.transaction(Outcome::Committed);
     let tag = example.history.add_effect(scope, EffectKind::LedgerRow);
     example.facts.rows.push((tag, Some(3)));
@@ -339,21 +330,18 @@ fn a_keyed_call_is_repeated_after_a_broken_connection() {
 }
 
 #[test]
-fn only_a_learnable_path_allows_attempts_beyond_retry() {
-    let attempt = |form, has_retry, earlier_attempts, has_learnable_path| {
+fn only_retry_allows_further_attempts() {
+    let attempt = |form, has_retry, earlier_attempts| {
         let mut example = Example::default();
         let scope = example.scope(form, None, Outcome::Committed);
         example.history.scopes[scope].has_retry = has_retry;
         example.history.scopes[scope].earlier_attempts = earlier_attempts;
-        example.history.has_learnable_path = has_learnable_path;
         example
     };
-    attempt(Form::Transactional, true, 2, false).passes();
-    attempt(Form::Transactional, true, 3, false).breaks(&[Rule::ExtraAttempt]);
-    attempt(Form::Transactional, true, 12, true).passes();
-    attempt(Form::Transactional, true, 13, true).breaks(&[Rule::ExtraAttempt]);
-    attempt(Form::Transactional, false, 1, true).breaks(&[Rule::ExtraAttempt]);
-    attempt(Form::Joined, true, 1, true).breaks(&[Rule::ExtraAttempt]);
+    attempt(Form::Transactional, true, 2).passes();
+    attempt(Form::Transactional, true, 3).breaks(&[Rule::ExtraAttempt]);
+    attempt(Form::Transactional, false, 1).breaks(&[Rule::ExtraAttempt]);
+    attempt(Form::Joined, true, 1).breaks(&[Rule::ExtraAttempt]);
 }
 
 #[test]
@@ -423,15 +411,81 @@ fn a_guard_excludes_others_beyond_its_transaction() {
 }
 
 #[test]
-fn the_transaction_of_the_application_excludes_the_locks_that_check_the_fence_row() {
+fn only_the_transaction_of_the_application_loses_the_locks_of_a_failed_savepoint() {
+    let intruded = |form, savepoint_outcome| {
+        let mut example = Example::default();
+        let transaction = example.scope(form, None, Outcome::Committed);
+        let savepoint = example.scope(Form::Savepoint, Some(transaction), savepoint_outcome);
+        let kept = example.hold(0, Kind::Mutex, 1, 10);
+        kept.scope = Some(savepoint);
+        kept.is_kept = true;
+        example.hold(1, Kind::Mutex, BODY_END - 5, BODY_END - 1);
+        example
+    };
+    intruded(Form::Begin, Outcome::Undone).passes();
+    intruded(Form::Begin, Outcome::Committed).breaks(&[Rule::SecondHolder]);
+    intruded(Form::Transactional, Outcome::Undone).breaks(&[Rule::SecondHolder]);
+}
+
+#[test]
+fn a_killed_holder_excuses_a_lost_update_only_if_it_had_lost_its_lock() {
     let mut example = Example::default();
+    example.history.accounts_with_unfenced_payments.insert(3);
     let scope = example.scope(Form::Begin, None, Outcome::Committed);
-    let joined = example.hold(0, Kind::Mutex, 1, 10);
-    joined.scope = Some(scope);
-    joined.is_kept = true;
-    example.hold(1, Kind::Mutex, BODY_END - 5, BODY_END - 1);
+    let tag = example.history.add_effect(scope, EffectKind::LedgerRow);
+    example.facts.rows.push((tag, Some(3)));
+    example.breaks(&[Rule::LostUpdate]);
+
+    example.history.accounts_of_unconfirmed_victims.push(3);
+    example.passes();
+}
+
+#[test]
+fn the_error_of_a_joined_call_never_denies_a_write_that_has_survived() {
+    let mut example = Example::default();
+    let outer = example.transaction(Outcome::Undone);
+    let joined = example.scope(Form::Joined, Some(outer), Outcome::Undone);
+    example.history.scopes[outer].early_commit = Some(EarlyEnd::Confirmed);
+    example.history.scopes[joined].failure = Some(ADMITTING);
+    example.history.scopes[joined].final_failure = Some(DENYING);
     example.passes();
 
-    example.history.holds[1].checks_row = true;
-    example.breaks(&[Rule::SecondHolder]);
+    example.stored(joined, EffectKind::LedgerRow);
+    example.breaks(&[Rule::HiddenCommit]);
+
+    example.history.scopes[joined].final_failure = Some(ADMITTING);
+    example.passes();
+
+    example.history.scopes[joined].failure = Some(DENYING);
+    example.breaks(&[Rule::HiddenCommit]);
+}
+
+fn answered(prediction: Prediction, answer: Answer) -> Example {
+    let mut example = Example::default();
+    example.history.requests.push(Request { program: 0, call: String::new(), prediction, answer });
+    example
+}
+
+#[test]
+fn a_call_that_breaks_a_rule_gets_its_refusal_and_runs_no_body() {
+    let at_once = Prediction::RefusedAtOnce(Refusal::Snapshot);
+    let later = Prediction::RefusedLater(Refusal::Snapshot);
+    for prediction in [at_once, later] {
+        answered(prediction, Answer::Refused(Refusal::Snapshot)).passes();
+        answered(prediction, Answer::Refused(Refusal::ForeignTransaction)).breaks(&[Rule::FalseRefusal]);
+        answered(prediction, Answer::Admitted).breaks(&[Rule::MissingRefusal]);
+    }
+
+    answered(later, Answer::Missing).passes();
+    answered(at_once, Answer::Missing).breaks(&[Rule::MissingRefusal]);
+}
+
+#[test]
+fn a_call_that_keeps_the_rules_is_not_refused() {
+    answered(Prediction::Accepted, Answer::Admitted).passes();
+    answered(Prediction::Accepted, Answer::Missing).passes();
+    answered(Prediction::Accepted, Answer::Refused(Refusal::Snapshot)).breaks(&[Rule::FalseRefusal]);
+
+    answered(Prediction::Open, Answer::Refused(Refusal::Snapshot)).passes();
+    answered(Prediction::Open, Answer::Refused(Refusal::ForeignTransaction)).breaks(&[Rule::FalseRefusal]);
 }

@@ -16,7 +16,7 @@ pub(super) struct Mix {
     pub(super) private_paths: u64,
     pub(super) keys: u64,
     pub(super) retries: u64,
-    /// The chance that an inner function has no `wait`, so that `retry` can learn its paths.
+    /// The chance that an inner function has neither a `wait` nor a `timeout`.
     pub(super) default_waits: u64,
     pub(super) has_long_lists: bool,
     /// Whether one program starts in the middle of another's body, and asks for one of its locks.
@@ -25,6 +25,12 @@ pub(super) struct Mix {
     pub(super) unfenced: u64,
     /// The chance that a call sets its own isolation level.
     pub(super) isolation: u64,
+    /// The chance that a transaction asks for READ COMMITTED instead of a default that would refuse its inner locks.
+    pub(super) read_committed: u64,
+    /// The chance that the generator may choose a call that zklock must refuse.
+    pub(super) refusals: u64,
+    /// The chance that a transaction has no lock of its own.
+    pub(super) without_lock: u64,
     /// The chance that a `requires_new` call uses the keys, counters and paths of its caller.
     pub(super) sharing: u64,
     pub(super) guards: u64,
@@ -43,9 +49,9 @@ pub(super) struct Mix {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Theme {
     None,
-    /// Calls with `retry` compete for inner locks, whose paths they can learn.
+    /// Calls with `retry` compete for inner locks, which they take in any order.
     Checkouts,
-    /// Plain locks compete with the inner locks of open transactions.
+    /// Plain locks, of the service and outside it, compete with the inner locks of open transactions.
     PlainLocks,
     /// A body releases a guard, and another program asks for that lock before the commit.
     KeptGuards,
@@ -55,8 +61,8 @@ impl Mix {
     pub(super) fn draw(setup: &Setup, random: &mut Random) -> Self {
         let mut mix = Self::without_theme(setup, random);
         match random.below(100) {
-            0..20 => mix.aim_at_checkouts(random),
-            20..35 => mix.aim_at_plain_locks(random),
+            0..15 => mix.aim_at_checkouts(random),
+            15..35 => mix.aim_at_plain_locks(random),
             35..45 => mix.aim_at_kept_guards(),
             _ => {}
         }
@@ -78,16 +84,11 @@ impl Mix {
 
     fn aim_at_plain_locks(&mut self, random: &mut Random) {
         self.theme = Theme::PlainLocks;
-        self.forms.extend([
-            Form::Standalone,
-            Form::Standalone,
-            Form::Standalone,
-            Form::Begin,
-            Form::UntilCommit,
-        ]);
+        self.forms.extend([Form::Standalone, Form::Outsider, Form::Begin, Form::UntilCommit]);
         self.shared_mutexes = (0..random.pick(&[1, 2])).collect();
         self.private_paths = 15;
         self.isolation = 0;
+        self.refusals = 50;
         self.has_guest = true;
     }
 
@@ -110,8 +111,8 @@ impl Mix {
         ];
         forms.extend(optional_forms.into_iter().filter(|_| random.percent(50)));
         // A plain lock pays in a transaction of the application.
-        if forms.contains(&Form::Begin) && random.percent(30) {
-            forms.push(Form::Standalone);
+        if forms.contains(&Form::Begin) && random.percent(40) {
+            forms.push(random.pick(&[Form::Standalone, Form::Standalone, Form::Outsider, Form::Killed]));
         }
 
         let mut steps = vec![Step::Write, Step::Read(0), Step::Read(1), Step::AfterCommit];
@@ -157,6 +158,9 @@ impl Mix {
             has_guest: random.percent(25),
             unfenced: random.pick(&[0, 0, 50]),
             isolation: random.pick(&[0, 0, 0, 70]),
+            read_committed: if setup.default_level().has_snapshot() { random.pick(&[0, 90, 90]) } else { 0 },
+            refusals: random.pick(&[0, 15, 50]),
+            without_lock: random.pick(&[0, 20, 50]),
             sharing: random.pick(&[0, 60]),
             guards: if has_only_mutexes { 0 } else { random.pick(&[0, 0, 25]) },
             cuts: if setup.has_proxy && !has_switchover { random.pick(&[15, 30]) } else { 0 },

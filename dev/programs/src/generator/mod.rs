@@ -26,7 +26,7 @@ pub(crate) fn generate(setup: &'static Setup, seed: u64) -> Round {
     let mix = Mix::draw(setup, &mut random);
     let features = RoundFeatures {
         has_application_transactions: mix.forms.contains(&Form::Begin),
-        has_mixed_isolation: mix.isolation > 0,
+        has_dirty_reads: mix.isolation > 0,
     };
     let position = Position::outermost(setup, features);
     let count = random.pick(&[2, 2, 3, 3, 4]);
@@ -72,7 +72,7 @@ impl Generator {
         let mut call = match self.mix.theme {
             Theme::Checkouts if self.random.percent(80) => Some(self.checkout(position)),
             Theme::PlainLocks if is_host => self.transaction_with_inner_lock(position),
-            Theme::PlainLocks if is_guest => self.call_from(&[Form::Standalone], position, 0),
+            Theme::PlainLocks if is_guest => self.plain_holder(position),
             Theme::KeptGuards if is_host => self.transaction_with_guard(position),
             _ => self.call(position, 0),
         };
@@ -153,7 +153,9 @@ impl Generator {
     fn guard(&mut self, position: &Position, depth: usize) -> Vec<Step> {
         let (kind, account) = self.lock(60);
         let kept = Step::AcquireKept(kind, account);
-        let is_kept = position.allows(&kept) && self.random.percent(60);
+        let is_refused = position.predict(&Call::like_kept_guard(kind, account)).is_refusal();
+        let is_kept =
+            position.allows(&kept) && self.random.percent(if is_refused { self.mix.refusals } else { 60 });
         let mut steps = vec![if is_kept { kept } else { Step::Acquire(kind, account) }];
         if self.random.percent(60) {
             steps.push(Step::UnderGuard(Vec::from_iter(self.call(position, depth).map(Step::Call))));
@@ -178,6 +180,8 @@ impl Generator {
     fn call_from(&mut self, forms: &[Form], position: &Position, depth: usize) -> Option<Call> {
         const TRIES: usize = 12;
 
+        let may_be_refused = self.random.percent(self.mix.refusals);
+
         // Each form gets several tries, or the forms with many possible options would be rare.
         let mut call = (0..TRIES).find_map(|_| {
             let form = self.random.pick(forms);
@@ -185,11 +189,12 @@ impl Generator {
                 let call = self.call_without_body(form);
                 let is_possible =
                     position.allows(&Step::Call(call.clone())) && can_run(self.setup.dialect(), &call);
-                is_possible.then_some(call)
+                let is_wanted = may_be_refused || !position.predict(&call).is_refusal();
+                (is_possible && is_wanted).then_some(call)
             })
         })?;
         self.latest_lock = call.paths.first().map(|account| (call.kind, *account)).or(self.latest_lock);
-        if call.form.takes_lock() {
+        if call.takes_lock() {
             self.lock_for_guest = None;
         }
 
@@ -205,12 +210,38 @@ impl Generator {
     /// Chooses a lock and options, which may be forbidden or lack a function.
     fn call_without_body(&mut self, form: Form) -> Call {
         let mut call = Call::new(form, Vec::new(), Vec::new());
-        if !form.takes_lock() {
+        call.isolation = self.isolation(form);
+        if !form.calls_zklock() {
             return call;
         }
 
         call.shares_with_caller = form == Form::RequiresNew && self.random.percent(self.mix.sharing);
-        let repeats = match form {
+        let without_lock =
+            if form == Form::Joined { self.mix.without_lock / 3 } else { self.mix.without_lock };
+        if !form.is_transactional() || !self.random.percent(without_lock) {
+            self.add_lock(&mut call);
+        }
+
+        call.spelling = self.spelling(form);
+        if form.is_transactional() || form == Form::UntilCommit {
+            call.key = self.random.percent(self.mix.keys).then(|| self.random.pick(&[0, 0, 0, 1, 2]));
+        }
+        if form.is_transactional() {
+            let decision = self.random.pick(&[CommitIf::CommitsOk, CommitIf::RollsBackOk]);
+            call.commit_if = self.random.percent(15).then_some(decision);
+            call.is_unfenced =
+                !call.kind.is_exclusive() || (call.takes_lock() && self.random.percent(self.mix.unfenced));
+        }
+        if form.begins_transaction() {
+            call.has_retry = self.random.percent(self.mix.retries);
+        }
+        // A function that can also begin a transaction often has `retry`, which must do nothing when it joins.
+        call.has_retry |= form == Form::Joined && call.spelling == Spelling::Bare && self.random.percent(40);
+        call
+    }
+
+    fn add_lock(&mut self, call: &mut Call) {
+        let repeats = match call.form {
             Form::RequiresNew if call.shares_with_caller => 50,
             Form::RequiresNew => 0,
             _ => 15 + 2 * self.mix.guards,
@@ -224,35 +255,30 @@ impl Generator {
             call.paths.push(self.path(kind));
             call.paths.dedup();
         }
+    }
 
-        call.spelling = self.spelling(form);
-        if form.is_transactional() || form == Form::UntilCommit {
-            call.key = self.random.percent(self.mix.keys).then(|| self.random.pick(&[0, 0, 0, 1, 2]));
-        }
-        if form.is_transactional() {
-            let decision = self.random.pick(&[CommitIf::CommitsOk, CommitIf::RollsBackOk]);
-            call.commit_if = self.random.percent(15).then_some(decision);
-            call.is_unfenced = !kind.is_exclusive() || self.random.percent(self.mix.unfenced);
-        }
-        if form.begins_transaction() {
-            let level = self.random.pick(&[
+    fn isolation(&mut self, form: Form) -> Option<Isolation> {
+        let chance = match form {
+            Form::Transactional | Form::RequiresNew => self.mix.isolation,
+            Form::Begin | Form::Joined => self.mix.isolation / 3,
+            _ => return None,
+        };
+        if self.random.percent(chance) {
+            return Some(self.random.pick(&[
                 Isolation::ReadUncommitted,
                 Isolation::ReadCommitted,
                 Isolation::RepeatableRead,
                 Isolation::Serializable,
-            ]);
-            call.isolation = self.random.percent(self.mix.isolation).then_some(level);
-            call.has_retry = self.random.percent(self.mix.retries);
+            ]));
         }
-        // A function that can begin a transaction usually has `retry`, which must do nothing when it joins.
-        call.has_retry |= form == Form::Joined && call.spelling == Spelling::TxJoin;
-        call
+
+        let can_choose = form.is_transactional() && form.begins_transaction();
+        (can_choose && self.random.percent(self.mix.read_committed)).then_some(Isolation::ReadCommitted)
     }
 
     fn spelling(&mut self, form: Form) -> Spelling {
         if form.keeps_lock() && self.random.percent(self.mix.default_waits) {
-            let has_tx_join = form == Form::Joined && self.random.percent(40);
-            return if has_tx_join { Spelling::TxJoin } else { Spelling::Bare };
+            return Spelling::Bare;
         }
         match self.random.below(100) {
             0..20 => Spelling::Method,
@@ -261,7 +287,7 @@ impl Generator {
         }
     }
 
-    /// Makes `paths` a long list in a random order. Some exceed the 16 transaction locks of `until_commit`.
+    /// Makes `paths` a long list in a random order.
     fn lengthen(&mut self, paths: &mut Vec<Account>) {
         let length = LONG_LIST + self.random.index(12);
         let mut others: Vec<_> = LISTED.filter(|account| !paths.contains(account)).collect();
@@ -308,7 +334,7 @@ impl Generator {
 
     /// Makes most bodies use their lock, and adds the conflicts in the database that the mix asks for.
     fn add_typical_steps(&mut self, call: &mut Call) {
-        if call.form.takes_lock() && call.form != Form::Plain && self.random.percent(75) {
+        if call.takes_lock() && call.form != Form::Plain && self.random.percent(75) {
             let step =
                 |account| if call.kind.is_exclusive() { Step::Pay(account) } else { Step::Read(account) };
             let mut steps = vec![step(self.random.pick(&call.paths))];
@@ -317,7 +343,7 @@ impl Generator {
                 let shared = self.mix.shared_mutexes.iter().filter(|account| call.paths.contains(account));
                 steps.extend(shared.map(|account| step(*account)));
             }
-            if call.form == Form::Standalone {
+            if call.form.is_plain() {
                 steps = vec![Step::Call(Call::new(Form::Begin, Vec::new(), steps))];
             }
             for step in steps {
@@ -350,7 +376,7 @@ impl Generator {
             let time = Cancel::After(self.time(30));
             call.cancel = Some(self.random.pick(&[polls, polls, time]));
         }
-        if !call.form.takes_lock() || !call.spelling.can_set_limits() {
+        if !call.can_set_limits() {
             return;
         }
 
@@ -361,7 +387,7 @@ impl Generator {
         if self.random.percent(self.mix.trouble + 10) {
             call.wait = Some(Duration::from_millis(self.random.pick(&[0, 0, 20, 70])));
         }
-        if self.random.percent(self.mix.trouble / 2) {
+        if call.form != Form::Killed && self.random.percent(self.mix.trouble / 2) {
             let timeout = self.time(100) + Duration::from_millis(5);
             call.timeout = Some(timeout);
             if self.random.percent(50) {
@@ -416,7 +442,7 @@ mod tests {
         let words = "Pay Read Write Count WriteMyIsam AfterCommit Commit Ddl Migrate Pause Meet Fail FailOnce Decline \
             Panic CutRequest CutCommit CutStatement Acquire Guard Release join Transactional retry RequiresNew Joined \
             UntilCommit Unnamed Plain Begin Savepoint Permit Method once CommitsOk RollsBackOk AfterPolls \
-            Bare TxJoin Standalone TryCount Invite AwaitInvitation \
+            Bare TxJoin Standalone Outsider Killed without TryCount Invite AwaitInvitation \
             AcquireKept Rollback Unfair unfenced sharing ReadUncommitted ReadCommitted RepeatableRead Serializable";
         let used: std::collections::BTreeSet<_> =
             text.split(|letter: char| !letter.is_alphabetic()).collect();

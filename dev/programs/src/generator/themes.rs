@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::Generator;
 use super::mix::Theme;
 use crate::exclusions::Position;
-use crate::language::{Call, FIRST_PRIVATE, Form, Kind, LONG_LIST, Spelling, Step};
+use crate::language::{Call, FIRST_PRIVATE, Form, Isolation, Kind, LONG_LIST, Spelling, Step};
+use crate::victim;
 
 impl Generator {
     /// Lets the guest run inside `call`, either between its snapshot and its inner locks, or just before its end.
@@ -29,11 +30,25 @@ impl Generator {
     }
 
     pub(super) fn transaction_with_inner_lock(&mut self, position: &Position) -> Option<Call> {
-        let mut call = self.call_from(&[Form::Begin, Form::Begin, Form::Transactional], position, 0)?;
+        let is_of_application = self.random.percent(if self.setup.has_takeover() { 50 } else { 10 });
+        let form = if is_of_application { Form::Begin } else { Form::Transactional };
+        let mut call = self.call_from(&[form], position, 0)?;
         self.maybe_shorten(&mut call);
-        let inner = self.call_from(&[Form::Joined, Form::UntilCommit], &position.inside(&call), 1)?;
-        call.body.push(Step::Call(inner));
+
+        let forms = [Form::Joined, Form::UntilCommit, Form::Unnamed];
+        if let Some(mut inner) = self.call_from(&forms, &position.inside(&call), 1) {
+            // Only a patient call gets the lock of a killed holder.
+            if inner.can_set_limits() && self.random.percent(70) {
+                inner.wait = Some(victim::SESSION * 3);
+            }
+            call.body.push(Step::Call(inner));
+        }
         Some(call)
+    }
+
+    /// Returns a plain lock of the service, or of another `Locks`.
+    pub(super) fn plain_holder(&mut self, position: &Position) -> Option<Call> {
+        self.call_from(&[Form::Standalone, Form::Outsider, Form::Killed], position, 0)
     }
 
     pub(super) fn transaction_with_guard(&mut self, position: &Position) -> Option<Call> {
@@ -60,10 +75,19 @@ impl Generator {
             call.key = Some(self.random.pick(&[0, 3]) + self.program % 2);
             call.paths = vec![FIRST_PRIVATE + 3 * (self.program % 2)];
         }
-        if self.random.percent(25) {
+        if self.random.percent(self.mix.without_lock) {
+            call.paths.clear();
+        }
+        if self.setup.default_level().has_snapshot() {
+            call.isolation = Some(Isolation::ReadCommitted);
+        }
+
+        // The functions have only some combinations of options.
+        let has_more_options = call.takes_lock() && call.isolation.is_none();
+        if has_more_options && self.random.percent(25) {
             call.spelling = Spelling::TxJoin;
         } else {
-            call.is_unfenced = self.random.percent(self.mix.unfenced);
+            call.is_unfenced = has_more_options && self.random.percent(self.mix.unfenced);
             call.wait = Some(Duration::from_secs(2));
         }
 
@@ -75,7 +99,7 @@ impl Generator {
             }
         }
 
-        // A waiter stops its body only if the holder takes longer than 100 ms.
+        // The pause keeps the inner locks taken while other programs ask for them.
         let pause = Step::Pause(self.time(200));
         self.insert(&mut call.body, pause);
         self.insert(&mut call.body, Step::Meet);

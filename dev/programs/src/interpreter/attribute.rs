@@ -15,7 +15,8 @@ pub(super) fn row_of(call: &Call) -> Vec<&'static str> {
         Form::Unnamed => Some("unnamed"),
         Form::Plain => Some("plain"),
         Form::Standalone => Some("standalone"),
-        Form::Begin | Form::Savepoint => None,
+        Form::Outsider => Some("outsider"),
+        Form::Killed | Form::Begin | Form::Savepoint => None,
     };
     let spelling = match call.spelling {
         Spelling::Attribute | Spelling::Method => None,
@@ -41,6 +42,7 @@ pub(super) fn row_of(call: &Call) -> Vec<&'static str> {
         spelling,
         kind,
         isolation,
+        (!call.takes_lock()).then_some("no_lock"),
         call.is_unfenced.then_some("unfenced"),
         call.has_retry.then_some("retry"),
         call.commit_if.map(|_| "commit_if"),
@@ -55,9 +57,10 @@ macro_rules! functions {
         without_driver: { $($plain:tt)* }
         every_driver: { $($common:tt)* }
         postgres_and_mysql: { $($server:tt)* }
+        postgres: { $($postgres:tt)* }
     ) => {
         static WITHOUT_DRIVER: LazyLock<Vec<Function>> = functions!(() $($plain)*);
-        static POSTGRES: LazyLock<Vec<Function>> = functions!((Postgres PgConnection) $($common)* $($server)*);
+        static POSTGRES: LazyLock<Vec<Function>> = functions!((Postgres PgConnection) $($common)* $($server)* $($postgres)*);
         static MYSQL: LazyLock<Vec<Function>> = functions!((MySql MySqlConnection) $($common)* $($server)*);
         static SQLITE: LazyLock<Vec<Function>> = functions!((Sqlite SqliteConnection) $($common)*);
     };
@@ -75,7 +78,7 @@ macro_rules! add_rows {
     ($list:ident $driver:tt [$form:ident $($word:ident)*] {}) => {
         $list.extend([Function {
             row: &[stringify!($form), $(stringify!($word)),*],
-            start: translate!($form $driver [] [] [] [wait timeout] $($word)*),
+            start: translate!($form $driver [] [] [] [locked wait timeout] $($word)*),
         }]);
     };
     ($list:ident $driver:tt $words:tt { ($($line:tt)*) $($lines:tt)* }) => {
@@ -95,7 +98,8 @@ macro_rules! add_rows {
 
 /// Translates one word after another, and then the form.
 ///
-/// The four lists have the options inside `transactional(..)`, the other options, the `name` of `once`, and the limits.
+/// The four lists have the options inside `transactional(..)`, the other options, the `name` of `once`, and the word
+/// `locked` or `no_lock` followed by the limits.
 #[rustfmt::skip]
 macro_rules! translate {
     ($form:ident $driver:tt $inner:tt $outer:tt $name:tt $limits:tt once $($rest:ident)*) => {
@@ -103,14 +107,14 @@ macro_rules! translate {
         // have the same Rust path and come from one invocation of `functions!`.
         translate!($form $driver $inner $outer ["pay"] $limits $($rest)*)
     };
-    ($form:ident $driver:tt $inner:tt $outer:tt $name:tt $limits:tt bare $($rest:ident)*) => {
-        translate!($form $driver $inner $outer $name [] $($rest)*)
+    ($form:ident $driver:tt $inner:tt $outer:tt $name:tt [$lock:ident $($limit:ident)*] bare $($rest:ident)*) => {
+        translate!($form $driver $inner $outer $name [$lock] $($rest)*)
+    };
+    ($form:ident $driver:tt $inner:tt $outer:tt $name:tt [locked $($limit:ident)*] no_lock $($rest:ident)*) => {
+        translate!($form $driver $inner $outer $name [no_lock $($limit)*] $($rest)*)
     };
     (transactional $driver:tt $inner:tt $outer:tt $name:tt $limits:tt tx_join $($rest:ident)*) => {
-        translate!(tx_join_with_pool $driver $inner $outer $name [] $($rest)*)
-    };
-    (joined $driver:tt $inner:tt $outer:tt $name:tt $limits:tt tx_join $($rest:ident)*) => {
-        translate!(tx_join_with_connection $driver $inner $outer $name [] $($rest)*)
+        translate!(tx_join_with_pool $driver $inner $outer $name $limits bare $($rest)*)
     };
     ($form:ident $driver:tt $inner:tt $outer:tt $name:tt $limits:tt $word:ident $($rest:ident)*) => {
         translate!(@word $word ($form $driver $inner $outer $name $limits $($rest)*))
@@ -135,25 +139,35 @@ macro_rules! translate {
         translate!($form $driver $inner [$($outer)* $($option)*,] $($rest)*)
     };
 
-    (transactional ($driver:ident $connection:ident) [$($inner:tt)*] [$($outer:tt)*] $name:tt $limits:tt) => {
-        define!((#[tx] tx: &mut $connection), Some(Connection::$driver(tx)), [], $name, $limits,
-            $($outer)* transactional($($inner)*))
+    (transactional ($driver:ident $connection:ident) $inner:tt $outer:tt $name:tt $limits:tt) => {
+        translate!(@transaction (#[tx] tx: &mut $connection) tx $driver [] $inner $outer $name $limits)
     };
     (requires_new $driver:tt [$($inner:tt)*] $outer:tt $name:tt $limits:tt) => {
-        translate!(transactional $driver [$($inner)* requires_new] $outer $name $limits)
+        translate!(transactional $driver [$($inner)* requires_new,] $outer $name $limits)
     };
-    (joined ($driver:ident $connection:ident) [$($inner:tt)*] [$($outer:tt)*] $name:tt $limits:tt) => {
-        define!((outer: &mut $connection, #[tx] tx: &mut $connection), Some(Connection::$driver(tx)),
-            [connection $driver], $name, $limits, $($outer)* transactional($($inner)* pool = outer))
+    (joined ($driver:ident $connection:ident) $inner:tt $outer:tt $name:tt $limits:tt) => {
+        translate!(@transaction (#[tx(join)] tx: &mut $connection) tx $driver [connection $driver]
+            $inner $outer $name $limits)
     };
-    (tx_join_with_pool ($driver:ident $connection:ident) [$($inner:tt)*] [$($outer:tt)*] $name:tt []) => {
-        define!((#[tx(join)] tx: &mut $connection), Some(Connection::$driver(tx)), [pool $driver], $name, [],
+    (tx_join_with_pool ($driver:ident $connection:ident) $inner:tt $outer:tt $name:tt $limits:tt) => {
+        translate!(@transaction (#[tx(join)] tx: &mut $connection) tx $driver [pool $driver]
+            $inner $outer $name $limits)
+    };
+    (
+        @transaction $parameter:tt $tx:ident $driver:ident $argument:tt
+        [$($inner:tt)*] [$($outer:tt)*] $name:tt [locked $($limit:ident)*]
+    ) => {
+        define!($parameter, Some(Connection::$driver($tx)), $argument, $name, [locked $($limit)*],
             $($outer)* transactional($($inner)*))
     };
-    (tx_join_with_connection ($driver:ident $connection:ident) [$($inner:tt)*] [$($outer:tt)*] $name:tt []) => {
-        define!((#[tx(join)] tx: &mut $connection), Some(Connection::$driver(tx)), [connection $driver], $name, [],
-            $($outer)* transactional($($inner)*))
+    (
+        @transaction $parameter:tt $tx:ident $driver:ident $argument:tt
+        [$($inner:tt)*] [$($outer:tt)*] $name:tt [no_lock $($limit:ident)*]
+    ) => {
+        define!($parameter, Some(Connection::$driver($tx)), $argument, $name, [no_lock $($limit)*],
+            $($outer)* $($inner)*)
     };
+
     (until_commit ($driver:ident $connection:ident) [] [$($outer:tt)*] $name:tt $limits:tt) => {
         define!((tx: &mut $connection), Some(Connection::$driver(tx)), [connection $driver], $name, $limits,
             $($outer)* until_commit = tx)
@@ -163,21 +177,24 @@ macro_rules! translate {
             $($outer)*)
     };
     (plain () [] [$($outer:tt)*] [] $limits:tt) => {
-        define!((), None, [], [], $limits, $($outer)* until_commit = false)
+        define!((), None, [], [], $limits, $($outer)* ignore_transactions)
     };
     (standalone () [] [$($outer:tt)*] [] $limits:tt) => {
         define!((), None, [], [], $limits, $($outer)*)
+    };
+    (outsider () [] $outer:tt [] $limits:tt) => {
+        translate!(standalone () [] $outer [] $limits)
     };
 }
 
 /// Defines an annotated function, and returns a function that starts it.
 ///
 /// The arguments are its further parameters, the connection of its body, the [`argument`] that the caller passes, the
-/// `name` of `once` if it has a key, the names of its limits, and its further options.
+/// `name` of `once` if it has a key, `locked` or `no_lock` with the names of its limits, and its further options.
 macro_rules! define {
     (
-        ($($parameter:tt)*), $connection:expr, [$($argument:ident $driver:ident)?], [$($name:tt)?],
-        [$($limit:ident)*], $($option:tt)*
+        ($($parameter:tt)*), $connection:expr, $argument:tt, [$($name:tt)?],
+        [locked $($limit:ident)*], $($option:tt)*
     ) => {{
         #[zk_lock(
             path = ["/accounts/{segment}" for segment in running.segments()],
@@ -189,7 +206,25 @@ macro_rules! define {
         async fn function(running: &Running, #[guard] guard: &Guard, $($parameter)*) -> Result<Reply> {
             running.body($connection, Some(guard)).await
         }
+        define!(@start $argument)
+    }};
+    (
+        ($($parameter:tt)*), $connection:expr, $argument:tt, [$($name:tt)?],
+        [no_lock $($limit:ident)*], $($option:tt)*
+    ) => {{
+        #[zklock::transactional(
+            locks = running.locks(),
+            $($limit = running.$limit(),)*
+            $(once(name = $name, key = "{running.key_text()}"),)?
+            $($option)*
+        )]
+        async fn function(running: &Running, $($parameter)*) -> Result<Reply> {
+            running.body($connection, None).await
+        }
+        define!(@start $argument)
+    }};
 
+    (@start [$($argument:ident $driver:ident)?]) => {{
         #[allow(unused_variables, reason = "only some forms use the caller's connection")]
         fn start<'a>(running: &'a Running, given: Option<Connection<'a>>) -> Started<'a> {
             Box::pin(function(running, $(argument!($argument $driver running given))?))

@@ -8,14 +8,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow};
 use futures_util::future::LocalBoxFuture;
 use serde::{Deserialize, Serialize};
-use zklock::{Error, FencingToken, Guard, Lock, LockPath, Locks, sqlx};
+use zklock::{Error, Guard, Lock, Locks, sqlx};
 
 use super::{Context, Planned, TIMEOUT, WAIT, functions};
 use crate::database::{Connection, Pool};
-use crate::exclusions::{Setback, Severity, uses_callers_connection};
-use crate::history::{Effect, EffectKind, Failure, Outcome, Replay, ScopeId, Situation, Tick};
-use crate::language::{Account, Call, Cancel, CommitIf, Form, LONG_LIST, OnError, Spelling, Step, contains};
+use crate::exclusions::{Owner, Setback, Severity, uses_callers_connection};
+use crate::history::{Answer, Effect, EffectKind, Failure, Outcome, Replay, ScopeId, Situation, Tick};
+use crate::language::{
+    Call, Cancel, CommitIf, Form, Isolation, LONG_LIST, OnError, Spelling, Step, contains,
+};
+use crate::rules::Refusal;
 use crate::setups::Dialect;
+use crate::victim::Victim;
 
 /// zklock takes a lock back no sooner than this long after its `timeout`. It is the default of `grace`.
 const GRACE: Duration = Duration::from_secs(1);
@@ -47,7 +51,7 @@ pub(super) fn should_retry(error: &anyhow::Error) -> bool {
 pub(super) async fn run(
     context: &mut Context,
     call: &Call,
-    mut connection: Option<Connection<'_>>,
+    connection: Option<Connection<'_>>,
 ) -> Result<Option<anyhow::Error>> {
     let running = Running::new(context, call);
     context.log(&format!("calls {call}"));
@@ -56,8 +60,7 @@ pub(super) async fn run(
         context.stage.history.borrow_mut().paths_of_keys.entry(key).or_default().insert(call.paths.clone());
     }
 
-    let result =
-        unless_cancelled(call.cancel, running.start(connection.as_mut().map(Connection::reborrow))).await;
+    let result = unless_cancelled(call.cancel, running.start(connection)).await;
     running.record(&result);
 
     let Err(error) = result else {
@@ -73,12 +76,14 @@ pub(super) async fn run(
 
     if setback.severity != Severity::Harmless && uses_callers_connection(call) {
         context.update_transaction(|transaction| transaction.has_ignored_error = true);
-        // After a conflict in `until_commit`, zklock promises that a write fails, but not that COMMIT does.
-        if let Some(tx) = connection.as_mut().filter(|_| call.form == Form::UntilCommit) {
-            context.add_row(tx, None).await?;
-        }
     }
-    Ok((call.on_error == OnError::ReturnLater).then_some(error))
+    if call.on_error == OnError::ReturnLater {
+        return Ok(Some(error));
+    }
+
+    let scope = running.attempts.borrow().last().copied();
+    context.program.ignored_errors.borrow_mut().extend(scope.map(|scope| (scope, error)));
+    Ok(None)
 }
 
 async fn unless_cancelled(
@@ -102,13 +107,12 @@ async fn unless_cancelled(
     }
 }
 
-/// One grant of a path.
-pub(super) type Grant = (LockPath, FencingToken);
-
 /// A call that is running. The annotated functions get their options and their body from it.
 pub(super) struct Running {
     context: Context,
     pub(super) call: Call,
+    /// The index of this call in the history's requests.
+    request: usize,
     started: Instant,
     /// The scope of each run of the body.
     attempts: RefCell<Vec<ScopeId>>,
@@ -125,6 +129,7 @@ impl Running {
         let mut context = context.clone();
         context.outer = context.outer_transactions_of(call);
         Self {
+            request: context.add_request(call),
             context,
             call: call.clone(),
             started: Instant::now(),
@@ -136,7 +141,11 @@ impl Running {
     }
 
     pub(super) fn locks(&self) -> &Locks {
-        &self.context.instance().locks
+        if self.call.form.is_outside_service() {
+            &self.context.stage.outside.locks
+        } else {
+            &self.context.instance().locks
+        }
     }
 
     pub(super) fn pool(&self) -> &Pool {
@@ -161,7 +170,7 @@ impl Running {
 
     /// Returns the lock for a method. Unlike the attribute, it can leave its limits to the defaults.
     pub(super) fn lock(&self) -> Lock {
-        let mut lock = self.context.stage.lock(self.context.instance(), self.call.kind, &self.call.paths);
+        let mut lock = self.context.stage.lock(self.locks(), self.call.kind, &self.call.paths);
         if let Some(wait) = self.call.wait {
             lock = lock.wait(wait);
         }
@@ -186,7 +195,8 @@ impl Running {
             (Form::Begin, _) => {
                 // sqlx's `begin` is not cancel safe: it can return an open transaction to the pool.
                 let pool = self.pool().clone();
-                let mut tx = tokio::task::spawn_local(async move { pool.begin().await }).await??;
+                let level = self.call.isolation;
+                let mut tx = tokio::task::spawn_local(async move { pool.begin(level).await }).await??;
                 let reply = self.body(Some(tx.connection()), None).await?;
                 tx.commit().await?;
                 Ok(reply)
@@ -199,8 +209,37 @@ impl Running {
                 savepoint.commit().await?;
                 Ok(reply)
             }
+            (Form::Killed, _) => self.run_with_victim().await,
             (_, connection) => functions::call(self, connection).await,
         }
+    }
+
+    /// Runs the body while another process holds the lock, and then kills that process.
+    async fn run_with_victim(&self) -> Result<Reply> {
+        let stage = &self.context.stage;
+        let account = self.call.paths[0];
+        let report =
+            |error: &anyhow::Error| stage.history.borrow_mut().errors.push(("victim", error.to_string()));
+
+        let victim =
+            Victim::start(&stage.outside.store, self.call.kind, &stage.path(account), self.wait()).await;
+        let victim = victim.inspect_err(report)?.context("the process has not got its lock")?;
+        stage.history.borrow_mut().accounts_of_unconfirmed_victims.push(account);
+
+        let result = self.body(None, None).await;
+        let body_ended = stage.clock.tick();
+        if victim.kill().await.inspect_err(report)? {
+            self.confirm_holds(body_ended);
+            stage.killed.borrow_mut().insert(account);
+
+            let mut history = stage.history.borrow_mut();
+            history.count(Situation::KilledHolder);
+            let unconfirmed = &mut history.accounts_of_unconfirmed_victims;
+            if let Some(index) = unconfirmed.iter().position(|other| *other == account) {
+                unconfirmed.swap_remove(index);
+            }
+        }
+        result
     }
 
     /// Runs the steps of the call once.
@@ -211,7 +250,7 @@ impl Running {
     ) -> LocalBoxFuture<'a, Result<Reply>> {
         Box::pin(async move {
             let inner = self.enter();
-            self.count_situations(guard);
+            self.count_situations();
             let scope = inner.scope.filter(|_| self.call.has_scope());
 
             let steps = async {
@@ -245,9 +284,9 @@ impl Running {
         let mut inner = self.context.clone();
         inner.position = inner.position.inside(call);
         inner.is_first_attempt &= self.attempts.borrow().is_empty();
-        if call.form == Form::Transactional && !self.attempts.borrow().is_empty() {
-            let held = self.locks().snapshot().held;
-            inner.grants_at_repeat = held.into_iter().map(|lock| (lock.path, lock.token)).collect();
+        inner.stage.history.borrow_mut().answer(self.request, Answer::Admitted);
+        if call.form == Form::RequiresNew {
+            inner.position.nesting.doubt(&inner.program.paths.borrow().all);
         }
         if call.is_unfenced {
             inner.unfenced_paths.extend(&call.paths);
@@ -268,12 +307,13 @@ impl Running {
         }
         inner.log(&format!("starts the body of {:?}{:?} in scope {:?}", call.form, call.paths, inner.scope));
 
-        let begin_hold = |account: &Account| {
-            let is_standalone = call.form == Form::Standalone && !inner.roots.contains_key(account);
-            inner.begin_hold(call.kind, *account, call.is_fenced() || is_standalone)
-        };
-        let holds: Vec<_> = call.paths.iter().map(begin_hold).collect();
-        if !self.is_method_until_commit() {
+        let is_kept = self.context.position.keeps_lock_of(call);
+        let holder = if is_kept { &self.context } else { &inner };
+        let holds: Vec<_> = call.paths.iter().map(|account| holder.begin_hold(call.kind, *account)).collect();
+        for hold in &holds {
+            inner.stage.history.borrow_mut().holds[*hold].is_kept = is_kept;
+        }
+        if call.encloses_body() {
             for (account, hold) in call.paths.iter().zip(&holds) {
                 inner.roots.entry(*account).or_insert(*hold);
             }
@@ -285,22 +325,19 @@ impl Running {
     }
 
     /// Counts the situations in which the body has started.
-    fn count_situations(&self, guard: Option<&Guard>) {
+    fn count_situations(&self) {
         let Self { context, call, .. } = self;
-        let is_learnable = call.is_learnable();
-
-        // No caller holds the path, so only the attempt itself can have had this grant when its body started.
-        let is_learned = is_learnable
-            && !call.paths.iter().any(|account| context.roots.contains_key(account))
-            && guard.is_some_and(|guard| {
-                context.grants_at_repeat.contains(&(guard.path().clone(), guard.fencing_token()))
-            });
+        let is_inner_lock = call.takes_lock() && context.position.keeps_lock_of(call);
+        let has_snapshot = context.position.nesting.level().is_some_and(Isolation::has_snapshot);
+        let follows_kill = call.paths.iter().any(|account| context.stage.killed.borrow().contains(account));
 
         let situations = [
             (Situation::TxJoin, call.spelling == Spelling::TxJoin),
             (Situation::LongList, call.paths.len() >= LONG_LIST),
-            (Situation::LearnablePath, is_learnable),
-            (Situation::LearnedPath, is_learned),
+            (Situation::WithoutLock, call.form.calls_zklock() && !call.takes_lock()),
+            (Situation::Takeover, is_inner_lock && context.position.owner == Some(Owner::Application)),
+            (Situation::HeldAtBegin, is_inner_lock && has_snapshot),
+            (Situation::InnerLockAfterKill, is_inner_lock && follows_kill),
         ];
         for (situation, _) in situations.into_iter().filter(|(_, has_occurred)| *has_occurred) {
             context.stage.history.borrow_mut().count(situation);
@@ -336,11 +373,6 @@ impl Running {
         }
     }
 
-    /// `Lock::until_commit` has returned before its "body" runs, so that body re-enters nothing.
-    fn is_method_until_commit(&self) -> bool {
-        self.call.is_method() && self.call.form == Form::UntilCommit
-    }
-
     /// Returns `true` if the body has run and succeeded, and the caller's transaction keeps its lock.
     fn has_kept_lock(&self, result: &Result<Reply>) -> bool {
         let last_attempt = self.attempts.borrow().last().copied();
@@ -367,7 +399,8 @@ impl Running {
         let body_ended = self.body_ended.get();
         if let (Ok(_), Some((tick, _))) = (result, body_ended)
             && self.call.is_method()
-            && !self.is_method_until_commit()
+            && self.call.encloses_body()
+            && self.call.form != Form::Killed
             && self.asks_for_commit(result)
         {
             // A closure has no guard, but its call succeeds only if the lock has lasted.
@@ -386,11 +419,12 @@ impl Running {
             scope.deserves_repeat = deserves_repeat;
             scope.has_slow_commit = body_ended.is_none_or(|(_, time)| time.elapsed() >= GRACE);
         }
-        for hold in self.holds.borrow().iter() {
-            history.holds[*hold].is_kept = self.has_kept_lock(result);
+        if result.is_ok() {
+            history.answer(self.request, Answer::Admitted);
         }
 
         if let (Some(failure), Err(error)) = (failure, result) {
+            history.answer(self.request, Answer::of_error(failure.kind, &error.to_string()));
             history.errors.push((failure.kind, error.to_string()));
             if failure.kind == "key reused" && error.to_string().contains(&format!("\"{}\"", self.key_text()))
             {
@@ -420,7 +454,7 @@ impl Running {
         // Only a key lets `retry` go on after an unknown outcome. sqlx's own errors do not describe an outcome.
         let is_open = zklock::may_have_committed(&**error)
             || matches!(error.downcast_ref(), Some(Planned::Cancelled))
-            || !self.call.form.takes_lock();
+            || !self.call.form.calls_zklock();
         if is_open && (is_last || self.call.key.is_some()) { Outcome::Unknown } else { Outcome::Undone }
     }
 
@@ -466,7 +500,7 @@ impl Running {
         let severity = match (error.downcast_ref(), error.downcast_ref()) {
             (Some(Planned::Cancelled), _) => Severity::Cancelled,
             (Some(_), _) | (_, Some(Error::Busy { .. })) => Severity::Harmless,
-            (_, Some(Error::Overrun { .. } | Error::Lost { .. })) => Severity::Stopped,
+            (_, Some(error)) if Refusal::of(error.kind(), &error.to_string()).is_some() => Severity::Harmless,
             _ => Severity::Other,
         };
 
@@ -478,7 +512,6 @@ impl Running {
         };
         Setback {
             severity,
-            has_body_started: !self.holds.borrow().is_empty(),
             follows_ignored_error: transaction.is_some_and(|scope| history.scopes[scope].has_ignored_error),
             follows_myisam_write: history.effects.iter().any(is_myisam_write),
         }

@@ -21,7 +21,7 @@ use crate::setups::Dialect;
 functions! {
     without_driver: {
         {
-            (plain | standalone)
+            (plain | standalone | outsider)
             (| unfair | write | read | permit)
         }
     }
@@ -33,25 +33,27 @@ functions! {
             (| once)
         }
         {
-            (until_commit)
-            (| unfair | write | read | permit)
-            (| once)
-        }
-        {
-            (unnamed)
+            (until_commit | unnamed)
             (| unfair | write | read | permit)
         }
         {
-            (joined bare | joined bare unfenced | until_commit bare | unnamed bare)
-            (| unfair | write)
+            (joined bare unfenced | until_commit bare | unnamed bare)
         }
         {
-            (transactional tx_join | transactional tx_join retry | joined tx_join retry)
+            (transactional tx_join | transactional tx_join retry | joined bare | joined bare retry)
             (| once)
         }
         {
-            (transactional)
+            (transactional | joined)
             (read_uncommitted | read_committed | repeatable_read | serializable)
+        }
+        {
+            (transactional no_lock)
+            (| retry | commit_if | read_committed | read_committed retry | repeatable_read)
+            (| once)
+        }
+        {
+            (joined no_lock | joined no_lock once | transactional no_lock tx_join)
         }
     }
 
@@ -66,6 +68,17 @@ functions! {
             (transactional | requires_new)
             (read_uncommitted | read_committed | repeatable_read | serializable)
             (once | retry | retry once | write commit_if | unfenced | unfenced read retry)
+        }
+        {
+            (requires_new no_lock)
+            (| read_committed)
+        }
+    }
+
+    postgres: {
+        {
+            (until_commit once)
+            (| unfair | write | read | permit)
         }
     }
 }
@@ -84,7 +97,10 @@ type Started<'a> = LocalBoxFuture<'a, Result<Reply>>;
 
 /// Returns `true` if the interpreter can run `call`. Only a call through the attribute needs a row in the table.
 pub(crate) fn can_run(dialect: Dialect, call: &Call) -> bool {
-    call.is_method() || !call.form.takes_lock() || function_for(dialect, call).is_some()
+    call.is_method()
+        || !call.form.calls_zklock()
+        || call.form == Form::Killed
+        || function_for(dialect, call).is_some()
 }
 
 pub(crate) fn function_for(dialect: Dialect, call: &Call) -> Option<&'static Function> {
@@ -105,7 +121,7 @@ pub(crate) fn all_functions(dialect: Dialect) -> impl Iterator<Item = &'static F
 
 /// Starts the call of `running`, which [`can_run`] must have accepted.
 pub(super) fn call<'a>(running: &'a Running, connection: Option<Connection<'a>>) -> Started<'a> {
-    if running.call.is_method() && running.call.form == Form::Standalone {
+    if running.call.is_method() && running.call.form.is_plain() {
         return Box::pin(run_with_guard(running));
     }
     if running.call.is_method() {
@@ -130,6 +146,9 @@ fn call_method<'a>(running: &'a Running, connection: Option<Connection<'a>>) -> 
                 async move |tx: &mut $connection| running.body(Some(Connection::$driver(tx)), None).await;
 
             match (running.call.form, connection) {
+                (Form::Transactional, _) if !running.call.takes_lock() => {
+                    Box::pin(running.locks().transaction(body))
+                }
                 (Form::Transactional, _) if has_key => Box::pin(once(running).run($pool, body)),
                 (Form::Transactional, _) => Box::pin(running.lock().transaction(body)),
                 (Form::Joined, Some(Connection::$driver(outer))) if has_key => {

@@ -22,17 +22,21 @@ use tokio::time::sleep;
 use zklock::{Error, Guard, Lock, sqlx};
 use zklock_testkit::Request;
 
-use self::call::Grant;
-pub(crate) use self::stage::{Instance, Stage, TIMEOUT, WAIT};
+pub(crate) use self::stage::{Instance, Outside, Stage, TIMEOUT, WAIT};
 use crate::database::Connection;
 use crate::exclusions::{OuterTransactions, Position, Protection, RequestedPaths};
-use crate::history::{EarlyEnd, EffectKind, Hold, Outcome, Scope, ScopeId, Situation};
+use crate::history::{self, Answer, EarlyEnd, EffectKind, Failure, Hold, Outcome, Scope, ScopeId, Situation};
 use crate::language::{Account, Call, FIRST_COUNTER, Form, Kind, Loss, Step};
 use crate::setups::Dialect;
 
 /// Runs one program to its end. The history has the results, so this function returns nothing.
 pub(crate) async fn run_program(stage: Rc<Stage>, number: usize, steps: Vec<Step>, position: Position) {
-    let program = Rc::new(Program { number, guards: RefCell::default(), paths: RefCell::default() });
+    let program = Rc::new(Program {
+        number,
+        guards: RefCell::default(),
+        paths: RefCell::default(),
+        ignored_errors: RefCell::default(),
+    });
     let context = Context {
         stage,
         program: Rc::clone(&program),
@@ -41,12 +45,12 @@ pub(crate) async fn run_program(stage: Rc<Stage>, number: usize, steps: Vec<Step
         is_first_attempt: true,
         roots: BTreeMap::new(),
         unfenced_paths: Vec::new(),
-        grants_at_repeat: Rc::default(),
         outer: OuterTransactions::default(),
     };
 
     let _ = AssertUnwindSafe(context.clone().run(&steps, None)).catch_unwind().await;
     context.confirm_guards();
+    context.review_ignored_errors();
     context.stage.on_end_of(number);
 }
 
@@ -68,6 +72,8 @@ struct Program {
     /// The guards that the program has acquired and not yet dropped, each with the index of its hold.
     guards: RefCell<Vec<Rc<(Guard, usize)>>>,
     paths: RefCell<RequestedPaths>,
+    /// The errors that callers have ignored, each with the scope of the failed call.
+    ignored_errors: RefCell<Vec<(ScopeId, anyhow::Error)>>,
 }
 
 /// What encloses the running step.
@@ -82,8 +88,6 @@ struct Context {
     roots: BTreeMap<Account, usize>,
     /// The paths of the enclosing `unfenced` calls.
     unfenced_paths: Vec<Account>,
-    /// What the instance held when `retry` started the enclosing body again. That includes the learned paths.
-    grants_at_repeat: Rc<[Grant]>,
     outer: OuterTransactions,
 }
 
@@ -188,12 +192,11 @@ impl Context {
     async fn statement(&self, step: &Step, tx: &mut Connection<'_>) -> Result<()> {
         const READ: &str = "SELECT balance FROM accounts WHERE id = $1";
 
-        let scope = self.scope.context("a connection belongs to a scope")?;
         match *step {
             Step::Read(account) => drop(tx.query(READ, &[account.into()]).await?),
             Step::Write => self.add_row(tx, None).await?,
             Step::Pay(account) => {
-                self.note_payment(account, scope);
+                self.note_payment(account);
                 let balance = tx.query(READ, &[account.into()]).await?.context("the account exists")?;
                 self.add_row(tx, Some(account)).await?;
                 tx.query("UPDATE accounts SET balance = $1 WHERE id = $2", &[balance + 1, account.into()])
@@ -248,22 +251,11 @@ impl Context {
     }
 
     /// Records a payment that no fence protects.
-    fn note_payment(&self, account: Account, scope: ScopeId) {
-        let has = |protection| self.position.payable.contains(&(account, protection));
-        if has(Protection::Fence) {
-            return;
-        }
-
-        let mut history = self.stage.history.borrow_mut();
-        history.unfenced_payments.push((account, scope));
-        if has(Protection::UnfencedCall) || has(Protection::StandaloneLock) {
-            history.accounts_of_unfenced_calls.insert(account);
-        }
-        if has(Protection::StandaloneLock) {
-            history.count(Situation::StandalonePayment);
-            if !self.position.reads_latest_commits() {
-                history.accounts_that_need_advance.insert(account);
-            }
+    fn note_payment(&self, account: Account) {
+        if !self.position.payable.contains(&(account, Protection::Fence)) {
+            let mut history = self.stage.history.borrow_mut();
+            history.accounts_with_unfenced_payments.insert(account);
+            history.count(Situation::UnfencedPayment);
         }
     }
 
@@ -353,21 +345,13 @@ impl Context {
     /// Adds a guard to the program, unless the lock is busy.
     async fn acquire(&self, kind: Kind, account: Account) -> Result<()> {
         self.note_request(&[account]);
-        let lock = self.stage.lock(self.instance(), kind, &[account]).wait(Duration::from_millis(50));
-        // SQLite refuses an ordinary guard for good once the application's transaction has locked its template.
-        let uses_fence = self.position.owner.is_none() && self.stage.setup.dialect() != Dialect::Sqlite;
-        if uses_fence {
-            self.note_plain_request(&[account]);
-        }
-        let lock = if uses_fence { lock } else { lock.ignore_transactions() };
+        self.note_plain_request(&[account], Situation::PlainLockBesideTransaction);
+        let lock = self.stage.lock(&self.instance().locks, kind, &[account]).wait(Duration::from_millis(50));
+        let lock = if self.position.owner.is_some() { lock.ignore_transactions() } else { lock };
 
-        match self.add_guard(lock, kind, account).await {
-            Ok(hold) => {
-                let checks_row = uses_fence && !self.roots.contains_key(&account);
-                self.stage.history.borrow_mut().holds[hold].checks_row = checks_row;
-                Ok(())
-            }
-            Err(Error::Busy { .. }) => Ok(()),
+        let request = self.add_request(&Call { kind, ..Call::new(Form::Plain, vec![account], Vec::new()) });
+        match self.add_guard(request, lock, kind, account).await {
+            Ok(_) | Err(Error::Busy { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
@@ -376,18 +360,24 @@ impl Context {
     async fn acquire_kept(&mut self, kind: Kind, account: Account) -> Result<()> {
         let call = Call::like_kept_guard(kind, account);
         self.note_call(&call);
-        self.stage.history.borrow_mut().has_learnable_path |= kind.is_exclusive();
-        let hold = self.add_guard(self.stage.lock(self.instance(), kind, &[account]), kind, account).await?;
+        let lock = self.stage.lock(&self.instance().locks, kind, &[account]);
+        let hold = self.add_guard(self.add_request(&call), lock, kind, account).await?;
 
         let mut history = self.stage.history.borrow_mut();
-        history.holds[hold].is_kept = true;
+        history.holds[hold].is_kept = self.position.keeps_lock_of(&call);
         history.count(Situation::KeptGuard);
         self.position.add_locks_of(&call);
         Ok(())
     }
 
     /// Acquires `lock` for the program, and returns the index of its hold.
-    async fn add_guard(&self, lock: Lock, kind: Kind, account: Account) -> Result<usize, Error> {
+    async fn add_guard(
+        &self,
+        request: usize,
+        lock: Lock,
+        kind: Kind,
+        account: Account,
+    ) -> Result<usize, Error> {
         let result = lock.acquire().await;
         self.log(&format!(
             "acquires a guard for {kind:?}[{account}]: {:?}",
@@ -395,9 +385,12 @@ impl Context {
         ));
 
         let guard = result.inspect_err(|error| {
-            self.stage.history.borrow_mut().errors.push((error.kind(), error.to_string()));
+            let mut history = self.stage.history.borrow_mut();
+            history.answer(request, Answer::of_error(error.kind(), &error.to_string()));
+            history.errors.push((error.kind(), error.to_string()));
         })?;
-        let hold = self.begin_hold(kind, account, false);
+        self.stage.history.borrow_mut().answer(request, Answer::Admitted);
+        let hold = self.begin_hold(kind, account);
         self.program.guards.borrow_mut().push(Rc::new((guard, hold)));
         Ok(hold)
     }
@@ -410,14 +403,29 @@ impl Context {
         let Hold { account, root, .. } = self.stage.history.borrow().holds[*hold];
         inner.roots.entry(account).or_insert(root);
         inner.position.held_unchecked.push(account);
+        inner.position.nesting.enter_guard(account);
         guard.run(inner.run(steps, connection)).await?
+    }
+
+    /// Records what the rules predict for `call`, and returns the index of that request.
+    fn add_request(&self, call: &Call) -> usize {
+        let requests = &mut self.stage.history.borrow_mut().requests;
+        requests.push(history::Request {
+            program: self.program.number,
+            call: call.to_string(),
+            prediction: self.position.predict(call),
+            answer: Answer::Missing,
+        });
+        requests.len() - 1
     }
 
     /// Records the paths of `call`, and those that it shares with the transactions around a `requires_new` call.
     fn note_call(&self, call: &Call) {
         self.note_request(&call.paths);
-        if call.form == Form::Standalone {
-            self.note_plain_request(&call.paths);
+        if call.form.is_outside_service() {
+            self.note_plain_request(&call.paths, Situation::OutsiderBesideTransaction);
+        } else if call.form.is_plain() {
+            self.note_plain_request(&call.paths, Situation::PlainLockBesideTransaction);
         }
 
         let mut history = self.stage.history.borrow_mut();
@@ -425,29 +433,23 @@ impl Context {
         if call.is_fenced() {
             paths.fenced.extend(&call.paths);
         }
-        history.may_refuse_unnamed_lock |=
-            call.form == Form::Unnamed && !self.position.reads_latest_commits();
-        history.has_learnable_path |= call.is_learnable();
-        history.has_unnamed_shared_lock |= call.form == Form::Unnamed && !call.kind.is_exclusive();
 
         let has_unfenced_path = call.paths.iter().any(|account| self.unfenced_paths.contains(account));
         if call.form == Form::RequiresNew && call.is_fenced() && has_unfenced_path {
-            let paths =
-                call.paths.iter().map(|account| format!("/accounts/{}", self.stage.segment(*account)));
+            let paths = call.paths.iter().map(|account| self.stage.path(*account));
             history.paths_fenced_in_unfenced_calls.extend(paths);
         }
     }
 
-    /// Counts the request of a plain lock if only a fence row may stand in its way.
-    fn note_plain_request(&self, accounts: &[Account]) {
+    /// Counts `situation` if the open transaction of another program keeps one of `accounts`.
+    fn note_plain_request(&self, accounts: &[Account], situation: Situation) {
         let mut history = self.stage.history.borrow_mut();
-        let is_kept_by_application = |hold: &Hold| {
-            let transaction = hold.scope.map(|scope| history.transaction_of(scope));
-            hold.is_kept
-                && transaction.is_some_and(|open| open.form == Form::Begin && open.body_ended.is_none())
+        let is_kept_by_other = |hold: &Hold| {
+            let is_open = hold.scope.is_some_and(|scope| history.transaction_of(scope).body_ended.is_none());
+            hold.is_kept && is_open && hold.program != self.program.number
         };
-        if history.holds.iter().any(|hold| accounts.contains(&hold.account) && is_kept_by_application(hold)) {
-            history.count(Situation::PlainLockBesideTransaction);
+        if history.holds.iter().any(|hold| accounts.contains(&hold.account) && is_kept_by_other(hold)) {
+            history.count(situation);
         }
     }
 
@@ -457,7 +459,7 @@ impl Context {
     }
 
     /// Records that a lock is held from now on, and returns the index of that hold.
-    fn begin_hold(&self, kind: Kind, account: Account, checks_row: bool) -> usize {
+    fn begin_hold(&self, kind: Kind, account: Account) -> usize {
         let now = self.stage.clock.tick();
         let holds = &mut self.stage.history.borrow_mut().holds;
         let index = holds.len();
@@ -465,7 +467,6 @@ impl Context {
             program: self.program.number,
             account,
             kind,
-            checks_row,
             root: self.roots.get(&account).copied().unwrap_or(index),
             scope: self.scope,
             from: now,
@@ -481,6 +482,22 @@ impl Context {
             let now = self.stage.clock.tick();
             if guard.is_held() {
                 self.stage.history.borrow_mut().holds[*hold].until = now;
+            }
+        }
+    }
+
+    /// Records what the ignored errors say now. The error of a joined call changes when its transaction is rolled back.
+    fn review_ignored_errors(&self) {
+        let mut history = self.stage.history.borrow_mut();
+        for (scope, error) in self.program.ignored_errors.take() {
+            let Some(earlier) = history.scopes[scope].failure else { continue };
+            let is_retryable = zklock::is_retryable(&*error);
+            let may_have_committed = zklock::may_have_committed(&*error);
+
+            history.scopes[scope].final_failure =
+                Some(Failure { is_retryable, may_have_committed, ..earlier });
+            if earlier.may_have_committed && !may_have_committed {
+                history.count(Situation::InnerErrorUndone);
             }
         }
     }

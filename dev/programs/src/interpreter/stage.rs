@@ -13,7 +13,7 @@ use zklock_testkit::Proxy;
 
 use crate::database::Pool;
 use crate::history::{History, Tag, Tick};
-use crate::language::{Account, GUEST, HOST, Kind, PERMITS};
+use crate::language::{Account, GUEST, HOST, Kind};
 use crate::setups::Setup;
 
 /// The `wait` of a call that sets none.
@@ -24,6 +24,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) struct Stage {
     pub(crate) setup: &'static Setup,
     pub(crate) instances: Rc<[Instance; 2]>,
+    pub(super) outside: Rc<Outside>,
     /// A pool that bypasses the proxies.
     pub(crate) admin: Pool,
     /// The number of earlier rounds in this database.
@@ -31,6 +32,8 @@ pub(crate) struct Stage {
     pub(crate) history: RefCell<History>,
     /// The accounts whose paths the programs have asked for.
     pub(crate) requested: RefCell<BTreeSet<Account>>,
+    /// The accounts whose holders have been killed.
+    pub(super) killed: RefCell<BTreeSet<Account>>,
     pub(super) clock: Clock,
     pub(super) finished_work: Arc<Mutex<Vec<FinishedWork>>>,
     started: Instant,
@@ -47,6 +50,14 @@ pub(crate) struct Instance {
     pub(crate) proxy: Option<Rc<Proxy>>,
 }
 
+/// A program that shares only the lock store with the service.
+pub(crate) struct Outside {
+    /// These locks have no pool, and bypass the proxies.
+    pub(crate) locks: Locks,
+    /// The address of the lock store.
+    pub(crate) store: String,
+}
+
 /// The tag of `after_commit` work, which it gets once zklock has accepted it, and the time at which it ran.
 type FinishedWork = (Arc<OnceLock<Tag>>, Tick);
 
@@ -61,14 +72,22 @@ impl Clock {
 }
 
 impl Stage {
-    pub(crate) fn new(setup: &'static Setup, instances: Rc<[Instance; 2]>, admin: Pool, number: u32) -> Self {
+    pub(crate) fn new(
+        setup: &'static Setup,
+        instances: Rc<[Instance; 2]>,
+        outside: Rc<Outside>,
+        admin: Pool,
+        number: u32,
+    ) -> Self {
         Self {
             setup,
             instances,
+            outside,
             admin,
             number,
             history: RefCell::default(),
             requested: RefCell::default(),
+            killed: RefCell::default(),
             clock: Clock::default(),
             finished_work: Arc::default(),
             started: Instant::now(),
@@ -86,16 +105,13 @@ impl Stage {
         format!("{}-{account}", self.number / 4)
     }
 
-    /// Returns the lock of `accounts`, of which only a mutex can have several.
-    pub(crate) fn lock(&self, instance: &Instance, kind: Kind, accounts: &[Account]) -> Lock {
-        let path = |account: &Account| format!("/accounts/{}", self.segment(*account));
-        match kind {
-            Kind::Mutex => instance.locks.all(accounts.iter().map(path)),
-            Kind::Unfair => instance.locks.all(accounts.iter().map(path)).fair(false),
-            Kind::Write => instance.locks.write(path(&accounts[0])),
-            Kind::Read => instance.locks.read(path(&accounts[0])),
-            Kind::Permit => instance.locks.semaphore(path(&accounts[0]), PERMITS),
-        }
+    pub(super) fn path(&self, account: Account) -> String {
+        format!("/accounts/{}", self.segment(account))
+    }
+
+    pub(crate) fn lock(&self, locks: &Locks, kind: Kind, accounts: &[Account]) -> Lock {
+        let paths: Vec<_> = accounts.iter().map(|account| self.path(*account)).collect();
+        kind.lock(locks, &paths)
     }
 
     /// Returns the `after_commit` work that has run so far. Work that zklock had refused has the largest tag.

@@ -125,8 +125,7 @@ async fn lock_all_paths(stage: &Stage) -> Result<()> {
 
     let mut guards = Vec::new();
     for (kind, accounts) in wanted {
-        // The fence rows are no part of this check, and SQLite would refuse a lock that has to wait at them.
-        guards.push(stage.lock(&stage.instances[0], kind, &accounts).ignore_transactions().acquire().await?);
+        guards.push(stage.lock(&stage.instances[0].locks, kind, &accounts).acquire().await?);
     }
     for guard in guards {
         guard.release().await?;

@@ -16,14 +16,14 @@ use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use zklock::sqlx::{MySql, Postgres, Sqlite};
-use zklock::{fence_table_sql, once_table_sql};
+use zklock::{Locks, fence_table_sql, once_table_sql};
 use zklock_testkit::Proxy;
 
 use crate::checks::{Rule, Violation};
 use crate::database::Pool;
 use crate::exclusions::Position;
 use crate::history::History;
-use crate::interpreter::{Instance, Stage, TIMEOUT, WAIT, run_program};
+use crate::interpreter::{Instance, Outside, Stage, TIMEOUT, WAIT, run_program};
 use crate::language::{ACCOUNTS, Round};
 use crate::setups::{Dialect, Servers, Setup};
 
@@ -34,6 +34,7 @@ pub(crate) struct Lane {
     servers: Rc<Servers>,
     panics: Panics,
     instances: Rc<[Instance; 2]>,
+    outside: Rc<Outside>,
     admin: Pool,
     /// The settings of a connection that zklock has not touched.
     clean_state: Vec<String>,
@@ -90,11 +91,16 @@ impl Lane {
             connect(setup, &url, store.as_deref()).await?
         };
 
+        let store = store.unwrap_or(url);
+        let connect_outside = async || Ok(Locks::builder(&store).default_wait(WAIT).connect().await?);
+        let outside = Rc::new(Outside { locks: eventually(PATIENCE, connect_outside).await?, store });
+
         let instances = Rc::new([first, second]);
         Ok(Self {
             servers,
             panics,
             instances,
+            outside,
             admin,
             clean_state,
             rounds: 0,
@@ -129,6 +135,7 @@ impl Lane {
         Rc::new(Stage::new(
             self.servers.setup,
             Rc::clone(&self.instances),
+            Rc::clone(&self.outside),
             self.admin.clone(),
             self.rounds - 1,
         ))
@@ -157,6 +164,7 @@ impl Lane {
                 instance.locks.close().await;
                 instance.pool.close().await;
             }
+            self.outside.locks.close().await;
             self.admin.close().await;
         };
         // A spoiled lane may have a connection that never returns.

@@ -56,7 +56,7 @@ async fn a_lock_that_stays_taken_is_found() {
     for (kind, account) in [(Kind::Mutex, 0), (Kind::Read, 4), (Kind::Permit, SEMAPHORES[0])] {
         let stage = lane.next_stage();
         stage.requested.borrow_mut().insert(account);
-        let lock = stage.lock(&stage.instances[1], kind, &[account]);
+        let lock = stage.lock(&stage.instances[1].locks, kind, &[account]);
         let _guard = lock.wait(None).timeout(None).acquire().await.unwrap();
         assert_eq!(check_paths(&lane, &stage).await.unwrap_err().rule, Rule::LeftoverLock);
     }

@@ -66,6 +66,7 @@ pub(super) async fn open(holding: &HolderArgs) -> Result<Arc<Runner>, Error> {
     let mysql = locks.starts_with("mysql://").then(|| pool::<MySql>(locks)).transpose()?;
     let (pool, direct): (PgPool, _) = (pool(postgres)?, pool(direct)?);
     let has_ttl = locks.starts_with("zk://");
+    let has_takeover = locks.starts_with("postgres");
     loop {
         let mut builder = Locks::builder(locks).identity(name.as_str()).session_timeout(SESSION);
         if let Some(mysql) = &mysql {
@@ -80,6 +81,7 @@ pub(super) async fn open(holding: &HolderArgs) -> Result<Arc<Runner>, Error> {
                     log,
                     has_ttl,
                     has_mysql: mysql.is_some(),
+                    has_takeover,
                 }));
             }
             Err(LockError::Unavailable { .. } | LockError::Backend { .. }) => {

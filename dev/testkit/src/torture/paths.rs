@@ -10,7 +10,7 @@ pub(super) const PATHS: [(&str, bool); 8] = [
     ("/plain/0", false),
     SHARED,
     WITH_TTL,
-    FENCED,
+    KEPT,
 ];
 
 /// The path on which read locks, write locks, semaphores and mutexes are mixed.
@@ -26,9 +26,8 @@ pub(super) const CROWDED: (&str, bool) = ("/crowded", true);
 /// The path whose ZooKeeper sequence counter is about to overflow.
 pub(super) const WRAPPING: &str = "/wrapping";
 
-/// The path on which every operation has a fenced transaction. If the locks are in another store,
-/// a transaction that an operation has begun itself excludes only such operations.
-pub(super) const FENCED: (&str, bool) = ("/fenced", true);
+/// The path that operations lock inside a transaction which has no lock of its own.
+pub(super) const KEPT: (&str, bool) = ("/kept", true);
 
 /// The paths of the accounts.
 pub(super) const ACCOUNTS: [&str; 3] = ["/accounts/0", "/accounts/1", "/accounts/2"];

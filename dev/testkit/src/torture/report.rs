@@ -72,7 +72,7 @@ pub(super) fn summary(events: &[Event], increments: usize, record: &Record) -> S
     for (label, nesting) in [
         ("nested calls", Nesting::Joined),
         ("until_commit", Nesting::UntilCommit),
-        ("joined calls of the application", Nesting::InApplication),
+        ("joined calls without an outer lock", Nesting::JoinedAlone),
     ] {
         let count = granted.iter().filter(|op| op.ends_with(nesting.suffix())).count();
         let _ = write!(text, ", grants to {label} {count}");

@@ -21,6 +21,8 @@ pub(crate) struct Runner {
     pub(crate) has_ttl: bool,
     /// Whether the locks and the accounts are stored in MariaDB or MySQL.
     pub(crate) has_mysql: bool,
+    /// Whether the locks are stored in PostgreSQL, so that a transaction of the application can hold them.
+    pub(crate) has_takeover: bool,
 }
 
 impl Runner {

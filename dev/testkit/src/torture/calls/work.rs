@@ -6,7 +6,7 @@ use zklock::{Error, LockPath};
 
 use super::failure::Failure;
 use crate::torture::event::LockKind;
-use crate::torture::paths::{ACCOUNTS, CROWDED, FENCED, PATHS, SHARED, WITH_TTL};
+use crate::torture::paths::{ACCOUNTS, CROWDED, KEPT, PATHS, SHARED, WITH_TTL};
 use crate::torture::random::Random;
 
 pub(super) const TTL: Duration = Duration::from_secs(6);
@@ -24,7 +24,7 @@ pub(crate) struct Work {
     pub(super) kind: LockKind,
     pub(super) increments: bool,
     pub(super) nesting: Option<Nesting>,
-    /// The pause before COMMIT, if the operation begins its transaction itself.
+    /// The pause before COMMIT, if the transaction has no lock of its own.
     pub(super) commit_delay: Duration,
     /// The body sleeps `steps` times for `step`, and checks its guard between the sleeps.
     pub(super) steps: u64,
@@ -59,14 +59,14 @@ impl Ending {
 
 impl Work {
     /// Draws a random operation. Tasks with an even number always use the crowded path. One task
-    /// in six always uses the shared path, and one or two use the accounts and the fenced path.
+    /// in six always uses the shared path, and one or two use the accounts and the path [`KEPT`].
     pub(crate) fn draw(op: String, task: usize, has_ttl: bool, random: &mut Random) -> Self {
         let drawn = PATHS[random.index(PATHS.len())];
         let (path, fair) = match task % 6 {
             0 | 2 | 4 => CROWDED,
             5 => SHARED,
             3 if random.percent(60) => drawn,
-            _ if random.percent(40) => FENCED,
+            _ if random.percent(40) => KEPT,
             _ => (ACCOUNTS[random.index(ACCOUNTS.len())], true),
         };
         let is_account = ACCOUNTS.contains(&path);
@@ -78,8 +78,8 @@ impl Work {
             _ => LockKind::Mutex,
         };
         let is_alone = kind.max_holders() == 1;
-        // A few operations hold an account without a transaction, so that both forms of lock meet.
-        let increments = path == FENCED.0 || (is_alone && random.percent(if is_account { 90 } else { 60 }));
+        // A few operations hold an account or `KEPT` without a transaction, so that both forms of lock meet.
+        let increments = is_alone && random.percent(if is_account || path == KEPT.0 { 90 } else { 60 });
         let may_nest = increments && fair && kind == LockKind::Mutex && !is_account;
         let nesting = Nesting::draw(path, random).filter(|_| may_nest);
         let op = op + nesting.map_or("", Nesting::suffix);
@@ -161,10 +161,11 @@ pub(crate) enum Nesting {
     /// A call with the bare `until_commit` takes the lock and returns. A joined call then re-enters
     /// the kept lock.
     Reentered,
-    /// `Lock::until_commit` locks the path in a transaction that the operation has begun itself.
+    /// `Lock::until_commit` locks the path in a transaction that has no lock of its own. The application
+    /// begins it if PostgreSQL stores the locks, and `#[zklock::transactional]` does otherwise.
     UntilCommit,
-    /// A call joins a transaction that the operation has begun itself.
-    InApplication,
+    /// A call joins such a transaction.
+    JoinedAlone,
 }
 
 impl Nesting {
@@ -173,8 +174,8 @@ impl Nesting {
         match random.between(0, 8) {
             0 => Some(Self::Joined),
             1 => Some(Self::Reentered),
-            2..5 if path == FENCED.0 => Some(Self::UntilCommit),
-            5..7 if path == FENCED.0 => Some(Self::InApplication),
+            2..5 if path == KEPT.0 => Some(Self::UntilCommit),
+            5..7 if path == KEPT.0 => Some(Self::JoinedAlone),
             _ => None,
         }
     }
@@ -184,12 +185,12 @@ impl Nesting {
         match self {
             Self::Joined | Self::Reentered => "n",
             Self::UntilCommit => "u",
-            Self::InApplication => "j",
+            Self::JoinedAlone => "j",
         }
     }
 
-    /// Draws how long an operation keeps its own transaction open after the increment. Only the fence row
-    /// then makes other calls wait. The longest delay stays below the limit for an idle transaction.
+    /// Draws how long an operation keeps its transaction open after the increment, while the lock must
+    /// stay taken. The longest delay stays below the limit for an idle transaction.
     pub(super) fn draw_commit_delay(random: &mut Random) -> Duration {
         Duration::from_millis(if random.percent(50) { random.between(150, 600) } else { 0 })
     }

@@ -8,15 +8,19 @@ mod forms;
 
 use self::call::Call;
 use super::journal::Outcome;
-use super::plan::Plan;
+use super::plan::{Form, Plan};
 use super::service::Service;
 use super::sql::Pool;
 
 pub(super) async fn run(service: &Service, plan: Plan) -> Outcome {
+    let plan = if service.has_takeover { plan } else { plan.without_application_transaction() };
     let call = Call::start(service, plan);
-    let result = match &service.pool {
-        Pool::Postgres(pool) => Box::pin(forms::postgres::run(&call, pool)).await,
-        Pool::MySql(pool) => Box::pin(forms::mysql::run(&call, pool)).await,
+    let result = match (&service.pool, plan.form) {
+        (Pool::Postgres(pool), Form::InApplication(inner)) => {
+            Box::pin(forms::in_application(&call, inner, pool)).await
+        }
+        (Pool::Postgres(_), _) => Box::pin(forms::postgres::run(&call)).await,
+        (Pool::MySql(_), _) => Box::pin(forms::mysql::run(&call)).await,
     };
 
     let outcome = result.map_or_else(|failure| failure.outcome(), Outcome::Ok);

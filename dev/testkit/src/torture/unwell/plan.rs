@@ -70,6 +70,8 @@ pub(super) enum Form {
     Nested(Inner),
     /// A call inside a transaction that the application begins and commits.
     InApplication(Inner),
+    /// A call inside `#[zklock::transactional]`. It replaces `InApplication` wherever zklock refuses that form.
+    WithoutOuterLock(Inner),
 }
 
 /// How a call takes its lock inside an open transaction.
@@ -147,23 +149,23 @@ impl Plan {
 
     /// Returns a plan that succeeds on a healthy server if its account is free.
     pub(super) fn calm(form: Form, random: &mut Random) -> Self {
-        // A plain lock need not wait for the application's transaction, so the two never share an account.
-        // The same holds for a hidden connection, because a fault can take away the second connection of its check.
-        let accounts = match form {
-            Form::Plain | Form::Nested(Inner::Unnamed) => 0..2,
-            Form::InApplication(_) => 2..4,
-            _ => 0..OCCUPIED,
-        };
-
         Self {
             form,
-            account: random.between(accounts.start, accounts.end),
+            account: random.between(0, OCCUPIED),
             key: random.between(0, u64::MAX),
             wait: LONG_LIMIT,
             timeout: LONG_LIMIT,
             pause: Duration::ZERO,
             is_declined: false,
             long_read: None,
+        }
+    }
+
+    /// Lets zklock begin the transaction that the application would have begun.
+    pub(super) fn without_application_transaction(self) -> Self {
+        match self.form {
+            Form::InApplication(inner) => Self { form: Form::WithoutOuterLock(inner), ..self },
+            _ => self,
         }
     }
 
@@ -197,7 +199,7 @@ impl Form {
 
     pub(super) fn inner(self) -> Option<Inner> {
         match self {
-            Self::Nested(inner) | Self::InApplication(inner) => Some(inner),
+            Self::Nested(inner) | Self::InApplication(inner) | Self::WithoutOuterLock(inner) => Some(inner),
             _ => None,
         }
     }

@@ -17,7 +17,10 @@ pub(super) struct Service {
     pub(super) pool: Pool,
     pub(super) journal: SharedJournal,
     /// Whether the driver can lose its place in a reply, as that for MySQL does on a link that splits replies.
-    pub(super) may_misread: bool,
+    may_misread: bool,
+    /// Whether the application's transactions can hold locks. They must run at READ COMMITTED, on the PostgreSQL
+    /// database that stores the locks.
+    pub(super) has_takeover: bool,
     /// The state of a connection that zklock has not used.
     clean_state: Vec<String>,
 }
@@ -39,7 +42,8 @@ impl Service {
         let locks = crate::until_answered(|| builder(&pool, store).connect()).await;
         let locks = locks.map_err(Error::other("connecting to the lock store"))?;
         let may_misread = fault == Fault::Split && !database.kind.is_postgres();
-        Ok(Self { locks, pool, journal, may_misread, clean_state })
+        let has_takeover = database.kind.is_postgres() && store.is_none() && isolation == "READ COMMITTED";
+        Ok(Self { locks, pool, journal, may_misread, has_takeover, clean_state })
     }
 
     /// Fills the pool, and checks each of its connections.

@@ -1,6 +1,6 @@
 //! A locked function for each form of call.
 
-use zklock::sqlx::{Connection as _, MySqlConnection, MySqlPool, PgConnection, PgPool};
+use zklock::sqlx::{Connection as _, MySqlConnection, PgConnection, PgPool};
 use zklock::{Guard, zk_lock};
 
 use super::call::{Call, Uncommitted};
@@ -15,10 +15,10 @@ type Reply = Result<CallId, Failure>;
 /// Defines the functions for one database, because a `transactional` function cannot be generic over it.
 #[rustfmt::skip]
 macro_rules! forms {
-    ($module:ident, $connection:ident, $pool:ident, $until_commit_once:ident) => { pub(super) mod $module {
+    ($module:ident, $connection:ident, $until_commit_once:ident) => { pub(super) mod $module {
         use super::*;
 
-        pub(in super::super) async fn run(call: &Call, pool: &$pool) -> Result<Success, Failure> {
+        pub(in super::super) async fn run(call: &Call) -> Result<Success, Failure> {
             let author = match call.plan.form {
                 Form::Plain => plain(call).await,
                 Form::Reader => reader(call).await,
@@ -30,7 +30,10 @@ macro_rules! forms {
                     let uncommitted = call.unless_hung_up(Box::pin(nested(call, inner))).await?;
                     return Ok(call.on_commit(uncommitted));
                 }
-                Form::InApplication(inner) => return in_application(call, inner, pool).await,
+                Form::InApplication(inner) | Form::WithoutOuterLock(inner) => {
+                    let uncommitted = call.unless_hung_up(Box::pin(without_lock(call, inner))).await?;
+                    return Ok(call.on_commit(uncommitted));
+                }
             };
             author.map(Success::ResultOf)
         }
@@ -77,7 +80,7 @@ macro_rules! forms {
         }
 
         #[zk_lock(
-            path = "/orders/{call.id}", transactional,
+            path = "/orders/{call.id}", transactional(isolation = "read committed"),
             wait = call.plan.timeout, timeout = call.plan.timeout, locks = call.locks
         )]
         async fn nested(
@@ -88,38 +91,24 @@ macro_rules! forms {
             Box::pin(place_order(call, inner, tx)).await
         }
 
-        async fn in_application(call: &Call, inner: Inner, pool: &$pool) -> Result<Success, Failure> {
-            let mut connection = pool.acquire().await?;
-            let failure = match connection.begin().await {
-                Ok(mut tx) => match call.unless_hung_up(Box::pin(place_order(call, inner, &mut tx))).await {
-                    Ok(uncommitted) => {
-                        call.set_outcome(Outcome::Running("the application's COMMIT".to_owned()));
-                        match tx.commit().await {
-                            Ok(()) => return Ok(call.on_commit(uncommitted)),
-                            Err(error) => Failure::Commit(error),
-                        }
-                    }
-                    // A ROLLBACK could hang. The manual's `after_release` hook would close this connection
-                    // too, but would also hide the connections that zklock has wrongly returned.
-                    Err(failure) if call.may_misread => failure,
-                    Err(failure) => {
-                        call.set_outcome(Outcome::Running(format!("the application's ROLLBACK after: {failure}")));
-                        if tx.rollback().await.is_ok() {
-                            return Err(failure);
-                        }
-                        failure
-                    }
-                },
-                Err(error) => Failure::Sql(error),
-            };
-
-            // If its own BEGIN, COMMIT or ROLLBACK fails, sqlx can return an open transaction to the pool.
-            connection.close_on_drop();
-            Err(failure)
+        #[zklock::transactional(
+            isolation = "read committed",
+            wait = call.plan.timeout, timeout = call.plan.timeout, locks = call.locks
+        )]
+        async fn without_lock(
+            call: &Call,
+            inner: Inner,
+            #[tx] tx: &mut $connection,
+        ) -> Result<Uncommitted, Failure> {
+            Box::pin(place_order(call, inner, tx)).await
         }
 
         /// Writes a row in the outer transaction, and then makes the inner call.
-        async fn place_order(call: &Call, inner: Inner, tx: &mut $connection) -> Result<Uncommitted, Failure> {
+        pub(super) async fn place_order(
+            call: &Call,
+            inner: Inner,
+            tx: &mut $connection,
+        ) -> Result<Uncommitted, Failure> {
             call.write_ledger(tx, ORDER).await?;
             let result = match inner {
                 Inner::Joined => joined(call, tx).await,
@@ -168,9 +157,40 @@ macro_rules! forms {
     } };
 }
 
-forms!(postgres, PgConnection, PgPool, until_commit_once);
+forms!(postgres, PgConnection, until_commit_once);
 // Only PostgreSQL supports `until_commit` with `once`, so MySQL gets the replacement.
-forms!(mysql, MySqlConnection, MySqlPool, joined_once);
+forms!(mysql, MySqlConnection, joined_once);
+
+pub(super) async fn in_application(call: &Call, inner: Inner, pool: &PgPool) -> Result<Success, Failure> {
+    let mut connection = pool.acquire().await?;
+    let failure = match connection.begin().await {
+        Ok(mut tx) => {
+            match call.unless_hung_up(Box::pin(postgres::place_order(call, inner, &mut tx))).await {
+                Ok(uncommitted) => {
+                    call.set_outcome(Outcome::Running("the application's COMMIT".to_owned()));
+                    match tx.commit().await {
+                        Ok(()) => return Ok(call.on_commit(uncommitted)),
+                        Err(error) => Failure::Commit(error),
+                    }
+                }
+                Err(failure) => {
+                    call.set_outcome(Outcome::Running(format!(
+                        "the application's ROLLBACK after: {failure}"
+                    )));
+                    if tx.rollback().await.is_ok() {
+                        return Err(failure);
+                    }
+                    failure
+                }
+            }
+        }
+        Err(error) => Failure::Sql(error),
+    };
+
+    // If its own BEGIN, COMMIT or ROLLBACK fails, sqlx can return an open transaction to the pool.
+    connection.close_on_drop();
+    Err(failure)
+}
 
 #[zk_lock(
     path = "/accounts/{call.plan.account}", until_commit = tx,
