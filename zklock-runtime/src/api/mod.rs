@@ -9,9 +9,9 @@
 //! - `blocking` does the same for synchronous code.
 //! - `job` runs a closure once per period, and `schedule` calls a job whenever it is due.
 //! - `leader` builds leader election on a fair mutex without a timeout (G1, G9).
-//! - `transaction` runs a closure in a transaction under a lock (G2, G4).
+//! - `transaction` runs a closure in a transaction, with or without a lock (G2, G4).
 //! - `once` runs a transaction at most once per idempotency key (G14).
-//! - `until_commit` gives a lock to a transaction that the application commits (G4).
+//! - `until_commit` gives a lock to a transaction that the caller commits (G4).
 //! - `idempotency_key` reads the key for `once` from a request's header.
 //! - `after_commit` registers work that runs after a transaction has committed.
 //! - `release` releases or downgrades a guard, and waits for the store.

@@ -108,7 +108,8 @@ impl OnceCall {
     ///
     /// `source` is either a pool or a connection with an open transaction. In the second case, the
     /// call joins that transaction, and both its writes and its stored result are committed or
-    /// rolled back with it.
+    /// rolled back with it. A transaction that the application has begun must meet
+    /// [the conditions of `until_commit`](crate::Lock::until_commit).
     ///
     /// # Errors
     ///

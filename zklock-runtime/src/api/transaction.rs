@@ -99,7 +99,8 @@ impl Lock {
     }
 
     /// Does the same as [`transaction`](Self::transaction) on `source`, which is a pool or an open
-    /// transaction to join. This is the equivalent of `#[tx(join)]`.
+    /// transaction to join. This is the equivalent of `#[tx(join)]`. A transaction that the application has begun must
+    /// meet [the conditions of `until_commit`](Self::until_commit).
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! Locks that belong to a transaction which the application begins and commits.
+//! Locks that belong to a transaction which the caller commits.
 
 use std::time::Duration;
 
@@ -30,40 +30,36 @@ impl Lock {
     /// ```
     ///
     /// If you have a shared reference, as is usual with SeaORM and tokio-postgres, pass `&mut &*tx`. A
-    /// transaction can lock a path again. On PostgreSQL, a rollback to an earlier savepoint gives the lock up.
+    /// transaction can lock a path again. In the application's transaction, a rollback to an earlier savepoint gives
+    /// the lock up.
     ///
-    /// The lock always excludes other `until_commit` calls and fenced `transactional` calls. It also
-    /// excludes plain locks if an annotated function [declares](Self#beside-a-transaction) a template for the
-    /// path, which this method does not do. If the locks are stored in the PostgreSQL database of `tx`, it excludes
-    /// them in any case, for up to 16 paths per transaction. **Otherwise a plain lock does not wait for the commit, and
-    /// can lose an update.**
+    /// The lock follows [the two rules](../zklock/manual/guides/nested_locks/index.html#the-two-rules) of inner locks.
+    /// It excludes every other client of the store until `tx` ends, and it needs READ COMMITTED.
     ///
-    /// The lock follows [the rules of inner locks](../zklock/manual/guides/nested_locks/index.html#the-three-rules).
-    /// If another holder has committed since the transaction's snapshot, the call fails with a retryable error, even
-    /// if the transaction would read nothing. READ COMMITTED avoids that. In the transaction of a `transactional` call,
-    /// the lock may also be a read lock or a semaphore.
+    /// If zklock has begun `tx`, this method works with every database and store, and also for a read lock or a
+    /// semaphore. The time limits of the call that began `tx` apply.
     ///
-    /// On PostgreSQL, [`timeout`](Self::timeout) (5 seconds by default) sets the server's time limits
-    /// for the rest of the transaction, so zklock logs a warning if you have not chosen it.
-    /// The wait for a further lock ends before those limits do. Inside a
-    /// `transactional` call, the limits of that call apply instead.
+    /// # In the application's transaction
+    ///
+    /// A transaction that the application has begun must run on the PostgreSQL database that stores the locks, with
+    /// [`transaction_locks`](crate::LocksBuilder::transaction_locks) on. It can hold exclusive locks on up to 250 paths.
+    /// Elsewhere, begin the transaction with [`Locks::transaction`](crate::Locks::transaction).
+    ///
+    /// [`timeout`](Self::timeout) (5 seconds by default) sets the server's time limits for the rest of the transaction,
+    /// so zklock logs a warning if you have not chosen it. The wait for a further lock ends before those limits do.
     ///
     /// Each later statement may take `timeout`. The server ends a transaction that is idle for `timeout` plus
     /// `grace` plus 0.5 seconds, and from version 17 on, also a busy one that has held the lock for that long. A
-    /// further lock lowers these limits only if it has an explicit `timeout`. On other databases, nothing ends a hung
-    /// transaction.
-    ///
-    /// Waiters are served nearly in order. On SQLite, they are served in any order and wait for every other writer,
-    /// so `wait` should exceed your longest transaction.
+    /// further lock lowers these limits only if it has an explicit `timeout`.
     ///
     /// # Errors
     ///
     /// - [`Error::Busy`] if the lock was not granted within `wait`. The transaction stays usable. Roll
     ///   it back after any other error.
-    /// - [`Error::Config`] if `tx` is in no transaction, if its database is not supported, if the
-    ///   lock has a `ttl`, or if the lock is shared and no enclosing `transactional` call has begun `tx`.
-    /// - [`Error::Database`] if a statement failed, or if the transaction's snapshot lacks the commit of
-    ///   the previous holder, which can happen above READ COMMITTED. Run the transaction again.
+    /// - [`Error::Config`] if `tx` is in no transaction, or if the lock has a `ttl`.
+    /// - [`Error::Config`] if the application has begun `tx`, and the conditions above do not hold.
+    /// - [`Error::Config`] if `tx` runs above READ COMMITTED, unless zklock began it while the path was held.
+    /// - [`Error::Database`] if a statement failed.
     /// - [`Error::Fenced`] or [`Error::ForeignFence`] if the path's fence row rejects the token.
     /// - [`Error::Overrun`] or [`Error::Lost`] if the lock ends before the database has replied.
     /// - The other errors of [`acquire`](Self::acquire).
@@ -71,7 +67,7 @@ impl Lock {
     /// # Cancel safety
     ///
     /// Dropping the future removes the request from the queue. The transaction may have got the lock
-    /// just before, and then holds it until it ends. On PostgreSQL, a call that is waiting may
+    /// just before, and then holds it until it ends. In the application's transaction, a call that is waiting may
     /// be running a statement, which delays the transaction's next one by 100 ms. If the transaction has other
     /// locks and so may be part of a deadlock, the delay can reach 3 seconds.
     pub async fn until_commit(self, tx: &mut impl SqlTransaction) -> Result<FencingToken, Error> {
@@ -83,8 +79,6 @@ impl Lock {
 
     /// Does the same as [`until_commit`](Self::until_commit) if the lock is free. Otherwise it returns
     /// `None`, and the transaction stays usable.
-    ///
-    /// On SQLite, the call waits for any other writing transaction, and can fail with [`Error::Database`].
     pub async fn try_until_commit(self, tx: &mut impl SqlTransaction) -> Result<Option<FencingToken>, Error> {
         match self.wait(Duration::ZERO).until_commit(tx).await {
             Ok(token) => Ok(Some(token)),
@@ -94,8 +88,8 @@ impl Lock {
     }
 }
 
-/// Returns the SQL that creates `zklock_until_commit_v2`, the function that
-/// [`until_commit`](Lock::until_commit) needs on PostgreSQL. Use it in your own migrations if zklock may
+/// Returns the SQL that creates `zklock_until_commit_v2`, the function that [`until_commit`](Lock::until_commit) and
+/// joined calls need in the application's PostgreSQL transaction. Use it in your own migrations if zklock may
 /// not create the function, and create it in the schema of `zklock_fence`.
 #[cfg(feature = "postgres")]
 pub const fn until_commit_function_sql() -> &'static str {

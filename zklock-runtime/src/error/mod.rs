@@ -57,7 +57,10 @@ use crate::path::LockPath;
 /// After [`CommitUnknown`](Error::CommitUnknown) and [`TransactionEnded`](Error::TransactionEnded),
 /// the body's writes may or may not have been committed. [`Overrun`](Error::Overrun),
 /// [`Lost`](Error::Lost) and [`NotCommitted`](Error::NotCommitted) have a `rolled_back` field that
-/// says whether all writes are known to have been undone.
+/// says whether all writes are known to have been undone. A joined call sets that field before its caller's transaction
+/// has ended, so prefer [`may_have_committed`](Error::may_have_committed), which also reflects a later rollback.
+///
+/// The errors of a transaction without a lock have the `path` `(no lock)`.
 ///
 /// Every variant is `#[non_exhaustive]`, so a pattern needs `..`, as in `Error::Closed { .. }`. Tests can build an
 /// error with [`for_test`](Error::for_test).
@@ -355,7 +358,8 @@ pub enum Error {
         outcome: ErrorFacts,
     },
     /// The configuration or the request cannot work, for example because of a malformed address, an
-    /// unsupported option or a missing table.
+    /// unsupported option or a missing table. A lock inside a transaction also gets this error if it would break one of
+    /// [the two rules](../zklock/manual/guides/nested_locks/index.html#the-two-rules).
     #[non_exhaustive]
     Config {
         /// A message that describes the problem and how to fix it.

@@ -373,7 +373,8 @@ impl LocksBuilder {
     ///
     /// Such a transaction lock ends as soon as its connection breaks, even if the body is still running.
     /// With `false`, every call uses the queue table. That is several times slower, but the lock then
-    /// outlasts a broken connection, which matters if the body also acts outside the database.
+    /// outlasts a broken connection, which matters if the body also acts outside the database. A transaction that
+    /// the application has begun can then hold no locks, so its calls get [`Error::Config`].
     #[cfg(feature = "sqlx")]
     pub fn transaction_locks(mut self, are_allowed: bool) -> Self {
         self.parts.databases.transaction_locks(are_allowed);
